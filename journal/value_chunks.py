@@ -11,7 +11,7 @@ The chunks of a value are consecutive writes of the same key. All but the last h
 adjudicator never checks. The last chunk has the kind of the original write. A PIECE write is always the last write of
 its part, and the next part starts with the next chunk.
 
-A consumer of the event log or of a subscription that reads values must therefore pass the events through a `Joiner`
+A consumer of the event log or of a subscription that reads values must therefore pass the events through a `ChunkAssembler`
 first. A consumer that reads only keys must skip PIECE writes. Small events have no parts and therefore no chunks.
 """
 
@@ -27,7 +27,7 @@ from journal.event import Event, Write, WriteKind
 PIECE = int(WriteKind.PIECE)
 
 
-def cut(write: Write, chunk_bytes: int) -> Iterator[Write]:
+def split_write(write: Write, chunk_bytes: int) -> Iterator[Write]:
     """Split a write into chunks of about equal size, none larger than `chunk_bytes`."""
     key, value, kind = write
     count = -(-len(value) // chunk_bytes)
@@ -38,7 +38,7 @@ def cut(write: Write, chunk_bytes: int) -> Iterator[Write]:
     yield key, value[last:], kind
 
 
-class Joiner:
+class ChunkAssembler:
     """Reassembles chunked values for one reader. Between two parts, it buffers the chunks of at most one value."""
 
     __slots__ = ("_key", "_pieces")

@@ -46,7 +46,7 @@ from rocksdict import BlockBasedOptions, Cache, DBCompressionType, Options, Rdic
 
 from journal.errors import CorruptData
 from journal.event import Event, Write
-from journal.value_chunks import Joiner
+from journal.value_chunks import ChunkAssembler
 from storage.cache.column_pages import ReadAhead
 from storage.catalog.databases import Catalogs, CurrentCatalog, first_catalogs
 from storage.catalog.history import CatalogHistory
@@ -197,7 +197,7 @@ class StorageView:
         self._waiting_records: list[tuple[bytes, bytes]] = []  # bookkeeping records for those events
         self._events_since_flush = 0
         self._archived_since_flush = 0
-        self._joiner = Joiner()
+        self._joiner = ChunkAssembler()
         self._changed_objects: dict[int, CatalogObject | None] = {}  # applied but not yet in `catalogs`
         self._changed_version = 0
         self._changing_catalog = False  # a multi-part DDL event is incomplete; only its first part is flagged as DDL

@@ -20,8 +20,8 @@ from pathlib import Path
 import msgspec
 
 from deploy.admin.api import ControlError, borrow_checkpoint, fetch_position, read_control_file
-from deploy.backup.encryption import SUFFIX, SealedTarget
-from deploy.backup.journal_reader import JournalReader, Place
+from deploy.backup.encryption import SUFFIX, EncryptingTarget
+from deploy.backup.journal_reader import JournalReader, RecordBoundary
 from deploy.backup.listing import (
     BASES,
     EVENTS,
@@ -107,12 +107,12 @@ class BackupWriter:
         BackupError: The target contains other data, or the directory has no journal.
     """
 
-    def __init__(self, target: SealedTarget, directory: Path) -> None:
+    def __init__(self, target: EncryptingTarget, directory: Path) -> None:
         self._target = target
         self._directory = directory
         self._reader = JournalReader(directory)
-        self._places: dict[int, Place] = {}  # start of each segment written by this process
-        self._place: Place | None = None  # just after the last event written by this process
+        self._places: dict[int, RecordBoundary] = {}  # start of each segment written by this process
+        self._place: RecordBoundary | None = None  # just after the last event written by this process
         self._is_known = True  # whether a running node confirmed that the target belongs to this database
         self._agree_on_database()
         self._timelines = _decode_mark(target).timelines
@@ -241,14 +241,14 @@ class BackupWriter:
         self._listed_at = time.monotonic()
         self._tidy()
 
-    def _begin(self) -> Place | None:
+    def _begin(self) -> RecordBoundary | None:
         """Return the point in the journal at which the backup resumes.
 
         Return None if the target is ahead of this node's journal because another member wrote to it first.
         """
         newest, first = self.newest, self._reader.first_position()
         if newest is None:
-            return self._reader.place_before(first)
+            return self._reader.boundary_before(first)
         if newest.last + 1 < first:
             logger.warning(
                 (
@@ -259,10 +259,10 @@ class BackupWriter:
                 first - 1,
                 exact_time(newest.commit_ts),
             )
-            return self._reader.place_before(first)
+            return self._reader.boundary_before(first)
         if self._place is not None and self._place.position == newest.last:
             return self._place
-        place = self._reader.place_before(newest.last + 1)
+        place = self._reader.boundary_before(newest.last + 1)
         if place.position == newest.last and short_hash(place.hash) != newest.after:
             raise OtherHistory(
                 f"{self._target} and the journal have different events at position {newest.last}: the target holds "
@@ -277,7 +277,7 @@ class BackupWriter:
             return None
         return place
 
-    def _put(self, segment: Segment, begin: Place, end: Place) -> None:
+    def _put(self, segment: Segment, begin: RecordBoundary, end: RecordBoundary) -> None:
         self._require_timeline()
         if not self._target.recipients:
             self._agree_on_recipients(())  # another member may have enabled encryption
@@ -293,7 +293,7 @@ class BackupWriter:
         while run := mergeable(self._listing.segments):
             first, last = run[0].first, run[-1].last
             try:
-                place = self._places.get(first) or self._reader.place_before(first)
+                place = self._places.get(first) or self._reader.boundary_before(first)
             except Removed:
                 return
             if place.position != first - 1 or short_hash(place.hash) != run[0].before:
@@ -390,12 +390,12 @@ def mergeable(segments: Sequence[Segment]) -> list[Segment]:
     return []
 
 
-def put_json(target: SealedTarget, name: str, content: object) -> None:
+def put_json(target: EncryptingTarget, name: str, content: object) -> None:
     """Write an object as indented JSON. Raise BackupError on failure."""
     target.put(name, [msgspec.json.format(msgspec.json.encode(content))])
 
 
-def read_mark(target: SealedTarget) -> Mark | None:
+def read_mark(target: EncryptingTarget) -> Mark | None:
     """Return the target's backup marker, or None if the target is empty.
 
     Raises:
@@ -409,7 +409,7 @@ def read_mark(target: SealedTarget) -> Mark | None:
     return _decode_mark(target)
 
 
-def _decode_mark(target: SealedTarget) -> Mark:
+def _decode_mark(target: EncryptingTarget) -> Mark:
     try:
         mark = msgspec.json.decode(target.read(MARK), type=Mark)
     except (msgspec.MsgspecError, UnicodeDecodeError) as error:

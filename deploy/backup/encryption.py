@@ -128,7 +128,7 @@ class _Writer:
         """Do nothing: the owner of the stream closes it."""
 
 
-class SealedTarget:
+class EncryptingTarget:
     """A backup target that encrypts objects on upload and decrypts them on download.
 
     Args:

@@ -30,7 +30,7 @@ _ATTEMPTS = 20
 _ATTEMPT_SECONDS = 0.05
 
 
-class Place(NamedTuple):
+class RecordBoundary(NamedTuple):
     """A point between two records of the event log.
 
     Attributes:
@@ -47,14 +47,14 @@ class Place(NamedTuple):
     lsn: int
 
 
-class Found(NamedTuple):
+class LocatedRecord(NamedTuple):
     """An event log record and the boundary just after it (`place`).
 
     `is_whole` is False if the record's event continues in the next record.
     """
 
     record: Record
-    place: Place
+    place: RecordBoundary
     is_whole: bool
 
 
@@ -75,7 +75,7 @@ class JournalReader:
         """Return the oldest position that the journal retains."""
         return self._segments(only_first=True)[0].next_position
 
-    def place_before(self, position: int) -> Place:
+    def boundary_before(self, position: int) -> RecordBoundary:
         """Return the last record boundary before the event at `position`.
 
         Earlier events that share a record with that event may follow the boundary. If the journal ends before
@@ -93,7 +93,7 @@ class JournalReader:
             # Skip segments whose header has no starting LSN (older format).
             if header.next_position <= position and not header.open_part and header.lsn:
                 begin = header
-        place = Place(
+        place = RecordBoundary(
             begin.sequence, 0, begin.next_position - 1, begin.previous_ts, begin.previous_hash, begin.lsn or FIRST_LSN
         )
         for found in self.read(place):
@@ -103,7 +103,7 @@ class JournalReader:
                 place = found.place
         return place
 
-    def read(self, place: Place) -> Iterator[Found]:
+    def read(self, place: RecordBoundary) -> Iterator[LocatedRecord]:
         """Yield the records from `place` to the current end of the log. The last event may be incomplete.
 
         Raises:
@@ -132,7 +132,7 @@ class JournalReader:
                 if is_whole:
                     position += count if record.kind == KIND_EVENTS else 1
                     commit_ts = decode_event_head(body).commit_ts
-                yield Found(record, Place(sequence, offset, position, commit_ts, previous, lsn), is_whole)
+                yield LocatedRecord(record, RecordBoundary(sequence, offset, position, commit_ts, previous, lsn), is_whole)
             if is_newest:
                 return
             sequence, offset = sequence + 1, 0

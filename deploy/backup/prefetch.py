@@ -14,14 +14,14 @@ from pathlib import Path
 import msgspec
 
 from deploy.backup.create import CHUNK_BYTES, Manifest, manifest_of
-from deploy.backup.encryption import SealedTarget, anonymous_file
+from deploy.backup.encryption import EncryptingTarget, anonymous_file
 from deploy.backup.listing import Base
 from journal.errors import CorruptData
 
 AHEAD_MAX = 3
 
 
-def fetched(target: SealedTarget, names: Sequence[str], folder: Path | None = None) -> Generator[Path]:
+def prefetch_objects(target: EncryptingTarget, names: Sequence[str], folder: Path | None = None) -> Generator[Path]:
     """Download objects and yield their temporary files in order, without decrypting them.
 
     Each file is valid until the next one is requested, and is read with `EncryptingTarget.content`. The caller must
@@ -55,7 +55,7 @@ def fetched(target: SealedTarget, names: Sequence[str], folder: Path | None = No
             stack.close()
 
 
-def read_base(target: SealedTarget, base: Base, into: Path | None, progress: Callable[[str, int, int], None]) -> None:
+def read_base(target: EncryptingTarget, base: Base, into: Path | None, progress: Callable[[str, int, int], None]) -> None:
     """Verify a base snapshot's files against their checksums, and write them to `into` unless that is None.
 
     Args:
@@ -74,7 +74,7 @@ def read_base(target: SealedTarget, base: Base, into: Path | None, progress: Cal
         raise CorruptData(f"{target}/{base.manifest} is damaged: checksum mismatch or invalid file name")
     names = [base.file_name(file.name) for file in files]
     done, total = 0, sum([file.byte_count for file in files])
-    with closing(fetched(target, names, into)) as copies:
+    with closing(prefetch_objects(target, names, into)) as copies:
         for name, file, copy in zip(names, files, copies, strict=True):
             digest = hashlib.sha256()
             path = Path(os.devnull) if into is None else into / file.name

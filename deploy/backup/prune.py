@@ -9,9 +9,9 @@ from itertools import pairwise
 from typing import BinaryIO, NamedTuple
 
 from deploy.backup.create import read_mark
-from deploy.backup.encryption import SUFFIX, SealedTarget
+from deploy.backup.encryption import SUFFIX, EncryptingTarget
 from deploy.backup.listing import EVENTS, Base, Listing, Segment, begun_ns, chain_to, read_listing, short_hash
-from deploy.backup.prefetch import fetched, read_base
+from deploy.backup.prefetch import prefetch_objects, read_base
 from deploy.backup.segments import read_segment
 from deploy.backup.target import BackupError, Missing
 from journal.errors import CorruptData
@@ -31,7 +31,7 @@ class Span(NamedTuple):
     through_us: int
 
 
-def read_backup(target: SealedTarget) -> Listing:
+def read_backup(target: EncryptingTarget) -> Listing:
     """List the contents of a backup. Raise BackupError if the target holds no backup."""
     if read_mark(target) is None:
         raise BackupError(
@@ -64,7 +64,7 @@ def spans(listing: Listing) -> list[Span]:
     return found
 
 
-def verify(target: SealedTarget, progress: Callable[[str, int, int], None]) -> Listing:
+def verify(target: EncryptingTarget, progress: Callable[[str, int, int], None]) -> Listing:
     """Verify the whole backup and return its listing.
 
     Every event is checked by its record's CRC and the hash chain, and every base snapshot file by its SHA-256.
@@ -96,13 +96,13 @@ def verify(target: SealedTarget, progress: Callable[[str, int, int], None]) -> L
 
 
 def _verify_segments(
-    target: SealedTarget,
+    target: EncryptingTarget,
     segments: list[Segment],
     proven: set[str],
     progress: Callable[[str, int, int], None],
 ) -> None:
     done, total = 0, sum([segment.byte_count for segment in segments])
-    with closing(fetched(target, [segment.name for segment in segments])) as files:
+    with closing(prefetch_objects(target, [segment.name for segment in segments])) as files:
         for segment, file in zip(segments, files, strict=True):
             with target.content(segment.name, file) as stream:
                 verify_segment(segment, stream, f"{target}/{segment.name}")
@@ -127,7 +127,7 @@ def verify_segment(segment: Segment, stream: BinaryIO, name: str) -> None:
         raise CorruptData(f"{name} ends at position {position}: it is truncated or does not match its name")
 
 
-def expire(target: SealedTarget, keep_us: int) -> tuple[list[Base], list[Segment]]:
+def expire(target: EncryptingTarget, keep_us: int) -> tuple[list[Base], list[Segment]]:
     """Delete the objects that are needed only to restore to times before `keep_us`.
 
     Later restore points need the newest base snapshot at or before `keep_us` and everything after it. Without such a
@@ -158,7 +158,7 @@ def expire(target: SealedTarget, keep_us: int) -> tuple[list[Base], list[Segment
     return bases, segments
 
 
-def _remove_remains(target: SealedTarget, listing: Listing) -> None:
+def _remove_remains(target: EncryptingTarget, listing: Listing) -> None:
     """Delete the files of abandoned base snapshots."""
     old_ns = time.time_ns() - round(REMAINS_SECONDS * 1e9)
     target.remove([item.name for item in listing.remains if begun_ns(item.name) < old_ns])

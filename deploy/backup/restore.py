@@ -21,10 +21,10 @@ from typing import NamedTuple
 import msgspec
 
 from deploy.backup.create import read_mark
-from deploy.backup.encryption import SealedTarget
+from deploy.backup.encryption import EncryptingTarget
 from deploy.backup.listing import Segment, read_listing, short_hash
 from deploy.backup.planning import Plan, RestorePoint, plan
-from deploy.backup.prefetch import fetched, read_base
+from deploy.backup.prefetch import prefetch_objects, read_base
 from deploy.backup.segments import read_segment
 from deploy.backup.target import BackupError, Missing
 from deploy.config import Config
@@ -66,7 +66,7 @@ class Restored(NamedTuple):
 
 
 def restore(
-    target: SealedTarget, config: Config, restore_point: RestorePoint, *, is_recent: bool, progress: Progress
+    target: EncryptingTarget, config: Config, restore_point: RestorePoint, *, is_recent: bool, progress: Progress
 ) -> Restored:
     """Create the configured data directory from a backup, up to a restore point.
 
@@ -143,7 +143,7 @@ def _give_to_owner(directory: Path) -> None:
         os.chown(path, owner.st_uid, owner.st_gid)
 
 
-def _begin_view(target: SealedTarget, directory: Path, planned: Plan, progress: Progress) -> StorageView:
+def _begin_view(target: EncryptingTarget, directory: Path, planned: Plan, progress: Progress) -> StorageView:
     """Create the storage view from the plan's base snapshot, or an empty one if the plan has none.
 
     If the restored journal will not start at position 1, also keep a copy of the base snapshot
@@ -163,7 +163,7 @@ def _begin_view(target: SealedTarget, directory: Path, planned: Plan, progress: 
 
 
 def _read_events(
-    target: SealedTarget,
+    target: EncryptingTarget,
     config: Config,
     planned: Plan,
     restore_point: RestorePoint,
@@ -179,7 +179,7 @@ def _read_events(
     done, total = 0, sum([segment.byte_count for segment in segments])
     while segments:
         try:
-            with closing(fetched(target, [segment.name for segment in segments], Path(config.data_directory))) as files:
+            with closing(prefetch_objects(target, [segment.name for segment in segments], Path(config.data_directory))) as files:
                 for segment, file in zip(segments, files, strict=True):
                     name = f"{target}/{segment.name}"
                     with target.content(segment.name, file) as stream:

@@ -12,7 +12,7 @@ from typing import BinaryIO
 
 import msgspec
 
-from deploy.backup.journal_reader import JournalReader, Place
+from deploy.backup.journal_reader import JournalReader, RecordBoundary
 from deploy.backup.listing import Segment, short_hash
 from deploy.backup.target import BackupError
 from journal.errors import CorruptData
@@ -27,7 +27,7 @@ _NUMBER = 0
 """Segment number written to every backup segment. It seeds the record checksums."""
 
 
-def next_segment(reader: JournalReader, begin: Place, through: int | None = None) -> tuple[Segment, Place] | None:
+def next_segment(reader: JournalReader, begin: RecordBoundary, through: int | None = None) -> tuple[Segment, RecordBoundary] | None:
     """Determine the next backup segment from the complete events after `begin`.
 
     Args:
@@ -56,7 +56,7 @@ def next_segment(reader: JournalReader, begin: Place, through: int | None = None
     return segment, end
 
 
-def segment_bytes(reader: JournalReader, begin: Place, end: Place) -> Iterator[bytes]:
+def segment_bytes(reader: JournalReader, begin: RecordBoundary, end: RecordBoundary) -> Iterator[bytes]:
     """Yield the bytes of the backup segment that holds the events from `begin` to `end`, one record at a time.
 
     `next_segment` has already read these events. The journal is read a second time, so that a segment of any size can
@@ -75,7 +75,7 @@ def segment_bytes(reader: JournalReader, begin: Place, end: Place) -> Iterator[b
     raise BackupError(f"the journal changed before position {end.position} while it was read")
 
 
-def _header(begin: Place) -> bytes:
+def _header(begin: RecordBoundary) -> bytes:
     header = SegmentHeader(FORMAT_VERSION, _NUMBER, begin.position + 1, begin.commit_ts, begin.hash, 0, 0, begin.lsn)
     return encode_record(_NUMBER, KIND_HEADER, 0, 0, 0, msgspec.msgpack.encode(header))
 

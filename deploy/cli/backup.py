@@ -21,7 +21,7 @@ from deploy.cli.errors import NumberRange, explain
 
 if TYPE_CHECKING:
     from deploy.backup.create import BackupWriter
-    from deploy.backup.encryption import SealedTarget
+    from deploy.backup.encryption import EncryptingTarget
     from deploy.backup.listing import Listing
 
 logger = logging.getLogger(__name__)
@@ -59,11 +59,11 @@ _key = click.option(
 _json = click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
 
 
-def _open(address: str, recipients: tuple[str, ...] = (), key: Path | None = None) -> SealedTarget:
-    from deploy.backup.encryption import SealedTarget, read_identities
+def _open(address: str, recipients: tuple[str, ...] = (), key: Path | None = None) -> EncryptingTarget:
+    from deploy.backup.encryption import EncryptingTarget, read_identities
     from deploy.backup.target import open_target
 
-    return SealedTarget(open_target(address), recipients, read_identities(key))
+    return EncryptingTarget(open_target(address), recipients, read_identities(key))
 
 
 @contextmanager

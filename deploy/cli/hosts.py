@@ -149,7 +149,7 @@ def _run_rollout(inventory: Path, package: Path | None, yes: bool, *, upgrade: b
         if lost:
             rollout.remove_lost_member(lost)
         if changes:
-            rollout.carry_out(plans)
+            rollout.apply_plans(plans)
         if rollout.lacks_password:
             rollout.set_password()
         if changes:

@@ -4,7 +4,7 @@
                                       ──▶ base snapshot flushed ──▶ their segments removed
 
 The oldest segment is removed first. It is kept while any of its events is still needed, by the journal for transactions
-of the last few minutes or by a replication slot. `Kept.held_by` names the holder.
+of the last few minutes or by a replication slot. `RetainedEvents.held_by` names the holder.
 
 If updating the base snapshot fails, no events are removed. The update is retried later, and `boreal status` shows the
 error.
@@ -23,8 +23,8 @@ from typing import NamedTuple
 from journal.errors import BorealError, CorruptData
 from journal.feeds.catch_up import NotReady
 from journal.log.event_log import EventLog
-from journal.log.event_segments import Beginning
-from journal.runtime.compaction import Housekeeper
+from journal.log.event_segments import RetentionPoint
+from journal.runtime.compaction import LogCompactor
 from storage.base_snapshot import advance, open_base, rebuild
 from storage.view import StorageView
 
@@ -52,7 +52,7 @@ class Limits(NamedTuple):
     bytes_max: int = 0
 
 
-class Need(NamedTuple):
+class RetentionHold(NamedTuple):
     """A reason to keep old journal events, such as a replication slot.
 
     Attributes:
@@ -66,7 +66,7 @@ class Need(NamedTuple):
     commit_ts: int = 1 << 63
 
 
-class Kept(NamedTuple):
+class RetainedEvents(NamedTuple):
     """Summary of the events that a node's journal retains.
 
     Attributes:
@@ -82,8 +82,8 @@ class Kept(NamedTuple):
 
 
 def choose(
-    limits: Limits, now_us: int, begin: int, end: int, beginnings: Iterable[Beginning], needs: Iterable[Need]
-) -> tuple[Beginning | None, str]:
+    limits: Limits, now_us: int, begin: int, end: int, beginnings: Iterable[RetentionPoint], needs: Iterable[RetentionHold]
+) -> tuple[RetentionPoint | None, str]:
     """Choose the new start of the event log, so that it meets `limits` but keeps the events in `needs`.
 
     Args:
@@ -124,7 +124,7 @@ class Retention:
         limits: Limits,
         path: Path,
         log: EventLog,
-        keeper: Housekeeper,
+        keeper: LogCompactor,
         now_us: Callable[[], int],
         view: StorageView | None,
         view_retention_us: int,
@@ -144,16 +144,16 @@ class Retention:
         self._oldest = (0, 0)
 
     @property
-    def kept(self) -> Kept:
+    def kept(self) -> RetainedEvents:
         """Return a summary of the retained events, for status and metrics."""
         log = self._log
         position = log.first_position
         if position > log.position:
-            return Kept(0, 0, 0, self._held_by)
+            return RetainedEvents(0, 0, 0, self._held_by)
         # reading would force a pending large event to be written in one step
         if self._oldest[0] != position and not log.large_behind:
             self._oldest = position, next(log.read(position)).commit_ts
-        return Kept(*self._oldest, log.written_lsn - log.first_lsn, self._held_by)
+        return RetainedEvents(*self._oldest, log.written_lsn - log.first_lsn, self._held_by)
 
     async def run(self) -> None:
         """Remove old events periodically until canceled. Return immediately if there are no limits."""
@@ -186,7 +186,7 @@ class Retention:
             finally:
                 self._lent_until = time.monotonic() + LENT_SECONDS
 
-    async def _prepare(self, beginning: Beginning) -> bool:
+    async def _prepare(self, beginning: RetentionPoint) -> bool:
         """Advance the base snapshot to `beginning`. Return True if the events before it can now be removed."""
         if self._view is None:
             return True
@@ -203,17 +203,17 @@ class Retention:
             return False
         return True
 
-    def _choose(self) -> tuple[Beginning | None, str]:
+    def _choose(self) -> tuple[RetentionPoint | None, str]:
         log = self._log
-        needs = [Need("recent transactions (conflict_window_seconds)", commit_ts=self._keeper.removable_through)]
+        needs = [RetentionHold("recent transactions (conflict_window_seconds)", commit_ts=self._keeper.removable_through)]
         lsn = self._slots_lsn()
         if lsn is not None:
-            needs.append(Need("a replication slot", lsn=lsn))
+            needs.append(RetentionHold("a replication slot", lsn=lsn))
         if time.monotonic() < self._lent_until:
-            needs.append(Need("a member that is catching up from the base snapshot", lsn=log.first_lsn))
+            needs.append(RetentionHold("a member that is catching up from the base snapshot", lsn=log.first_lsn))
         return choose(self._limits, self._now_us(), log.first_lsn, log.written_lsn, log.beginnings(), needs)
 
-    async def _advance_base(self, beginning: Beginning, view: StorageView) -> None:
+    async def _advance_base(self, beginning: RetentionPoint, view: StorageView) -> None:
         """Durably apply all events before `beginning` to the base snapshot.
 
         The node's storage view is flushed first, so that its durable state is never behind the base snapshot.
@@ -229,7 +229,7 @@ class Retention:
                     f"{self._path} is at position {base.frontier.position}; the journal begins at "
                     f"{self._log.first_position}"
                 )
-            await _run_paced(advance(base, self._log.proven(), beginning.position, horizon))
+            await _run_paced(advance(base, self._log.verified_events(), beginning.position, horizon))
             await base.flush_async()
         finally:
             base.close()

@@ -68,7 +68,7 @@ def install_received_base(disk: Disk, directory: Path) -> None:
     disk.fsync_directory(str(directory))
 
 
-class FollowingView:
+class ViewConsumer:
     """Opens the storage view of a data directory and keeps it up to date with the journal.
 
     Attributes:

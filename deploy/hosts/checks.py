@@ -66,7 +66,7 @@ class Finding(msgspec.Struct, frozen=True):
     stops: bool = True
 
 
-def judge(node: Config, facts: Facts, package: Package | None, clock_ahead_seconds: float) -> list[Finding]:
+def check_host(node: Config, facts: Facts, package: Package | None, clock_ahead_seconds: float) -> list[Finding]:
     """Return the errors and warnings for a host.
 
     Args:

@@ -28,7 +28,7 @@ def authority(kept: Path, kind: str) -> Path:
     return directory
 
 
-def is_good(certificate: str, authority_certificate: str, name: str, address: str) -> bool:
+def is_certificate_current(certificate: str, authority_certificate: str, name: str, address: str) -> bool:
     """Check whether the CA issued the certificate for this name and address, and it needs no renewal yet.
 
     Both certificates are PEM text. Return False if `certificate` is "" or expires within `RENEW_DAYS` days.

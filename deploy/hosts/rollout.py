@@ -21,7 +21,7 @@ import msgspec
 
 from deploy.backup import status_file
 from deploy.hosts import credentials
-from deploy.hosts.checks import Facts, Finding, judge
+from deploy.hosts.checks import Facts, Finding, check_host
 from deploy.hosts.inventory import (
     ACCESS_DIRECTORY,
     ACCESS_FILES,
@@ -110,7 +110,7 @@ class Rollout:
         if upgrade or not all(facts.release for facts in self.facts.values()):
             self._package = describe(self._archive())
         findings = {
-            name: judge(configurations[name], facts, self._package, ahead) for name, (facts, ahead) in answers.items()
+            name: check_host(configurations[name], facts, self._package, ahead) for name, (facts, ahead) in answers.items()
         }
         for name in self._nodes.inventory.backup_hosts:
             if not self.facts[name].has_ca_certificates:
@@ -152,14 +152,14 @@ class Rollout:
             for kind in credentials.KINDS[: 1 if inventory.hosts[name].witness else 2]:
                 authority = credentials.authority(self._kept, kind)
                 present = facts.files.get(f"{SETTINGS_DIRECTORY}/{kind}/node.pem", "")
-                if not credentials.is_good(present, (authority / "ca.pem").read_text(), name, address):
+                if not credentials.is_certificate_current(present, (authority / "ca.pem").read_text(), name, address):
                     made[kind] = credentials.make(authority, name, address)
             plans.append(make(name, facts, release, inventory.files(name, self._kept.parent), made))
         return plans
 
     # ── changes ────────────────────────────────────────────────────────────────────────────────────────────────────
 
-    def carry_out(self, plans: list[Plan]) -> None:
+    def apply_plans(self, plans: list[Plan]) -> None:
         """Apply the plans.
 
         Raises:

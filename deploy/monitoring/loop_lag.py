@@ -15,7 +15,7 @@ from journal.histogram import Histogram
 INTERVAL_SECONDS = 0.25
 
 
-class LoopWaiting:
+class LoopLagMonitor:
     """Samples the lag of the running event loop between `start` and `stop`.
 
     Attributes:

@@ -34,8 +34,8 @@ from journal.histogram import Histogram
 
 if TYPE_CHECKING:
     from deploy.config import Config
-    from deploy.data.retention import Kept, Retention
-    from deploy.monitoring.loop_lag import LoopWaiting
+    from deploy.data.retention import RetainedEvents, Retention
+    from deploy.monitoring.loop_lag import LoopLagMonitor
     from frontend.gateway.node_state import Gateway
     from journal.runtime.replica import Replica
     from journal.runtime.report import MemberReport
@@ -50,7 +50,7 @@ class Node(Protocol):
     replica: Replica
     gateway: Gateway | None
     retention: Retention | None
-    loop_waiting: LoopWaiting
+    loop_waiting: LoopLagMonitor
 
     @property
     def is_ready(self) -> bool:
@@ -127,7 +127,7 @@ def _served(value: Callable[[Gateway], float]) -> Callable[[Node], float | None]
     return lambda node: None if node.gateway is None else value(node.gateway)
 
 
-def _kept(value: Callable[[Kept], float]) -> Callable[[Node], float | None]:
+def _kept(value: Callable[[RetainedEvents], float]) -> Callable[[Node], float | None]:
     """Build a metric callback that reads the journal's retention state."""
     return lambda node: None if node.retention is None else value(node.retention.kept)
 

@@ -20,7 +20,7 @@ from frontend.access.memberships import roles_of
 from frontend.session.state.clock import postgres_now
 from frontend.session.state.identity import password_expired
 from frontend.settings.settings import TOKENS_VALID_FROM
-from frontend.wire.auth.admission import ALWAYS_SCRAM, LOOPBACK_TRUST, Access
+from frontend.wire.auth.admission import ALWAYS_SCRAM, LOOPBACK_TRUST, AuthConfig
 from frontend.wire.auth.hba import FILE_BYTES_MAX, AccessRule, FaultyLine, NameMapping, parse_mappings, parse_rules
 from storage.view import StorageView
 
@@ -74,14 +74,14 @@ class CatalogRoles:
         return max([datetime.fromisoformat(timestamp).timestamp() for timestamp in timestamps], default=0.0)
 
 
-def load_access(config: Config) -> Access:
+def load_access(config: Config) -> AuthConfig:
     """Load the access rules, user name maps and token keys that the settings name.
 
     Raises:
         ConfigError: A file is unreadable or invalid, or a rule requires a file that is not configured.
     """
     if not config.hba_file:
-        return Access(_require_valid("", read_rules(config)))
+        return AuthConfig(_require_valid("", read_rules(config)))
     rules = _require_valid(f"hba_file {config.hba_file}", read_rules(config))
     for rule in rules:
         needs = (
@@ -96,7 +96,7 @@ def load_access(config: Config) -> Access:
     mappings: Sequence[NameMapping] = ()
     if config.ident_file:
         mappings = _require_valid(f"ident_file {config.ident_file}", read_mappings(config))
-    return Access(rules, mappings, _token_keys(config))
+    return AuthConfig(rules, mappings, _token_keys(config))
 
 
 def read_rules(config: Config) -> list[AccessRule | FaultyLine]:

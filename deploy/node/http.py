@@ -16,7 +16,7 @@ from frontend.access.memberships import LoggedIn
 from frontend.http.app import HttpServer, NodeState
 from frontend.http.auth import Login
 from frontend.http.streams import StreamEndpoint
-from frontend.wire.auth.admission import Admission
+from frontend.wire.auth.admission import Authenticator
 from frontend.wire.cancellation import CancelRegistry
 from frontend.wire.tls import ServerTls
 from storage.view import StorageView
@@ -30,7 +30,7 @@ class Served(NodeState, metrics.Node, Protocol):
         """Return the storage view, or None on a witness."""
 
 
-class HttpSide:
+class NodeHttpServer:
     """The node's HTTP server, with its status, metrics, admin and change stream endpoints.
 
     Args:
@@ -41,7 +41,7 @@ class HttpSide:
     def __init__(
         self,
         node: Served,
-        admission: Admission,
+        admission: Authenticator,
         control: Control,
         others: Callable[[], Collection[LoggedIn]],
         registry: CancelRegistry,

@@ -34,13 +34,13 @@ class JournalAdapter:
         self._spawn(commit())
 
     @property
-    def foresee(self) -> Foresee:
+    def predict_conflict(self) -> Foresee:
         """Return the function that checks, on this node alone, whether an open transaction already conflicts.
 
         That function returns the verdict that would abort the transaction if it committed now, or None. Do not cache
         it: catching up replaces the adjudicator.
         """
-        return self._replica.machine.adjudicator.foresee
+        return self._replica.machine.adjudicator.predict_conflict
 
     def resolve(self, txid: int, callback: Callable[[str], None]) -> None:
         """Pass a transaction's status to `callback`: committed, aborted, in progress or unknown.

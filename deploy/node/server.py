@@ -42,11 +42,11 @@ from deploy.certificates import certificate_expiry_times, make_self_signed, name
 from deploy.config import Config, ConfigError
 from deploy.data.checkpoints import Checkpoints
 from deploy.data.retention import Limits, Retention
-from deploy.data.view_consumer import BASE_NAME, FollowingView, install_received_base, mark_damaged
+from deploy.data.view_consumer import BASE_NAME, ViewConsumer, install_received_base, mark_damaged
 from deploy.data_directory import lock, make_private, refuse_unfinished
 from deploy.debug.node_state import Picture, capture_node_state
 from deploy.monitoring.diagnostics import problems_of
-from deploy.monitoring.loop_lag import LoopWaiting
+from deploy.monitoring.loop_lag import LoopLagMonitor
 from deploy.monitoring.status import NodeStatus, cluster_status, utc_text
 from deploy.node.auth_config import CatalogRoles, load_access, read_mappings, read_rules
 from deploy.node.exit_status import EXIT_AGAIN, EXIT_VIEW, exit_status
@@ -74,8 +74,8 @@ from frontend.settings.settings import with_unit
 from frontend.stream import webhooks
 from frontend.stream.retention import SlotRetention
 from frontend.stream.slots import PROGRESS_SECONDS, SLOTS_MAX
-from frontend.stream.tail import Tail
-from frontend.wire.auth.admission import Admission
+from frontend.stream.tail import JournalTailer
+from frontend.wire.auth.admission import Authenticator
 from frontend.wire.cancellation import CancelRegistry
 from frontend.wire.codec.limits import WireLimits
 from frontend.wire.listener import Listener
@@ -91,7 +91,7 @@ from storage.optimizations import ENABLED
 from storage.view import StorageView
 
 if TYPE_CHECKING:
-    from deploy.node.http import HttpSide
+    from deploy.node.http import NodeHttpServer
 
 logger = logging.getLogger(__name__)
 
@@ -136,11 +136,11 @@ class Node:
         self.view: StorageView | None = None
         self.gateway: Gateway | None = None
         self.listener: Listener | None = None
-        self.http: HttpSide | None = None
+        self.http: NodeHttpServer | None = None
         self._registry = CancelRegistry(config.node_id)
         self.retention: Retention | None = None
         self.reads: StrongReads = LocalReads()
-        self.loop_waiting = LoopWaiting()
+        self.loop_waiting = LoopLagMonitor()
         self._readiness: Readiness | None = None
         self._peer_tls: tuple[ssl.SSLContext, ssl.SSLContext] | tuple[None, None] = (None, None)
         self._draining = False
@@ -180,9 +180,9 @@ class Node:
         refuse_unfinished(directory)
         make_private(directory)
         install_received_base(self._environment.disk, directory)
-        following: FollowingView | None = None
+        following: ViewConsumer | None = None
         if not config.is_witness:
-            following = FollowingView(directory, config.cache_bytes)
+            following = ViewConsumer(directory, config.cache_bytes)
             self._closing.callback(following.close)
         self._peer_tls = _peer_tls(config)
         self.replica = _replica(config, self._environment, *self._peer_tls)
@@ -209,7 +209,7 @@ class Node:
             self.gateway = self._gateway(self.view)
             self.gateway.watchdog = self._watch(self.gateway.workers)
         roles = CatalogRoles(self.view) if self.view is not None else None
-        self._admission = Admission(access, roles, tls_required=config.tls_required, cluster=config.cluster)
+        self._admission = Authenticator(access, roles, tls_required=config.tls_required, cluster=config.cluster)
         self._closing.callback(self._admission.close)
         checkpoints = Checkpoints(self.view, directory) if self.view is not None else None
         control = Control(
@@ -327,7 +327,7 @@ class Node:
                 "ssl_ca_file": config.tls_client_ca_file,
             },
             workers=self._worker_pool(),
-            stream=Tail(self.replica.events, view, self.replica.applier.mark_active),
+            stream=JournalTailer(self.replica.events, view, self.replica.applier.mark_active),
             cluster=config.cluster,
             is_alone=not config.members,
         )
@@ -390,8 +390,8 @@ class Node:
             transaction_ids=self.replica.transaction_ids,
         )
         if copies.enabled:
-            large_values.guard_loop(offload=copies.offload)
-        self._closing.callback(large_values.release_loop)
+            large_values.enable_size_checks(offload=copies.offload)
+        self._closing.callback(large_values.disable_size_checks)
         return copies
 
     def _watch(self, copies: WorkerPool) -> Watchdog:
@@ -406,9 +406,9 @@ class Node:
         """Wait for the first HTTP connection, then load and start the HTTP server (`frontend.http.lazy_listener`)."""
         await lazy_listener.wait_for_first_connection(sockets)
         await _load("deploy.node.http")
-        from deploy.node.http import HttpSide
+        from deploy.node.http import NodeHttpServer
 
-        self.http = HttpSide(self, self._admission, control, self._logged_in, self._registry)
+        self.http = NodeHttpServer(self, self._admission, control, self._logged_in, self._registry)
         await self.http.start(sockets, self._tls)
 
     async def _close_http(self, sockets: list[socket.socket]) -> None:
@@ -417,7 +417,7 @@ class Node:
         for each in sockets:
             each.close()
 
-    async def _send_webhooks(self, gateway: Gateway, tail: Tail) -> None:
+    async def _send_webhooks(self, gateway: Gateway, tail: JournalTailer) -> None:
         """Wait until a webhook exists, then load and run webhook delivery."""
         while not any(slot.plugin == webhooks.PLUGIN for slot in gateway.slots.all()):  # noqa: ASYNC110 - there is no event to wait for
             await asyncio.sleep(PROGRESS_SECONDS)

@@ -29,7 +29,7 @@ _SHOWN_TYPES: dict[int, tuple[int, int]] = {
 }
 
 
-class ColumnFact(NamedTuple):
+class SystemColumn(NamedTuple):
     """A column of a system relation."""
 
     name: str
@@ -38,12 +38,12 @@ class ColumnFact(NamedTuple):
     not_null: bool
 
 
-class RelationFact(NamedTuple):
+class SystemRelation(NamedTuple):
     """A PostgreSQL system relation, as described by pg_class and pg_attribute."""
 
     oid: int
     row_type: int
-    columns: tuple[ColumnFact, ...]
+    columns: tuple[SystemColumn, ...]
 
 
 class _FactFile(NamedTuple):
@@ -68,24 +68,24 @@ def _require(name: str) -> _FactFile:
 
 
 @cache
-def catalog_relations() -> dict[str, RelationFact]:
+def catalog_relations() -> dict[str, SystemRelation]:
     """Return the relations of pg_catalog by name."""
-    found: dict[str, tuple[int, int, list[ColumnFact]]] = {}
+    found: dict[str, tuple[int, int, list[SystemColumn]]] = {}
     for name, oid, row_type, column, _, type_oid, typmod, not_null in _require("catalog_columns").rows:
         shown, modifier = _SHOWN_TYPES.get(type_oid, (type_oid, typmod))
-        found.setdefault(name, (oid, row_type, []))[2].append(ColumnFact(column, shown, modifier, not_null))
-    return {name: RelationFact(oid, row_type, tuple(columns)) for name, (oid, row_type, columns) in found.items()}
+        found.setdefault(name, (oid, row_type, []))[2].append(SystemColumn(column, shown, modifier, not_null))
+    return {name: SystemRelation(oid, row_type, tuple(columns)) for name, (oid, row_type, columns) in found.items()}
 
 
 @cache
-def information_schema_relations() -> dict[str, RelationFact]:
+def information_schema_relations() -> dict[str, SystemRelation]:
     """Return the views of information_schema by name, with domains replaced by their base types."""
     oids = {row[1]: (row[0], row[3]) for row in system_class_rows() if row[2] == INFORMATION_SCHEMA_OID}
-    found: dict[str, list[ColumnFact]] = {}
+    found: dict[str, list[SystemColumn]] = {}
     for name, column, _, type_oid, _, typmod in _require("information_schema_columns").rows:
         shown, modifier = _SHOWN_TYPES.get(type_oid, (type_oid, typmod))
-        found.setdefault(name, []).append(ColumnFact(column, shown, modifier, False))
-    return {name: RelationFact(*oids[name], tuple(columns)) for name, columns in found.items()}
+        found.setdefault(name, []).append(SystemColumn(column, shown, modifier, False))
+    return {name: SystemRelation(*oids[name], tuple(columns)) for name, columns in found.items()}
 
 
 @cache

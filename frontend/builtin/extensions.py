@@ -59,7 +59,7 @@ class ExtensionCast(NamedTuple):
     function: str = ""
 
 
-class ExtensionFact(NamedTuple):
+class AvailableExtension(NamedTuple):
     """An extension that can be installed.
 
     `release` is the default_version of its control file. `schema` is the schema that it must be installed in, or None
@@ -343,29 +343,29 @@ _UNACCENT = (
 EXTENSIONS = {
     fact.name: fact
     for fact in (
-        ExtensionFact("btree_gin", "1.3", "support for indexing common datatypes in GIN"),
-        ExtensionFact("btree_gist", "1.7", "support for indexing common datatypes in GiST"),
-        ExtensionFact(
+        AvailableExtension("btree_gin", "1.3", "support for indexing common datatypes in GIN"),
+        AvailableExtension("btree_gist", "1.7", "support for indexing common datatypes in GiST"),
+        AvailableExtension(
             "citext", "1.6", "data type for case-insensitive character strings", _CITEXT, _CITEXT_OPERATORS,
             types=(("citext", CITEXT_OID),), casts=_CITEXT_CASTS,
         ),
-        ExtensionFact(
+        AvailableExtension(
             "hstore", "1.8", "data type for storing sets of (key, value) pairs", _HSTORE, _HSTORE_OPERATORS,
             types=(("hstore", HSTORE_OID),), casts=_HSTORE_CASTS,
         ),
-        ExtensionFact(
+        AvailableExtension(
             "pg_trgm", "1.6", "text similarity measurement and index searching based on trigrams", _PG_TRGM,
             _PG_TRGM_OPERATORS, operator_classes=("gin_trgm_ops",),
         ),
-        ExtensionFact(
+        AvailableExtension(
             "pg_stat_statements", "1.10", "track planning and execution statistics of all SQL statements executed",
             _STATEMENTS,
             views=(("pg_stat_statements", "SELECT * FROM pg_stat_statements(true)"),),
         ),
-        ExtensionFact("pgcrypto", "1.3", "cryptographic functions", _PGCRYPTO),
-        ExtensionFact("plpgsql", "1.0", "PL/pgSQL procedural language", relocatable=False, schema="pg_catalog"),
-        ExtensionFact("unaccent", "1.1", "text search dictionary that removes accents", _UNACCENT),
-        ExtensionFact("uuid-ossp", "1.1", "generate universally unique identifiers (UUIDs)", _UUID_OSSP),
+        AvailableExtension("pgcrypto", "1.3", "cryptographic functions", _PGCRYPTO),
+        AvailableExtension("plpgsql", "1.0", "PL/pgSQL procedural language", relocatable=False, schema="pg_catalog"),
+        AvailableExtension("unaccent", "1.1", "text search dictionary that removes accents", _UNACCENT),
+        AvailableExtension("uuid-ossp", "1.1", "generate universally unique identifiers (UUIDs)", _UUID_OSSP),
     )
 }  # fmt: skip
 """Available extensions by name.

@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import NamedTuple
 
 
-class LaterFunction(NamedTuple):
+class NewerFunction(NamedTuple):
     """A strict, non-variadic scalar function from a newer PostgreSQL release.
 
     Attributes:
@@ -31,31 +31,31 @@ class LaterFunction(NamedTuple):
 
 
 LATER_FUNCTIONS = (
-    LaterFunction(17, 6330, "to_bin(int4)", "text"),
-    LaterFunction(17, 6331, "to_bin(int8)", "text"),
-    LaterFunction(17, 6332, "to_oct(int4)", "text"),
-    LaterFunction(17, 6333, "to_oct(int8)", "text"),
-    LaterFunction(17, 6339, "random(int4,int4)", "int4", "v", ("min", "max")),
-    LaterFunction(17, 6340, "random(int8,int8)", "int8", "v", ("min", "max")),
-    LaterFunction(17, 6341, "random(numeric,numeric)", "numeric", "v", ("min", "max")),
-    LaterFunction(17, 6342, "uuid_extract_timestamp(uuid)", "timestamptz"),
-    LaterFunction(17, 6343, "uuid_extract_version(uuid)", "int2"),
-    LaterFunction(
+    NewerFunction(17, 6330, "to_bin(int4)", "text"),
+    NewerFunction(17, 6331, "to_bin(int8)", "text"),
+    NewerFunction(17, 6332, "to_oct(int4)", "text"),
+    NewerFunction(17, 6333, "to_oct(int8)", "text"),
+    NewerFunction(17, 6339, "random(int4,int4)", "int4", "v", ("min", "max")),
+    NewerFunction(17, 6340, "random(int8,int8)", "int8", "v", ("min", "max")),
+    NewerFunction(17, 6341, "random(numeric,numeric)", "numeric", "v", ("min", "max")),
+    NewerFunction(17, 6342, "uuid_extract_timestamp(uuid)", "timestamptz"),
+    NewerFunction(17, 6343, "uuid_extract_version(uuid)", "int2"),
+    NewerFunction(
         17, 15510, "pg_logical_emit_message(bool,text,text,bool)", "pg_lsn", "v",
         ("transactional", "prefix", "message", "flush"),
     ),
-    LaterFunction(
+    NewerFunction(
         17, 15511, "pg_logical_emit_message(bool,text,bytea,bool)", "pg_lsn", "v",
         ("transactional", "prefix", "message", "flush"),
     ),
-    LaterFunction(18, 6364, "crc32(bytea)", "int8"),
-    LaterFunction(18, 6381, "array_reverse(anyarray)", "anyarray"),
-    LaterFunction(18, 6382, "reverse(bytea)", "bytea"),
-    LaterFunction(18, 6388, "array_sort(anyarray)", "anyarray"),
-    LaterFunction(18, 6389, "array_sort(anyarray,bool)", "anyarray", "i", ("array", "descending")),
-    LaterFunction(18, 6390, "array_sort(anyarray,bool,bool)", "anyarray", "i", ("array", "descending", "nulls_first")),
-    LaterFunction(18, 6412, "casefold(text)", "text"),
-    LaterFunction(18, 6428, "uuidv4()", "uuid", "v"),
-    LaterFunction(18, 6429, "uuidv7()", "uuid", "v"),
-    LaterFunction(18, 6430, "uuidv7(interval)", "uuid", "v", ("shift",)),
+    NewerFunction(18, 6364, "crc32(bytea)", "int8"),
+    NewerFunction(18, 6381, "array_reverse(anyarray)", "anyarray"),
+    NewerFunction(18, 6382, "reverse(bytea)", "bytea"),
+    NewerFunction(18, 6388, "array_sort(anyarray)", "anyarray"),
+    NewerFunction(18, 6389, "array_sort(anyarray,bool)", "anyarray", "i", ("array", "descending")),
+    NewerFunction(18, 6390, "array_sort(anyarray,bool,bool)", "anyarray", "i", ("array", "descending", "nulls_first")),
+    NewerFunction(18, 6412, "casefold(text)", "text"),
+    NewerFunction(18, 6428, "uuidv4()", "uuid", "v"),
+    NewerFunction(18, 6429, "uuidv7()", "uuid", "v"),
+    NewerFunction(18, 6430, "uuidv7(interval)", "uuid", "v", ("shift",)),
 )  # fmt: skip

@@ -186,7 +186,7 @@ QUALIFIED_PROCS = (
 
 
 @cache
-def later_procs() -> tuple[Proc, ...]:
+def newer_procs() -> tuple[Proc, ...]:
     """Return the pg_proc entries of functions added after PostgreSQL 16."""
     types = {name: oid for oid, name in _type_names().items()}
     procs = []
@@ -268,7 +268,7 @@ def _procs() -> tuple[dict[int, Proc], dict[str, list[Proc]]]:
     by_name: dict[str, list[Proc]] = {}
     for proc in (
         *_rows("pg_proc.json", Proc),
-        *later_procs(),
+        *newer_procs(),
         *QUALIFIED_PROCS,
         *chain.from_iterable(extension_procs().values()),
     ):

@@ -4,7 +4,7 @@
     check_numeric_size(digits)      the same for a number, whose arithmetic is quadratic in its length
 
 On the event loop, a value above the limit offloads the statement: it continues from that call in a forked worker. The
-checks do nothing in a forked worker, in a separate thread or tool, or if `guard_loop` has not been called.
+checks do nothing in a forked worker, in a separate thread or tool, or if `enable_size_checks` has not been called.
 
 A signal handler cannot interrupt C code, and most work on a large value is a single C call (`'x' * 900_000_000`, md5,
 json, int → str). The size is therefore checked before the call, not while it runs.
@@ -96,7 +96,7 @@ def raising_if_too_large() -> Iterator[None]:
         _raises_if_too_large.reset(before)
 
 
-def guard_loop(bytes_max: int = VALUE_BYTES_MAX, offload: Callable[[FrameType], None] | None = None) -> None:
+def enable_size_checks(bytes_max: int = VALUE_BYTES_MAX, offload: Callable[[FrameType], None] | None = None) -> None:
     """Enable size checks in this process, whose event loop serves all sessions.
 
     Args:
@@ -108,7 +108,7 @@ def guard_loop(bytes_max: int = VALUE_BYTES_MAX, offload: Callable[[FrameType], 
     _bytes_max, _offload = bytes_max, offload
 
 
-def release_loop() -> None:
+def disable_size_checks() -> None:
     """Disable size checks in this process. A forked worker calls this on startup, as it serves no other session."""
     global _bytes_max, _offload
     _bytes_max, _offload = sys.maxsize, None

@@ -17,7 +17,7 @@ ROW_ENCODER_FILE = "<row encoder "
 """The prefix of the file name (`co_filename`) of generated row encoders."""
 
 
-class Functions(dict[int, CodeType]):
+class FunctionSet(dict[int, CodeType]):
     """A set of functions, looked up by `id(frame.f_code)`.
 
     Lookup is by identity for speed: a deeply nested statement has ten thousand stack frames, and a set of code objects
@@ -30,32 +30,32 @@ class Functions(dict[int, CodeType]):
             self[id(function.__code__)] = function.__code__
 
 
-INLINE_ENTRY_POINTS = Functions()
+INLINE_ENTRY_POINTS = FunctionSet()
 """Methods that run a statement inline, without a task.
 
 Their `self.session` must be the statement's session, and their callers must catch `Offloaded`.
 """
 
-INLINE_EXECUTORS = Functions()
+INLINE_EXECUTORS = FunctionSet()
 """Functions that `INLINE_ENTRY_POINTS` call to execute the statement, in addition to compiled plans and row encoders.
 
 No other function that the entry points call can be offloaded.
 """
 
 
-OPTIONAL = Functions()
+OPTIONAL = FunctionSet()
 """Functions whose work is optional: they catch `ValueTooLarge` from everything they call, and skip the work."""
 
-PLANNING = Functions()
+PLANNING = FunctionSet()
 """Functions that parse statements or parameters, or build plans. Those that read the catalog take a `context`."""
 
-SUSPENDABLE = Functions()
+SUSPENDABLE = FunctionSet()
 """Functions that may be suspended while other sessions run.
 
 They either build plans that are revalidated before use, or change only their own transaction.
 """
 
-SHARED_CACHE_BUILDERS = Functions()
+SHARED_CACHE_BUILDERS = FunctionSet()
 """Functions that fill caches shared by all sessions of the node.
 
 They are preempted and resumed in the node instead of being offloaded: a result built in a forked worker is lost when

@@ -329,7 +329,7 @@ class LockRow(NamedTuple):
     transactionid: int | None = None
 
 
-class Control(NamedTuple):
+class JournalControlData(NamedTuple):
     """The identity and end position of a node's journal.
 
     Attributes:
@@ -481,7 +481,7 @@ class SystemInformation(Protocol):
     def transaction_status(self, txid: int) -> Generator[float, None, str]:
         """Return "committed", "aborted", "in progress", or "unknown" for a transaction, yielding seconds to wait."""
 
-    def control(self) -> Control:
+    def control(self) -> JournalControlData:
         """Return the identity and end position of this node's journal."""
 
     def oldest_position(self) -> int:

@@ -36,7 +36,7 @@ class LockKey(NamedTuple):
     objsubid: int
 
 
-class Ticket:
+class AdvisoryLockRequest:
     """A ticket: one session's request for an advisory lock, granted or waiting.
 
     Attributes:
@@ -63,24 +63,24 @@ class Ticket:
         self.on_lost: Callable[[], object] = lambda: None
 
 
-class Queues:
+class AdvisoryLockQueues:
     """The first-come, first-served request queues of all advisory locks known to a node."""
 
     def __init__(self) -> None:
-        self._queues: dict[LockKey, list[Ticket]] = {}
+        self._queues: dict[LockKey, list[AdvisoryLockRequest]] = {}
 
-    def __iter__(self) -> Iterator[Ticket]:
+    def __iter__(self) -> Iterator[AdvisoryLockRequest]:
         for queue in self._queues.values():
             yield from queue
 
     def __bool__(self) -> bool:
         return bool(self._queues)
 
-    def add(self, ticket: Ticket) -> None:
+    def add(self, ticket: AdvisoryLockRequest) -> None:
         """Append the lock request to the queue of its lock."""
         self._queues.setdefault(ticket.key, []).append(ticket)
 
-    def remove(self, ticket: Ticket) -> None:
+    def remove(self, ticket: AdvisoryLockRequest) -> None:
         """Remove the lock request, and call `on_granted` on each later request in its queue that is not blocked."""
         queue = self._queues[ticket.key]
         place = queue.index(ticket)
@@ -91,7 +91,7 @@ class Queues:
             if not self.blockers(other):
                 other.on_granted()
 
-    def blockers(self, ticket: Ticket) -> list[Ticket]:
+    def blockers(self, ticket: AdvisoryLockRequest) -> list[AdvisoryLockRequest]:
         """Return the earlier lock requests that conflict with `ticket`; an empty list means it is granted.
 
         For a request that is not queued yet, return the requests that would block it.
@@ -104,17 +104,17 @@ class Queues:
                 found.append(other)
         return found
 
-    def deadlock_cycle(self, start: Ticket) -> list[Ticket]:
+    def deadlock_cycle(self, start: AdvisoryLockRequest) -> list[AdvisoryLockRequest]:
         """Return the deadlock cycle that queuing `start` has completed, or an empty list if there is none.
 
         Each lock request in the result waits for the session of the next one. A waiting session requests no further
         locks, so the session that queues last sees the whole cycle and no other session needs to check.
         """
-        newest: dict[int, Ticket] = {}
+        newest: dict[int, AdvisoryLockRequest] = {}
         for ticket in self:
             if (known := newest.get(ticket.process_id)) is None or known.number < ticket.number:
                 newest[ticket.process_id] = ticket
-        came_from: dict[Ticket, Ticket] = {}
+        came_from: dict[AdvisoryLockRequest, AdvisoryLockRequest] = {}
         todo = [start]
         while todo:
             ticket = todo.pop()
@@ -141,21 +141,21 @@ class AdvisoryLocks:
     def __init__(self, node_id: int, next_number: Callable[[], int]) -> None:
         self.node_id = node_id
         self._next_number = next_number
-        self._queues = Queues()
+        self._queues = AdvisoryLockQueues()
 
-    def ticket(self, key: LockKey, process_id: int, *, is_shared: bool) -> Ticket:
+    def ticket(self, key: LockKey, process_id: int, *, is_shared: bool) -> AdvisoryLockRequest:
         """Create a lock request for a session of this node without queuing it."""
-        return Ticket(self._next_number(), key, self.node_id, process_id, is_shared, time.time_ns() // 1000)
+        return AdvisoryLockRequest(self._next_number(), key, self.node_id, process_id, is_shared, time.time_ns() // 1000)
 
-    def queues(self) -> Queues:
+    def queues(self) -> AdvisoryLockQueues:
         """Return the queues of all locks, as currently known to this node."""
         return self._queues
 
-    def would_wait(self, ticket: Ticket) -> bool:
+    def would_wait(self, ticket: AdvisoryLockRequest) -> bool:
         """Check whether another session's request blocks this lock request, or would if it were queued now."""
         return bool(self._queues.blockers(ticket))
 
-    def enter(self, ticket: Ticket, done: Done) -> None:
+    def enter(self, ticket: AdvisoryLockRequest, done: Done) -> None:
         """Queue the lock request, then call `done` with a committed verdict, or with the error that prevented it.
 
         A queued request is not necessarily granted.
@@ -163,7 +163,7 @@ class AdvisoryLocks:
         self._queues.add(ticket)
         done(COMMITTED)
 
-    def leave(self, ticket: Ticket, done: Done) -> None:
+    def leave(self, ticket: AdvisoryLockRequest, done: Done) -> None:
         """Release the lock or withdraw the request, then call `done` once other sessions can see that.
 
         This never fails.

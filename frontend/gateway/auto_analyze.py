@@ -64,7 +64,7 @@ class AutoAnalyze:
         if self._work is None:
             tables = list(self._view.catalogs.tables())
             self._statistics.forget({table.storage for table in tables})
-            due = [table for table in tables if self._statistics.is_due(table)]
+            due = [table for table in tables if self._statistics.needs_auto_analyze(table)]
             seen, self._busy_tables = self._busy_tables, {}
             due = [table for table in due if self._is_idle(table, *seen.get(table.storage, (-1, 0, 0)))]
             if due:

@@ -31,7 +31,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 import msgspec
 
-from frontend.gateway.advisory_locks import COMMITTED, AdvisoryLocks, Done, LockKey, Queues, Ticket
+from frontend.gateway.advisory_locks import COMMITTED, AdvisoryLocks, Done, LockKey, AdvisoryLockQueues, AdvisoryLockRequest
 from frontend.transaction.commit_errors import refusal
 from frontend.transaction.proposer import Proposer
 from journal.event import Lock, LockStrength, Proposal, Verdict, Write, WriteKind
@@ -61,7 +61,7 @@ _EXCLUSIVE = int(LockStrength.EXCLUSIVE)
 logger = logging.getLogger(__name__)
 
 
-class Entry(NamedTuple):
+class LockRequestRow(NamedTuple):
     """The stored value of the row that represents one advisory lock request in the journal."""
 
     node: int
@@ -71,7 +71,7 @@ class Entry(NamedTuple):
 
 
 _encode = msgspec.msgpack.Encoder().encode
-_decode = msgspec.msgpack.Decoder(Entry).decode
+_decode = msgspec.msgpack.Decoder(LockRequestRow).decode
 
 
 class _Heartbeat(NamedTuple):
@@ -81,19 +81,19 @@ class _Heartbeat(NamedTuple):
     seen_at: float
 
 
-def _row_key(ticket: Ticket) -> bytes:
+def _row_key(ticket: AdvisoryLockRequest) -> bytes:
     return _TICKETS + _KEY.pack(*ticket.key, ticket.number)
 
 
-def _ticket_of(key: bytes, value: bytes, commit_ts: int) -> Ticket:
+def _ticket_of(key: bytes, value: bytes, commit_ts: int) -> AdvisoryLockRequest:
     *lock, number = _KEY.unpack_from(key, keys.PREFIX_LENGTH)
     node, process_id, is_shared, entered_us = _decode(value)
-    ticket = Ticket(number, LockKey(*lock), node, process_id, is_shared, entered_us)
+    ticket = AdvisoryLockRequest(number, LockKey(*lock), node, process_id, is_shared, entered_us)
     ticket.version = commit_ts
     return ticket
 
 
-class JournalledLocks(AdvisoryLocks):
+class ClusterAdvisoryLocks(AdvisoryLocks):
     """A cluster-wide advisory lock manager that commits each lock request (ticket) as a row through the journal.
 
     Args:
@@ -113,9 +113,9 @@ class JournalledLocks(AdvisoryLocks):
         self._view = view
         self._journal = journal
         self._monotonic = monotonic
-        self._own: dict[int, Ticket] = {}  # tickets of this node's sessions, by number
+        self._own: dict[int, AdvisoryLockRequest] = {}  # tickets of this node's sessions, by number
         self._leaving: set[int] = set()  # released tickets whose deletion is not committed yet
-        self._known: dict[int, Ticket] = {}  # all queued tickets, while the queues are tracked
+        self._known: dict[int, AdvisoryLockRequest] = {}  # all queued tickets, while the queues are tracked
         self._is_following = False
         self._heartbeats: dict[int, _Heartbeat] = {}  # by id of the other node
         self._alive_at = 0.0  # send time of this node's latest committed heartbeat or ticket
@@ -124,7 +124,7 @@ class JournalledLocks(AdvisoryLocks):
 
     # ── the queues ─────────────────────────────────────────────────────────────────────────────────────────────────
 
-    def queues(self) -> Queues:
+    def queues(self) -> AdvisoryLockQueues:
         """Return the request queues of all advisory locks in the cluster.
 
         They are kept in memory while this node has, or recently had, requests of its own. Otherwise they are read from
@@ -132,12 +132,12 @@ class JournalledLocks(AdvisoryLocks):
         """
         if self._is_following:
             return self._queues
-        queues = Queues()
+        queues = AdvisoryLockQueues()
         for ticket in self._stored():
             queues.add(ticket)
         return queues
 
-    def _stored(self) -> list[Ticket]:
+    def _stored(self) -> list[AdvisoryLockRequest]:
         """Return all tickets in the storage view, in commit order."""
         view = self._view
         scan = view.store.scan(_TICKETS, keys.successor(_TICKETS), view.snapshot)
@@ -153,7 +153,7 @@ class JournalledLocks(AdvisoryLocks):
         """Load the queues and keep them up to date from applied events."""
         if self._is_following:
             return
-        self._queues = Queues()
+        self._queues = AdvisoryLockQueues()
         self._known = {}
         for ticket in self._stored():
             self._known[ticket.number] = ticket
@@ -188,11 +188,11 @@ class JournalledLocks(AdvisoryLocks):
 
     # ── sessions ───────────────────────────────────────────────────────────────────────────────────────────────────
 
-    def would_wait(self, ticket: Ticket) -> bool:
+    def would_wait(self, ticket: AdvisoryLockRequest) -> bool:
         """Check whether another session's request blocks this lock request, ignoring those this node is deleting."""
         return any(other.number not in self._leaving for other in self.queues().blockers(ticket))
 
-    def enter(self, ticket: Ticket, done: Done) -> None:
+    def enter(self, ticket: AdvisoryLockRequest, done: Done) -> None:
         """Queue a lock request by committing its row; call `done` with the verdict, or an error if the commit
         failed.
         """
@@ -201,7 +201,7 @@ class JournalledLocks(AdvisoryLocks):
             self._alive_at = self._heartbeat_at = sent_at
         self._follow()
         self._own[ticket.number] = ticket
-        entry = Entry(self.node_id, ticket.process_id, ticket.is_shared, ticket.entered_us)
+        entry = LockRequestRow(self.node_id, ticket.process_id, ticket.is_shared, ticket.entered_us)
 
         def decided(verdict: Verdict) -> None:
             if verdict.committed:
@@ -213,14 +213,14 @@ class JournalledLocks(AdvisoryLocks):
 
         self._propose([(_row_key(ticket), _encode(entry), _INSERT)], decided, number=ticket.number)
 
-    def leave(self, ticket: Ticket, done: Done) -> None:
+    def leave(self, ticket: AdvisoryLockRequest, done: Done) -> None:
         """Release or withdraw a lock request by deleting its row, then call `done`. `maintain` retries on failure."""
         if self._own.pop(ticket.number, None) is None:
             done(COMMITTED)  # the ticket was already revoked
             return
         self._remove(ticket, done)
 
-    def _remove(self, ticket: Ticket, done: Done) -> None:
+    def _remove(self, ticket: AdvisoryLockRequest, done: Done) -> None:
         self._leaving.add(ticket.number)
 
         def decided(verdict: Verdict) -> None:
@@ -259,7 +259,7 @@ class JournalledLocks(AdvisoryLocks):
                 self._renew(now)
         elif self._is_following and not self._leaving and now - self._entered_at > FOLLOWING_SECONDS:
             self._stop_following()
-        others: defaultdict[int, list[Ticket]] = defaultdict(list)
+        others: defaultdict[int, list[AdvisoryLockRequest]] = defaultdict(list)
         for ticket in list(self.queues()):
             if ticket.node != self.node_id:
                 others[ticket.node].append(ticket)
@@ -289,7 +289,7 @@ class JournalledLocks(AdvisoryLocks):
             del self._own[ticket.number]
             ticket.on_lost()
 
-    def _watch(self, node: int, tickets: list[Ticket], now: float) -> None:
+    def _watch(self, node: int, tickets: list[AdvisoryLockRequest], now: float) -> None:
         """Revoke another node's tickets if it has committed no heartbeat or ticket for `GONE_SECONDS`."""
         view = self._view
         key = _HEARTBEATS + _NODE.pack(node)

@@ -35,7 +35,7 @@ _encode = msgspec.msgpack.Encoder().encode
 _decode = msgspec.msgpack.Decoder(list[int]).decode
 
 
-class Presence:
+class DatabaseUsage:
     """Publishes through the journal which databases have sessions on this node, and reads the same for other nodes.
 
     A single-node cluster knows all of its sessions and publishes nothing.

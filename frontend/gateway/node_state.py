@@ -21,8 +21,8 @@ from frontend.evaluation.context import Context
 from frontend.evaluation.safepoints import PLANNING
 from frontend.evaluation.strong_reads import LocalReads, StrongReads
 from frontend.gateway.advisory_locks import AdvisoryLocks
-from frontend.gateway.cluster_locks import JournalledLocks
-from frontend.gateway.database_usage import Presence
+from frontend.gateway.cluster_locks import ClusterAdvisoryLocks
+from frontend.gateway.database_usage import DatabaseUsage
 from frontend.gateway.index_builds import IndexBuilds
 from frontend.gateway.notifications import Notifications
 from frontend.gateway.plan_cache import NO_ARGUMENTS, PLANS_MAX, Arguments, BoundedCache, LiftedPlan, PlannedStatement
@@ -47,8 +47,8 @@ from frontend.sql.planner.optimizer import plan
 from frontend.sql.planner.statistics import Statistics
 from frontend.sql.system_catalog import registry as system_registry
 from frontend.stream.slots import Slots
-from frontend.stream.tail import Tail
-from frontend.transaction.conflict_log import Conflicts
+from frontend.stream.tail import JournalTailer
+from frontend.transaction.conflict_log import ConflictLog
 from frontend.transaction.locks import LockTable
 from frontend.transaction.proposer import Proposer
 from frontend.transaction.transaction import Transaction
@@ -119,7 +119,7 @@ class Journal(Proposer, Protocol):
         """
 
     @property
-    def foresee(self) -> Foresee:
+    def predict_conflict(self) -> Foresee:
         """Return a function that predicts, from this node's adjudicator state, whether a transaction would conflict.
 
         The function returns the rejecting verdict, or None if no conflict is known. Do not cache it: catching up
@@ -164,7 +164,7 @@ class PlanningContext(Context, Protocol):
         """Check whether the snapshot, and thus the schema, is fixed, so that planning can be preempted."""
 
     @property
-    def reads_past(self) -> bool:
+    def reads_history(self) -> bool:
         """Check whether the transaction reads at a client-chosen timestamp, which needs extra privileges."""
 
 
@@ -265,7 +265,7 @@ class Gateway:
         monotonic: Callable[[], float] = time.monotonic,
         workers: WorkerPool | None = None,
         facts: Mapping[str, str] = MappingProxyType({}),
-        stream: Tail | None = None,
+        stream: JournalTailer | None = None,
         cluster: str = "",
         is_alone: bool = True,
     ) -> None:
@@ -284,7 +284,7 @@ class Gateway:
         self.sessions: set[OpenSession] = set()
         self.http_streams: dict[int, HttpStream] = {}  # by process id
         self.row_locks = LockTable()
-        self.conflicts = Conflicts()
+        self.conflicts = ConflictLog()
         self.commits = Histogram()
         self.counts: dict[int, DatabaseCounts] = {}
         self.workers = workers or WorkerPool()
@@ -305,10 +305,10 @@ class Gateway:
         self.locks = (
             AdvisoryLocks(node_id, next_transaction_id)
             if is_alone
-            else JournalledLocks(node_id, next_transaction_id, view, journal, monotonic)
+            else ClusterAdvisoryLocks(node_id, next_transaction_id, view, journal, monotonic)
         )
         self.index_builds = IndexBuilds(self, monotonic)
-        self.presence = Presence(node_id, next_transaction_id, view, journal, is_alone=is_alone)
+        self.presence = DatabaseUsage(node_id, next_transaction_id, view, journal, is_alone=is_alone)
         self.slot_retention: SlotRetention | None = None
         self.started_us = time.time_ns() // 1000
         # These return the current contents of pg_hba.conf and pg_ident.conf, for the system catalog.
@@ -344,7 +344,7 @@ class Gateway:
         role: int,
         search_path: tuple[str, ...],
         settings: Any,
-        is_past: bool,
+        is_historical: bool,
     ) -> int:
         """Return a number that identifies all inputs of a plan other than the SQL text, for use in cache keys.
 
@@ -359,7 +359,7 @@ class Gateway:
             catalog.version,
             authority_version,
             role,
-            is_past,
+            is_historical,
             search_path,
             settings.get("timezone"),
             settings.get("datestyle"),
@@ -487,7 +487,7 @@ class Gateway:
         refused = denial_message(context.principal, bound.required_privileges, bound.functions)
         if refused is not None:
             return PlannedStatement(bound, refuse(plan(bound, catalog, self.statistics), refused), refused)
-        snapshot = Snapshot(catalog, context.reads_past, self.view.last_known)
+        snapshot = Snapshot(catalog, context.reads_history, self.view.last_known)
         error = history_denial(context.principal, bound.required_privileges, bound.functions, snapshot)
         if error is not None:
             refusing = refuse(plan(bound, catalog, self.statistics), error.message, "42501", error.hint)

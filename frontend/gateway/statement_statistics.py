@@ -33,7 +33,7 @@ class _Key(NamedTuple):
     text: str
 
 
-class Times:
+class StatementTimings:
     """Execution time statistics of one statement, in milliseconds.
 
     Attributes:
@@ -82,8 +82,8 @@ class StatementStatistics:
     """The statement statistics of one node since its start or the last reset."""
 
     def __init__(self) -> None:
-        self._times: dict[_Key, Times] = {}
-        self._known: dict[tuple[int, int], dict[str, Times]] = {}
+        self._times: dict[_Key, StatementTimings] = {}
+        self._known: dict[tuple[int, int], dict[str, StatementTimings]] = {}
 
     def add(self, role: int, database: int, sql: str, seconds: float) -> None:
         """Record one execution of a statement."""
@@ -92,7 +92,7 @@ class StatementStatistics:
         if len(times.latest) >= LATEST_MAX:
             times.gather()
 
-    def times(self, role: int, database: int, sql: str) -> Times:
+    def times(self, role: int, database: int, sql: str) -> StatementTimings:
         """Return the entry for a statement.
 
         The result is cached by SQL text, because fingerprinting takes longer than running a short statement.
@@ -107,14 +107,14 @@ class StatementStatistics:
                 known[sql] = times
         return times
 
-    def _times_of(self, role: int, database: int, sql: str) -> Times:
+    def _times_of(self, role: int, database: int, sql: str) -> StatementTimings:
         text = fingerprint(sql)[0]
         key = _Key(role, database, text)
         times = self._times.get(key)
         if times is None:
             if len(self._times) >= STATEMENTS_MAX:
                 self._evict()
-            times = Times(normalized(sql, text))
+            times = StatementTimings(normalized(sql, text))
             # To bound memory, long texts are truncated, and those with the same prefix share an entry.
             times = self._times.setdefault(key._replace(text=times.text) if len(text) > len(times.text) else key, times)
         return times

@@ -28,7 +28,7 @@ from prometheus_client.registry import Collector
 
 from frontend.http.auth import Login
 from frontend.http.connections import CONNECTIONS, HttpConnections
-from frontend.http.errors import Refusal
+from frontend.http.errors import HttpError
 from frontend.http.lazy_listener import BACKLOG
 from frontend.wire.tls import ServerTls
 
@@ -83,9 +83,9 @@ async def _refuse_malformed(request: web.Request, handler: Handler) -> web.Strea
     """Respond with 400 to a header or URL that handlers could neither parse nor quote in an error."""
     for name, value in request.headers.items():
         if not _is_well_formed(name.lower(), value):
-            return Refusal("22023", f"the header {ascii(name)} is malformed: {ascii(value[:100])}").response()
+            return HttpError("22023", f"the header {ascii(name)} is malformed: {ascii(value[:100])}").response()
     if not _is_text(request.raw_path):
-        return Refusal("22023", "the URL is not valid UTF-8").response()
+        return HttpError("22023", "the URL is not valid UTF-8").response()
     return await handler(request)
 
 
@@ -161,7 +161,7 @@ class HttpServer:
     async def _index(self, request: web.Request) -> web.Response:
         try:
             await self._login.require_monitor(request)
-        except Refusal as refusal:
+        except HttpError as refusal:
             return refusal.response()
         served = {resource.canonical for resource in request.app.router.resources()}  # a witness has no change stream
         lines = [f"GET {path:11} {purpose}\n" for path, purpose in _ENDPOINTS.items() if path in served]
@@ -173,7 +173,7 @@ class HttpServer:
     async def _status(self, request: web.Request) -> web.Response:
         try:
             await self._login.require_monitor(request)
-        except Refusal as refusal:
+        except HttpError as refusal:
             return refusal.response()
         return web.Response(body=msgspec.json.encode(self._node.status()), content_type="application/json")
 
@@ -184,6 +184,6 @@ class HttpServer:
     async def _metrics(self, request: web.Request) -> web.Response:
         try:
             await self._login.require_monitor(request)
-        except Refusal as refusal:
+        except HttpError as refusal:
             return refusal.response()
         return web.Response(body=generate_latest(self._registry), content_type="text/plain")

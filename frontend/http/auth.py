@@ -29,10 +29,10 @@ from aiohttp import web
 from frontend.access.audit import note
 from frontend.access.memberships import LoggedIn, has_privileges_of
 from frontend.errors import SqlError
-from frontend.http.errors import Refusal
+from frontend.http.errors import HttpError
 from frontend.http.tls import CLIENT_CERTIFICATE
 from frontend.session.state.identity import require_login
-from frontend.wire.auth.admission import Admission, common_name
+from frontend.wire.auth.admission import Authenticator, common_name
 from frontend.wire.auth.hba import Caller, parse_address
 from frontend.wire.session_contract import Startup
 from journal.pending_connections import network_of
@@ -51,7 +51,7 @@ class Login:
     """
 
     def __init__(
-        self, admission: Admission, view: StorageView | None, others: Callable[[], Collection[LoggedIn]]
+        self, admission: Authenticator, view: StorageView | None, others: Callable[[], Collection[LoggedIn]]
     ) -> None:
         self._admission = admission
         self._view = view
@@ -92,7 +92,7 @@ class Login:
             return
         who, _ = await self.enter(request, None)
         if not has_privileges_of(self._view.catalogs.first, who.role, READ_ALL_STATS_ROLE_OID):
-            raise Refusal("42501", "only superusers and members of the role pg_monitor can access this endpoint")
+            raise HttpError("42501", "only superusers and members of the role pg_monitor can access this endpoint")
 
     async def _identify(self, request: web.Request, database: str) -> Startup:
         """Authenticate the client."""
@@ -115,17 +115,17 @@ class Login:
         if rule.method == "cert" or (rule.method == "trust" and _is_called_by_address(request)):
             return startup
         if password is None:
-            raise Refusal("28P01", "authentication required: send a role name and password with HTTP Basic")
+            raise HttpError("28P01", "authentication required: send a role name and password with HTTP Basic")
         if not request.secure and not parse_address(address).is_loopback:
-            raise Refusal("28000", "password authentication from another machine requires TLS", "Use https://")
-        return replace(startup, is_revoked=await self._admission.prove(rule, caller, network_of(address), password))
+            raise HttpError("28000", "password authentication from another machine requires TLS", "Use https://")
+        return replace(startup, is_revoked=await self._admission.verify_secret(rule, caller, network_of(address), password))
 
 
-def _refused(request: web.Request, error: SqlError) -> Refusal:
+def _refused(request: web.Request, error: SqlError) -> HttpError:
     """Write a failed login to the audit log and return the error for the client."""
     role = _credentials(request)[0] or None
     note("login refused", refused=True, role=role, address=_address(request), method="http", reason=error.message)
-    return Refusal.of(error)
+    return HttpError.of(error)
 
 
 def _credentials(request: web.Request) -> tuple[str, str | None]:
@@ -139,9 +139,9 @@ def _credentials(request: web.Request) -> tuple[str, str | None]:
             raise ValueError
         name, colon, password = base64.b64decode(encoded.strip(), validate=True).decode().partition(":")
     except (binascii.Error, ValueError):  # UnicodeDecodeError is a ValueError
-        raise Refusal("28P01", "the Authorization header is not valid HTTP Basic authentication") from None
+        raise HttpError("28P01", "the Authorization header is not valid HTTP Basic authentication") from None
     if not colon or not name or "\0" in name:
-        raise Refusal("28P01", "the Authorization header contains no role name")
+        raise HttpError("28P01", "the Authorization header contains no role name")
     return name, password
 
 
@@ -153,7 +153,7 @@ def _address(request: web.Request) -> str:
 def _require_own_origin(request: web.Request) -> None:
     origin = request.headers.get("Origin")
     if origin is not None and urlsplit(origin).netloc.lower() != request.host.lower():
-        raise Refusal(
+        raise HttpError(
             "28000", f"pages from {origin} may not read this database: send the request from your own server instead"
         )
 

@@ -21,7 +21,7 @@ from aiohttp import web
 from frontend.http.lazy_listener import COUNT_MAX
 from frontend.http.tls import TlsTransport
 from frontend.wire.handshakes import Handshakes
-from frontend.wire.keepalive import watch
+from frontend.wire.keepalive import enable_keepalive
 from frontend.wire.tls import FIRST_BYTE, ServerTls, TlsChannel
 from journal.pending_connections import PendingConnections
 
@@ -96,7 +96,7 @@ class HttpConnection(asyncio.Protocol):
         assert self._transport is not None
         self._connections.pending.leave(self._transport)
         self._on_lost = on_lost
-        watch(self._transport)
+        enable_keepalive(self._transport)
 
     # ── Transport callbacks ──────────────────────────────────────────────────────────────────────────────────────────
 

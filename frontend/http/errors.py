@@ -29,7 +29,7 @@ _STATUS = {
 """HTTP status by SQLSTATE. All other SQLSTATEs are server errors (500)."""
 
 
-class Refusal(Exception):
+class HttpError(Exception):
     """An error to report to an HTTP client.
 
     Attributes:
@@ -45,7 +45,7 @@ class Refusal(Exception):
         self.facts = facts
 
     @classmethod
-    def of(cls, error: SqlError) -> Refusal:
+    def of(cls, error: SqlError) -> HttpError:
         """Build the HTTP error that corresponds to an SQL error."""
         return cls(error.sqlstate, error.message, error.hint)
 

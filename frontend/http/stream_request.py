@@ -15,12 +15,12 @@ from collections.abc import Mapping
 from datetime import UTC, datetime, timedelta
 from typing import NamedTuple, TypeVar
 
-from frontend.http.errors import Refusal
+from frontend.http.errors import HttpError
 from frontend.stream.changes import TableName
 from frontend.stream.cursors import Cursor, format_lsn, parse_cursor
 from frontend.stream.jsonlines import WORDS, CommitPoint, Format
 from frontend.stream.selection import OPERATIONS, parse_tables
-from frontend.stream.tail import Tail
+from frontend.stream.tail import JournalTailer
 from journal.log.event_log import FIRST_LSN
 from journal.log.lookup import lsn_of, position_after, position_at_lsn
 
@@ -94,8 +94,8 @@ def parse_request(query: Mapping[str, str], names: list[str], last_event_id: str
     )
 
 
-def _invalid(message: str, hint: str | None = None) -> Refusal:
-    return Refusal("22023", message, hint)
+def _invalid(message: str, hint: str | None = None) -> HttpError:
+    return HttpError("22023", message, hint)
 
 
 def _choice(name: str, given: str, choices: Mapping[str, Choice]) -> Choice:
@@ -146,7 +146,7 @@ def _seconds(text: str | None) -> float:
 # ── Start position ───────────────────────────────────────────────────────────────────────────────────────────────
 
 
-class Begin(NamedTuple):
+class StreamStart(NamedTuple):
     """The point at which a stream starts.
 
     Attributes:
@@ -161,7 +161,7 @@ class Begin(NamedTuple):
     before: CommitPoint
 
 
-def find_begin(tail: Tail, wanted: StreamRequest, now_us: int, *, is_current: bool) -> Begin:
+def find_begin(tail: JournalTailer, wanted: StreamRequest, now_us: int, *, is_current: bool) -> StreamStart:
     """Resolve the `from` parameter to the point at which the stream starts.
 
     Args:
@@ -211,12 +211,12 @@ def find_begin(tail: Tail, wanted: StreamRequest, now_us: int, *, is_current: bo
         )
     if cursor is None or cursor.lsn < before.lsn or (wanted.snapshot and not cursor.table):
         cursor = Cursor(before.lsn)
-    return Begin(position, cursor, before)
+    return StreamStart(position, cursor, before)
 
 
-def _ahead(what: str, newest: str, is_current: bool) -> Refusal:
+def _ahead(what: str, newest: str, is_current: bool) -> HttpError:
     if not is_current:
-        return Refusal(
+        return HttpError(
             "57P03",
             f"{what} has not reached this node, which cannot contact a quorum: {newest}",
             "Retry, or connect to another node.",
@@ -224,7 +224,7 @@ def _ahead(what: str, newest: str, is_current: bool) -> Refusal:
     return _invalid(f"{what} is in the future: {newest}", "Does it come from another database?")
 
 
-def oldest_position(tail: Tail) -> int:
+def oldest_position(tail: JournalTailer) -> int:
     """Return the oldest position from which all changes, including their before-images, can be streamed."""
     try:
         return position_after(tail.log, tail.view.horizon)
@@ -232,10 +232,10 @@ def oldest_position(tail: Tail) -> int:
         return tail.log.first_position
 
 
-def not_retained(tail: Tail) -> Refusal:
+def not_retained(tail: JournalTailer) -> HttpError:
     """Build the error (72000) for a request that needs history that is no longer retained."""
     oldest = oldest_position(tail)
-    return Refusal(
+    return HttpError(
         "72000",
         f"the requested changes are no longer retained; the oldest retained transaction has position {oldest}",
         "Begin with from=beginning, or with snapshot=true.",
@@ -243,7 +243,7 @@ def not_retained(tail: Tail) -> Refusal:
     )
 
 
-def _commit_before(tail: Tail, position: int) -> CommitPoint:
+def _commit_before(tail: JournalTailer, position: int) -> CommitPoint:
     """Return the position, commit timestamp and commit LSN of the transaction before `position`."""
     log, frontier = tail.log, tail.view.frontier
     lsn = lsn_of(log, position) - 1

@@ -15,7 +15,7 @@ from typing import Protocol
 
 from aiohttp import WSCloseCode, WSMsgType, web
 
-from frontend.http.errors import Refusal
+from frontend.http.errors import HttpError
 from frontend.stream.jsonlines import Line
 
 RETRY_MS = 1000
@@ -40,7 +40,7 @@ class StreamWriter(Protocol):
     async def send_heartbeat(self, line: Line) -> None:
         """Send a heartbeat line."""
 
-    async def close(self, refusal: Refusal | None) -> None:
+    async def close(self, refusal: HttpError | None) -> None:
         """End the stream, reporting `refusal` if there is one.
 
         If `refusal` is None, the client should reconnect, to this node or another one.
@@ -66,7 +66,7 @@ class NdjsonWriter:
         """Send the heartbeat as an ordinary line."""
         await self.send((line,))
 
-    async def close(self, refusal: Refusal | None) -> None:
+    async def close(self, refusal: HttpError | None) -> None:
         """End the response, with a final line for the error if there is one."""
         if refusal is not None:
             await self.response.write(refusal.body + b"\n")
@@ -95,7 +95,7 @@ class SseWriter:
         """Send a `heartbeat` event. Its `id` updates Last-Event-ID even if the client does not listen for it."""
         await self.response.write(b"event: heartbeat\nid: %b\ndata: %b\n\n" % (line.cursor.encode(), line.body))
 
-    async def close(self, refusal: Refusal | None) -> None:
+    async def close(self, refusal: HttpError | None) -> None:
         """End the response, with a `refusal` event for the error if there is one.
 
         The event is not named `error`, because EventSource uses that name for a lost connection.
@@ -136,7 +136,7 @@ class WebSocketWriter:
         if message.type in (WSMsgType.TEXT, WSMsgType.BINARY):
             await self.response.close(code=WSCloseCode.UNSUPPORTED_DATA, message=b"nothing is expected from the client")
 
-    async def close(self, refusal: Refusal | None) -> None:
+    async def close(self, refusal: HttpError | None) -> None:
         """Close the WebSocket, after a final message for the error if there is one."""
         if refusal is None:
             await self.response.close(code=WSCloseCode.SERVICE_RESTART)

@@ -23,7 +23,7 @@ from frontend.evaluation.system_information import SenderRow, SessionRow
 from frontend.gateway.node_state import Gateway
 from frontend.http.auth import Login
 from frontend.http.connections import CONNECTIONS
-from frontend.http.errors import Refusal
+from frontend.http.errors import HttpError
 from frontend.http.stream_request import StreamRequest, find_begin, not_retained, parse_request
 from frontend.http.stream_writers import StreamWriter, WebSocketWriter, writer_for
 from frontend.session.state.clock import postgres_now
@@ -33,7 +33,7 @@ from frontend.stream.jsonlines import CommitPoint, Line, LineEncoder, heartbeat
 from frontend.stream.relations import Relations
 from frontend.stream.selection import Selection
 from frontend.stream.snapshot import TableSnapshot
-from frontend.stream.tail import STEP_SECONDS, Tail
+from frontend.stream.tail import STEP_SECONDS, JournalTailer
 from frontend.wire.auth.admission import credential_revoked
 from frontend.wire.cancellation import CancelRegistry
 from frontend.wire.session_contract import Startup
@@ -60,7 +60,7 @@ class StreamEndpoint:
         registry: Allocates process IDs.
     """
 
-    def __init__(self, gateway: Gateway, tail: Tail, login: Login, version: str, registry: CancelRegistry) -> None:
+    def __init__(self, gateway: Gateway, tail: JournalTailer, login: Login, version: str, registry: CancelRegistry) -> None:
         self._registry = registry
         self.gateway = gateway
         self.tail = tail
@@ -97,10 +97,10 @@ class StreamEndpoint:
             process_id, secret = self._registry.allocate()
             startup = replace(startup, process_id=process_id)
             stream = Stream(self, reader, startup, request, wanted, is_current=is_current)
-        except Refusal as refusal:
+        except HttpError as refusal:
             return refusal.response()
         except SqlError as error:
-            return Refusal.of(error).response()
+            return HttpError.of(error).response()
         self._streams.add(stream)
         self._registry.register(process_id, secret, stream)
         self.gateway.http_streams[process_id] = stream
@@ -125,9 +125,9 @@ class StreamEndpoint:
 
     def _require_capacity(self) -> None:
         if self._is_draining:
-            raise Refusal("57P03", "this node is shutting down: connect to another node")
+            raise HttpError("57P03", "this node is shutting down: connect to another node")
         if len(self._streams) >= STREAMS_MAX:
-            raise Refusal("53300", f"this node has reached its limit of {STREAMS_MAX} streams")
+            raise HttpError("53300", f"this node has reached its limit of {STREAMS_MAX} streams")
 
 
 class Stream:
@@ -183,7 +183,7 @@ class Stream:
         known = {(relation.schema, relation.name): relation for relation in relations if relation.database == database}
         for name in sorted(names):
             if name not in known:
-                raise Refusal("42P01", f'table "{name[0]}.{name[1]}" does not exist')
+                raise HttpError("42P01", f'table "{name[0]}.{name[1]}" does not exist')
             self._selection.shows(known[name])
 
     def end(self) -> asyncio.Future[None]:
@@ -259,10 +259,10 @@ class Stream:
             asyncio.get_running_loop().call_exception_handler(
                 {"message": "fatal error in a change stream", "exception": error}
             )
-            error = Refusal("57P01", "this node is stopping: connect to another node")
+            error = HttpError("57P01", "this node is stopping: connect to another node")
         elif isinstance(error, SqlError):
-            error = Refusal.of(error)
-        if error is not None and not isinstance(error, Refusal):
+            error = HttpError.of(error)
+        if error is not None and not isinstance(error, HttpError):
             raise error
         try:
             await asyncio.wait_for(self._writer.close(error), CLOSE_SECONDS_MAX)

@@ -29,7 +29,7 @@ from frontend.stream.cursors import Cursor
 from frontend.stream.jsonlines import Format, Line, LineEncoder
 from frontend.stream.selection import Selection, parse_tables
 from frontend.stream.slots import PROGRESS_SECONDS, Slot
-from frontend.stream.tail import Tail
+from frontend.stream.tail import JournalTailer
 from frontend.stream.webhooks import (
     FAILURES_MAX,
     PLUGIN,
@@ -72,7 +72,7 @@ class WebhookSenders:
         is_in_charge: Returns True if this node is the leader and no other node can be.
     """
 
-    def __init__(self, gateway: Gateway, tail: Tail, version: str, is_in_charge: Callable[[], bool]) -> None:
+    def __init__(self, gateway: Gateway, tail: JournalTailer, version: str, is_in_charge: Callable[[], bool]) -> None:
         self._gateway = gateway
         self._tail = tail
         self._version = version
@@ -114,7 +114,7 @@ class WebhookSender:
     def __init__(
         self,
         gateway: Gateway,
-        tail: Tail,
+        tail: JournalTailer,
         slot: Slot,
         session: aiohttp.ClientSession,
         version: str,

@@ -17,7 +17,7 @@ from frontend.offload.tasks import TICK
 from frontend.sql.executor.state import Sleep
 
 if TYPE_CHECKING:
-    from frontend.offload.interfaces import PortableSession
+    from frontend.offload.interfaces import OffloadSessionState
     from frontend.offload.interruptible import Work
     from frontend.offload.worker_pool import WorkerPool
     from storage.view import StorageView

@@ -35,7 +35,7 @@ class WorkerLink(Protocol):
         """Report the exception that ended the statement to the node, and exit."""
 
 
-class PortableBlock(Protocol):
+class OffloadBlockState(Protocol):
     """The parts of a session's transaction block that offloading to a forked worker uses."""
 
     @property
@@ -50,7 +50,7 @@ class PortableBlock(Protocol):
         """Return the activity counters of the session's database."""
 
 
-class PortableContext(Context, Protocol):
+class OffloadContextState(Context, Protocol):
     """The session's expression context, with the additional state that offloading needs."""
 
     login_role_oid: int
@@ -65,14 +65,14 @@ class PortableContext(Context, Protocol):
         """Return the catalog from which to read the definition of a sequence."""
 
 
-class PortableReplies(Protocol):
+class OffloadReplyState(Protocol):
     """The parts of a session's reply sender that offloading to a forked worker uses."""
 
     worker_side: WorkerLink | None
     """The channel to the node, to which a forked worker sends its replies. None in the node."""
 
 
-class PortableSession(Protocol):
+class OffloadSessionState(Protocol):
     """The parts of a session that offloading uses."""
 
     @property
@@ -82,13 +82,13 @@ class PortableSession(Protocol):
     def tasks(self) -> TaskRunner: ...
 
     @property
-    def block(self) -> PortableBlock: ...
+    def block(self) -> OffloadBlockState: ...
 
     @property
-    def context(self) -> PortableContext: ...
+    def context(self) -> OffloadContextState: ...
 
     @property
-    def replies(self) -> PortableReplies: ...
+    def replies(self) -> OffloadReplyState: ...
 
     @property
     def view(self) -> StorageView: ...

@@ -28,7 +28,7 @@ from frontend.evaluation.safepoints import (
 )
 
 if TYPE_CHECKING:
-    from frontend.offload.interfaces import PortableSession
+    from frontend.offload.interfaces import OffloadSessionState
 
 PREEMPTIBLE = frozenset(
     {
@@ -115,7 +115,7 @@ class OffloadableTask:
 
     __slots__ = ("session", "builds_shared_cache")
 
-    def __init__(self, session: PortableSession) -> None:
+    def __init__(self, session: OffloadSessionState) -> None:
         self.session = session
         self.builds_shared_cache = False
 
@@ -131,7 +131,7 @@ OFFLOADABLE_STEP = OffloadableTask.step.__code__
 """The code object whose frame on the stack marks the work that it calls as offloadable."""
 
 
-def offloadable_session(frame: FrameType | None) -> PortableSession | None:
+def offloadable_session(frame: FrameType | None) -> OffloadSessionState | None:
     """Return the session whose work is running in `frame`, if that work can be offloaded right now.
 
     Return None if no offloadable work is running, or if the stack contains code that may be changing shared state.
@@ -147,7 +147,7 @@ def offloadable_session(frame: FrameType | None) -> PortableSession | None:
             task: OffloadableTask = frame.f_locals["self"]
             return task.session if called is not None else None
         if id(code) in INLINE_ENTRY_POINTS:
-            session: PortableSession = frame.f_locals["self"].session
+            session: OffloadSessionState = frame.f_locals["self"].session
             return session if called is not None and _is_inline_executor(called.f_code) else None
         if not is_preemptible(frame):
             break

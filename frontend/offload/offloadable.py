@@ -24,7 +24,7 @@ from __future__ import annotations
 from time import thread_time
 from typing import TYPE_CHECKING, Protocol
 
-from frontend.offload.interfaces import PortableSession
+from frontend.offload.interfaces import OffloadSessionState
 from frontend.offload.interruptible import OffloadableTask, Work, WorkerHandle, offloaded_to
 from frontend.sql.executor.state import Sleep
 
@@ -41,7 +41,7 @@ WRITES_MAX = 1000
 """A transaction with more writes stays in the node, because transferring them from a worker would take as long."""
 
 
-class OffloadableSession(PortableSession, Protocol):
+class OffloadableSession(OffloadSessionState, Protocol):
     """A session whose tasks can be offloaded to a forked worker."""
 
     @property

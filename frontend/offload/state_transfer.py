@@ -6,7 +6,7 @@
             before.acquired_locks()          new node-local locks, in batches
             before.writes()                  new writes, in batches
             before.rest(session)             all other changes, which are small
-    node    LockTable.take_again, Transaction.take_writes, and SessionChanges.apply update the session
+    node    LockTable.take_from_worker, Transaction.take_writes, and SessionChanges.apply update the session
 
 Afterwards the session is in the same state as if the statement had run in the node.
 
@@ -29,7 +29,7 @@ from frontend.transaction.transaction import Write
 from storage.local.write_spill import ROLLED_BACK, SpilledWrites, in_memory
 
 if TYPE_CHECKING:
-    from frontend.offload.interfaces import PortableSession
+    from frontend.offload.interfaces import OffloadSessionState
 
 PACKET_WRITES = 500
 """The number of writes per batch. The node merges a batch in less than a millisecond."""
@@ -60,7 +60,7 @@ class SessionChanges(NamedTuple):
     random: Any
     temporary: tuple[int, int]
 
-    def apply(self, session: PortableSession) -> None:
+    def apply(self, session: OffloadSessionState) -> None:
         """Apply these changes to the session in the node."""
         transaction = session.block.transaction
         if transaction is not None and self.plain is not None:
@@ -85,7 +85,7 @@ Writes = tuple[dict[bytes, Write], list[bytes], list[tuple[int, bytes, Any]]]
 class ForkBaseline:
     """A session's state at the time of the fork, from which the worker computes its changes."""
 
-    def __init__(self, session: PortableSession) -> None:
+    def __init__(self, session: OffloadSessionState) -> None:
         transaction = session.block.transaction
         self._transaction = transaction
         self._deferred_count = len(session.block.deferred)
@@ -152,7 +152,7 @@ class ForkBaseline:
             yield piece
             removed = []
 
-    def rest(self, session: PortableSession) -> SessionChanges:
+    def rest(self, session: OffloadSessionState) -> SessionChanges:
         """Return the session's changes since the fork, other than reads, writes, and node-local locks."""
         transaction, context = self._transaction, session.context
         random = context.random.getstate()
@@ -167,7 +167,7 @@ class ForkBaseline:
         )
 
 
-def _temporary(session: PortableSession) -> tuple[int, int]:
+def _temporary(session: OffloadSessionState) -> tuple[int, int]:
     counts = session.block.counts
     return counts.temporary_files, counts.temporary_bytes
 

@@ -19,7 +19,7 @@ from storage.before_images import HistoryRemoved
 if TYPE_CHECKING:
     from frontend.offload.worker_pool import WorkerPool
     from frontend.stream.changes import Part
-    from frontend.stream.tail import Follower, Tail
+    from frontend.stream.tail import ChangeReader, JournalTailer
 
 BACKLOG_BYTES_MIN = 1 << 20
 """The smallest backlog that is worth a fork, which costs the node a few milliseconds, as much as reading part of it."""
@@ -48,8 +48,8 @@ class CatchUpProgress(NamedTuple):
 
 async def send_backlog(
     workers: WorkerPool,
-    tail: Tail,
-    follower: Follower,
+    tail: JournalTailer,
+    follower: ChangeReader,
     lsn: int,
     encode: Callable[[Part], bytes],
     deliver: Callable[[bytes], None],
@@ -83,7 +83,7 @@ async def send_backlog(
 
 
 def _send(
-    tail: Tail, follower: Follower, encode: Callable[[Part], bytes], job: BackgroundJob
+    tail: JournalTailer, follower: ChangeReader, encode: Callable[[Part], bytes], job: BackgroundJob
 ) -> Generator[Any, None, CatchUpProgress]:
     """Encode and send events in the worker.
 

@@ -257,7 +257,7 @@ class TaskRunner:
         self._suspended = True
         self.start(task)
 
-    def proceed(self) -> None:
+    def resume_after_copy_data(self) -> None:
         """Resume a task that yielded COPY_WAIT, after COPY data has arrived."""
         self._advance(None)
 

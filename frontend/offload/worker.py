@@ -34,14 +34,14 @@ from frontend.evaluation import large_values
 from frontend.offload import ipc
 from frontend.offload.state_transfer import ForkBaseline
 from frontend.offload.tasks import TICK, WRITABLE
-from frontend.sql.ddl.sequence_allocator import Used
+from frontend.sql.ddl.sequence_allocator import RunUsage
 from frontend.sql.executor.state import Sleep
 from frontend.transaction.locks import LockConflict, WritesTooMuch
 from journal.errors import BorealError
 from storage.encoding.versions import DamagedView
 
 if TYPE_CHECKING:
-    from frontend.offload.interfaces import PortableSession
+    from frontend.offload.interfaces import OffloadSessionState
     from frontend.offload.interruptible import Work
     from frontend.sql.ddl.sequence_allocator import SessionSequences, ValueRun
     from journal.proposals.transaction_ids import TransactionIds
@@ -106,7 +106,7 @@ class SequenceProxy:
     def report_usage(self) -> None:
         """Report the used and unused values of each sequence to the node, ending with the sequence for lastval()."""
         for oid in sorted(self._runs, key=lambda oid: oid == self._last):
-            self._ask("sequence_used", Used(oid, self._value(oid), self._left[oid], self._runs[oid].mark))
+            self._ask("sequence_used", RunUsage(oid, self._value(oid), self._left[oid], self._runs[oid].mark))
         self._runs.clear()
         self._left.clear()
 
@@ -162,7 +162,7 @@ class WorkerSide:
 
     def __init__(
         self,
-        session: PortableSession,
+        session: OffloadSessionState,
         node: socket.socket,
         bytes_max: int,
         transaction_ids: TransactionIds | None,
@@ -178,7 +178,7 @@ class WorkerSide:
         _close_files(node.fileno())
         _limit_memory(bytes_max)
         gc.freeze()  # Keep the collector from touching inherited objects, which would trigger copy-on-write.
-        large_values.release_loop()
+        large_values.disable_size_checks()
         self._kept = kept, session.view.become_worker(partial(self.ask, "relation_bytes"))
         if transaction_ids is not None:
             transaction_ids.draw_from(self._more_ids)

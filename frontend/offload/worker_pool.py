@@ -46,9 +46,9 @@ from storage.encoding.versions import DamagedView
 if TYPE_CHECKING:
     from types import FrameType
 
-    from frontend.offload.interfaces import PortableSession
+    from frontend.offload.interfaces import OffloadSessionState
     from frontend.offload.interruptible import Work
-    from frontend.sql.ddl.sequence_allocator import Used, ValueRun
+    from frontend.sql.ddl.sequence_allocator import RunUsage, ValueRun
     from journal.proposals.transaction_ids import TransactionIds
     from storage.view import StorageView
 
@@ -187,7 +187,7 @@ class WorkerPool:
         if worker is not None:
             raise worker.offloaded_exception()
 
-    def fork(self, session: PortableSession) -> Worker | None:
+    def fork(self, session: OffloadSessionState) -> Worker | None:
         """Fork a worker for the session. Return its handle in the node, and None in the worker.
 
         Raises:
@@ -304,7 +304,7 @@ class Worker:
         is_stopped: Whether the process is stopped while it waits for a slot.
     """
 
-    def __init__(self, pool: WorkerPool, session: PortableSession, process: int, connection: socket.socket) -> None:
+    def __init__(self, pool: WorkerPool, session: OffloadSessionState, process: int, connection: socket.socket) -> None:
         self.role = session.context.login_role_oid
         self.tasks = session.tasks
         self._pool = pool
@@ -415,7 +415,7 @@ class Worker:
                     assert transaction is not None
                     assert transaction.lock_manager is not None
                     if busy is None:
-                        busy = transaction.lock_manager.take_again(value, transaction)
+                        busy = transaction.lock_manager.take_from_worker(value, transaction)
                     else:
                         busy.then += value
                     yield TICK
@@ -560,7 +560,7 @@ class Worker:
         context = self._session.context
         return context.sequences.next_run(oid, count, context.sequence_catalog(oid))
 
-    def _do_sequence_used(self, used: Used) -> None:
+    def _do_sequence_used(self, used: RunUsage) -> None:
         context = self._session.context
         context.sequences.used(used, context.sequence_catalog(used.oid))
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from frontend.errors import SqlError
-from frontend.settings.settings import TOKENS_VALID_FROM, TRACK_STATEMENTS, definitions, postgresql_fact
+from frontend.settings.settings import TOKENS_VALID_FROM, TRACK_STATEMENTS, definitions, postgresql_setting_row
 from storage.catalog.objects import READ_ALL_SETTINGS_ROLE_OID
 
 if TYPE_CHECKING:
@@ -42,7 +42,7 @@ def require_examinable(principal: Principal, name: str) -> None:
 
 def require_settable(principal: Principal, name: str) -> None:
     """Raise SqlError 42501 if only superusers may set the parameter and the role is not a superuser."""
-    fact = postgresql_fact(name.lower())
+    fact = postgresql_setting_row(name.lower())
     is_for_superusers = name.lower() in (TOKENS_VALID_FROM, TRACK_STATEMENTS) or (
         fact is not None and fact["context"] in ("superuser", "superuser-backend")
     )

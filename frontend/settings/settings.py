@@ -146,7 +146,7 @@ def _amount(value: str, definition: Definition) -> int:
 def _integer(value: str, definition: Definition) -> str:
     amount = _amount(value, definition)
     minimum, maximum = definition.minimum, definition.maximum
-    facts = postgresql_fact(definition.name.lower())
+    facts = postgresql_setting_row(definition.name.lower())
     if facts is not None and (minimum, maximum) == (0, INT4_MAX) and facts["unit"] in (None, definition.unit):
         minimum, maximum = int(facts["min_val"]), int(facts["max_val"])
     if not minimum <= amount <= maximum:
@@ -191,7 +191,7 @@ def _real(value: str, definition: Definition) -> str:
         raise _invalid(definition, value) from None
     if not math.isfinite(amount):
         raise _invalid(definition, value)
-    facts = postgresql_fact(definition.name.lower())
+    facts = postgresql_setting_row(definition.name.lower())
     if facts is not None and not float(facts["min_val"]) <= amount <= float(facts["max_val"]):
         raise SqlError(
             "22023",
@@ -212,7 +212,7 @@ def _choice(value: str, definition: Definition) -> str:
             return candidate
     hint = f"Available values: {', '.join(definition.values)}."
     name = definition.name.lower()
-    in_postgresql = (postgresql_fact(name) or {}).get("enumvals") or ()
+    in_postgresql = (postgresql_setting_row(name) or {}).get("enumvals") or ()
     if lowered in in_postgresql or name.startswith("lc_") or (name.endswith("_messages") and lowered in _ALIASES):
         raise unsupported(f'the value "{value}" of parameter "{definition.name}"', hint=hint)
     raise _invalid(definition, value, hint)
@@ -640,7 +640,7 @@ def _postgresql_settings() -> dict[str, dict[str, Any]]:
     return {row[0].lower(): dict(zip(facts["columns"], row, strict=True)) for row in facts["rows"]}
 
 
-def postgresql_fact(lowered: str) -> dict[str, Any] | None:
+def postgresql_setting_row(lowered: str) -> dict[str, Any] | None:
     """Return PostgreSQL's pg_settings row for a lower-case parameter name, or None if it has none.
 
     The row includes the unit, category, context, type and bounds.
@@ -761,7 +761,7 @@ class Settings:
         self._base[name.lower()] = self.normalize(name, value)
         self.version += 1
 
-    def set_fact(self, name: str, value: str) -> None:
+    def set_read_only_value(self, name: str, value: str) -> None:
         """Set a read-only parameter and report the change. Rollback does not undo it."""
         lowered = name.lower()
         if self._base.get(lowered) != value:

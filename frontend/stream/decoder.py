@@ -28,8 +28,8 @@ import msgspec
 from frontend.stream.changes import Change, Definition, Message, Operation, Part, TableName
 from frontend.stream.relations import KeyOnly, Relations, StreamedRelation
 from journal.event import Event, Write, WriteKind
-from journal.log.event_log import Located
-from journal.value_chunks import Joiner
+from journal.log.event_log import LocatedEvent
+from journal.value_chunks import ChunkAssembler
 from storage.before_images import BeforeImages, HistoryRemoved
 from storage.catalog.databases import Catalogs
 from storage.encoding import keys
@@ -68,7 +68,7 @@ _FIRST_CHANGE = 2
 
 CHANGES_PER_PART = 1000
 
-ReadParts = Callable[[], Iterator[Located]]
+ReadParts = Callable[[], Iterator[LocatedEvent]]
 """A function that iterates over all parts of a large event, starting from the first on every call."""
 
 
@@ -116,7 +116,7 @@ class Decoder:
         """Release the storage files held for before-images, because the decoder will be idle for a while."""
         self._old_rows.release()
 
-    def decode(self, located: Located) -> Part:
+    def decode(self, located: LocatedEvent) -> Part:
         """Decode the next journal event into a transaction with its row changes. Hot path.
 
         The event must fit in one log record. Use `decode_large` for one that spans several.
@@ -357,8 +357,8 @@ class Decoder:
 
 
 def _with_whole_values(read: ReadParts) -> ReadParts:
-    def whole() -> Iterator[Located]:
-        joiner = Joiner()
+    def whole() -> Iterator[LocatedEvent]:
+        joiner = ChunkAssembler()
         return (located._replace(event=joiner.whole(located.event)) for located in read())
 
     return whole

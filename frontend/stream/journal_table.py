@@ -29,9 +29,9 @@ from frontend.types import oids
 from frontend.types.datetime import UNIX_EPOCH_MICROSECONDS
 from frontend.types.json_types import canonical_jsonb, key_order
 from journal.event import Event, WriteKind, decode_event, decode_event_head
-from journal.log.event_log import Found, Located, Place
+from journal.log.event_log import LocatedRecord, LocatedEvent, RecordBoundary
 from journal.log.event_records import EVENT_PREFIX_BYTES, KIND_EVENTS, bodies_of
-from journal.value_chunks import Joiner
+from journal.value_chunks import ChunkAssembler
 from storage.catalog.objects import Table
 from storage.encoding import keys
 from storage.encoding.messages import MESSAGES_PREFIX
@@ -52,8 +52,8 @@ OPERATIONS = ("insert", "update", "delete", "truncate")
 
 _MOVED = int(WriteKind.MOVED)
 
-ReadRecords = Callable[[int, Place | None], list[Found]]
-"""A function that reads the next event log records from a position or a `Place`.
+ReadRecords = Callable[[int, RecordBoundary | None], list[LocatedRecord]]
+"""A function that reads the next event log records from a position or a `RecordBoundary`.
 
 It returns [] at the end of the log.
 """
@@ -81,7 +81,7 @@ class _Shown(NamedTuple):
     key: Members
 
 
-class History:
+class JournalScan:
     """One scan of sys.journal.
 
     Args:
@@ -156,7 +156,7 @@ class History:
         """Yield the decoded transactions in the range that may be relevant, and None after work without output."""
         decoder: Decoder | None = None
         done = first - 1
-        before: Place | None = None
+        before: RecordBoundary | None = None
         for found in self._records(first, None):
             record, lsn = found.record, found.place.lsn - len(found.record.payload)
             position = record.term
@@ -175,7 +175,7 @@ class History:
                         if event.more or len(event.writes) > WRITES_MAX:
                             yield from decoder.decode_large(partial(self._parts_of, position, before))
                         else:
-                            yield decoder.decode(Located(self._reduced(event, bool(event.catalog_changes)), lsn, end))
+                            yield decoder.decode(LocatedEvent(self._reduced(event, bool(event.catalog_changes)), lsn, end))
                         self._relations = decoder.relations
                     else:
                         yield None
@@ -185,16 +185,16 @@ class History:
             if done >= last:
                 return
 
-    def _records(self, position: int, place: Place | None) -> Iterator[Found]:
+    def _records(self, position: int, place: RecordBoundary | None) -> Iterator[LocatedRecord]:
         while found := self._read(position, place):
             yield from found
             place = found[-1].place
 
-    def _parts_of(self, position: int, before: Place | None) -> Iterator[Located]:
+    def _parts_of(self, position: int, before: RecordBoundary | None) -> Iterator[LocatedEvent]:
         """Yield the parts of the large event at `position`, starting from the first."""
         changes_tables = False  # known from the first part
         next_part = 0
-        joiner = Joiner()
+        joiner = ChunkAssembler()
         for found in self._records(position, before):
             record, lsn = found.record, found.place.lsn - len(found.record.payload)
             if record.term > position:
@@ -209,7 +209,7 @@ class History:
                         raise _removed(position)
                     next_part += 1
                     changes_tables = changes_tables or bool(event.catalog_changes)
-                    yield Located(self._reduced(joiner.whole(event), changes_tables), lsn, end)
+                    yield LocatedEvent(self._reduced(joiner.whole(event), changes_tables), lsn, end)
                     if not event.more:
                         return
                 lsn = end
@@ -234,7 +234,7 @@ class History:
         prefixes = self._prefixes
         return len(prefixes) > PREFIXES_MAX or CATALOG_PREFIX in body or any(prefix in body for prefix in prefixes)
 
-    def _concerns_later(self, position: int, before: Place | None) -> Generator[None, None, bool]:
+    def _concerns_later(self, position: int, before: RecordBoundary | None) -> Generator[None, None, bool]:
         """Apply `_concerns` to all parts of a large event, yielding after each record."""
         for found in self._records(position, before):
             yield None

@@ -37,7 +37,7 @@ def has_history(view: StorageView, principal: Principal, relation: StreamedRelat
     return HISTORY in principal.relation_privileges(table) if isinstance(table, Table) else principal.reads_all_history
 
 
-def could_follow(
+def could_read_in_versions(
     principal: Principal, relation: StreamedRelation, columns: Sequence[int], versions: Sequence[Catalogs | None]
 ) -> bool:
     """Check whether the role could read `columns` in every catalog version in which the table existed.
@@ -101,7 +101,7 @@ class Permission:
             if not may_reveal_values(principal, table, columns):
                 raise denied("table", relation.name)
             if not (
-                has_history(self._view, principal, relation) or could_follow(principal, relation, columns, versions[1:])
+                has_history(self._view, principal, relation) or could_read_in_versions(principal, relation, columns, versions[1:])
             ):
                 raise history_denied("table", relation.name)
             self._permitted.add(relation)

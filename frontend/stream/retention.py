@@ -33,7 +33,7 @@ FOUND_MAX = 2000
 """Size of the LSN-to-event cache. It exceeds the maximum number of slots."""
 
 
-class Needed(NamedTuple):
+class OldestNeededEvent(NamedTuple):
     """The oldest event that a consumer still needs: its start LSN and its commit timestamp.
 
     The timestamp is in microseconds since the Unix epoch. The row versions that the event replaced must stay readable.
@@ -56,12 +56,12 @@ class SlotRetention:
         self._log = log
         self._bytes_max = bytes_max
         self._retention_us = retention_us
-        self._found: dict[int, Needed] = {}  # cache, keyed by the LSN that was looked up
+        self._found: dict[int, OldestNeededEvent] = {}  # cache, keyed by the LSN that was looked up
 
-    def needed(self) -> Needed | None:
+    def needed(self) -> OldestNeededEvent | None:
         """Return the oldest event that any slot still needs, or None if all slots are caught up."""
         if self._log.large_behind:
-            return Needed(
+            return OldestNeededEvent(
                 self._log.first_lsn, 0
             )  # a lookup would write out the whole pending large event, so keep everything for now
         slots = [slot for slot in self._slots.all() if not slot.lost]
@@ -106,7 +106,7 @@ class SlotRetention:
         needed = self._first_of(slot)
         return needed is not None and needed.commit_ts < now_us - self._retention_us
 
-    def _first_of(self, slot: Slot) -> Needed | None:
+    def _first_of(self, slot: Slot) -> OldestNeededEvent | None:
         lsn = max(slot.confirmed_lsn, self._log.first_lsn)
         needed = self._found.get(lsn)
         if needed is None:
@@ -115,7 +115,7 @@ class SlotRetention:
                 return None
             if len(self._found) >= FOUND_MAX:
                 self._found.clear()
-            needed = self._found[lsn] = Needed(located.lsn, located.event.commit_ts)
+            needed = self._found[lsn] = OldestNeededEvent(located.lsn, located.event.commit_ts)
         return needed
 
 

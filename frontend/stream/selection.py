@@ -17,7 +17,7 @@ from frontend.errors import SqlError
 from frontend.sql.parser.lexer import tokenize
 from frontend.sql.parser.token_stream import TokenStream
 from frontend.stream.changes import Change, Definition, Message, Operation, Part, TableName
-from frontend.stream.privileges import could_follow, could_read_messages, has_history, reads_messages
+from frontend.stream.privileges import could_read_in_versions, could_read_messages, has_history, reads_messages
 from frontend.stream.relations import StreamedRelation
 from storage.catalog.databases import Catalogs
 from storage.catalog.objects import READ_ALL_DATA_ROLE_OID, Catalog, Role, Schema, Table
@@ -168,7 +168,7 @@ class Selection:
         if has_history(self._view, self._principal, relation):
             return relation
         numbers = [column.number for column in relation.columns]
-        if not could_follow(self._principal, relation, numbers, versions):
+        if not could_read_in_versions(self._principal, relation, numbers, versions):
             return None
         now = self._view.last_known(relation.oid)
         dropped = {column.number for column in now.columns if column.dropped} if isinstance(now, Table) else set()

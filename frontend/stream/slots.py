@@ -28,7 +28,7 @@ import msgspec
 from frontend.errors import SqlError
 from frontend.stream.cursors import format_lsn
 from frontend.stream.replication_commands import NAME_BYTES_MAX
-from frontend.stream.tail import Tail
+from frontend.stream.tail import JournalTailer
 from frontend.transaction.commit_errors import refusal
 from frontend.transaction.proposer import Proposer
 from journal.event import NO_PROVENANCE, Outcome, Proposal, Provenance, Verdict, Write, WriteKind
@@ -139,7 +139,7 @@ class Node(Protocol):
 Done = Callable[[SqlError | Verdict], None]
 
 
-class Point(NamedTuple):
+class ConsistentPoint(NamedTuple):
     """A consistent starting point: the snapshot and the stream from `lsn` together contain every change once.
 
     Attributes:
@@ -170,10 +170,10 @@ def position_of_snapshot(name: str) -> int:
     raise SqlError("22023", f'invalid snapshot identifier: "{name}"')
 
 
-def point_now(tail: Tail) -> Point:
+def point_now(tail: JournalTailer) -> ConsistentPoint:
     """Return the newest consistent starting point on this node."""
     frontier = tail.view.frontier
-    return Point(frontier.position, frontier.commit_ts, lsn_of(tail.log, frontier.position + 1))
+    return ConsistentPoint(frontier.position, frontier.commit_ts, lsn_of(tail.log, frontier.position + 1))
 
 
 class SlotCounters:
@@ -287,7 +287,7 @@ class Slots:
         """
         check_name(name)
         if self.find(name) is not None:
-            raise existing(name)
+            raise duplicate_slot_error(name)
         if len(self.all()) + uncommitted_count >= SLOTS_MAX:
             raise SqlError("53400", "all replication slots are in use", hint=f"The limit is {SLOTS_MAX}. Drop a slot.")
 
@@ -304,7 +304,7 @@ class Slots:
 
         def make(before: Slot | None) -> Slot:
             if before is not None and before != gone:
-                raise existing(name)
+                raise duplicate_slot_error(name)
             return slot
 
         def created(result: SqlError | Verdict) -> None:
@@ -532,7 +532,7 @@ def removed(lsn: int, detail: str, hint: str | None = None) -> SqlError:
     return SqlError("55000", f"requested WAL segment {name} has already been removed", detail=detail, hint=hint)
 
 
-def existing(name: str) -> SqlError:
+def duplicate_slot_error(name: str) -> SqlError:
     """Return the error (42710) for a slot name that is taken."""
     return SqlError("42710", f'replication slot "{name}" already exists')
 

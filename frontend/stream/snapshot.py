@@ -11,7 +11,7 @@ from collections.abc import Sequence
 
 from frontend.stream.changes import Row
 from frontend.stream.relations import StreamedRelation
-from frontend.stream.tail import STEP_SECONDS, Tail
+from frontend.stream.tail import STEP_SECONDS, JournalTailer
 from storage.before_images import HistoryRemoved
 from storage.encoding import keys
 from storage.mvcc.store import StoredScan
@@ -31,7 +31,7 @@ class TableSnapshot:
     """
 
     def __init__(
-        self, tail: Tail, commit_ts: int, relations: Sequence[StreamedRelation], table: int = 0, key: bytes = b""
+        self, tail: JournalTailer, commit_ts: int, relations: Sequence[StreamedRelation], table: int = 0, key: bytes = b""
     ) -> None:
         self._tail = tail
         self._commit_ts = commit_ts

@@ -18,7 +18,7 @@ from collections.abc import Callable, Iterator
 
 from frontend.stream.changes import Part, TableName
 from frontend.stream.decoder import Decoder
-from journal.log.event_log import EventLog, Located, Place
+from journal.log.event_log import EventLog, LocatedEvent, RecordBoundary
 from storage.view import StorageView
 
 INTERVAL_SECONDS = 0.004
@@ -36,7 +36,7 @@ WRITES_MAX = 500
 """Events with more writes than this are decoded incrementally, by each follower separately."""
 
 
-class Tail:
+class JournalTailer:
     """Decodes newly committed transactions once and distributes them to this node's change stream readers.
 
     Args:
@@ -48,10 +48,10 @@ class Tail:
         self.log = log
         self.view = view
         self.stay_awake = stay_awake
-        self.followers: set[Follower] = set()
+        self.followers: set[ChangeReader] = set()
         self.reading = 0
         self._waiting: set[asyncio.Future[None]] = set()
-        self._new: deque[Located] = deque()
+        self._new: deque[LocatedEvent] = deque()
         self._parts: deque[Part] = deque()
         self._bytes = 0
         self._decoder: Decoder | None = None
@@ -61,7 +61,7 @@ class Tail:
 
     def follow(
         self, position: int, database: int, *, before_images: bool = False, tables: frozenset[TableName] | None = None
-    ) -> Follower:
+    ) -> ChangeReader:
         """Create and register a change stream reader that receives all transactions from journal `position` on.
 
         Args:
@@ -74,7 +74,7 @@ class Tail:
         """
         if position < self.log.first_position:
             raise IndexError(f"position {position} is not retained; the oldest is {self.log.first_position}")
-        follower = Follower(self, position, database, before_images, tables)
+        follower = ChangeReader(self, position, database, before_images, tables)
         self.followers.add(follower)
         decoder = self._decoder
         if decoder is not None and (decoder.tables is not None or decoder.before_images < before_images):
@@ -82,7 +82,7 @@ class Tail:
         self.log.on_append = self._appended
         return follower
 
-    def leave(self, follower: Follower) -> None:
+    def leave(self, follower: ChangeReader) -> None:
         """Unregister a change stream reader. Decoding stops when none is left."""
         self.followers.discard(follower)
         if not self.followers:
@@ -142,7 +142,7 @@ class Tail:
                 break
         return found
 
-    def _appended(self, located: list[Located]) -> None:
+    def _appended(self, located: list[LocatedEvent]) -> None:
         self._new.extend(located)
         if self._timer is None:
             self._timer = asyncio.get_running_loop().call_later(INTERVAL_SECONDS, self._dispatch)
@@ -165,7 +165,7 @@ class Tail:
             if not future.done():
                 future.set_result(None)
 
-    def _decode(self, located: Located) -> None:
+    def _decode(self, located: LocatedEvent) -> None:
         event = located.event
         if len(event.writes) > WRITES_MAX:
             self._forget()
@@ -194,7 +194,7 @@ class Tail:
         self._decoder = None
 
 
-class Follower:
+class ChangeReader:
     """One change stream consumer's reader of the journal. Call `next` to read transactions and `close` when done.
 
     Attributes:
@@ -206,7 +206,7 @@ class Follower:
     """
 
     def __init__(
-        self, tail: Tail, position: int, database: int, before_images: bool, tables: frozenset[TableName] | None = None
+        self, tail: JournalTailer, position: int, database: int, before_images: bool, tables: frozenset[TableName] | None = None
     ) -> None:
         self._tail = tail
         self.database = database
@@ -215,7 +215,7 @@ class Follower:
         self.tables = tables
         self.is_at_end = False
         self._decoder: Decoder | None = None
-        self._place: Place | None = None
+        self._place: RecordBoundary | None = None
         self._large: Iterator[Part | None] | None = None
 
     @property
@@ -313,14 +313,14 @@ class Follower:
         return [part]
 
 
-def parts_of(log: EventLog, position: int, before: Place | None) -> Callable[[], Iterator[Located]]:
+def parts_of(log: EventLog, position: int, before: RecordBoundary | None) -> Callable[[], Iterator[LocatedEvent]]:
     """Return a function that iterates over the log records of the event at `position`, from the first on each call.
 
     Args:
         before: A record boundary at or before the event, from which to read, or None to look the position up.
     """
 
-    def read() -> Iterator[Located]:
+    def read() -> Iterator[LocatedEvent]:
         for events, _ in log.located(position, before):
             for located in events:
                 if located.event.position == position:

@@ -45,7 +45,7 @@ class Conflict:
     winner_provenance: Provenance | None = None
 
 
-class Conflicts:
+class ConflictLog:
     """The most recent `CONFLICTS_MAX` conflicts of one node."""
 
     def __init__(self) -> None:

@@ -221,7 +221,7 @@ class LockTable:
                 found.append((key, sharers[transaction]))
         return found
 
-    def take_again(self, keys: list[tuple[LockKey, int]], transaction: LockOwner) -> LockConflict | None:
+    def take_from_worker(self, keys: list[tuple[LockKey, int]], transaction: LockOwner) -> LockConflict | None:
         """Acquire in the node, in order, the locks that a forked worker took in its copy of the lock table.
 
         Args:
@@ -347,7 +347,7 @@ class LockTable:
         if key in self.queues:
             self._advance(key)
 
-    def weakened(self, transaction: LockOwner) -> None:
+    def grant_after_downgrade(self, transaction: LockOwner) -> None:
         """Grant locks to waiters that no longer conflict after `transaction` has undone some writes and row locks.
 
         The transaction still holds its keys, but possibly at a lower strength. Nothing else would wake these waiters,
@@ -384,7 +384,7 @@ def strength_of(holder: LockOwner, key: LockKey) -> int:
     return max(STRENGTH_OF_KIND[written[1]], NO_KEY_UPDATE)
 
 
-def checked(entries: Mapping[bytes, tuple[bytes, int]]) -> Iterable[bytes]:
+def keys_needing_locks(entries: Mapping[bytes, tuple[bytes, int]]) -> Iterable[bytes]:
     """Return the keys among these writes that need a lock."""
     strengths = STRENGTH_OF_KIND
     return [key for key, (_, kind) in entries.items() if strengths[kind] and key < TEMPORARY_KEYS]

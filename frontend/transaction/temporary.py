@@ -63,7 +63,7 @@ STORE_BATCH_ROWS = 500
 """The number of rows moved to the temporary store in one step, which takes a few milliseconds."""
 
 
-def separate(transaction: Transaction, bytes_max: int) -> TemporaryChanges:
+def extract_temporary_changes(transaction: Transaction, bytes_max: int) -> TemporaryChanges:
     """Remove and return a transaction's changes to temporary objects, leaving only what goes to the journal.
 
     Args:
@@ -107,13 +107,13 @@ class TemporaryObjects:
         self._has_definitions = False  # Whether it changed temporary definitions
         self._is_larger = False  # Whether a table may have grown enough to invalidate cached plans
 
-    def over(self, shared: Catalog) -> Catalog:
+    def overlay_cached(self, shared: Catalog) -> Catalog:
         """Return the newest shared catalog with the session's objects added. The result is cached for `shared`."""
         if self._merged is None or self._shared is not shared:
-            self._shared, self._merged = shared, self.put_into(shared)
+            self._shared, self._merged = shared, self.overlay(shared)
         return self._merged
 
-    def put_into(self, shared: Catalog) -> Catalog:
+    def overlay(self, shared: Catalog) -> Catalog:
         """Return any shared catalog, such as a historical one, with the session's objects added, without caching."""
         own = _without(self._objects, _orphans(self._objects, shared))
         return shared.replace({**own}, next(own_versions)) if own else shared
@@ -130,7 +130,7 @@ class TemporaryObjects:
             SqlError: 53400 if the node's temporary tables would use too much memory; 0A000 if ON COMMIT DELETE ROWS
                 would leave dangling foreign keys.
         """
-        taken = separate(transaction, self.store.bytes_max)
+        taken = extract_temporary_changes(transaction, self.store.bytes_max)
         if not self.store.has_room(len(taken.writes), taken.bytes):
             raise SqlError(
                 "53400",

@@ -581,7 +581,7 @@ class Transaction(Reader):
     def _lock_new_keys(self, entries: dict[bytes, Write]) -> None:
         lock_manager = self.lock_manager
         assert lock_manager is not None
-        keys = locking.checked(entries)
+        keys = locking.keys_needing_locks(entries)
         if all(
             table.keys().isdisjoint(keys) for table in (lock_manager.held, lock_manager.shares, lock_manager.queues)
         ):

@@ -26,7 +26,7 @@ from journal.proposals.large_transaction import PackedWrites, pack
 if TYPE_CHECKING:
     from storage.local.write_spill import Overflow
 
-Data = bytes  # Alias for use in `Packing`, whose `bytes` attribute shadows the type
+Data = bytes  # Alias for use in `WriteOnlyOwner`, whose `bytes` attribute shadows the type
 CHUNK_BYTES = 512 << 10
 CHUNK_WRITES = 4096
 """The number of writes per chunk. A chunk is encoded, sent, written, and applied in steps of a few milliseconds each.
@@ -131,7 +131,7 @@ class WriteOnlyBuffer:
 # ── for a transaction ───────────────────────────────────────────────────────────────────────────────────────────────
 
 
-class Packing(Protocol):
+class WriteOnlyOwner(Protocol):
     """The parts of a transaction that are needed to manage its write-only buffer and enforce its size limit."""
 
     write_only: WriteOnlyBuffer | None
@@ -143,7 +143,7 @@ class Packing(Protocol):
     def put_new(self, entries: dict[Data, tuple[Data, int]], *, is_private: bool = False) -> None: ...
 
 
-def put_write_only(transaction: Packing, writes: list[Write]) -> bool:
+def put_write_only(transaction: WriteOnlyOwner, writes: list[Write]) -> bool:
     """Add writes to the transaction's write-only buffer. Return False if it has none or the buffer has no room.
 
     The keys must be new, need no locks, and not be read before COMMIT.
@@ -168,7 +168,7 @@ def put_write_only(transaction: Packing, writes: list[Write]) -> bool:
     return True
 
 
-def make_readable(transaction: Packing) -> Iterator[None]:
+def make_readable(transaction: WriteOnlyOwner) -> Iterator[None]:
     """Move the write-only buffer's contents to the ordinary write buffer, because they will be read after all.
 
     Yields after each chunk so that other sessions can run.
@@ -185,7 +185,7 @@ def make_readable(transaction: Packing) -> Iterator[None]:
                 yield
 
 
-def merge_if_small(transaction: Packing) -> None:
+def merge_if_small(transaction: WriteOnlyOwner) -> None:
     """Merge a write-only buffer of less than one chunk into the ordinary writes before COMMIT.
 
     This avoids sending those writes to the journal as a separate chunk ahead of the proposal.

@@ -27,7 +27,7 @@ from frontend.errors import unsupported
 from frontend.evaluation.context import Context
 from frontend.types import oids
 from frontend.types.arrays import VECTOR_ELEMENTS, flatten, map_elements
-from frontend.types.pg_type import TypeFact, type_facts
+from frontend.types.pg_type import PgTypeRow, pg_type_rows
 from frontend.types.ranges import is_multirange, is_range
 from frontend.types.registry import sql_name, type_by_oid
 from frontend.types.user_types import checked_in_domain
@@ -79,7 +79,7 @@ class CastPath:
 
 def category(oid: int) -> str:
     """Return the type's pg_type.typcategory. Row types of tables, which are not built in, have category C."""
-    fact = type_facts().get(oid)
+    fact = pg_type_rows().get(oid)
     if fact is None:
         return type_by_oid(oid).category if is_user_type(oid) else "C"
     return fact.category
@@ -87,7 +87,7 @@ def category(oid: int) -> str:
 
 def is_preferred(oid: int) -> bool:
     """Check whether the type is the preferred type of its category for type resolution."""
-    fact = type_facts().get(oid)
+    fact = pg_type_rows().get(oid)
     return fact is not None and fact.preferred
 
 
@@ -98,8 +98,8 @@ def element_type(oid: int) -> int:
     return type_by_oid(oid).element
 
 
-def _fact(oid: int) -> TypeFact | None:
-    return type_facts().get(oid)
+def _fact(oid: int) -> PgTypeRow | None:
+    return pg_type_rows().get(oid)
 
 
 def is_binary_coercible(source: int, target: int) -> bool:

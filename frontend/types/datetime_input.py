@@ -117,7 +117,7 @@ class _DisplacementError(Exception):
     """The zone offset is out of range. Reported as 22009."""
 
 
-class Reading(NamedTuple):
+class ParsedDatetime(NamedTuple):
     """The parsed text of a date/time value.
 
     Attributes:
@@ -285,7 +285,7 @@ class _Reader:
             raise _FormatError
         self.seen |= flags
 
-    def read(self, fields: list[tuple[int, str]]) -> Reading:
+    def read(self, fields: list[tuple[int, str]]) -> ParsedDatetime:
         for index, (kind, field) in enumerate(fields):
             if self.pending is not None and kind not in (_NUMBER, _TIME, _DATE):
                 raise _FormatError
@@ -563,9 +563,9 @@ class _Reader:
 
     # final validation
 
-    def finish(self) -> Reading:
+    def finish(self) -> ParsedDatetime:
         if self.special is not None:
-            return Reading(self.special, None, 0, None)
+            return ParsedDatetime(self.special, None, 0, None)
         if self.meridian is not None:
             hour = self.time // MICROSECONDS_PER_HOUR
             if hour > 12:
@@ -581,12 +581,12 @@ class _Reader:
                 raise _FormatError  # The zone's offset depends on the date.
             if self.days is None and self.seen & _WHOLE_DATE == _WHOLE_DATE:
                 self.days = self.calendar_days()
-            return Reading(None, self.days, self.time, self.zone, self.is_now)
+            return ParsedDatetime(None, self.days, self.time, self.zone, self.is_now)
         if self.seen & _WHOLE_DATE != _WHOLE_DATE:
             raise _FormatError
         if self.days is None:
             self.days = self.calendar_days()
-        return Reading(None, self.days, self.time, self.zone, self.is_now)
+        return ParsedDatetime(None, self.days, self.time, self.zone, self.is_now)
 
     def calendar_days(self) -> int:
         year = self.year
@@ -612,11 +612,11 @@ _SIGNED_INFINITY = re.compile(r"\s*([+-])\s*infinity\s*\Z", re.IGNORECASE)
 
 def _read(
     text: str, type_name: str, context: Context, time_only: bool = False, characters_max: int = _CHARACTERS_MAX
-) -> Reading:
+) -> ParsedDatetime:
     try:
         signed = _SIGNED_INFINITY.match(text)
         if signed is not None and not time_only:
-            return Reading("infinity" if signed[1] == "+" else "-infinity", None, 0, None)
+            return ParsedDatetime("infinity" if signed[1] == "+" else "-infinity", None, 0, None)
         fields = _split(text, characters_max)
         if not fields:
             raise _FormatError
@@ -700,7 +700,7 @@ def parse_timestamptz(text: str, context: Context) -> int:
     return value
 
 
-def _special_timestamp(reading: Reading) -> int | None:
+def _special_timestamp(reading: ParsedDatetime) -> int | None:
     if reading.special is None:
         return None
     if reading.special == "epoch":

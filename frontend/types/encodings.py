@@ -23,7 +23,7 @@ import msgspec
 
 from frontend.errors import SqlError, unsupported
 from frontend.types import oids
-from frontend.types.pg_type import type_facts
+from frontend.types.pg_type import pg_type_rows
 from storage.catalog import type_oids
 
 
@@ -282,7 +282,7 @@ def binary_recoder(oid: int, convert: Convert) -> Convert | None:
     element = type_oids.element_of(oid)
     if type_oids.is_user_type(oid) and not element:
         return convert if type_oids.holds_labels(oid) else binary_recoder(type_oids.form_of(oid), convert)
-    fact = type_facts().get(oid)
+    fact = pg_type_rows().get(oid)
     if (fact is None and not element) or oid == oids.RECORD:
         return lambda data: _recode_record(data, convert)
     element = element or (0 if fact is None else fact.element)

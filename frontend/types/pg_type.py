@@ -27,7 +27,7 @@ UNORDERED = UNEQUAL | {oids.XID, oids.CID, oids.ACLITEM}
 """Types that do not support sorting."""
 
 
-class TypeFact(NamedTuple):
+class PgTypeRow(NamedTuple):
     """One row of pg_type. `kind` is typtype: b (base), c (composite), p (pseudo), r (range) or m (multirange)."""
 
     oid: int
@@ -47,12 +47,12 @@ class TypeFact(NamedTuple):
 
 
 @cache
-def type_facts() -> dict[int, TypeFact]:
+def pg_type_rows() -> dict[int, PgTypeRow]:
     """Return the built-in pg_type rows by OID."""
     columns, rows = load_rows("pg_type")
     at = {name: index for index, name in enumerate(columns)}
     return {
-        row[at["oid"]]: TypeFact(
+        row[at["oid"]]: PgTypeRow(
             row[at["oid"]],
             row[at["typname"]],
             row[at["typlen"]],
@@ -75,4 +75,4 @@ def type_facts() -> dict[int, TypeFact]:
 @cache
 def type_oids_by_name() -> dict[str, int]:
     """Return the OIDs of the built-in types by pg_type.typname."""
-    return {fact.name: fact.oid for fact in type_facts().values()}
+    return {fact.name: fact.oid for fact in pg_type_rows().values()}

@@ -264,7 +264,7 @@ MULTIRANGE_TYPES = {kind.multirange: kind for kind in RANGE_TYPES.values()}
 
 
 @cache
-def form_of_ranges(oid: int) -> RangeType | None:
+def comparison_range_type(oid: int) -> RangeType | None:
     """Return the `RangeType` that compares values of a range or multirange type, or None for other types.
 
     Only built-in types canonicalize discrete bounds.
@@ -287,7 +287,7 @@ def is_multirange(oid: int) -> bool:
 @cache
 def range_type_among(types: tuple[int, ...]) -> RangeType:
     """Return the `RangeType` of a polymorphic call: that of the first range or multirange type in `types`."""
-    return next(kind for oid in types if (kind := form_of_ranges(oid)) is not None)
+    return next(kind for oid in types if (kind := comparison_range_type(oid)) is not None)
 
 
 # ── text ────────────────────────────────────────────────────────────────────────────────────────────────────────────

@@ -40,7 +40,7 @@ from frontend.types import (
 )
 from frontend.types.aclitem import parse_access_item
 from frontend.types.interface import Decoder, Encoder, Input, Output, Receive, Send, TypeBehavior
-from frontend.types.pg_type import TypeFact, type_facts, type_oids_by_name
+from frontend.types.pg_type import PgTypeRow, pg_type_rows, type_oids_by_name
 from frontend.types.user_types import row_reader, user_behavior
 from storage.catalog import type_oids
 from storage.encoding.ascii_case import lower_ascii
@@ -175,7 +175,7 @@ _ARRAY_SUBSCRIPT_HANDLER = 6179  # pg_proc.oid
 
 def is_known_type(oid: int) -> bool:
     """Check whether `oid` is a built-in PostgreSQL type. Boreal does not necessarily support it."""
-    return oid in type_facts()
+    return oid in pg_type_rows()
 
 
 @cache
@@ -184,17 +184,17 @@ def type_by_oid(oid: int) -> TypeEntry:
 
     Raises 42704 for an unknown OID. An unsupported type has an entry, but its functions raise 0A000.
     """
-    fact = type_facts().get(oid)
+    fact = pg_type_rows().get(oid)
     if fact is None:
         if type_oids.is_user_type(oid):
             built_in = type_oids.form_of(oid)
-            form = type_facts()[LIKE_BUILT_IN.get(built_in, built_in)]
+            form = pg_type_rows()[LIKE_BUILT_IN.get(built_in, built_in)]
             form = form._replace(oid=oid, array=type_oids.array_of(oid))
             if type_oids.holds_labels(oid):
                 form = form._replace(length=4, by_value=True, category="E", preferred=False, collation=0)
             return _entry(form, _behavior_of(oid))
         if oid >= oids.FIRST_USER_OID:
-            record = type_facts()[oids.RECORD]
+            record = pg_type_rows()[oids.RECORD]
             return _entry(record._replace(oid=oid, kind="c", category="C"), _behavior_of(oid))
         raise SqlError("42704", f"type with OID {oid} does not exist")
     return _entry(fact, _behavior_of(oid))
@@ -219,7 +219,7 @@ def _behavior_of(oid: int) -> TypeBehavior:
     if oid in arrays.VECTOR_ELEMENTS:
         element = arrays.VECTOR_ELEMENTS[oid]
         return arrays.vector_behavior(element, _behavior_of(element))
-    fact = type_facts()[oid]
+    fact = pg_type_rows()[oid]
     if is_array(oid) and is_supported(oid):
         return arrays.array_behavior(fact.element, fact.delimiter, _behavior_of(fact.element))
     return _unsupported_behavior(sql_name(oid))
@@ -253,7 +253,7 @@ def is_supported(oid: int) -> bool:
     """Check whether Boreal supports values of the type."""
     if oid in _BEHAVIORS or oid == oids.RECORD or oid in arrays.VECTOR_ELEMENTS or type_oids.is_user_type(oid):
         return True
-    element = type_facts()[oid].element if is_array(oid) else 0
+    element = pg_type_rows()[oid].element if is_array(oid) else 0
     return element not in arrays.VECTOR_ELEMENTS and element != 0 and is_supported(element)
 
 
@@ -273,7 +273,7 @@ def type_by_name(name: str) -> TypeEntry:
 
 def is_array(oid: int) -> bool:
     """Check whether a type is a true array. int2vector and oidvector have elements but are not true arrays."""
-    fact = type_facts().get(oid)
+    fact = pg_type_rows().get(oid)
     if fact is None:
         return type_oids.element_of(oid) != 0
     return fact.subscript == _ARRAY_SUBSCRIPT_HANDLER and oid not in arrays.VECTOR_ELEMENTS
@@ -281,12 +281,12 @@ def is_array(oid: int) -> bool:
 
 def element_type(oid: int) -> int:
     """Return the element type of a true array type, or 0 for any other type."""
-    return type_oids.element_of(oid) or (type_facts()[oid].element if oid in type_facts() and is_array(oid) else 0)
+    return type_oids.element_of(oid) or (pg_type_rows()[oid].element if oid in pg_type_rows() and is_array(oid) else 0)
 
 
 def sql_name(oid: int) -> str:
     """Return the name that format_type prints without a modifier, or "???" if the type is not built in."""
-    fact = type_facts().get(oid)
+    fact = pg_type_rows().get(oid)
     if fact is None:
         return "???"
     if is_array(oid):
@@ -298,7 +298,7 @@ def format_type(oid: int, typmod: int | None = None) -> str:
     """Implement format_type(oid, typmod) for built-in types. A `typmod` of None means that none was given."""
     if oid == 0:
         return "-"
-    fact = type_facts().get(oid)
+    fact = pg_type_rows().get(oid)
     if fact is None:
         return "???"
     if is_array(oid):
@@ -361,8 +361,8 @@ def hash_key(oid: int) -> Callable[[Any], Any] | None:
     return type_by_oid(oid).hash_key
 
 
-def _entry(fact: TypeFact, behavior: TypeBehavior) -> TypeEntry:
-    name = sql_name(fact.oid) if fact.oid in type_facts() else fact.name
+def _entry(fact: PgTypeRow, behavior: TypeBehavior) -> TypeEntry:
+    name = sql_name(fact.oid) if fact.oid in pg_type_rows() else fact.name
 
     def refuse_modifier(modifiers: Sequence[str]) -> int:
         if not is_supported(fact.oid):
@@ -397,7 +397,7 @@ def _entry(fact: TypeFact, behavior: TypeBehavior) -> TypeEntry:
 
 
 def _type_to_text(oid: int, context: Context) -> str | None:
-    return format_type(oid) if oid in type_facts() else None
+    return format_type(oid) if oid in pg_type_rows() else None
 
 
 def _type_from_text(text: str, context: Context) -> int:

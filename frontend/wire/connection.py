@@ -42,7 +42,7 @@ from frontend.wire.internal_errors import as_sql_error
 from frontend.wire.keepalive import has_hung_up, set_socket_option
 from frontend.wire.partial_messages import LONG_BYTES, IncompleteMessages
 from frontend.wire.session_contract import Session, SessionFactory, Startup
-from frontend.wire.write_batching import REPLIES_MAX, LoopTurn
+from frontend.wire.write_batching import REPLIES_MAX, WriteBatcher
 
 logger = logging.getLogger(__name__)
 
@@ -128,7 +128,7 @@ class PostgresConnection(asyncio.Protocol):
         limits: WireLimits,
         channel: Channel | None,
         lost: Callable[[PostgresConnection], None],
-        write_batcher: LoopTurn,
+        write_batcher: WriteBatcher,
         incomplete: IncompleteMessages | None = None,
     ) -> None:
         self.startup = startup
@@ -266,7 +266,7 @@ class PostgresConnection(asyncio.Protocol):
         """Arrange for `Session.report` to be called before the next ReadyForQuery."""
         self._blocked |= REPORTING
 
-    def translate(self, encoding: str) -> None:
+    def set_client_encoding(self, encoding: str) -> None:
         """Switch to the client encoding `encoding`."""
         self.flush()  # queued output must use the previous encoding
         recoder = self._recoder = recoder_for(encoding)
@@ -296,7 +296,7 @@ class PostgresConnection(asyncio.Protocol):
         held = self._blocked & (STOPS & ~WRITE_PAUSED) or self._mode != self._usual_mode
         return not (held or self._buffered or self._dispatching)
 
-    def tune(self, parameter: str, amount: int) -> None:
+    def set_connection_option(self, parameter: str, amount: int) -> None:
         """Set a connection parameter to `amount`.
 
         The unit is milliseconds for client_connection_check_interval and tcp_user_timeout, seconds for
@@ -400,7 +400,7 @@ class PostgresConnection(asyncio.Protocol):
             self._dispatching = False
         write_batcher = self._write_batcher
         if self._output and write_batcher.only is not self:
-            ready = write_batcher.ready  # hot path: `LoopTurn.add`, inlined
+            ready = write_batcher.ready  # hot path: `WriteBatcher.add`, inlined
             ready.append(self)
             if not write_batcher.scheduled or len(ready) >= REPLIES_MAX:
                 write_batcher.added()

@@ -30,7 +30,7 @@ def _tcp_socket(transport: asyncio.BaseTransport) -> socket.socket | None:
     return connected if connected is not None and connected.family in (socket.AF_INET, socket.AF_INET6) else None
 
 
-def watch(transport: asyncio.BaseTransport) -> None:
+def enable_keepalive(transport: asyncio.BaseTransport) -> None:
     """Enable TCP keepalive on a new connection. The event loop already sets TCP_NODELAY."""
     connected = _tcp_socket(transport)
     if connected is not None:

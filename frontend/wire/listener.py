@@ -10,19 +10,19 @@ from dataclasses import replace
 from pathlib import Path
 
 from frontend.errors import SqlError
-from frontend.wire.auth.admission import Admission
+from frontend.wire.auth.admission import Authenticator
 from frontend.wire.cancellation import CancelRegistry
 from frontend.wire.codec import messages
 from frontend.wire.codec.limits import WireLimits
 from frontend.wire.codec.messages import admin_shutdown
 from frontend.wire.connection import PostgresConnection
 from frontend.wire.handshakes import Handshakes
-from frontend.wire.keepalive import watch
+from frontend.wire.keepalive import enable_keepalive
 from frontend.wire.partial_messages import IncompleteMessages
 from frontend.wire.session_contract import SessionFactory, Startup
-from frontend.wire.startup import ClientStart
+from frontend.wire.startup import StartupHandler
 from frontend.wire.tls import ServerTls, TlsChannel
-from frontend.wire.write_batching import LoopTurn
+from frontend.wire.write_batching import WriteBatcher
 from journal.pending_connections import PendingConnections
 
 logger = logging.getLogger(__name__)
@@ -53,7 +53,7 @@ class Listener:
         self,
         factory: SessionFactory,
         *,
-        admission: Admission | None = None,
+        admission: Authenticator | None = None,
         awaits_roles: Callable[[Startup, Callable[[], None]], bool] = lambda startup, done: False,
         tls: ServerTls | None = None,
         registry: CancelRegistry | None = None,
@@ -61,7 +61,7 @@ class Listener:
         busy_poll_seconds: float = 0.0,
     ) -> None:
         self.factory = factory
-        self.admission = admission or Admission()
+        self.admission = admission or Authenticator()
         self.awaits_roles = awaits_roles
         self.tls = tls
         self.registry = registry or CancelRegistry()
@@ -69,7 +69,7 @@ class Listener:
         self.connections: set[PostgresConnection] = set()
         self.draining = False
         self._busy_poll_seconds = busy_poll_seconds
-        self._write_batcher: LoopTurn | None = None
+        self._write_batcher: WriteBatcher | None = None
         self.handshakes = Handshakes()
         self._incomplete = IncompleteMessages(self.limits.incomplete_bytes_max)
         self.pending_connections = PendingConnections(
@@ -91,10 +91,10 @@ class Listener:
         self._shares_port = shared or passed is not None
         loop = asyncio.get_running_loop()
         if passed is not None:
-            server = await loop.create_server(lambda: ClientStart(self), sock=passed, backlog=BACKLOG)
+            server = await loop.create_server(lambda: StartupHandler(self), sock=passed, backlog=BACKLOG)
         else:
             server = await loop.create_server(
-                lambda: ClientStart(self), host, port, backlog=BACKLOG, reuse_port=shared or None
+                lambda: StartupHandler(self), host, port, backlog=BACKLOG, reuse_port=shared or None
             )
         self._servers.append(server)
         return int(server.sockets[0].getsockname()[1])
@@ -102,7 +102,7 @@ class Listener:
     async def start_unix(self, path: str) -> None:
         """Listen on a Unix socket. libpq expects the path <directory>/.s.PGSQL.<port>."""
         loop = asyncio.get_running_loop()
-        server = await loop.create_unix_server(lambda: ClientStart(self), path, backlog=BACKLOG)
+        server = await loop.create_unix_server(lambda: StartupHandler(self), path, backlog=BACKLOG)
         Path(path).chmod(0o777)  # as in PostgreSQL, pg_hba.conf and the directory's permissions control access
         self._servers.append(server)
 
@@ -147,7 +147,7 @@ class Listener:
         """Create the connection and session of an authenticated client, or reject it with 53300 if full."""
         process_id, secret = self.registry.allocate()
         if self._write_batcher is None:
-            self._write_batcher = LoopTurn(asyncio.get_running_loop(), self._busy_poll_seconds)
+            self._write_batcher = WriteBatcher(asyncio.get_running_loop(), self._busy_poll_seconds)
         connection = PostgresConnection(
             transport,
             replace(startup, process_id=process_id),
@@ -160,7 +160,7 @@ class Listener:
             self._incomplete,
         )
         self.connections.add(connection)
-        watch(transport)
+        enable_keepalive(transport)
         refusal = self._connection_limit_error(startup.user)
         if refusal:
             transport.set_protocol(connection)

@@ -133,10 +133,10 @@ class Connection(Protocol):
     def report(self) -> None:
         """Request a call of `Session.report` before the next ReadyForQuery, to send asynchronous messages."""
 
-    def tune(self, parameter: str, amount: int) -> None:
+    def set_connection_option(self, parameter: str, amount: int) -> None:
         """Set client_connection_check_interval (ms), tcp_user_timeout (ms) or a tcp_keepalives_* parameter."""
 
-    def translate(self, encoding: str) -> None:
+    def set_client_encoding(self, encoding: str) -> None:
         """Use `encoding`, a value of client_encoding, for all further text to and from the client."""
 
     def begin_copy_in(self) -> None:

@@ -27,7 +27,7 @@ from typing import Protocol, cast
 from frontend.access.audit import note
 from frontend.errors import SqlError
 from frontend.wire.auth import scram
-from frontend.wire.auth.admission import Admission, user_of
+from frontend.wire.auth.admission import Authenticator, user_of
 from frontend.wire.auth.hba import AccessRule, Caller
 from frontend.wire.cancellation import CancelRegistry
 from frontend.wire.codec import messages
@@ -51,7 +51,7 @@ _FALSE = ("off", "false", "no", "0", "f", "n")
 class Endpoint(Protocol):
     """The part of `Listener` that an unauthenticated connection uses."""
 
-    admission: Admission
+    admission: Authenticator
     awaits_roles: Callable[[Startup, Callable[[], None]], bool]
     tls: ServerTls | None
     registry: CancelRegistry
@@ -66,7 +66,7 @@ class Endpoint(Protocol):
         """Create the connection and session of an authenticated client."""
 
 
-class ClientStart(asyncio.Protocol):
+class StartupHandler(asyncio.Protocol):
     """The asyncio protocol that handles a connection until its client is authenticated."""
 
     def __init__(self, listener: Endpoint) -> None:
@@ -459,7 +459,7 @@ class ClientStart(asyncio.Protocol):
         assert self._rule is not None
         assert self._caller is not None
         try:
-            is_revoked = await self._listener.admission.prove(self._rule, self._caller, self._origin(), secret)
+            is_revoked = await self._listener.admission.verify_secret(self._rule, self._caller, self._origin(), secret)
         except SqlError as error:
             if not self._done:
                 self._refuse(error)

@@ -44,7 +44,7 @@ class Flushable(Protocol):
         """Write the buffered output."""
 
 
-class LoopTurn:
+class WriteBatcher:
     """Batches the socket writes of an event loop's connections, and busy-polls the loop briefly after activity.
 
     Args:

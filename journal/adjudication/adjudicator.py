@@ -53,7 +53,7 @@ from journal.adjudication.conflict_keys import (
     STRENGTH,
     UPDATE,
     TouchedKeys,
-    Touches,
+    KeyAccesses,
     by_strength,
     strengths_of,
 )
@@ -82,7 +82,7 @@ History = Callable[[int, int], Iterable[Event]]
 """history(after_ts, through_ts) yields the events with after_ts < commit_ts <= through_ts, in order."""
 
 
-class Staged(Protocol):
+class StagedFragments(Protocol):
     """The fragments (batches of writes and locks) of a large transaction that this replica holds until its proposal."""
 
     @property
@@ -105,7 +105,7 @@ class Staged(Protocol):
         """Return all keys that the fragments write or lock, or None if the keys are not kept in memory."""
         ...
 
-    def writes(self) -> Iterator[Touches]:
+    def writes(self) -> Iterator[KeyAccesses]:
         """Yield the keys and kinds of the writes, one fragment at a time."""
         ...
 
@@ -293,7 +293,7 @@ class Adjudicator:
         self._large: deque[_Large] = deque()
         self._rare_ts = 0  # timestamp of the last event that the per-key dictionaries do not fully cover
 
-    def judge(self, proposal: Proposal, timestamp: int, staged: Staged | None = None) -> Verdict:
+    def judge(self, proposal: Proposal, timestamp: int, staged: StagedFragments | None = None) -> Verdict:
         """Decide whether a proposal commits and, if it does, record the keys that it wrote or locked.
 
         Args:
@@ -332,7 +332,7 @@ class Adjudicator:
         self.commit_ts = commit_ts
         return Verdict(Outcome.COMMITTED, position, commit_ts)
 
-    def foresee(
+    def predict_conflict(
         self,
         txid: int,
         snapshot: int,
@@ -381,7 +381,7 @@ class Adjudicator:
     def _knows_all_since(self, snapshot: int) -> bool:
         return snapshot >= self.known_since and snapshot >= self._catalog_since
 
-    def renew_snapshot(self, proposal: Proposal, staged: Staged | None) -> Generator[None, None, int]:
+    def renew_snapshot(self, proposal: Proposal, staged: StagedFragments | None) -> Generator[None, None, int]:
         """Compute the newest snapshot at which a proposal would get the same verdict as at its own.
 
         The generator returns the newest commit timestamp. It returns the proposal's own snapshot if the proposal
@@ -414,7 +414,7 @@ class Adjudicator:
             conflict = self._conflict_of_keys(proposal, snapshot, staged)
         return max(snapshot, self.commit_ts) if conflict is None else snapshot
 
-    def is_bulk(self, proposal: Proposal, staged: Staged | None) -> bool:
+    def is_bulk(self, proposal: Proposal, staged: StagedFragments | None) -> bool:
         """Check whether the transaction has more than `bulk_keys_max` keys, including those in its fragments.
 
         Such a bulk transaction is checked for conflicts per relation instead of per key.
@@ -423,7 +423,7 @@ class Adjudicator:
             return len(proposal.writes) + len(proposal.locks) > self.bulk_keys_max
         return staged.keys_count + len(proposal.writes) + len(proposal.locks) > self.bulk_keys_max
 
-    def bulk_relations(self, proposal: Proposal, staged: Staged | None) -> list[Lock]:
+    def bulk_relations(self, proposal: Proposal, staged: StagedFragments | None) -> list[Lock]:
         """Return the (relation prefix, LockStrength) pairs that a bulk transaction is checked by, in key order."""
         relations: dict[bytes, int] = dict(staged.relations) if staged is not None else {}
         for prefix, kind in relations_of(proposal.writes, proposal.locks)[1]:
@@ -473,7 +473,7 @@ class Adjudicator:
 
     # ---- checks -----------------------------------------------------------------------------------------------------
 
-    def _conflict(self, proposal: Proposal, snapshot: int, staged: Staged | None, is_bulk: bool) -> Verdict | None:
+    def _conflict(self, proposal: Proposal, snapshot: int, staged: StagedFragments | None, is_bulk: bool) -> Verdict | None:
         conflict = self._schema_conflict(proposal.txid, proposal.dependencies, snapshot) if self._catalog else None
         if conflict is not None:
             return conflict
@@ -487,7 +487,7 @@ class Adjudicator:
             conflict = self._conflict_by_read(proposal.reads, proposal.ranges, snapshot)
         return conflict
 
-    def _conflict_of_keys(self, proposal: Proposal, snapshot: int, staged: Staged | None) -> Verdict | None:
+    def _conflict_of_keys(self, proposal: Proposal, snapshot: int, staged: StagedFragments | None) -> Verdict | None:
         rare = snapshot < self._rare_ts
         conflict = self._conflict_by_key(proposal.writes, proposal.locks, snapshot, rare)
         if (
@@ -532,7 +532,7 @@ class Adjudicator:
                 return self._conflict_verdict(key, strength, snapshot)
         return None
 
-    def _has_staged_conflict(self, staged: Staged, keys: TouchedKeys, snapshot: int) -> bool:
+    def _has_staged_conflict(self, staged: StagedFragments, keys: TouchedKeys, snapshot: int) -> bool:
         """Check whether a large transaction has a conflict, without the slower search for the key and winner."""
         return (
             any(
@@ -552,7 +552,7 @@ class Adjudicator:
             or any(large.commit_ts > snapshot and large.keys.excludes(keys) for large in self._large)
         )
 
-    def _conflict_by_staged(self, staged: Staged, snapshot: int, rare: bool) -> Verdict | None:
+    def _conflict_by_staged(self, staged: StagedFragments, snapshot: int, rare: bool) -> Verdict | None:
         for touches in staged.writes():
             if strengths_of(touches.kinds) - {NONE}:
                 # The check uses only keys and kinds.
@@ -596,7 +596,7 @@ class Adjudicator:
                 return
             yield touched
 
-    def _conflict_by_relation(self, proposal: Proposal, snapshot: int, staged: Staged | None) -> Verdict | None:
+    def _conflict_by_relation(self, proposal: Proposal, snapshot: int, staged: StagedFragments | None) -> Verdict | None:
         conflict = self._find_relation_conflict(dict(self.bulk_relations(proposal, staged)), self._since(snapshot))
         reads, ranges = proposal.reads, proposal.ranges
         return self._conflict_by_read(reads, ranges, snapshot) if conflict is None and (reads or ranges) else conflict
@@ -645,7 +645,7 @@ class Adjudicator:
     # ---- recording and pruning --------------------------------------------------------------------------------------
 
     def _remember(
-        self, proposal: Proposal, position: int, commit_ts: int, staged: Staged | None, is_bulk: bool
+        self, proposal: Proposal, position: int, commit_ts: int, staged: StagedFragments | None, is_bulk: bool
     ) -> None:
         txid = proposal.txid
         if is_bulk:

@@ -37,7 +37,7 @@ CONFLICT_SUM = 4
 _IS_OF_STRENGTH = tuple([strength == each for each in STRENGTH] for strength in (NONE, SHARE, UPDATE, EXCLUSIVE))
 
 
-class Touches(msgspec.Struct, gc=False, frozen=True):
+class KeyAccesses(msgspec.Struct, gc=False, frozen=True):
     """Keys, each with a WriteKind or LockStrength.
 
     There can be millions of keys, so instances are not tracked by the garbage collector.
@@ -47,7 +47,7 @@ class Touches(msgspec.Struct, gc=False, frozen=True):
     kinds: tuple[int, ...]
 
     @classmethod
-    def of(cls, writes: Sequence[Write]) -> Touches:
+    def of(cls, writes: Sequence[Write]) -> KeyAccesses:
         """Extract the keys and kinds from `writes`."""
         return cls(tuple([key for key, _, _ in writes]), tuple([kind for _, _, kind in writes]))
 

@@ -73,7 +73,7 @@ class _Transaction:
         self.is_dropped = False
 
 
-class Ahead:
+class EarlyApplyQueue:
     """A queue that writes the rows of large transactions to one storage view before they commit.
 
     The rows arrive in fragments (one Raft entry each) and stay invisible to readers until the transaction's event is

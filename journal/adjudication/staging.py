@@ -16,8 +16,8 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 
-from journal.adjudication.conflict_keys import STRENGTH, TouchedKeys, Touches
-from journal.adjudication.early_apply import Ahead
+from journal.adjudication.conflict_keys import STRENGTH, TouchedKeys, KeyAccesses
+from journal.adjudication.early_apply import EarlyApplyQueue
 from journal.event import RELATION_BYTES, Fragment, Lock, Write, decode_writes
 from journal.settings import BULK_KEYS_MAX_DEFAULT
 
@@ -60,7 +60,7 @@ class StagedTransaction:
         self.relations: dict[bytes, int] = {}
         self._with_locks = False
         self._load = load
-        self._touches: list[Touches | None] = []
+        self._touches: list[KeyAccesses | None] = []
         self._locks: list[list[Lock] | None] = []
         self.keys: TouchedKeys | None = TouchedKeys()
 
@@ -78,7 +78,7 @@ class StagedTransaction:
         if fragment.number != len(self.indices):
             return False
         keeps_keys = writes is not None
-        touches = Touches.of(writes) if writes is not None else None
+        touches = KeyAccesses.of(writes) if writes is not None else None
         self._touches.append(touches)
         self._locks.append(fragment.locks if keeps_keys else None)
         self._keep(touches, fragment.locks)
@@ -94,7 +94,7 @@ class StagedTransaction:
                 self.relations[prefix] = kind
         return True
 
-    def _keep(self, touches: Touches | None, locks: list[Lock]) -> None:
+    def _keep(self, touches: KeyAccesses | None, locks: list[Lock]) -> None:
         if self.keys is None:
             return
         if touches is None:
@@ -118,10 +118,10 @@ class StagedTransaction:
         self._locks = [None] * len(self.indices)
         self.keys = None
 
-    def writes(self) -> Iterator[Touches]:
+    def writes(self) -> Iterator[KeyAccesses]:
         """Yield the keys and kinds of the writes, one fragment at a time."""
         for index, touches in zip(self.indices, self._touches, strict=True):
-            yield Touches.of(decode_writes(self._load(index).packed)) if touches is None else touches
+            yield KeyAccesses.of(decode_writes(self._load(index).packed)) if touches is None else touches
 
     def locks(self) -> Iterator[list[Lock]]:
         """Yield the row locks, one fragment at a time."""
@@ -142,7 +142,7 @@ class Staging:
 
     __slots__ = ("_keys_max", "_load", "_transactions", "ahead", "bytes_count")
 
-    def __init__(self, load: FragmentLoader, keys_max: int = BULK_KEYS_MAX_DEFAULT, ahead: Ahead | None = None) -> None:
+    def __init__(self, load: FragmentLoader, keys_max: int = BULK_KEYS_MAX_DEFAULT, ahead: EarlyApplyQueue | None = None) -> None:
         self._load = load
         self._keys_max = keys_max
         self.ahead = ahead

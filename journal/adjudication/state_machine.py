@@ -19,7 +19,7 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import NamedTuple
 
 from journal.adjudication.adjudicator import Adjudicator
-from journal.adjudication.early_apply import Ahead
+from journal.adjudication.early_apply import EarlyApplyQueue
 from journal.adjudication.staging import FragmentLoader, StagedTransaction, Staging
 from journal.errors import BorealError
 from journal.event import Event, Fragment, Proposal, Verdict, decode_writes, encode_writes
@@ -188,7 +188,7 @@ class StateMachine:
             proposal.writes,
         )
 
-    def _ahead_of(self, proposal: Proposal) -> Ahead | None:
+    def _ahead_of(self, proposal: Proposal) -> EarlyApplyQueue | None:
         """Return the early-apply queue if it received all fragments of this transaction, otherwise None."""
         ahead = self.staging.ahead
         return ahead if ahead is not None and ahead.has(proposal.txid, proposal.fragments) else None
@@ -214,7 +214,7 @@ class StateMachine:
 
     # ---- subscribers ------------------------------------------------------------------------------------------------
 
-    def subscribe(self, subscriber: Subscriber, after: int | None, ahead: Ahead | None = None) -> None:
+    def subscribe(self, subscriber: Subscriber, after: int | None, ahead: EarlyApplyQueue | None = None) -> None:
         """Call `subscriber(events)` for every batch of events that is published, in order.
 
         Args:

@@ -63,7 +63,7 @@ class BaseReceived(RestartWanted):
     """The base snapshot has been received. The node must restart to install it."""
 
 
-class BaseKeeper(Protocol):
+class BaseSnapshotProvider(Protocol):
     """The provider of the base snapshot, implemented by the composition root."""
 
     def lend(self) -> AbstractAsyncContextManager[str]:

@@ -62,7 +62,7 @@ _STILL_VOTER_MAX = 3
 """Number of times per peer that a joining member may be reported as a voter before it stops."""
 
 
-class Mark(enum.Enum):
+class CatchUpMarker(enum.Enum):
     """The content of the marker file that lets a restarted node resume an interrupted catch-up from a peer."""
 
     NONE = b""
@@ -71,22 +71,22 @@ class Mark(enum.Enum):
     """The directory was empty. Until the node has caught up, it must not vote or acknowledge entries."""
 
 
-def read_mark(disk: Disk, directory: str) -> Mark:
+def read_mark(disk: Disk, directory: str) -> CatchUpMarker:
     """Read the catch-up marker, or return `CatchUpMarker.NONE` if no catch-up was in progress. Raises CorruptData."""
     if _MARK not in disk.names(directory):
-        return Mark.NONE
+        return CatchUpMarker.NONE
     file = disk.open(f"{directory}/{_MARK}")
     try:
         content = file.read(file.size(), 0)
     finally:
         file.close()
     try:
-        return Mark(content or b"nothing")
+        return CatchUpMarker(content or b"nothing")
     except ValueError as error:
         raise CorruptData(f"{directory}/{_MARK} has invalid content {content[:20]!r}") from error
 
 
-def write_mark(disk: Disk, directory: str, mark: Mark) -> None:
+def write_mark(disk: Disk, directory: str, mark: CatchUpMarker) -> None:
     """Write the catch-up marker atomically and durably. Raises NodeFatal."""
     try:
         file = disk.open(f"{directory}/{_MARK}.tmp", create=True)

@@ -33,9 +33,9 @@ from journal.configuration import Configuration, Peer
 from journal.environment import Disk, Environment, WallClock
 from journal.errors import BorealError, CorruptData
 from journal.event import GENESIS_HASH, Event, chain_hash, decode_event
-from journal.feeds.base_transfer import BaseEnd, BaseKeeper, BasePiece, BaseWanted, read_base
+from journal.feeds.base_transfer import BaseEnd, BaseSnapshotProvider, BasePiece, BaseWanted, read_base
 from journal.frames import read_frame, write_frame
-from journal.log.event_log import EventLog, Found, Place
+from journal.log.event_log import EventLog, LocatedRecord, RecordBoundary
 from journal.log.event_records import bodies_of
 from journal.log.segment import Record
 from journal.log.timelines import Timelines
@@ -175,7 +175,7 @@ class FeedSource(Protocol):
         ...
 
     @property
-    def base(self) -> BaseKeeper | None:
+    def base(self) -> BaseSnapshotProvider | None:
         """Return the provider of the base snapshot, or None if this member has none."""
         ...
 
@@ -314,7 +314,7 @@ class FeedServer:
 
     async def _send(self, out: _FeedWriter, position: int, index_max: int | None, skip: int) -> int:
         """Send the available records from `position` on, except the first `skip` parts. Return the next position."""
-        place: Place | None = None
+        place: RecordBoundary | None = None
         while position <= self._source.frontier[0]:
             began = self._clock.monotonic()
             batch: list[tuple[int, int, bytes]] = []
@@ -335,7 +335,7 @@ class FeedServer:
         return position
 
 
-def _records_until(source: FeedSource, position: int, after: Place | None, index_max: int | None) -> Iterator[Found]:
+def _records_until(source: FeedSource, position: int, after: RecordBoundary | None, index_max: int | None) -> Iterator[LocatedRecord]:
     """Yield the records of published events from `position` on, up to Raft index `index_max` if given."""
     end = source.frontier[0]
     for found in source.events.records(position, after, read_bytes=BATCH_BYTES):

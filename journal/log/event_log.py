@@ -67,7 +67,7 @@ from journal.log.event_records import (
     events_of,
     first_timestamp,
 )
-from journal.log.event_segments import FORMAT_VERSION, Beginning, EventSegments, Segment, SegmentHeader, decode_header
+from journal.log.event_segments import FORMAT_VERSION, RetentionPoint, EventSegments, Segment, SegmentHeader, decode_header
 from journal.log.segment import (
     OVERHEAD_BYTES,
     READ_BYTES_DEFAULT,
@@ -78,7 +78,7 @@ from journal.log.segment import (
     preallocated_bytes,
     scan,
 )
-from journal.log.sparse_index import SparseIndex, Start
+from journal.log.sparse_index import SparseIndex, ScanStart
 from journal.log.timelines import Timelines, load_timelines, save_timelines
 
 SEGMENT_BYTES_DEFAULT = 64 << 20
@@ -93,7 +93,7 @@ Part = tuple[Event, bytes]
 """(one part of a large event without its writes, the encoded writes)"""
 
 
-class Place(NamedTuple):
+class RecordBoundary(NamedTuple):
     """A record boundary: segment number, offset in the segment, and LSN. It stays valid while the log is open."""
 
     sequence: int
@@ -101,16 +101,16 @@ class Place(NamedTuple):
     lsn: int
 
 
-class Found(NamedTuple):
+class LocatedRecord(NamedTuple):
     """A record, its last position, whether the record completes that event, and the boundary after the record."""
 
     record: Record
     last: int
     is_complete: bool
-    place: Place
+    place: RecordBoundary
 
 
-class Located(NamedTuple):
+class LocatedEvent(NamedTuple):
     """An event or event part, with the LSN of its first byte and the LSN just past its last byte."""
 
     event: Event
@@ -161,7 +161,7 @@ class EventLog:
         self._open_part = 0
         self._lsn = FIRST_LSN  # end of all written data, including parts of an incomplete event
         self._complete_lsn = FIRST_LSN
-        self.on_append: Callable[[list[Located]], None] | None = None
+        self.on_append: Callable[[list[LocatedEvent]], None] | None = None
         self.committed_ids = CommittedIds(self.transaction_ids)
         disk.make_directory(directory)
         self.timelines = load_timelines(disk, directory)
@@ -252,7 +252,7 @@ class EventLog:
             located = []
             for event, body in zip(events, pieces[2::3], strict=True):
                 end = lsn + EVENT_PREFIX_BYTES + len(body)
-                located.append(Located(event, lsn, end))
+                located.append(LocatedEvent(event, lsn, end))
                 lsn = end
             self.on_append(located)
 
@@ -391,11 +391,11 @@ class EventLog:
         """Return the commit timestamp of the last removed event. All later events are retained."""
         return self._segments[0].header.previous_ts
 
-    def beginnings(self) -> list[Beginning]:
+    def beginnings(self) -> list[RetentionPoint]:
         """Return the points up to which old segments can be removed, oldest first. The newest segments are kept."""
         return [each._replace(lsn=each.lsn + self._lsn_offset) for each in self._files.beginnings()]
 
-    def remove_before(self, beginning: Beginning) -> None:
+    def remove_before(self, beginning: RetentionPoint) -> None:
         """Remove the segments before `beginning`, which must come from `beginnings`.
 
         The caller must retain every event that the adjudicator may need, based on the durable state
@@ -436,8 +436,8 @@ class EventLog:
                         yield event
 
     def records(
-        self, position: int, after: Place | None = None, *, read_bytes: int = READ_BYTES_DEFAULT
-    ) -> Iterator[Found]:
+        self, position: int, after: RecordBoundary | None = None, *, read_bytes: int = READ_BYTES_DEFAULT
+    ) -> Iterator[LocatedRecord]:
         """Yield the records that a feed sends, from the one containing `position` to the current end.
 
         Args:
@@ -462,17 +462,17 @@ class EventLog:
             elif sequence < after.sequence:
                 continue
             else:
-                start = Start(after.offset, after.lsn - self._lsn_offset) if sequence == after.sequence else None
+                start = ScanStart(after.offset, after.lsn - self._lsn_offset) if sequence == after.sequence else None
             lsn = (start.lsn if start is not None else segment.header.lsn) + self._lsn_offset
             for record in self._files.records(segment, start, read_bytes):
                 lsn += len(record.payload)
                 last = record.term + count_events(segment.path, record) - 1
                 if last >= position:
-                    yield Found(record, last, record.kind not in OPEN_KINDS, Place(sequence, record.end, lsn))
+                    yield LocatedRecord(record, last, record.kind not in OPEN_KINDS, RecordBoundary(sequence, record.end, lsn))
 
     def located(
-        self, position: int, after: Place | None = None, *, read_bytes: int = READ_BYTES_DEFAULT
-    ) -> Iterator[tuple[list[Located], Place]]:
+        self, position: int, after: RecordBoundary | None = None, *, read_bytes: int = READ_BYTES_DEFAULT
+    ) -> Iterator[tuple[list[LocatedEvent], RecordBoundary]]:
         """Yield (events with their LSNs, boundary after the record) for each record from `position` to the end.
 
         The first record is the one that contains `position`. Pass a yielded boundary as `after` to resume there.
@@ -482,7 +482,7 @@ class EventLog:
             events = []
             for own, body in bodies_of(self._directory, found.record):
                 end = lsn + EVENT_PREFIX_BYTES + len(body)
-                events.append(Located(decode_event(body, b"", own), lsn, end))
+                events.append(LocatedEvent(decode_event(body, b"", own), lsn, end))
                 lsn = end
             yield events, found.place
 
@@ -594,11 +594,11 @@ class EventLog:
         Raises:
             CorruptData: A check failed.
         """
-        for event in self.proven():
+        for event in self.verified_events():
             if not event.more:
                 yield event.position
 
-    def proven(self) -> Iterator[Event]:
+    def verified_events(self) -> Iterator[Event]:
         """Yield every event after verifying its CRC, position, timestamp and hash chain link.
 
         Events appended during the iteration may be omitted.

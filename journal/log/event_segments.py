@@ -22,7 +22,7 @@ from journal.event import UnknownFormat
 from journal.log import timelines
 from journal.log.event_records import KIND_HEADER, first_timestamp
 from journal.log.segment import READ_BYTES_DEFAULT, Record, create_segment, encode_record, scan
-from journal.log.sparse_index import SparseIndex, Start
+from journal.log.sparse_index import SparseIndex, ScanStart
 
 FORMAT_VERSION = 1
 _OPEN_SEGMENTS_MAX = 16
@@ -61,7 +61,7 @@ class Segment:
         self.may_be_first = not header.open_part and (bool(header.lsn) or header.next_position == 1)
 
 
-class Beginning(NamedTuple):
+class RetentionPoint(NamedTuple):
     """A possible start of the log: position and commit timestamp (µs) of the preceding event, and the LSN there."""
 
     position: int
@@ -110,17 +110,17 @@ class EventSegments:
 
     # ---- removing old segments --------------------------------------------------------------------------------------
 
-    def beginnings(self) -> list[Beginning]:
+    def beginnings(self) -> list[RetentionPoint]:
         """Return the points up to which old segments can be removed, oldest first.
 
         The start of the active segment is never included.
         """
         return [
-            Beginning(header.next_position - 1, header.previous_ts, header.lsn)
+            RetentionPoint(header.next_position - 1, header.previous_ts, header.lsn)
             for header in [segment.header for segment in self.all[1:-1] if segment.may_be_first]
         ]
 
-    def remove_before(self, beginning: Beginning) -> None:
+    def remove_before(self, beginning: RetentionPoint) -> None:
         """Remove the segments before `beginning`, which must come from `beginnings`.
 
         Raises:
@@ -145,7 +145,7 @@ class EventSegments:
 
     # ---- reading ----------------------------------------------------------------------------------------------------
 
-    def records(self, segment: Segment, begin: Start | None, read_bytes: int = READ_BYTES_DEFAULT) -> Iterator[Record]:
+    def records(self, segment: Segment, begin: ScanStart | None, read_bytes: int = READ_BYTES_DEFAULT) -> Iterator[Record]:
         """Yield the records from `begin` (the first record if None) to the segment's current end."""
         newest = segment is self.all[-1]
         end = segment.end

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Generator
 
 from journal.event import Provenance
-from journal.log.event_log import EventLog, Found, Located, Place
+from journal.log.event_log import EventLog, LocatedRecord, LocatedEvent, RecordBoundary
 
 HEADS_PER_STEP = 500
 REST_SECONDS = 0.001
@@ -39,7 +39,7 @@ def position_at_lsn(log: EventLog, lsn: int) -> int:
     return log.position + 1 if located is None else located.event.position
 
 
-def event_at_lsn(log: EventLog, lsn: int) -> Located | None:
+def event_at_lsn(log: EventLog, lsn: int) -> LocatedEvent | None:
     """Return the event or event part that contains `lsn`, or None if the log does not reach that far.
 
     Raises:
@@ -89,7 +89,7 @@ def positions_between(log: EventLog, lsns: tuple[int, int], times: tuple[int, in
     return first, last
 
 
-def some_records(log: EventLog, position: int, place: Place | None) -> list[Found]:
+def some_records(log: EventLog, position: int, place: RecordBoundary | None) -> list[LocatedRecord]:
     """Return the next batch of event log records, about 256 KiB, or an empty list at the end of the log.
 
     The batch starts at `place`, the boundary after a record that was returned earlier. If `place` is None, it starts at

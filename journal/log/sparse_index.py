@@ -15,7 +15,7 @@ import msgspec
 STEP_BYTES = 64 << 10
 
 
-class Start(NamedTuple):
+class ScanStart(NamedTuple):
     """A starting point for reading a segment: a record's offset and the LSN of its first byte."""
 
     offset: int
@@ -53,7 +53,7 @@ class SparseIndex:
             self.offsets.append(offset)
             self.lsns.append(lsn)
 
-    def before_position(self, position: int) -> Start | None:
+    def before_position(self, position: int) -> ScanStart | None:
         """Return an indexed record before the one containing the first part of `position`.
 
         Fall back to the segment's first record. Return None if the segment has no records.
@@ -64,16 +64,16 @@ class SparseIndex:
         """Return the position of an indexed record at or before `lsn`, or 0 if the segment has no records."""
         return self.positions[max(0, bisect_right(self.lsns, lsn) - 1)] if self.positions else 0
 
-    def before_time(self, commit_ts: int) -> Start | None:
+    def before_time(self, commit_ts: int) -> ScanStart | None:
         """Return an indexed record before the first event after `commit_ts`.
 
         Fall back to the segment's first record. Return None if the segment has no records.
         """
         return self._start(bisect_right(self.stamps, commit_ts) - 1)
 
-    def _start(self, at: int) -> Start | None:
+    def _start(self, at: int) -> ScanStart | None:
         at = max(0, at)
-        return Start(self.offsets[at], self.lsns[at]) if self.offsets else None
+        return ScanStart(self.offsets[at], self.lsns[at]) if self.offsets else None
 
     def encode(self) -> bytes:
         """Encode the index for its file, as a CRC-32 followed by msgpack."""

@@ -17,7 +17,7 @@ import msgspec
 from journal.adjudication.adjudicator import LOCK_OF_STRENGTH, relations_of
 from journal.adjudication.conflict_keys import STRENGTH
 from journal.event import FIRST_TABLE, Fragment, Lock, Outcome, Proposal, Verdict, Write, decode_writes, encode_writes
-from journal.value_chunks import cut
+from journal.value_chunks import split_write
 
 _WRITE_OVERHEAD_BYTES = 12
 _LOCKS_PER_FRAGMENT = 4096
@@ -195,7 +195,7 @@ class LargeTransaction:
             if len(value) > bound // 2:
                 if size:
                     yield writes[start:place]
-                for piece in cut(writes[place], bound // 2):
+                for piece in split_write(writes[place], bound // 2):
                     yield [piece]
                 start, size = place + 1, 0
                 continue

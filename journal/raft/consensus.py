@@ -445,7 +445,7 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj carries no types
         if self.is_leader and not self.is_voter:
             self._step_down()
 
-    def hand_over(self, name: str) -> bool:
+    def transfer_leadership(self, name: str) -> bool:
         """Give up the lease and ask the voter `name` to start an election immediately.
 
         Return False, and do nothing, if `name` is not a voter with the complete log or this node is not the leader.

@@ -19,7 +19,7 @@ FRESH_SECONDS = 5.0
 """Reports older than this are ignored. Members report once a second."""
 
 
-class Disks:
+class FsyncLatencies:
     """The fsync latencies of all members, as known to one member.
 
     Args:

@@ -37,7 +37,7 @@ _NAME = "identity"
 _CHECKSUM_BYTES = 4
 
 
-def another_directory(name: str) -> str:
+def replaced_directory_message(name: str) -> str:
     """Return the rejection message for a member whose data directory has been replaced."""
     return (
         f"{name} has another data directory than before and has lost its Raft state. On the leader, run: "
@@ -103,7 +103,7 @@ class Identities:
                 self._known = before
                 raise
             return ""
-        return another_directory(name)
+        return replaced_directory_message(name)
 
     def forget_others(self, but: Container[str] = ()) -> None:
         """Forget the identities of all members except those in `but`, so that they may return with new directories.

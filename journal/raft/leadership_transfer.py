@@ -23,7 +23,7 @@ from collections.abc import Callable
 
 from journal.event import Outcome, Verdict
 from journal.raft.consensus import Consensus
-from journal.raft.disks import Disks
+from journal.raft.disks import FsyncLatencies
 from journal.raft.membership import Membership
 
 logger = logging.getLogger(__name__)
@@ -53,7 +53,7 @@ class Transfer:
         loop: asyncio.AbstractEventLoop,
         consensus: Consensus,
         membership: Membership,
-        disks: Disks,
+        disks: FsyncLatencies,
         *,
         own: str,
         preferred: str,
@@ -107,7 +107,7 @@ class Transfer:
             self._end(Verdict(Outcome.NOT_LEADER, reason=f"{self._target} did not take over within {self._timeout} s"))
             self._consensus.renew()
         elif not self._asked:
-            self._asked = self._consensus.hand_over(self._target)
+            self._asked = self._consensus.transfer_leadership(self._target)
 
     def on_timer(self) -> None:
         """Start an automatic leadership transfer if another voter that has caught up should lead instead.

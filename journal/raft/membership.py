@@ -98,7 +98,7 @@ class Membership:
         """Return the configuration as of the applied entry `index`, for use in a Raft snapshot."""
         return self._known.get(max((each for each in self._known if each <= index), default=0), self._base)
 
-    def drop_leavers(self, index: int) -> None:
+    def disconnect_removed(self, index: int) -> None:
         """Disconnect the members removed by the configuration at `index`, unless a newer configuration exists."""
         if index == self.index and self._leaving:
             self._leaving = {}

@@ -19,7 +19,7 @@ the leader's
 is ahead, by more than the bounds. They therefore require a trusted local clock, a leader's clock that agrees with it,
 and a closed timestamp no later than a correct clock could have issued (`may_read`). The last check is needed because
 closed timestamps from a leader whose clock was ahead persist after that clock is corrected. A leader that distrusts its
-clock publishes no closed timestamps (`may_promise`), and a node that distrusts its clock does not use it to time commit
+clock publishes no closed timestamps (`may_close_timestamps`), and a node that distrusts its clock does not use it to time commit
 acknowledgments (`journal.runtime.applier`).
 
 **Limitations.** The resolution is half a round trip: between regions 60 ms apart, an error below 30 ms may go
@@ -87,7 +87,7 @@ class ClockOffset(NamedTuple):
     agrees: bool | None
 
 
-class ClockWatch:
+class ClockSkewMonitor:
     """Decides whether this node's clock can be trusted, by comparing it with the peers' clocks.
 
     Args:
@@ -142,7 +142,7 @@ class ClockWatch:
         return not self.trusted and self._distrusted
 
     @property
-    def may_promise(self) -> bool:
+    def may_close_timestamps(self) -> bool:
         """Return whether a leader may use this clock to promise that no later commit will have an earlier timestamp.
 
         Other nodes' reads rely on these promises (closed timestamps), so the peers' clocks must confirm this one. The

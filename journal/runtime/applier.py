@@ -28,7 +28,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 
-from journal.adjudication.early_apply import Ahead, EarlyView
+from journal.adjudication.early_apply import EarlyApplyQueue, EarlyView
 from journal.adjudication.state_machine import StateMachine, Subscriber
 from journal.clock import HybridClock
 from journal.environment import WallClock
@@ -41,7 +41,7 @@ from journal.proposals.queue import ProposalQueue
 from journal.raft.consensus import Consensus
 from journal.raft.forwarding import Forwarder
 from journal.raft.membership import Membership
-from journal.reads.clock_skew import ClockWatch
+from journal.reads.clock_skew import ClockSkewMonitor
 from journal.runtime.lifecycle import Lifetime
 from journal.runtime.recovery import load_fragment
 from journal.settings import ReplicaSettings
@@ -80,7 +80,7 @@ class Applier:
         settings: ReplicaSettings,
         clock: HybridClock,
         wall_clock: WallClock,
-        clock_watch: ClockWatch,
+        clock_watch: ClockSkewMonitor,
         log: RaftLog,
         events: EventLog,
         machine: StateMachine,
@@ -138,7 +138,7 @@ class Applier:
             in_background = partial(
                 lifetime.in_background, is_first=True
             )  # reads are slower until the rows are in their final location
-            ahead = Ahead(early, self._packed_writes, lifetime.soon, in_background, lifetime.later, self._wake)
+            ahead = EarlyApplyQueue(early, self._packed_writes, lifetime.soon, in_background, lifetime.later, self._wake)
         self._machine.subscribe(subscriber, after, ahead)
 
     async def reached(self, position: int) -> None:

@@ -18,7 +18,7 @@ from journal.configuration import Configuration
 from journal.environment import Disk
 from journal.errors import NodeFatal
 from journal.log.event_log import EventLog
-from journal.log.event_segments import Beginning
+from journal.log.event_segments import RetentionPoint
 from journal.log.raft_log import RaftLog
 from journal.log.snapshot import FORMAT_VERSION, Snapshot, save_snapshot
 from journal.pacing import OTHERS_SHARE
@@ -38,7 +38,7 @@ _OVERSIZE_FACTOR = 4
 """Factor by which the Raft log may exceed `compact_bytes` while large events are still being written."""
 
 
-class Housekeeper:
+class LogCompactor:
     """Fsyncs the event log, compacts the Raft log and removes old events for one replica.
 
     Args:
@@ -146,7 +146,7 @@ class Housekeeper:
         """Return the commit timestamp (µs) up to which the journal no longer needs events."""
         return self._events.commit_ts - WINDOWS_KEPT * self._settings.window_us
 
-    async def remove_events(self, beginning: Beginning) -> None:
+    async def remove_events(self, beginning: RetentionPoint) -> None:
         """Remove the events before `beginning`, which must be one of the event log's `beginnings`.
 
         The event log is fsynced first. Otherwise a crash could roll it back to a point where the adjudicator's window

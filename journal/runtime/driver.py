@@ -32,7 +32,7 @@ from journal.raft.leadership_transfer import Transfer
 from journal.raft.membership import Membership
 from journal.raft.transport import PeerTransport
 from journal.runtime.applier import Applier
-from journal.runtime.compaction import Housekeeper
+from journal.runtime.compaction import LogCompactor
 from journal.runtime.lifecycle import Lifetime
 from journal.runtime.members import Members
 from journal.runtime.proposer import Proposer
@@ -74,7 +74,7 @@ class Driver:
     _reads: Reads
     _members: Members
     _proposer: Proposer
-    _keeper: Housekeeper
+    _keeper: LogCompactor
 
     def __init__(self, lifetime: Lifetime, settings: ReplicaSettings, monotonic: Callable[[], float]) -> None:
         self._lifetime = lifetime
@@ -109,7 +109,7 @@ class Driver:
         reads: Reads,
         members: Members,
         proposer: Proposer,
-        keeper: Housekeeper,
+        keeper: LogCompactor,
     ) -> None:
         """Attach the components to drive. The first call of `on_timer` starts the loop."""
         self._log = log

@@ -18,14 +18,14 @@ from journal.event import Event, Outcome, Verdict
 from journal.feeds.base_transfer import (
     RECEIVED_FILES_NAME,
     BaseEnd,
-    BaseKeeper,
+    BaseSnapshotProvider,
     BasePiece,
     BaseReceived,
     BaseWanted,
     BaseWriter,
     write_received,
 )
-from journal.feeds.catch_up import CatchUp, Mark, NotReady, StillVoter, adopt_timelines, remove_mark, write_mark
+from journal.feeds.catch_up import CatchUp, CatchUpMarker, NotReady, StillVoter, adopt_timelines, remove_mark, write_mark
 from journal.feeds.remote_feed import Cut, FeedClient, FeedHeader, FeedMessage, FeedRefused
 from journal.log.event_log import EventLog
 from journal.log.raft_log import RaftLog
@@ -35,7 +35,7 @@ from journal.raft.membership import Membership
 from journal.raft.messages import Behind
 from journal.raft.transport import PeerTransport
 from journal.runtime.applier import Applier
-from journal.runtime.compaction import Housekeeper
+from journal.runtime.compaction import LogCompactor
 from journal.runtime.lifecycle import Lifetime
 from journal.runtime.members import Members
 from journal.runtime.reads import Reads
@@ -74,7 +74,7 @@ class Feeds:
         applier: Applier,
         reads: Reads,
         members: Members,
-        keeper: Housekeeper,
+        keeper: LogCompactor,
         tls: ssl.SSLContext | None,
         wake: Callable[[], None],
     ) -> None:
@@ -97,7 +97,7 @@ class Feeds:
         self._joins = False
         self._task: asyncio.Task[None] | None = None
         self.events = events
-        self.base: BaseKeeper | None = None
+        self.base: BaseSnapshotProvider | None = None
 
     # ---- serving feeds ----------------------------------------------------------------------------------------------
 
@@ -178,7 +178,7 @@ class Feeds:
         disk, directory = self._environment.disk, self._settings.directory
         client = FeedClient(self._environment, self._settings.cluster, self._settings.name, self._tls)
         try:
-            write_mark(disk, directory, Mark.JOINING if self._joins else Mark.BEHIND)
+            write_mark(disk, directory, CatchUpMarker.JOINING if self._joins else CatchUpMarker.BEHIND)
             await CatchUp(client, self, lambda: self._lifetime.running).run()
         except asyncio.CancelledError:
             raise

@@ -17,7 +17,7 @@ from journal.log.raft_log import RaftLog
 from journal.proposals.pending import Callback, Waiting
 from journal.proposals.queue import ProposalQueue
 from journal.raft.consensus import Consensus
-from journal.raft.identity import Identities, another_directory
+from journal.raft.identity import Identities, replaced_directory_message
 from journal.raft.leadership_transfer import Transfer, TransferCallback
 from journal.raft.membership import Membership
 from journal.raft.replication import Timing
@@ -187,7 +187,7 @@ class Members:
         if not membership.is_member:
             raise MemberRemoved(f"{self._settings.name} was removed from the cluster")
         # Keep the connection for now, so that a removed member learns of its removal from the next heartbeats.
-        self._lifetime.loop.call_later(2 * self._settings.election_seconds_max, membership.drop_leavers, index)
+        self._lifetime.loop.call_later(2 * self._settings.election_seconds_max, membership.disconnect_removed, index)
 
     def on_timer(self) -> None:
         """Finish a pending change with UNKNOWN if this node has lost the leadership. The change may still commit."""
@@ -222,7 +222,7 @@ class Members:
             # member with this name has another directory.
             return ""
         if self.has_wrong_directory(name, identity, added):
-            return another_directory(name)
+            return replaced_directory_message(name)
         return self.identities.refusal(name, identity, added)
 
     def has_wrong_directory(self, name: str, identity: int, added: Added) -> bool:

@@ -21,7 +21,7 @@ from journal.raft.membership import Membership
 from journal.raft.messages import Closed
 from journal.raft.transport import PeerTransport
 from journal.reads.barriers import ReadBarriers, ReadCallback
-from journal.reads.clock_skew import ClockWatch
+from journal.reads.clock_skew import ClockSkewMonitor
 from journal.reads.closed_timestamp import ClosedTimestamp
 from journal.runtime.applier import Applier
 from journal.runtime.lifecycle import Lifetime
@@ -48,7 +48,7 @@ class Reads:
         settings: ReplicaSettings,
         environment: Environment,
         clock: HybridClock,
-        clock_watch: ClockWatch,
+        clock_watch: ClockSkewMonitor,
         log: RaftLog,
         machine: StateMachine,
         transport: PeerTransport,
@@ -196,13 +196,13 @@ class Reads:
         The result is the closed timestamp to send to followers, in µs since the Unix epoch. Return 0, and promise
         nothing, if this node does not hold the leader lease or may not rely on its clock.
         """
-        if not self._consensus.has_lease or not self.clock_watch.may_promise:
+        if not self._consensus.has_lease or not self.clock_watch.may_close_timestamps:
             return 0
         closed_us = self._clock.now_us()
         self.closed.promised(self._log.last_index, closed_us)
         return closed_us
 
-    def promise(self) -> None:
+    def broadcast_closed_timestamps(self) -> None:
         """Send followers a closed timestamp now and then every `closed_seconds`, while this node is the leader.
 
         A closed timestamp promises that no later commit will have a timestamp at or before it. Heartbeats also carry
@@ -214,7 +214,7 @@ class Reads:
             message = Closed(self._consensus.raftCurrentTerm, self._log.last_index, closed_us)
             for name in self._transport.nodes:
                 self._transport.post(name, message)
-        self._lifetime.loop.call_later(self._settings.closed_seconds, self.promise)
+        self._lifetime.loop.call_later(self._settings.closed_seconds, self.broadcast_closed_timestamps)
 
     def on_closed(self, index: int, closed_us: int) -> None:
         """Record the leader's promise that no event after Raft entry `index` has a commit timestamp <= `closed_us`."""

@@ -15,7 +15,7 @@ from journal.adjudication.state_machine import StateMachine
 from journal.environment import Disk
 from journal.errors import CorruptData, NodeFatal
 from journal.event import Block, EntryKind, Fragment, decode_entry
-from journal.feeds.catch_up import Mark, read_mark
+from journal.feeds.catch_up import CatchUpMarker, read_mark
 from journal.log.event_log import EventLog
 from journal.log.raft_log import RaftLog
 from journal.log.snapshot import Snapshot, load_snapshot
@@ -38,7 +38,7 @@ class Recovered:
     log: RaftLog
     machine: StateMachine
     applied: int
-    mark: Mark
+    mark: CatchUpMarker
     is_empty: bool
 
 
@@ -65,8 +65,8 @@ def recover(disk: Disk, settings: ReplicaSettings) -> Recovered:
         )
     applied = max(snapshot.raft_index, events.raft_index)
     mark = read_mark(disk, directory)
-    is_empty = not applied and not log.last_index and mark is Mark.NONE
-    if mark is not Mark.NONE:
+    is_empty = not applied and not log.last_index and mark is CatchUpMarker.NONE
+    if mark is not CatchUpMarker.NONE:
         machine = StateMachine(events, adjudicator_for(events, settings), lambda index: load_fragment(log, index))
         return Recovered(snapshot, events, log, machine, applied, mark, is_empty)
     if applied > max(log.last_index, 0) or log.first_index > applied + 1:

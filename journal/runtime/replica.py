@@ -16,7 +16,7 @@ other calls to a component further down go through callback attributes that `Rep
 | `Reads`         | strong reads, closed timestamp, clock trust               | `journal.runtime.reads`      |
 | `Members`       | membership changes, directory identities                  | `journal.runtime.members`      |
 | `Proposer`      | partition detection; routes each proposal                 | `journal.runtime.proposer`    |
-| `Housekeeper`   | event log fsync and Raft log compaction schedule          | `journal.runtime.compaction` |
+| `LogCompactor`   | event log fsync and Raft log compaction schedule          | `journal.runtime.compaction` |
 | `Feeds`         | catch-up from a peer's event log; serving the local one   | `journal.runtime.feeds`      |
 | `Driver`        | whether an iteration is due or an fsync is in flight      | `journal.runtime.driver`       |
 
@@ -37,7 +37,7 @@ from journal.configuration import Configuration, Peer, founding
 from journal.environment import Environment
 from journal.errors import BorealError, NodeFatal
 from journal.event import Outcome, Verdict
-from journal.feeds.catch_up import Mark
+from journal.feeds.catch_up import CatchUpMarker
 from journal.feeds.remote_feed import FeedServer
 from journal.log.event_log import EventLog
 from journal.log.fsync import synchronizer_for
@@ -47,7 +47,7 @@ from journal.proposals.transaction_ids import IdMark, TransactionIds
 from journal.proposals.transaction_status import TransactionStatus, resolve
 from journal.raft.commit_notification import CommitNotification
 from journal.raft.consensus import Consensus
-from journal.raft.disks import Disks
+from journal.raft.disks import FsyncLatencies
 from journal.raft.forwarding import Forwarder
 from journal.raft.leadership_transfer import Transfer
 from journal.raft.membership import Membership
@@ -64,9 +64,9 @@ from journal.raft.messages import (
     SideMessage,
 )
 from journal.raft.transport import PeerTransport
-from journal.reads.clock_skew import ClockWatch
+from journal.reads.clock_skew import ClockSkewMonitor
 from journal.runtime.applier import Applier
-from journal.runtime.compaction import Housekeeper
+from journal.runtime.compaction import LogCompactor
 from journal.runtime.driver import Driver
 from journal.runtime.feeds import Feeds
 from journal.runtime.lifecycle import Lifetime
@@ -109,7 +109,7 @@ class Replica:
     consensus: Consensus
     membership: Membership
     notification: CommitNotification
-    disks: Disks
+    disks: FsyncLatencies
     transfer: Transfer
     forwarder: Forwarder
     queue: ProposalQueue
@@ -117,7 +117,7 @@ class Replica:
     reads: Reads
     members: Members
     proposer: Proposer
-    keeper: Housekeeper
+    keeper: LogCompactor
     feeds: Feeds
     driver: Driver
 
@@ -156,7 +156,7 @@ class Replica:
         lifetime.begin()
         found = recover(self.environment.disk, settings)
         self._open(found)
-        joins = (settings.joining and found.is_empty) or found.mark is Mark.JOINING
+        joins = (settings.joining and found.is_empty) or found.mark is CatchUpMarker.JOINING
         self._connect(found.snapshot.configuration, joins)
         self._build(found.applied)
         self._build_maintenance()
@@ -166,8 +166,8 @@ class Replica:
         self.consensus.abstains = joins
         self.driver.on_timer()
         if settings.closed_seconds:
-            self.reads.promise()
-        if joins or found.mark is Mark.BEHIND:
+            self.reads.broadcast_closed_timestamps()
+        if joins or found.mark is CatchUpMarker.BEHIND:
             self.feeds.catch_up(joins)
         await lifetime.ready
 
@@ -212,7 +212,7 @@ class Replica:
         self.membership = Membership(own, base, self._peers, self.log, self.transport, self.consensus)
         self.notification = CommitNotification(loop, self.consensus.replication, self._announce)
         driver = self.driver
-        self.disks = Disks(loop, settings.name, lambda: driver.disk_seconds, lambda: driver.disk_is_idle)
+        self.disks = FsyncLatencies(loop, settings.name, lambda: driver.disk_seconds, lambda: driver.disk_is_idle)
         self.transfer = Transfer(
             loop,
             self.consensus,
@@ -237,7 +237,7 @@ class Replica:
         log, events, machine, wake = self.log, self.events, self.machine, self.driver.wake
         transport, consensus, membership = self.transport, self.consensus, self.membership
         transfer, forwarder = self.transfer, self.forwarder
-        clock_watch = ClockWatch(
+        clock_watch = ClockSkewMonitor(
             environment.clock,
             environment.clock_error,
             transport.post,
@@ -289,7 +289,7 @@ class Replica:
     def _build_maintenance(self) -> None:
         """Create the components for compaction and feeds, and attach all components to the driver."""
         environment, settings, lifetime, log = self.environment, self.settings, self.lifetime, self.log
-        self.keeper = Housekeeper(
+        self.keeper = LogCompactor(
             lifetime,
             settings,
             environment.disk,

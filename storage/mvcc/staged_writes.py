@@ -40,7 +40,7 @@ import msgspec
 from rocksdict import WriteBatch
 
 from journal.event import Event, Write, WriteKind
-from journal.value_chunks import Joiner
+from journal.value_chunks import ChunkAssembler
 from storage.catalog.objects import CATALOG_STORAGE_ID, FIRST_USER_STORAGE_ID
 from storage.encoding import keys
 from storage.encoding.versions import DIRECT_LOAD_SUFFIX, SENTINEL, damage, failure, inverted, key_of
@@ -84,7 +84,7 @@ class _Staged:
 
     def __init__(self, number: int) -> None:
         self.prefix = _prefix(number)
-        self.joiner = Joiner()
+        self.joiner = ChunkAssembler()
         self.catalog: list[Write] = []  # not staged: catalog reads do not consult layers
         self.tally: Counter[bytes] = Counter()  # see storage.mvcc.row_counts
         self.is_in_place: dict[bytes, bool] = {}  # by table or index prefix: whether the transaction loads it directly

@@ -17,7 +17,7 @@ import hashlib
 from collections.abc import Callable, Iterable, Sequence
 
 from journal.event import GENESIS_HASH, Event, LockStrength, WriteKind, encode_event_body
-from journal.value_chunks import Joiner
+from journal.value_chunks import ChunkAssembler
 from tests.checker.history import Content, JournalEvent, Key, Touch
 from tests.checker.report import AnomalyKind, Findings, Report
 
@@ -114,7 +114,7 @@ def decode_events(events: Iterable[Event], decode: Decoder) -> tuple[JournalEven
     decoded: list[JournalEvent] = []
     touches: list[tuple[bytes, Touch]] = []
     contents: dict[Key, Content] = {}
-    for event in map(Joiner().whole, events):
+    for event in map(ChunkAssembler().whole, events):
         for key, _, kind in event.writes:
             touch = TOUCH_OF_KIND[kind]
             if touch is not None:

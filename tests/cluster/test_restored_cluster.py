@@ -218,6 +218,6 @@ def _write(dsn: str, region: int) -> int:
 def _events(data: Path) -> list[Event]:
     """Return the last part of each event of a stopped node, without its writes."""
     log = EventLog(SystemDisk(), str(data / "journal" / "events"), segment_bytes=0)
-    events = [msgspec.structs.replace(event, writes=[]) for event in log.proven() if not event.more]
+    events = [msgspec.structs.replace(event, writes=[]) for event in log.verified_events() if not event.more]
     log.abandon()
     return events

@@ -32,7 +32,7 @@ from frontend.wire.codec.limits import WireLimits
 from frontend.wire.codec.messages import message
 from frontend.wire.connection import PostgresConnection
 from frontend.wire.session_contract import Startup
-from frontend.wire.write_batching import LoopTurn
+from frontend.wire.write_batching import WriteBatcher
 
 SYNC = message(b"S", b"")
 TAIL = message(b"D", b"P\0") + message(b"E", b"\0" + bytes(4)) + SYNC
@@ -139,7 +139,7 @@ class Bench:
                 WireLimits(),
                 None,
                 lambda connection: None,
-                LoopTurn(self.loop),
+                WriteBatcher(self.loop),
             )
             client.connection.start(partial(open_session, node.gateway), b"")
 

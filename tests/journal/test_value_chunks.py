@@ -31,7 +31,7 @@ from journal.event import (
 from journal.proposals.large_transaction import LargeTransaction
 from journal.runtime.replica import Replica, ReplicaSettings
 from journal.runtime.simulated import SimulatedDisk
-from journal.value_chunks import PIECE, Joiner, cut
+from journal.value_chunks import PIECE, ChunkAssembler, split_write
 from tests.journal.cluster import run, simulated
 
 ENTRY_BYTES_MAX = 64
@@ -98,7 +98,7 @@ def test_joined_writes_equal_the_proposed_writes(writes: list[Write], stopped_af
     assert sum(each.keys_count for each in fragments) == sum(kind in (0, 1, 2) for _, _, kind in writes)
     parts = parts_of(writes)
     raw = [list(part.writes) for part in parts]
-    joiner = Joiner()
+    joiner = ChunkAssembler()
     for part in parts[:stopped_after]:  # read partway, then restart the event
         joiner.whole(part)
     assert [write for part in parts for write in joiner.whole(part).writes] == writes
@@ -106,14 +106,14 @@ def test_joined_writes_equal_the_proposed_writes(writes: list[Write], stopped_af
 
 
 def test_chunks_have_equal_size() -> None:
-    pieces = list(cut((KEY, bytes(range(100)), INSERT), 30))
+    pieces = list(split_write((KEY, bytes(range(100)), INSERT), 30))
     assert [(len(value), kind) for _, value, kind in pieces] == [(25, PIECE)] * 3 + [(25, INSERT)]
     assert b"".join(value for _, value, _ in pieces) == bytes(range(100))
 
 
 @pytest.mark.parametrize("following", [[], [(b"another", b"value", INSERT)]])
 def test_value_without_its_last_chunk_is_corrupt(following: list[Write]) -> None:
-    joiner = Joiner()
+    joiner = ChunkAssembler()
     assert joiner.join([(b"before", b"1", INSERT), (KEY, b"begun", PIECE)]) == [(b"before", b"1", INSERT)]
     with pytest.raises(CorruptData, match=KEY.hex()):
         joiner.join(following)
@@ -149,7 +149,7 @@ def test_event_logs_with_chunked_values(monkeypatch: pytest.MonkeyPatch) -> None
         assert list(replica.events.verify())[-1] == 1
         parts = list(replica.events.read(1))
         assert [len(part.writes) for part in parts] == [1] * 10 + [0]
-        assert [write for part in map(Joiner().whole, parts) for write in part.writes] == [(KEY, value, INSERT)]
+        assert [write for part in map(ChunkAssembler().whole, parts) for write in part.writes] == [(KEY, value, INSERT)]
         monkeypatch.setattr("journal.log.event_records._EVENT_KINDS", (2, 3, 4))
         with pytest.raises(UnknownFormat, match="record of unknown kind 5"):
             list(replica.events.read(1))

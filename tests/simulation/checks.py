@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from journal.event import Event, Outcome
-from journal.value_chunks import Joiner
+from journal.value_chunks import ChunkAssembler
 from tests.simulation.cluster import Cluster, SimulatedNode
 from tests.simulation.evidence import judge
 from tests.simulation.history import History
@@ -36,7 +36,7 @@ class Transaction:
 def transactions(events: list[Event]) -> Iterator[Transaction]:
     """Yield one `Transaction` per event, joining multi-part events."""
     found: Transaction | None = None
-    joiner = Joiner()
+    joiner = ChunkAssembler()
     for event in map(joiner.whole, events):
         if found is None:
             found = Transaction(event)

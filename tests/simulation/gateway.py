@@ -29,7 +29,7 @@ from frontend.wire.cancellation import CancelRegistry
 from frontend.wire.codec.limits import WireLimits
 from frontend.wire.connection import PostgresConnection
 from frontend.wire.session_contract import Startup
-from frontend.wire.write_batching import LoopTurn
+from frontend.wire.write_batching import WriteBatcher
 from journal.event import Event
 from storage.view import StorageView, compare
 from tests.indexes import index_differences
@@ -96,7 +96,7 @@ class Gateways:
         self._gateways[node.name] = gateway
         gateway.index_builds.leads = lambda: replica.is_leader
         registry = CancelRegistry(node.number)
-        turn = LoopTurn(self._cluster.loop)
+        turn = WriteBatcher(self._cluster.loop)
         # An unreferenced StreamWriter closes its transport.
         held: list[asyncio.StreamWriter] = []
 

@@ -21,7 +21,7 @@ from deploy.node.journal_adapters import JournalAdapter
 from frontend.session.state.transaction_block import TransactionBlock
 from frontend.sql.ddl.sequence_allocator import SequenceState
 from journal.adjudication.adjudicator import Adjudicator
-from journal.adjudication.early_apply import Ahead
+from journal.adjudication.early_apply import EarlyApplyQueue
 from journal.adjudication.state_machine import StateMachine
 from journal.event import Outcome, Verdict, WriteKind
 from journal.log.raft_log import RaftLog
@@ -33,7 +33,7 @@ from journal.raft.membership import Membership
 from journal.raft.transport import PeerTransport
 from journal.runtime.driver import Driver
 from journal.runtime.members import Members
-from journal.value_chunks import PIECE, Joiner
+from journal.value_chunks import PIECE, ChunkAssembler
 from storage.mvcc.store import VersionedStore
 from tests.simulation.run import SQL, Plan, run_seed
 
@@ -418,7 +418,7 @@ MUTANTS: dict[str, Mutant] = {
     ),
     "duplicates_commit": Mutant("an id that committed may commit again", Adjudicator, "judge", _no_memory_of_ids),
     "last_piece_is_value": Mutant(
-        "of a value in pieces a reader has the last one", Joiner, "join", _take_only_the_last_chunk, 10, CHUNKED_VALUES
+        "of a value in pieces a reader has the last one", ChunkAssembler, "join", _take_only_the_last_chunk, 10, CHUNKED_VALUES
     ),
     "last_piece_unchecked": Mutant(
         "a write whose value came in pieces is not checked",
@@ -502,7 +502,7 @@ MUTANTS: dict[str, Mutant] = {
         "ids of transactions begin at the clock after a restart", IdMark, "write", _nothing, 40, CLOCKS
     ),
     "publish_before_staged": Mutant(
-        "a large event is shown before the view has all its rows", Ahead, "is_staged", _true
+        "a large event is shown before the view has all its rows", EarlyApplyQueue, "is_staged", _true
     ),
     "publish_after_answer": Mutant("views learn after clients", StateMachine, "_publish", _publish_later),
 }

@@ -11,7 +11,7 @@ from collections.abc import Iterable, Sequence
 import msgspec
 
 from journal.event import Event, Write
-from journal.value_chunks import Joiner
+from journal.value_chunks import ChunkAssembler
 
 
 class Rows:
@@ -29,7 +29,7 @@ class Rows:
         self._stamps: dict[bytes, list[int]] = {}
         self._values: dict[bytes, list[bytes]] = {}
         self._staged: dict[int, list[list[Write]]] = {}
-        self._joiner = Joiner()
+        self._joiner = ChunkAssembler()
 
     def apply(self, events: Sequence[Event]) -> None:
         """Apply the next events or event parts, skipping those at or below the frontier."""
@@ -65,7 +65,7 @@ class Rows:
 
     def publish(self, event: Event) -> None:
         """Apply `event` together with its staged writes, like `StorageView.publish`."""
-        joiner = Joiner()
+        joiner = ChunkAssembler()
         writes = [write for staged in self._staged.pop(event.txid, []) for write in joiner.join(staged)]
         self.apply([msgspec.structs.replace(event, writes=writes + joiner.join(event.writes))])
 
@@ -89,7 +89,7 @@ class Rows:
         """Revert to the last flushed state. Parts of an event that was incomplete then are also discarded."""
         self.position, self.snapshot = self.flushed
         self._staged.clear()
-        self._joiner = Joiner()
+        self._joiner = ChunkAssembler()
         for key, stamps in self._stamps.items():
             keep = bisect_right(stamps, self.snapshot)
             del stamps[keep:], self._values[key][keep:]

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 from frontend.access.audit import logger, note
 from frontend.session.commands.ddl import DDL_STATEMENTS
 from frontend.sql.parser import ast
-from frontend.sql.parser.redaction import shown
+from frontend.sql.parser.redaction import format_for_log
 
 if TYPE_CHECKING:
     from frontend.errors import SqlError
@@ -39,10 +39,10 @@ def note_ddl(client: Client, node: ast.Statement, text: str) -> None:
         and isinstance(node, (*DDL_STATEMENTS, ast.Do))
         and not isinstance(node, ast.Vacuum)
     ):
-        client.context.audit("definition", statement=shown(text))
+        client.context.audit("definition", statement=format_for_log(text))
 
 
 def note_error(client: Client, error: SqlError) -> None:
     """Log a failed statement if the error is insufficient_privilege (42501)."""
     if error.sqlstate == INSUFFICIENT_PRIVILEGE and logger.isEnabledFor(logging.WARNING):
-        client.context.audit("refused", reason=error.message, statement=shown(client.current_sql))
+        client.context.audit("refused", reason=error.message, statement=format_for_log(client.current_sql))

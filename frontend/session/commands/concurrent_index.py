@@ -14,10 +14,10 @@ from typing import TYPE_CHECKING
 from frontend.errors import SqlError
 from frontend.offload.tasks import Signal
 from frontend.session.commands.ddl import SessionEnvironment, execute_ddl
-from frontend.session.commands.transactions import require_alone
+from frontend.session.commands.transactions import require_outside_block
 from frontend.sql.ddl.index_jobs import defer
 from frontend.sql.executor.state import Sleep
-from frontend.sql.executor.values import waiting
+from frontend.sql.executor.values import run_blocking
 from frontend.sql.parser import ast
 from frontend.transaction.locks import UPDATE, LockConflict
 from storage.catalog.objects import Index, Table
@@ -45,7 +45,7 @@ def run(client: Client, node: Concurrent, arguments: Arguments) -> Generator[Sig
     """
     block = client.block
     what = "CREATE INDEX CONCURRENTLY" if isinstance(node, ast.CreateIndex) else "REINDEX CONCURRENTLY"
-    require_alone(client, what)
+    require_outside_block(client, what)
     if block.transaction is not None and block.transaction.must_propose:
         raise SqlError("25001", f"{what} cannot be executed within a pipeline")
     # Use READ COMMITTED regardless of the session's level, so that the DDL waits instead of failing on a conflict.
@@ -142,7 +142,7 @@ def _nothing() -> None:
 
 def _until_over(client: Client, job: Job) -> Generator[Signal, None, None]:
     try:
-        yield from waiting(wait_for(client, lambda: job))
+        yield from run_blocking(wait_for(client, lambda: job))
     except SqlError as error:
         if error.sqlstate == "57014":
             client.gateway.index_builds.cancel(job.index)

@@ -29,7 +29,7 @@ from frontend.session.state import as_of
 from frontend.session.state.copy_input import CopyInput
 from frontend.session.state.runner import drain
 from frontend.sql.compiler import bulk_foreign_keys
-from frontend.sql.compiler.bulk_foreign_keys import Gathered
+from frontend.sql.compiler.bulk_foreign_keys import ReferencedKeys
 from frontend.sql.compiler.row_writer import row_writer
 from frontend.sql.ddl.utility_options import boolean_option
 from frontend.sql.parser import ast
@@ -310,9 +310,9 @@ class _Inserter:
         )
         insert = planned.bound.plan
         self._writer = row_writer(insert.target) if self._assemble is not None and isinstance(insert, Insert) else None
-        self._references: Gathered | None = None
+        self._references: ReferencedKeys | None = None
         if self._writer is not None and self._writer.target.checked_later:
-            gatherer = bulk_foreign_keys.gatherer(self._writer.target)
+            gatherer = bulk_foreign_keys.referenced_keys_factory(self._writer.target)
             if gatherer is None:
                 self._writer = None
             else:

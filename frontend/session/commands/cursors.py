@@ -112,7 +112,7 @@ def _keep(portal: Portal, wanted: int) -> Generator[Signal, None, None]:
             return
         rows = yield from portal.take_ready(max(missing, 0))
         portal.kept.extend(rows)
-        if rows and portal.account(rows):
+        if rows and portal.track_memory(rows):
             yield from portal.spill(portal.kept)
 
 

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 from frontend.errors import unsupported
 from frontend.evaluation.safepoints import SUSPENDABLE
 from frontend.offload.tasks import TICK, Signal
-from frontend.session.commands.transactions import require_alone
+from frontend.session.commands.transactions import require_outside_block
 from frontend.sql.ddl import (
     alter,
     comments,
@@ -87,7 +87,7 @@ class SessionEnvironment:
     def has_several(self) -> bool:
         return self._client.block.has_several
 
-    def waits_for_commit(self, table: int) -> bool:
+    def has_deferred_checks(self, table: int) -> bool:
         """Check whether the table with this OID has constraint checks deferred until COMMIT."""
         return any(check.table.oid == table for check in self._client.block.deferred)
 
@@ -195,7 +195,7 @@ def _require_alone(client: Client, statement: ast.Statement) -> None:
             name = "CLUSTER"
         case _:
             return
-    require_alone(client, name)
+    require_outside_block(client, name)
 
 
 def execute_ddl(

@@ -26,7 +26,7 @@ from frontend.session.state.prepared import PreparedStatement
 from frontend.settings.privileges import may_examine, require_examinable
 from frontend.sql.ddl.setting_values import written_value
 from frontend.sql.executor.state import ExecutionState
-from frontend.sql.executor.values import waiting
+from frontend.sql.executor.values import run_blocking
 from frontend.sql.parser import ast
 from frontend.sql.plan.logical import Column
 from frontend.stream.slots import position_of_snapshot
@@ -216,12 +216,12 @@ def _show(client: Client, node: ast.Show, arguments: Arguments) -> CommandResult
 
 def _discard(client: Client, node: ast.Discard, arguments: Arguments) -> Steps:
     if node.target == "all":
-        transactions.require_alone(client, "DISCARD ALL")
+        transactions.require_outside_block(client, "DISCARD ALL")
         client.portals.close_all()
         identity.set_session_role(client.context, None, local=False)
         client.settings.reset_all()
         client.inbox.change("", listens=False)
-        yield from waiting(client.locks.unlock_all())
+        yield from run_blocking(client.locks.unlock_all())
         client.statements.by_name.clear()
         client.context.sequences.discard()
         _drop_temporary(client)

@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING
 from frontend.errors import SqlError
 from frontend.offload.tasks import TICK, Signal
 from frontend.sql.binder.statement import has_option
-from frontend.sql.executor.values import waiting
+from frontend.sql.executor.values import run_blocking
 from frontend.sql.system_catalog.relations import CLASS_OID
 from frontend.transaction.locks import UPDATE
 from frontend.transaction.transaction import TableLock
@@ -104,7 +104,7 @@ def lock_tables(client: Client, tables: Sequence[Table], mode: str, *, waits: bo
         yield from client.runner.execute(lambda: _keep_writers_off(client, tables))
     for table in tables:
         taking = client.locks.take((CLASS_OID, table.oid, 0), is_shared=False, in_transaction=True, waits=waits)
-        if not (yield from waiting(taking)):
+        if not (yield from run_blocking(taking)):
             raise _not_available(table)
     # Advance the snapshot, so that this transaction sees what the previous lock holder committed.
     if is_first:

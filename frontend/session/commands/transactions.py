@@ -24,7 +24,7 @@ _COMMIT_TAG = messages.command_complete("COMMIT")
 _ROLLBACK_TAG = messages.command_complete("ROLLBACK")
 
 
-def require_alone(client: Client, what: str) -> None:
+def require_outside_block(client: Client, what: str) -> None:
     """Raise 25001 if the command `what`, which cannot be rolled back, is in a transaction block or DO."""
     if client.block.in_block or client.block.implicit_several:
         raise SqlError("25001", f"{what} cannot run inside a transaction block")
@@ -38,7 +38,7 @@ def warn_outside_block(client: Client, what: str) -> None:
         client.context.send(SqlError("25P01", f"{what} can only be used in transaction blocks", severity="WARNING"))
 
 
-def run_hot(client: Client, node: ast.Transaction, prefix: bytes = b"") -> bytes | None:
+def run_fast_path(client: Client, node: ast.Transaction, prefix: bytes = b"") -> bytes | None:
     """Run a common form of BEGIN, COMMIT or ROLLBACK directly, bypassing the session's task scheduler.
 
     Returns:

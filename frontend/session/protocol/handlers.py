@@ -101,14 +101,14 @@ class Session(Client):
         self.context.system = SessionInformation(self)
         initial_settings.apply(self.context, connection.startup)
         self.block.set_default_modes()
-        self.block.forget()
+        self.block.reset_state()
         settings.on_change = self._on_change
         self._set_timer()
         for name in OF_CONNECTION:
             if settings.get(name) != definitions()[name].default:
-                connection.tune(name, settings.amount(name))
+                connection.set_connection_option(name, settings.amount(name))
         if settings.get("client_encoding") != "UTF8":
-            connection.translate(settings.get("client_encoding") or "UTF8")
+            connection.set_client_encoding(settings.get("client_encoding") or "UTF8")
         self._reported = dict(settings.reported())
         self._reported_version = settings.version
         for name, value in self._reported.items():
@@ -132,9 +132,9 @@ class Session(Client):
         if lowered in (LOG_MIN_DURATION_STATEMENT, TRACK_STATEMENTS):
             self._set_timer()
         if lowered in OF_CONNECTION:
-            self.connection.tune(lowered, self.settings.amount(lowered))
+            self.connection.set_connection_option(lowered, self.settings.amount(lowered))
         if lowered == "client_encoding" and self.replies.worker_side is None:
-            self.connection.translate(self.settings.get(lowered) or "UTF8")
+            self.connection.set_client_encoding(self.settings.get(lowered) or "UTF8")
         if lowered.startswith("default_transaction_"):
             self.block.set_default_modes()
 
@@ -335,7 +335,7 @@ class Session(Client):
                     return
         nodes = gateway.parsed.get(sql)
         if nodes is not None and len(nodes) == 1 and isinstance(nodes[0].statement, ast.Transaction):
-            reply = transactions.run_hot(self, nodes[0].statement)
+            reply = transactions.run_fast_path(self, nodes[0].statement)
             if reply is not None:
                 if reply:
                     self.connection.send(reply)
@@ -568,7 +568,7 @@ class Session(Client):
         node = prepared.node if prepared is not None else None
         self.current_sql = prepared.sql if prepared is not None else found.sql
         if isinstance(node, ast.Transaction):
-            reply = transactions.run_hot(self, node)
+            reply = transactions.run_fast_path(self, node)
             if reply is not None:
                 if reply:
                     self.connection.send(reply)
@@ -739,7 +739,7 @@ class Session(Client):
         if node is None or self._prepared.get(prepared.name) is not prepared or self.block.status == "E":
             return None
         prefix = batch.described if described else messages.BIND_COMPLETE
-        reply = transactions.run_hot(self, node, prefix)
+        reply = transactions.run_fast_path(self, node, prefix)
         if reply is not None:
             self.current_sql = prepared.sql
             if self.timer is not None:
@@ -751,13 +751,13 @@ class Session(Client):
     def copy_data(self, data: bytes) -> None:
         """Handle a CopyData message."""
         if self.copy_input is not None and self.copy_input.add(data):
-            self.tasks.proceed()
+            self.tasks.resume_after_copy_data()
 
     def copy_done(self) -> None:
         """Handle a CopyDone message."""
         if self.copy_input is not None:
             self.copy_input.ended = True
-            self.tasks.proceed()
+            self.tasks.resume_after_copy_data()
 
     def copy_fail(self, message: str) -> None:
         """Handle a CopyFail message by raising 57014."""

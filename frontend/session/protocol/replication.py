@@ -1,7 +1,7 @@
 """Sessions of replication connections (`replication=database`).
 
     CREATE_REPLICATION_SLOT, IDENTIFY_SYSTEM, … ──▶ one row (`frontend.stream.replication_commands`)
-    START_REPLICATION ──▶ CopyBoth: `Sender` streams committed changes and receives the client's progress
+    START_REPLICATION ──▶ CopyBoth: `WalSender` streams committed changes and receives the client's progress
     anything else ──▶ SQL, using the simple query protocol
 
 The role needs the REPLICATION attribute to connect, and the SELECT privilege on the tables that it streams.
@@ -18,8 +18,8 @@ from frontend.session.protocol.handlers import Session
 from frontend.session.state import as_of
 from frontend.session.state.clock import postgres_now
 from frontend.session.state.prepared import in_failed_transaction
-from frontend.session.state.walsender import Sender
-from frontend.sql.executor.values import waiting
+from frontend.session.state.walsender import WalSender
+from frontend.sql.executor.values import run_blocking
 from frontend.sql.parser import ast
 from frontend.stream import replication_commands
 from frontend.stream.cursors import format_lsn
@@ -84,7 +84,7 @@ class ReplicationSession(Session):
         self.current_sql = sql
         self.state_changed_us = postgres_now()
         self.tasks.deadline = 0.0  # statement_timeout applies only to SQL
-        self.tasks.start(waiting(self._run(sql)))
+        self.tasks.start(run_blocking(self._run(sql)))
 
     def _only_shows(self, sql: str) -> bool:
         return all(isinstance(each.statement, ast.Show) for each in self.gateway.parse(sql))
@@ -172,7 +172,7 @@ class ReplicationSession(Session):
         slot = yield from self.slots.hold(command.name)
         self.connection.send(messages.message(b"W", b"\0\0\0"))
         self.connection.begin_copy_in()
-        self.sender = Sender(self.slots, self.settings, slot, max(start_lsn, slot.confirmed_lsn), output)
+        self.sender = WalSender(self.slots, self.settings, slot, max(start_lsn, slot.confirmed_lsn), output)
 
     def copy_data(self, data: bytes) -> None:
         """Handle a CopyData message, which carries the client's status while streaming."""

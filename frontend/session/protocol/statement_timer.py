@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING
 
 from frontend.gateway.statement_statistics import LATEST_MAX
 from frontend.settings.settings import TRACK_STATEMENTS
-from frontend.sql.parser.redaction import shown
+from frontend.sql.parser.redaction import format_for_log
 
 if TYPE_CHECKING:
     from frontend.session.protocol.fast_path import PreparedBatch
@@ -108,7 +108,7 @@ class StatementTimer:
             "role": context.role_name(context.session_role_oid),
             "database": context.database_name,
             "duration_ms": round(seconds * 1000, 3),
-            "statement": shown(self._client.current_sql),
+            "statement": format_for_log(self._client.current_sql),
         }
         form = (
             "process %(process)d, role %(role)s, database %(database)s: duration: %(duration_ms).3f ms  statement: "

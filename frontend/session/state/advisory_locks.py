@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING
 
 from frontend.errors import SqlError
 from frontend.evaluation.system_information import AdvisoryKey, LockRow, Steps
-from frontend.gateway.advisory_locks import LockKey, Ticket
+from frontend.gateway.advisory_locks import LockKey, AdvisoryLockRequest
 
 if TYPE_CHECKING:
     from frontend.gateway.advisory_locks import AdvisoryLocks, Done
@@ -49,7 +49,7 @@ class _Held:
 
     __slots__ = ("name", "session_count", "ticket", "transaction_count")
 
-    def __init__(self, name: _Name, ticket: Ticket) -> None:
+    def __init__(self, name: _Name, ticket: AdvisoryLockRequest) -> None:
         self.name = name
         self.ticket = ticket
         self.session_count = 0
@@ -104,10 +104,10 @@ class SessionLocks:
         else:
             self._remember(name)
             held.session_count += 1
-        self._block.join()
+        self._block.enlist_participants()
         return True
 
-    def _enter(self, ticket: Ticket, *, waits: bool) -> Steps[bool]:
+    def _enter(self, ticket: AdvisoryLockRequest, *, waits: bool) -> Steps[bool]:
         """Add the ticket to the lock's queue, and return whether the lock was granted."""
         locks = self._locks
         if not waits and locks.would_wait(ticket):
@@ -127,7 +127,7 @@ class SessionLocks:
             raise
         return True
 
-    def _wait_until_granted(self, ticket: Ticket) -> Steps[None]:
+    def _wait_until_granted(self, ticket: AdvisoryLockRequest) -> Steps[None]:
         """Wait until no conflicting ticket precedes `ticket` in the queue."""
         locks, tasks = self._locks, self._tasks
         if not locks.queues().blockers(ticket):
@@ -153,7 +153,7 @@ class SessionLocks:
             is_waiting = False
             lock_wait.end(is_granted=is_granted)
 
-    def _check_deadlock(self, ticket: Ticket) -> None:
+    def _check_deadlock(self, ticket: AdvisoryLockRequest) -> None:
         """Raise 40P01 if waiting for `ticket` would close a cycle of advisory lock waits."""
         queues = self._locks.queues()
         if not self._held or not queues.blockers(ticket):
@@ -309,7 +309,7 @@ class SessionLocks:
             self._block.has_participants = True  # the next commit depends on these locks too
 
 
-def _mode(ticket: Ticket) -> str:
+def _mode(ticket: AdvisoryLockRequest) -> str:
     return "ShareLock" if ticket.is_shared else "ExclusiveLock"
 
 

@@ -37,7 +37,7 @@ from frontend.sql.executor.temporary_files import TemporaryFiles
 if TYPE_CHECKING:
     from frontend.gateway.node_state import Gateway
     from frontend.session.state.copy_input import CopyInput
-    from frontend.session.state.walsender import Sender
+    from frontend.session.state.walsender import WalSender
     from frontend.wire.session_contract import Connection
 
 
@@ -81,7 +81,7 @@ class Client:
         self.slots = SessionSlots(gateway, connection, self.context, self.tasks)
         self.locks = SessionLocks(gateway, self.slots, self.lock_wait, self.block, self.tasks)
         self.block.participants = (self.inbox, self.locks)
-        self.sender: Sender | None = None
+        self.sender: WalSender | None = None
         self.copy_input: CopyInput | None = None
         self.timer: Timer | None = None
         self.current_sql = ""

@@ -223,7 +223,7 @@ class SessionContext:
         return self.block.transaction is not None
 
     @property
-    def reads_past(self) -> bool:
+    def reads_history(self) -> bool:
         """Return whether the transaction reads at a historical snapshot that the client chose."""
         return self.block.is_historical
 

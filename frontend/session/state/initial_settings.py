@@ -32,7 +32,7 @@ def apply(context: SessionContext, startup: Startup) -> None:
                 # PostgreSQL also accepts the connection; otherwise a bad setting would lock the role out permanently.
                 error.severity = "WARNING"
                 context.send(error)
-    settings.set_fact("ssl", "on" if startup.tls_version else "off")
+    settings.set_read_only_value("ssl", "on" if startup.tls_version else "off")
     for name, value in startup.settings.items():
         try:
             require_settable(context.principal, name)
@@ -46,6 +46,6 @@ def apply(context: SessionContext, startup: Startup) -> None:
 def _begin_with(context: SessionContext, role: Role, name: str, value: str) -> None:
     if name.lower() == "role":
         chosen = find_role(context, "role", value) if value.lower() != "none" else NO_ROLE
-        context.settings.set_fact("role", str(chosen))
+        context.settings.set_read_only_value("role", str(chosen))
     else:
         context.settings.set_base(name, value)

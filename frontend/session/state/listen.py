@@ -74,7 +74,7 @@ class SessionInbox:
         """Record a LISTEN or UNLISTEN, effective at COMMIT. An empty channel name means all channels."""
         if listens or self.channels or self._changes:
             self._changes.append(ChannelChange(channel, listens))
-            self._block.join()
+            self._block.enlist_participants()
 
     def mark(self) -> int:
         """Return the number of pending LISTEN and UNLISTEN commands, as a savepoint for `rollback_to` and `undo`."""

@@ -29,7 +29,7 @@ ROWS_PER_ITERATION = 2_000
 """Rows freed per event loop iteration. This takes 1 to 4 ms, as rows become scattered in memory over time."""
 
 
-class Release:
+class IncrementalRelease:
     """Frees the writes of an ended transaction incrementally, unless it is still in use (by a WITH HOLD cursor)."""
 
     __slots__ = ("_loop", "_transaction", "_writes")

@@ -118,7 +118,7 @@ class Portal:
         while not self.exhausted and (count == 0 or count_of(self.rows) < count):
             before = len(self.rows)
             yield from self._produce()
-            if len(self.rows) > before and self.account(self.rows[before:]):
+            if len(self.rows) > before and self.track_memory(self.rows[before:]):
                 self.rows = yield from self.spill(self.rows)
         rows, total = self.rows, count_of(self.rows)
         self._forget_memory()
@@ -163,7 +163,7 @@ class Portal:
         else:
             yield batch  # a Sleep
 
-    def account(self, rows: Rows) -> bool:
+    def track_memory(self, rows: Rows) -> bool:
         """Add `rows` to the portal's memory usage, and return whether it must spill to disk.
 
         A value shared by several large rows is counted once. The limits are work_mem for the session's portals and

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 from frontend.errors import SqlError
 from frontend.evaluation.system_information import Steps
 from frontend.stream.output_options import PLUGIN
-from frontend.stream.slots import Done, Point, Slot, other_timeline, point_now
+from frontend.stream.slots import Done, ConsistentPoint, Slot, other_timeline, point_now
 from journal.event import Verdict
 
 if TYPE_CHECKING:
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from frontend.offload.tasks import TaskRunner
     from frontend.session.state.context import SessionContext
     from frontend.stream.slots import Slots
-    from frontend.stream.tail import Tail
+    from frontend.stream.tail import JournalTailer
     from frontend.wire.session_contract import Connection
 
 POLL_SECONDS = 1.0
@@ -51,7 +51,7 @@ class SessionSlots:
         return self.gateway.slots
 
     @property
-    def tail(self) -> Tail:
+    def tail(self) -> JournalTailer:
         """Return this node's journal tail reader. Raise 0A000 if the node has none."""
         tail = self.gateway.stream
         if tail is None:
@@ -122,7 +122,7 @@ class SessionSlots:
 
     # ── slots ──────────────────────────────────────────────────────────────────────────────────────────────────────
 
-    def create(self, name: str, plugin: str, *, temporary: bool = False, start: int | None = None) -> Steps[Point]:
+    def create(self, name: str, plugin: str, *, temporary: bool = False, start: int | None = None) -> Steps[ConsistentPoint]:
         """Create a slot and return its start: a snapshot, and the LSN from which all later changes are streamed.
 
         Args:

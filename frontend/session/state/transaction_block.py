@@ -28,7 +28,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 from frontend.errors import SqlError
 from frontend.evaluation.context import Context
 from frontend.session.state.clock import postgres_now
-from frontend.session.state.lock_release import LARGE_BYTES, Release, free_temporary_rows, release_locks
+from frontend.session.state.lock_release import LARGE_BYTES, IncrementalRelease, free_temporary_rows, release_locks
 from frontend.sql.compiler.foreign_keys import check_deferred, check_no_longer_deferred
 from frontend.sql.ddl.draft import CatalogDraft
 from frontend.transaction.commit_errors import resolve_conflict_key, verdict_error
@@ -86,7 +86,7 @@ class Savepoint(NamedTuple):
     ranges: tuple[tuple[bytes, bytes], ...] | None
 
 
-class Compound(NamedTuple):
+class CompoundStatement(NamedTuple):
     """A running statement, such as DO, that executes other statements. Its savepoint is `INTERNAL_SAVEPOINT`.
 
     Attributes:
@@ -208,10 +208,10 @@ class TransactionBlock:
         self._deferred_before = 0
         self._participants_before: tuple[int, ...] | None = None
         self.restorers: dict[Hashable, Callable[[], None]] = {}
-        self.compounds: list[Compound] = []
-        self.forget()
+        self.compounds: list[CompoundStatement] = []
+        self.reset_state()
 
-    def forget(self) -> None:
+    def reset_state(self) -> None:
         """Reset the per-transaction state, so that the next transaction starts with the default modes."""
         self.serializable, self.read_committed, self.read_only = self.default_modes
         self.is_used = False
@@ -249,7 +249,7 @@ class TransactionBlock:
     def newest_catalog(self) -> Catalog:
         """Return the latest committed catalog, including the session's temporary objects."""
         newest = self.newest.catalog
-        return newest if self.temporary is None else self.temporary.over(newest)
+        return newest if self.temporary is None else self.temporary.overlay_cached(newest)
 
     @property
     def catalog(self) -> Catalog:
@@ -379,7 +379,7 @@ class TransactionBlock:
         assert transaction is not None
         if not (transaction.writes or transaction.locks or transaction.assigned_id or transaction.table_locks):
             return None
-        return self._gateway.journal.foresee(
+        return self._gateway.journal.predict_conflict(
             transaction.assigned_id,
             transaction.snapshot,
             transaction.writes,
@@ -404,7 +404,7 @@ class TransactionBlock:
         assert transaction is not None
         transaction.undo_statement()
         if self._gateway.row_locks.queues:
-            self._gateway.row_locks.weakened(transaction)
+            self._gateway.row_locks.grant_after_downgrade(transaction)
         del self.deferred[self._deferred_before :]
         self.restore_session()
         self._undo_participants(self._participants_before, runs_again=True)
@@ -421,7 +421,7 @@ class TransactionBlock:
                 "54001", "stack depth limit exceeded", detail=f"Statements can be nested {NESTING_MAX} levels deep."
             )
         self.savepoint(INTERNAL_SAVEPOINT)
-        self.compounds.append(Compound({}, self.is_alone))
+        self.compounds.append(CompoundStatement({}, self.is_alone))
         self.is_alone = False  # a later statement may read an earlier one's writes
 
     def undo_compound(self) -> Iterator[None]:
@@ -505,7 +505,7 @@ class TransactionBlock:
         if past is None:
             raise SqlError("3D000", f'database "{self.newest.catalog.database.name}" did not exist at that time')
         self.is_historical = is_historical
-        self.snapshot_catalog = past if self.temporary is None else self.temporary.put_into(past)
+        self.snapshot_catalog = past if self.temporary is None else self.temporary.overlay(past)
         self.transaction = Transaction(
             self._store,
             snapshot,
@@ -615,7 +615,7 @@ class TransactionBlock:
         self.constraints_deferred = modes
         self.is_used = True
 
-    def join(self) -> None:
+    def enlist_participants(self) -> None:
         """Arrange for LISTEN state and advisory locks (`participants`) to be notified when the transaction ends.
 
         Outside a transaction block, this starts a transaction.
@@ -701,7 +701,7 @@ class TransactionBlock:
         assert transaction is not None
         transaction.release_locks(count)
         if row_locks.queues:
-            row_locks.weakened(transaction)
+            row_locks.grant_after_downgrade(transaction)
 
     def _mark_participants(self) -> tuple[int, ...]:
         return tuple([each.mark() for each in self.participants])
@@ -888,7 +888,7 @@ class TransactionBlock:
             if transaction.locked_keys:
                 release_locks(self._gateway.row_locks, transaction)
             if transaction.bytes > LARGE_BYTES:
-                Release(transaction)
+                IncrementalRelease(transaction)
         self.draft = None
         self._settings.end_transaction(committed=committed)
         if self.has_participants:
@@ -897,7 +897,7 @@ class TransactionBlock:
                 participant.ended(committed=committed)
         if self.status != "I" or self.is_used or self.implicit_several or self.deferred:
             self.status = "I"
-            self.forget()
+            self.reset_state()
         self.ended(committed)
 
     def _end_abandoned(self, error: SqlError | None) -> None:

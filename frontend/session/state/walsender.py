@@ -35,7 +35,7 @@ if TYPE_CHECKING:
     from frontend.settings.settings import Settings
     from frontend.stream.changes import Part
     from frontend.stream.output_options import OutputOptions
-    from frontend.stream.tail import Follower
+    from frontend.stream.tail import ChangeReader
 
 logger = logging.getLogger(__name__)
 
@@ -49,7 +49,7 @@ _KEEPALIVE = Struct("!ciBqqB").pack
 _STATUS = Struct("!cQQQqB")
 
 
-class Sender:
+class WalSender:
     """Streams changes from a slot, beginning at the LSN `start`, until `stop` is called.
 
     Attributes:
@@ -81,7 +81,7 @@ class Sender:
             newest=lambda: context.block.newest.catalog,
             permission=Permission(tail.view, slot.database, lambda: context.session_role_oid),
         )
-        self._follower: Follower | None = None
+        self._follower: ChangeReader | None = None
         self._start = start
         self.sent_lsn = self.written_lsn = self.flushed_lsn = self.replayed_lsn = slot.confirmed_lsn
         self.write_lag, self.flush_lag, self.replay_lag = Lag(), Lag(), Lag()
@@ -195,7 +195,7 @@ class Sender:
             for lag in (self.write_lag, self.flush_lag, self.replay_lag):
                 lag.sent(self.sent_lsn, now)
 
-    async def _catch_up(self, follower: Follower) -> None:
+    async def _catch_up(self, follower: ChangeReader) -> None:
         """Send the backlog from a forked worker, on another core, if the client is far behind."""
         workers, send = self._gateway.workers, self._connection.send
         self._is_catching_up = True

@@ -11,7 +11,7 @@ from frontend.errors import SqlError
 from frontend.evaluation.system_information import (
     AccessRuleRow,
     ColumnValues,
-    Control,
+    JournalControlData,
     CursorRow,
     DatabaseActivity,
     JobRow,
@@ -33,9 +33,9 @@ from frontend.session.system import pg_locks, webhook_functions
 from frontend.session.system.hba_views import mapping_rows, rule_rows
 from frontend.session.system.slot_functions import SlotFunctions
 from frontend.settings.privileges import may_examine
-from frontend.settings.settings import definitions, postgresql_fact, without_unit
+from frontend.settings.settings import definitions, postgresql_setting_row, without_unit
 from frontend.stream.conflicts import conflict_rows
-from frontend.stream.journal_table import History
+from frontend.stream.journal_table import JournalScan
 from frontend.transaction.commit_errors import refusal
 from frontend.transaction.transaction import Transaction
 from frontend.types.datetime import UNIX_EPOCH_MICROSECONDS
@@ -48,10 +48,10 @@ from storage.encoding.messages import StoredMessage, StoredNotification
 if TYPE_CHECKING:
     from frontend.evaluation.system_information import AdvisoryKey, JournalRange
     from frontend.session.state.client import Client
-    from frontend.session.state.walsender import Sender
+    from frontend.session.state.walsender import WalSender
     from frontend.stream.slots import Done
     from journal.event import Provenance
-    from journal.log.event_log import EventLog, Found, Place
+    from journal.log.event_log import EventLog, LocatedRecord, RecordBoundary
     from storage.catalog.objects import Sequence
 
 ALL_TABLES = keys.prefix(FIRST_USER_STORAGE_ID, 0), b"\xff" * keys.PREFIX_LENGTH
@@ -118,13 +118,13 @@ class SessionInformation:
             waited += STATUS_WAIT_SECONDS
         return answers[0]
 
-    def control(self) -> Control:
+    def control(self) -> JournalControlData:
         """Return the system identifier and the latest LSN, commit time and timeline of this node's journal."""
         if (worker_side := self._client.replies.worker_side) is not None:
-            control: Control = worker_side.ask("system", "control")
+            control: JournalControlData = worker_side.ask("system", "control")
             return control
         log = self._written_log()
-        return Control(
+        return JournalControlData(
             self._client.gateway.system_identifier,
             log.lsn,
             log.commit_ts + UNIX_EPOCH_MICROSECONDS,
@@ -147,7 +147,7 @@ class SessionInformation:
         if transaction.serializable:
             transaction.ranges.append(ALL_TABLES)
         first, last = self.journal_span(wanted, transaction.snapshot)
-        history = History(client.view, self.journal_records, client.context, wanted, columns)
+        history = JournalScan(client.view, self.journal_records, client.context, wanted, columns)
         return history.batches(first, last, is_reversed=is_reversed)
 
     def conflicts(self) -> Iterator[list[tuple[Any, ...]]]:
@@ -170,14 +170,14 @@ class SessionInformation:
         first, last = positions_between(self._written_log(), wanted.lsns, times)
         return max(first, wanted.positions[0]), min(last, wanted.positions[1])
 
-    def journal_records(self, position: int, place: Place | None) -> list[Found]:
+    def journal_records(self, position: int, place: RecordBoundary | None) -> list[LocatedRecord]:
         """Return a batch of event log records, from the file location `place` or, if None, from journal `position`.
 
         A forked worker asks the node to read them, because the log keeps changing in the node, and the worker's copy
         may have been mid-update at the fork.
         """
         if (worker_side := self._client.replies.worker_side) is not None:
-            records: list[Found] = worker_side.ask("system", "journal_records", position, place)
+            records: list[LocatedRecord] = worker_side.ask("system", "journal_records", position, place)
             return records
         return some_records(self._written_log(), position, place)
 
@@ -328,7 +328,7 @@ class SessionInformation:
             if not may_examine(principal, lowered):
                 continue
             definition = table[lowered]
-            fact = postgresql_fact(lowered)
+            fact = postgresql_setting_row(lowered)
             value = settings.get(lowered) or ""
             unit = definition.unit or (fact["unit"] if fact else None)
             yield SettingRow(
@@ -619,7 +619,7 @@ class SessionInformation:
         return self._client.gateway.sequences.last_value(sequence)
 
 
-def _sender_row(session: SessionRow, sender: Sender | None) -> SenderRow:
+def _sender_row(session: SessionRow, sender: WalSender | None) -> SenderRow:
     if sender is None:
         return SenderRow(session, "startup", (None,) * 4, (None,) * 3, None)
     lags = [lag.seconds for lag in (sender.write_lag, sender.flush_lag, sender.replay_lag)]

@@ -20,7 +20,7 @@ from frontend.evaluation.system_information import WebhookFailureRow, WebhookRow
 from frontend.session.state.clock import POSTGRES_EPOCH_US
 from frontend.stream.changes import TableName
 from frontend.stream.selection import parse_tables
-from frontend.stream.slots import Slot, decode_slot, encode_slot, existing, guard_key, lost, slot_key
+from frontend.stream.slots import Slot, decode_slot, encode_slot, duplicate_slot_error, guard_key, lost, slot_key
 from frontend.stream.webhooks import (
     FAILURES_MAX,
     PLUGIN,
@@ -95,7 +95,7 @@ def _create(
         _require_tables(client, parse_tables(tables))
     key = slot_key(name)
     if transaction.get(key) is not None:
-        raise existing(name)
+        raise duplicate_slot_error(name)
     replaces = key in transaction.writes  # this transaction has dropped a webhook of the same name
     if not replaces:
         written = transaction.written_keys(slot_key(""), keys.successor(slot_key("")))

@@ -20,7 +20,7 @@ from frontend.sql.binder.types import POLYMORPHIC
 from frontend.sql.plan import logical
 from frontend.types import oids
 from frontend.types.casts import CastPath, find_cast
-from frontend.types.pg_type import type_facts
+from frontend.types.pg_type import pg_type_rows
 from storage.catalog.objects import Domain
 from storage.catalog.type_oids import element_of, is_user_type
 
@@ -40,7 +40,7 @@ def cast_path(binding: StatementBinding, source: int, target: int, context: Coer
 
     `context` is "i" (implicit), "a" (assignment) or "e" (explicit), as in pg_cast.castcontext.
     """
-    facts = type_facts()
+    facts = pg_type_rows()
     if source in facts and target in facts:
         return find_cast(source, target, context)
     types = binding.types
@@ -262,7 +262,7 @@ def apply_typmod(expression: logical.Expression, typmod: int, explicit: bool) ->
     """Truncate, pad or round a value to `typmod`, unless it is already known to conform."""
     if typmod < 0 or expression.typmod == typmod:
         return expression
-    fact = type_facts().get(expression.type)
+    fact = pg_type_rows().get(expression.type)
     if fact is None:
         return expression
     return logical.ApplyTypmod(

@@ -22,7 +22,7 @@ from frontend.sql.binder.coercion import can_coerce
 from frontend.sql.binder.polymorphism import unify
 from frontend.sql.binder.statement import StatementBinding
 from frontend.types import oids
-from frontend.types.pg_type import type_facts
+from frontend.types.pg_type import pg_type_rows
 
 
 @dataclass(frozen=True, slots=True)
@@ -116,7 +116,7 @@ def find_operator(
     actual = (left, right) if left else (right,)
     arguments, result = unify(binding, actual, declared, chosen.result)
     resolved = ResolvedOperator(chosen, proc_by_oid(chosen.function), tuple(arguments), result)
-    facts = type_facts()
+    facts = pg_type_rows()
     if (left == 0 or left in facts) and right in facts:
         _operator_cache[key] = resolved
     return resolved
@@ -279,7 +279,7 @@ def find_function(
         chosen = select_candidate(binding, given, matching)
         if chosen is None:
             raise ambiguous_function(binding, names, given, argument_names, position)
-    facts = type_facts()
+    facts = pg_type_rows()
     if not argument_names and all(oid in facts for oid in given):
         _function_cache[key] = chosen
     return chosen

@@ -135,13 +135,13 @@ def barrier(source: TableSource) -> logical.Expression | None:
 
     It combines the table's policies with the condition of a security barrier view that the statement writes through.
     """
-    parts = tuple([part for part in (readable(source), source.restriction) if part is not None])
+    parts = tuple([part for part in (policy_condition(source), source.restriction) if part is not None])
     if len(parts) < 2:
         return parts[0] if parts else None
     return logical.BooleanOperation(type=oids.BOOL, operator="and", arguments=parts)
 
 
-def readable(source: TableSource) -> logical.Expression | None:
+def policy_condition(source: TableSource) -> logical.Expression | None:
     """Return the row-level security condition that a row must pass to be read, changed or locked.
 
     Return None if no policies restrict the statement's access to the table. Call this only after the whole query level

@@ -55,7 +55,7 @@ class Source:
         self._presence: logical.Column | None = None
         query.sources.append(self)
 
-    def presence(self) -> logical.Column:
+    def match_marker(self) -> logical.Column:
         """Return an extra column of a subquery or join that is NULL only where an outer join found no row."""
         if self._presence is None:
             self._presence = self.query.column("*", oids.BOOL)
@@ -573,7 +573,7 @@ def whole_row(query: Query, item: NamespaceItem, position: int) -> logical.Expre
     if isinstance(source, TableSource):
         missing = logical.NullTest(type=oids.BOOL, operand=reference(source.use(logical.TABLEOID)), negated=False)
     elif isinstance(source, PlanSource | JoinSource):
-        missing = logical.NullTest(type=oids.BOOL, operand=reference(source.presence()), negated=False)
+        missing = logical.NullTest(type=oids.BOOL, operand=reference(source.match_marker()), negated=False)
     else:  # a real row of a virtual relation is never entirely NULL
         missing = logical.NullTest(type=oids.BOOL, operand=row, negated=False, row=True)
     return logical.CaseExpression(

@@ -78,7 +78,7 @@ class WindowSpecification:
 
 
 @dataclass(slots=True)
-class Spelling:
+class ResolvedShorthand:
     """Records how a statement's unqualified names, `*`, NATURAL joins and untyped literals were resolved.
 
     They are spelled out in the text that is stored in the catalog, so that the text keeps its meaning.
@@ -170,7 +170,7 @@ class StatementBinding:
         self.grouped_keys: set[int] = set()
         self.row_security = True
         self.securing: list[int] = []
-        self.spelling: Spelling | None = None
+        self.spelling: ResolvedShorthand | None = None
         self._last_id = 0
 
     def literal(self, type_oid: int, text: str, typmod: int = -1) -> Any:

@@ -1,6 +1,6 @@
 """Type lookup for the binder: built-in types, user-defined types, and the row types of tables and views.
 
-Built-in types are described by `frontend.types`. This module derives the same `TypeFact` records for all other types
+Built-in types are described by `frontend.types`. This module derives the same `PgTypeRow` records for all other types
 from the catalog, so that callers can treat all types alike.
 """
 
@@ -17,7 +17,7 @@ from frontend.sql.parser import ast
 from frontend.sql.plan import logical
 from frontend.types import oids
 from frontend.types.characters import integer_modifier
-from frontend.types.pg_type import TypeFact, type_facts, type_oids_by_name
+from frontend.types.pg_type import PgTypeRow, pg_type_rows, type_oids_by_name
 from frontend.types.ranges import MULTIRANGE_TYPES, RANGE_TYPES, RangeType
 from frontend.types.registry import LIKE_BUILT_IN, format_type, type_by_oid
 from frontend.types.user_types import user_range
@@ -70,14 +70,14 @@ class Types:
 
     def row_relation(self, oid: int) -> Table | View | None:
         """Return the table or view whose row type is `oid`, or None."""
-        if oid in type_facts():
+        if oid in pg_type_rows():
             return None
         relation = self._catalog.relation_of_type(oid)
         return relation if relation is not None and relation.type == oid else None
 
-    def fact(self, oid: int) -> TypeFact:
+    def fact(self, oid: int) -> PgTypeRow:
         """Return the pg_type row of any type. Raise 42704 if the type does not exist."""
-        fact = type_facts().get(oid)
+        fact = pg_type_rows().get(oid)
         if fact is not None:
             return fact
         record = self._catalog.user_type(oid)
@@ -87,7 +87,7 @@ class Types:
         if relation is None:
             raise SqlError("42704", f"type with OID {oid} does not exist")
         is_row = relation.type == oid
-        return type_facts()[oids.RECORD if is_row else oids.RECORDARRAY]._replace(
+        return pg_type_rows()[oids.RECORD if is_row else oids.RECORDARRAY]._replace(
             oid=oid,
             name=relation.name if is_row else "_" + relation.name,
             kind="c" if is_row else "b",
@@ -97,11 +97,11 @@ class Types:
             array=relation.array_type if is_row else 0,
         )
 
-    def _made(self, record: UserType) -> TypeFact:
+    def _made(self, record: UserType) -> PgTypeRow:
         if isinstance(record, EnumType):
             return _enum_fact(record)
         if isinstance(record, CompositeType):
-            return type_facts()[oids.RECORD]._replace(
+            return pg_type_rows()[oids.RECORD]._replace(
                 oid=record.oid,
                 name=record.name,
                 kind="c",
@@ -110,10 +110,10 @@ class Types:
                 array=type_oids.array_of(record.oid),
             )
         if isinstance(record, UserRange | UserMultirange):
-            like = type_facts()[3906 if isinstance(record, UserRange) else 4532]
+            like = pg_type_rows()[3906 if isinstance(record, UserRange) else 4532]
             return like._replace(oid=record.oid, name=record.name, array=type_oids.array_of(record.oid))
         if isinstance(record, ExtensionType):
-            like = type_facts()[LIKE_BUILT_IN[type_oids.form_of(record.oid)]]
+            like = pg_type_rows()[LIKE_BUILT_IN[type_oids.form_of(record.oid)]]
             return like._replace(
                 oid=record.oid, name=record.name, preferred=False, array=type_oids.array_of(record.oid)
             )
@@ -194,7 +194,7 @@ class Types:
 
     def is_row(self, oid: int) -> bool:
         """Check whether the type is `record`, a composite or row type, or a domain over one."""
-        return oid == oids.RECORD or (oid not in type_facts() and self.fact(self.base(oid)[0]).kind == "c")
+        return oid == oids.RECORD or (oid not in pg_type_rows() and self.fact(self.base(oid)[0]).kind == "c")
 
     def fields(self, oid: int) -> tuple[logical.Column, ...] | None:
         """Return the fields of a composite or row type, with ids of 0, or None for other types."""
@@ -230,7 +230,7 @@ class Types:
         The fields come from the row type or, for an anonymous record, from the expression that builds it.
         """
         if expression.type != oids.RECORD:
-            return None if expression.type in type_facts() else self.fields(expression.type)
+            return None if expression.type in pg_type_rows() else self.fields(expression.type)
         match expression:
             case logical.RowConstructor(fields=fields, names=names):
                 return tuple(
@@ -251,7 +251,7 @@ class Types:
 
     def name(self, oid: int, typmod: int | None = None) -> str:
         """Return the type's name as shown in error messages."""
-        if oid in type_facts():
+        if oid in pg_type_rows():
             return format_type(oid, typmod)
         record = self._catalog.user_type(oid)
         if record is not None:
@@ -269,7 +269,7 @@ class Types:
 
     def written(self, oid: int, search_path: Sequence[str] = (), typmod: int | None = None) -> str:
         """Return the type's name as SQL text, schema-qualified if `search_path` would not resolve to it."""
-        if oid in type_facts():
+        if oid in pg_type_rows():
             return format_type(oid, typmod)
         item = self._catalog.user_type(oid) or self._catalog.relation_of_type(oid)
         if item is None:
@@ -363,7 +363,7 @@ class Types:
                 raise SqlError(
                     "42601", "type modifiers must be simple constants or identifiers", position=node.position or None
                 )
-        fact = type_facts().get(oid)
+        fact = pg_type_rows().get(oid)
         if fact is None or not fact.has_modifier:
             raise SqlError(
                 "42601",
@@ -386,8 +386,8 @@ def stored_fields(attributes: Sequence[Column]) -> tuple[Field, ...]:
     return tuple([Field(item.name, item.type, item.fields, item.dropped) for item in attributes])
 
 
-def _enum_fact(record: EnumType) -> TypeFact:
-    return TypeFact(
+def _enum_fact(record: EnumType) -> PgTypeRow:
+    return PgTypeRow(
         oid=record.oid,
         name=record.name,
         length=4,
@@ -405,8 +405,8 @@ def _enum_fact(record: EnumType) -> TypeFact:
     )
 
 
-def _array_fact(record: UserType) -> TypeFact:
-    array = type_facts()[oids.TEXTARRAY]
+def _array_fact(record: UserType) -> PgTypeRow:
+    array = pg_type_rows()[oids.TEXTARRAY]
     oid = type_oids.array_of(record.oid)
     collation = record.collation if isinstance(record, Domain) else 0
     return array._replace(oid=oid, name="_" + record.name, element=record.oid, collation=collation, has_modifier=False)

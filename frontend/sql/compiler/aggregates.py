@@ -68,7 +68,7 @@ class _Call:
     def initial(self) -> str:
         """Return the source of the aggregate's initial state."""
         if self.gathers:
-            return f"{self.pipe.module.bind(grouping.Gathered, 'AggregateInput')}()"
+            return f"{self.pipe.module.bind(grouping.AggregateInput, 'AggregateInput')}()"
         if self.inline is not None:
             return instantiate(self.pipe.function, self.inline[0], self.implementation.names, [])
         return self.creation()
@@ -257,7 +257,7 @@ def _account_memory(pipe: Pipeline, calls: list[tuple[logical.Column, _Call]], s
         for call in keepers:
             call.counter, call.newest = pipe.module.fresh("kept"), pipe.module.fresh("newest")
             pipe.function.line(f"{call.counter} = 0; {call.newest} = None")
-            stack.enter_context(pipe.function.grows(call.counter, call.newest, spill, call.counter))
+            stack.enter_context(pipe.function.spill_when_large(call.counter, call.newest, spill, call.counter))
         yield
 
 
@@ -381,7 +381,7 @@ def _grouped(
     spills = [pipe.spilled(spill_groups, each.groups) for each in sets]
     with ExitStack() as stack:
         for each, spill in zip(sets, spills, strict=True):
-            stack.enter_context(function.grows(each.groups, each.newest, spill, hashed=True))
+            stack.enter_context(function.spill_when_large(each.groups, each.newest, spill, hashed=True))
         stack.enter_context(_account_memory(pipe, calls, "; ".join(spills)))
         pipe.produce(node.input, scope, used, update)
     if instrument := pipe.plans.instrument_of(pipe, node):

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any
 
 from frontend.sql.compiler import foreign_keys
 from frontend.sql.compiler.foreign_keys import CHUNK, EMPTY, Row, Yields
-from frontend.sql.executor.key_types import is_alike
+from frontend.sql.executor.key_types import is_key_compatible
 from frontend.transaction.transaction import KEY_SHARE
 from frontend.transaction.write_only_buffer import make_readable
 from frontend.types import oids
@@ -98,7 +98,7 @@ class NewReferences:
                 yield EMPTY
 
 
-class Gathered:
+class ReferencedKeys:
     """The referenced keys, for all foreign keys, of the rows that one statement inserts into a table."""
 
     __slots__ = ("_count", "references")
@@ -141,7 +141,7 @@ class Gathered:
             raise foreign_keys.no_parent(state.context, references.table, references.constraint, values)
 
 
-def gatherer(target: WriteTarget) -> Callable[[], Gathered] | None:
+def referenced_keys_factory(target: WriteTarget) -> Callable[[], ReferencedKeys] | None:
     """Return a factory of collectors that check the foreign keys of a statement's inserted rows in bulk.
 
     Each execution creates its own collector. Return None if rows must be checked one by one: the table has a deferrable
@@ -156,12 +156,12 @@ def gatherer(target: WriteTarget) -> Callable[[], Gathered] | None:
         types = [table.columns[number - 1].type for number in constraint.columns]
         if parent is None or not _PLAIN.issuperset(types):
             return None
-        if not all(map(is_alike, types, [parent.columns[number - 1].type for number in constraint.foreign_columns])):
+        if not all(map(is_key_compatible, types, [parent.columns[number - 1].type for number in constraint.foreign_columns])):
             return None
-    return partial(Gathered, table, target.checked_later)
+    return partial(ReferencedKeys, table, target.checked_later)
 
 
-def finish_statement(state: ExecutionState, gathered: Sequence[Gathered]) -> Yields:
+def finish_statement(state: ExecutionState, gathered: Sequence[ReferencedKeys]) -> Yields:
     """Finish the bulk foreign key checks of all tables that the statement has written."""
     for each in gathered:
         yield from each.finish(state)

@@ -86,7 +86,7 @@ class Module:
             self.names[name] = value
         return name
 
-    def new_account(self) -> int:
+    def new_memory_id(self) -> int:
         """Return a new id under which the memory use of one collection is tracked at run time."""
         self.account += 1
         return self.account
@@ -188,7 +188,7 @@ class Function:
         return name
 
     @contextmanager
-    def grows(
+    def spill_when_large(
         self, collection: str, newest: str, spill: str, counter: str = "", *, hashed: bool = False
     ) -> Iterator[None]:
         """Make the code emitted in this context spill `collection` to disk when it exceeds the memory limit.
@@ -202,7 +202,7 @@ class Function:
             hashed: Apply the memory limit for hash tables.
         """
         count = counter or f"len({collection})"
-        is_full = f"state.needs_spill({self.module.new_account()}, {count}, {newest}{', True' * hashed})"
+        is_full = f"state.needs_spill({self.module.new_memory_id()}, {count}, {newest}{', True' * hashed})"
         reset = f"; {counter} = 0" if counter else ""
         self.growing.append(f"if {counter or collection} and {is_full}: {spill}{reset}")
         yield
@@ -237,7 +237,7 @@ class Function:
         """
         self.line(f"push({row})")
         if self.has_effects:
-            self.tick()
+            self.yield_point()
 
     def defer_errors(self, condition: str = "out") -> None:
         """Wrap the body so that it yields the rows computed before a data error, and only then raises.
@@ -253,7 +253,7 @@ class Function:
                 "        raise",
             ]
 
-    def tick(self) -> None:
+    def yield_point(self) -> None:
         """Emit a `yield` of the rows so far, or of an empty batch, so that other sessions can run.
 
         Before yielding, the code spills collections that have outgrown their memory limit. Nothing is emitted if the
@@ -269,7 +269,7 @@ class Function:
         elif self.kind == "value":
             self.line("yield EMPTY")
 
-    def counted_tick(self, cost: str = "1") -> None:
+    def counted_yield_point(self, cost: str = "1") -> None:
         """Emit code that adds `cost` to a work counter, and yields to other sessions every `WORK_MAX` units."""
         if self.kind == "plain":
             return
@@ -279,7 +279,7 @@ class Function:
         self.line(f"work += {cost}")
         with self.block(f"if work > {WORK_MAX}:"):
             self.line("work = 0")
-            self.tick()
+            self.yield_point()
 
     @contextmanager
     def loop(self, variable: str, iterable: str) -> Iterator[None]:
@@ -294,7 +294,7 @@ class Function:
         with self.block(f"while {chunk} := list({take}({walker}, {WORK_MAX})):"):
             with self.block(f"for {variable} in {chunk}:"):
                 yield
-            self.tick()
+            self.yield_point()
 
     def finish(self, result: str | None = None) -> None:
         """Finish the function and add its source to the module.

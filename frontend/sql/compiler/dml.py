@@ -118,7 +118,7 @@ def produce_insert(pipe: Pipeline, node: logical.Insert, scope: Scope, needed: N
     transaction, context = function.need("transaction"), function.need("context")
     function.line("processed = 0")
     has_later_checks = bool(node.target.checked_later)
-    links = module.bind(foreign_keys.Links(node.target, writer, None), "links") if has_later_checks else ""
+    links = module.bind(foreign_keys.AffectedConstraints(node.target, writer, None), "links") if has_later_checks else ""
     used = references(node.values)
     row = module.fresh("row")
     # PostgreSQL evaluates all of VALUES before writing the first row, so an error there precedes a constraint
@@ -159,13 +159,13 @@ def produce_insert(pipe: Pipeline, node: logical.Insert, scope: Scope, needed: N
     many = conflict is None and not node.columns and function.kind != "plain" and ENABLED.bulk_inserts
     # Bulk checks assume that the new rows remain, but foreign key actions of another modification could delete them.
     gatherer = (
-        bulk_foreign_keys.gatherer(node.target) if many and has_later_checks and pipe.plans.modifies_once else None
+        bulk_foreign_keys.referenced_keys_factory(node.target) if many and has_later_checks and pipe.plans.modifies_once else None
     )
     if many and (gatherer is not None or not has_later_checks):
         _insert_in_batches(pipe, node, scope, used, built, gathers, gatherer)
     elif gathers:
         function.line(f"{rows} = []")
-        with function.grows(rows, f"{rows}[-1]", pipe.spilled(spilling.spill_rows, rows)):
+        with function.spill_when_large(rows, f"{rows}[-1]", pipe.spilled(spilling.spill_rows, rows)):
             pipe.produce(node.source, scope, used, lambda inner: function.line(f"{rows}.append({built(inner)})"))
         with function.loop(row, rows):
             store(scope)
@@ -187,7 +187,7 @@ def _insert_in_batches(
     used: frozenset[int],
     built: Callable[[Scope], str],
     gathers: bool,
-    gatherer: Callable[[], bulk_foreign_keys.Gathered] | None,
+    gatherer: Callable[[], bulk_foreign_keys.ReferencedKeys] | None,
 ) -> None:
     """Emit an INSERT without RETURNING or ON CONFLICT, which stores `BATCH_ROWS` rows at a time."""
     function, module = pipe.function, pipe.module
@@ -210,13 +210,13 @@ def _insert_in_batches(
                 function.line(store)
 
     function.line(f"{rows} = []")
-    grows = function.grows(rows, f"{rows}[-1]", pipe.spilled(spilling.spill_rows, rows)) if gathers else nullcontext()
+    grows = function.spill_when_large(rows, f"{rows}[-1]", pipe.spilled(spilling.spill_rows, rows)) if gathers else nullcontext()
     with grows:
         pipe.produce(node.source, scope, used, each)
     function.line(f"{walker} = iter({rows})")
     with function.block(f"while {batch} := list({module.bind(islice, 'islice')}({walker}, {BATCH_ROWS})):"):
         function.line(store)
-        function.tick()
+        function.yield_point()
 
 
 def _insert_on_conflict(
@@ -246,7 +246,7 @@ def _insert_on_conflict(
     if conflict.assignments is not None:
         with function.block("else:"):
             old, new = module.fresh("old"), module.fresh("new")
-            second_time = module.bind(dml_errors.second_time, "row_affected_twice")
+            second_time = module.bind(dml_errors.row_affected_twice, "row_affected_twice")
             function.line(f"if {pipe.reader()}.is_changed(key): raise {second_time}()")
             changed = frozenset([number for number, _ in conflict.assignments])
             if conflict.where is not None:  # The row is locked even if the condition is false.
@@ -286,11 +286,11 @@ def _insert_on_conflict(
 def _links(
     pipe: Pipeline, target: logical.WriteTarget, writer: Any, changed: frozenset[int] | None, old_key: str
 ) -> str:
-    """Return the source of the `Links` for an update of `changed`, or "" if no constraint is affected.
+    """Return the source of the `AffectedConstraints` for an update of `changed`, or "" if no constraint is affected.
 
     `changed` is None for a delete.
     """
-    links, again = (foreign_keys.Links(target, writer, changed, was_written=flag) for flag in (False, True))
+    links, again = (foreign_keys.AffectedConstraints(target, writer, changed, was_written=flag) for flag in (False, True))
     if not again.concerned:
         return ""
     bind = partial(pipe.module.bind, hint="links")
@@ -451,7 +451,7 @@ class _MergeActions:
         _check_policies(self.pipe, self.target, action.policies, self.scope, new, self.target.row_ids)
         stored = f"{module.bind(self.writer.insert, 'insert')}(transaction, {new}, context)"
         if self.target.checked_later:
-            links = module.bind(foreign_keys.Links(self.target, self.writer, None), "links")
+            links = module.bind(foreign_keys.AffectedConstraints(self.target, self.writer, None), "links")
             stored = f"{_queue(self.pipe)}.append(({links}, {stored}, None, {new}))"
         function.line(stored)
 

@@ -44,7 +44,7 @@ CHUNK = 128
 DEPTH_MAX = 1_000_000
 
 
-class Links:
+class AffectedConstraints:
     """The constraints that a write to a table can affect and that are checked after the row is written.
 
     Args:
@@ -78,10 +78,10 @@ class Links:
         self.concerned = bool(self.referencing or (self.own and changed is not None))
 
 
-Work = tuple[Links, bytes, Row | None, Row | None]
+Work = tuple[AffectedConstraints, bytes, Row | None, Row | None]
 
 
-class Deferred:
+class PendingCheck:
     """A constraint check that is pending until the end of the statement or until COMMIT.
 
     `restricts` is True for the check of a RESTRICT action.
@@ -140,7 +140,7 @@ def finish_statement(state: ExecutionState, queue: list[Work]) -> Yields:
     transaction, context = state.transaction, state.context
     acted_on: dict[int, ChildTable] = {}
     is_as_written = len(queue) == 1 and queue[0][2] is None  # The only write was one inserted row.
-    parents = None if is_as_written else Parents()
+    parents = None if is_as_written else LockedParentCache()
     for place, (links, key, old, new) in enumerate(queue, 1):  # Actions append to the queue.
         if place > DEPTH_MAX:
             raise SqlError("54001", "foreign-key actions affect too many rows in one statement")
@@ -152,10 +152,10 @@ def finish_statement(state: ExecutionState, queue: list[Work]) -> Yields:
                 action = constraint.on_delete if new is None else constraint.on_update
                 if action not in "ar":
                     yield from _act(state, queue, acted_on, table, constraint, action, values, new)
-                    parents = Parents()  # The action may have deleted cached parents.
+                    parents = LockedParentCache()  # The action may have deleted cached parents.
                 if action not in "ard":  # The default may be the very key that is being removed.
                     continue
-                check = Deferred(links.table, constraint, key, values, True, action == "r")
+                check = PendingCheck(links.table, constraint, key, values, True, action == "r")
                 if action == "a" and is_deferred(constraint, state.constraints_deferred):
                     state.deferred.append(check)
                 else:
@@ -169,7 +169,7 @@ def finish_statement(state: ExecutionState, queue: list[Work]) -> Yields:
                     and not (links.follows_moves and _take(new, links.key_columns) != _take(old, links.key_columns))
                 ):
                     continue
-                check = Deferred(links.table, constraint, key, values, False)
+                check = PendingCheck(links.table, constraint, key, values, False)
                 if is_deferred(constraint, state.constraints_deferred):
                     state.deferred.append(check)
                 elif constraint.kind == "u":
@@ -208,13 +208,13 @@ def check_deferred(transaction: Transaction, context: Context, deferred: list[An
     """
     pending = deferred[:]
     deferred.clear()
-    parents = Parents()
+    parents = LockedParentCache()
     for count, check in enumerate(pending):
         if not count % CHUNK:
             yield EMPTY
         if not _constraint_exists(context.catalog, check):
             continue
-        if not isinstance(check, Deferred):
+        if not isinstance(check, PendingCheck):
             yield from check.check(transaction, context)
         elif check.parent_side or check.constraint.kind == "u":
             yield from _check(transaction, context, check)
@@ -222,14 +222,14 @@ def check_deferred(transaction: Transaction, context: Context, deferred: list[An
             parents.check(transaction, context, check)
 
 
-def _check(transaction: Transaction, context: Context, check: Deferred) -> Yields:
+def _check(transaction: Transaction, context: Context, check: PendingCheck) -> Yields:
     if check.constraint.kind == "u":
         _check_unique(transaction, context, check)
     else:
         yield from _check_parent_side(transaction, context, check)
 
 
-class Parents:
+class LockedParentCache:
     """Cache of the parent rows that one run of checks has found and locked. Many child rows share a parent."""
 
     __slots__ = ("_known",)
@@ -237,7 +237,7 @@ class Parents:
     def __init__(self) -> None:
         self._known: set[tuple[int, tuple[Any, ...]]] = set()
 
-    def check(self, transaction: Transaction, context: Context, check: Deferred) -> None:
+    def check(self, transaction: Transaction, context: Context, check: PendingCheck) -> None:
         """Find and lock the parent that a child row references, unless an earlier check already has.
 
         Raises 23503 if the parent is missing or MATCH FULL is violated.
@@ -252,7 +252,7 @@ class Parents:
             self._known.add(what)
 
 
-def _constraint_exists(catalog: Catalog, check: Deferred) -> bool:
+def _constraint_exists(catalog: Catalog, check: PendingCheck) -> bool:
     """Check whether the constraint still exists; the transaction may have dropped it or its table."""
     table = catalog.objects.get(check.table.oid)
     if not isinstance(table, Table):
@@ -261,7 +261,7 @@ def _constraint_exists(catalog: Catalog, check: Deferred) -> bool:
     return owner is not None and any(item.oid == check.constraint.oid for item in owner.constraints)
 
 
-def _is_as_checked(transaction: Transaction, check: Deferred) -> bool:
+def _is_as_checked(transaction: Transaction, check: PendingCheck) -> bool:
     """Check whether the row still exists with the values to check, and was not deleted or changed since."""
     data = transaction.get(check.key)
     if data is None:
@@ -285,7 +285,7 @@ def _entries_maker(table: Table, index: Index) -> Callable[..., bytes]:
     return make
 
 
-def _check_unique(transaction: Transaction, context: Context, check: Deferred) -> None:
+def _check_unique(transaction: Transaction, context: Context, check: PendingCheck) -> None:
     constraint, values, table = check.constraint, check.values, check.table
     index = context.catalog.index(constraint.index)
     if None in values and not index.nulls_not_distinct:
@@ -315,7 +315,7 @@ def _check_unique(transaction: Transaction, context: Context, check: Deferred) -
 # ── child side ──────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def _check_child_side(transaction: Transaction, context: Context, check: Deferred, is_as_written: bool = False) -> bool:
+def _check_child_side(transaction: Transaction, context: Context, check: PendingCheck, is_as_written: bool = False) -> bool:
     """Find and lock the row's parent; return False if the row needs no parent.
 
     Args:
@@ -483,7 +483,7 @@ def _unique_index(catalog: Catalog, parent: Table, constraint: Constraint) -> In
 # ── parent side ─────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def _check_parent_side(transaction: Transaction, context: Context, check: Deferred) -> Yields:
+def _check_parent_side(transaction: Transaction, context: Context, check: PendingCheck) -> Yields:
     constraint, values, parent = check.constraint, check.values, check.table
     catalog = context.catalog
     if not check.restricts and parent_finder(catalog, parent, constraint).find(transaction, values) is not None:
@@ -691,7 +691,7 @@ def _delete_children(
     state: ExecutionState, queue: list[Work], child: ChildTable, found: list[tuple[bytes, Row]]
 ) -> Yields:
     transaction, writer = state.transaction, child.writer
-    links = Links(child.target, writer, None)
+    links = AffectedConstraints(child.target, writer, None)
     for count, (key, row) in enumerate(found):
         if transaction.get(key) is None:
             continue
@@ -727,7 +727,7 @@ def _update_children(
             if is_user_type(table.columns[number - 1].type):
                 child.assigned(number, oids.UNKNOWN, None, context)  # A domain may reject NULL.
     changed = frozenset(columns)
-    links_of = {flag: Links(child.target, child.writer, changed, was_written=flag) for flag in (False, True)}
+    links_of = {flag: AffectedConstraints(child.target, child.writer, changed, was_written=flag) for flag in (False, True)}
     update = child.writer.updater(changed)
     for count, (key, row) in enumerate(found):
         new = row.copy()

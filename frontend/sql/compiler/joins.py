@@ -26,7 +26,7 @@ Places = dict[int, tuple[int, bool]]
 BLOCKS_MAX = 8  # Nested loops allowed before a join input becomes a separate function. Python's limit is 20.
 
 
-def blocks(node: logical.Plan) -> int:
+def nested_loop_depth(node: logical.Plan) -> int:
     """Estimate how many nested loops the node's generated code puts around the code that handles its rows."""
     if isinstance(node, logical.Scan):
         path = node.path
@@ -34,24 +34,24 @@ def blocks(node: logical.Plan) -> int:
             return 2
         return (0 if path.unique and path.ordered else 2) + (0 if path.ordered else 1)
     if isinstance(node, HashJoin | NestedLoop) and node.kind not in ("right", "full"):
-        left = min(blocks(node.left), BLOCKS_MAX)
+        left = min(nested_loop_depth(node.left), BLOCKS_MAX)
         if isinstance(node, HashJoin):
             return left + 1
-        return left + 1 + (min(blocks(node.right), BLOCKS_MAX) if node.lateral else 1)
+        return left + 1 + (min(nested_loop_depth(node.right), BLOCKS_MAX) if node.lateral else 1)
     if isinstance(node, logical.Filter | logical.Project | logical.Distinct | logical.LockRows):
-        return blocks(node.input)
+        return nested_loop_depth(node.input)
     if isinstance(node, logical.Limit):
-        return blocks(node.input) + 1
+        return nested_loop_depth(node.input) + 1
     if isinstance(node, logical.ProjectSet):
-        return blocks(node.input) + 2
+        return nested_loop_depth(node.input) + 2
     if isinstance(node, logical.With):
-        return blocks(node.body)
+        return nested_loop_depth(node.body)
     return 0 if isinstance(node, logical.OneRow) else 2
 
 
 def _produce_side(pipe: Pipeline, node: logical.Plan, scope: Scope, needed: Needed, consume: Consume) -> None:
     """Emit one input of a join, as a separate function if its loops would nest too deeply."""
-    if blocks(node) <= BLOCKS_MAX:
+    if nested_loop_depth(node) <= BLOCKS_MAX:
         pipe.produce(node, scope, needed, consume)
         return
     ids = sorted(needed & produced_columns(node))
@@ -123,7 +123,7 @@ def _build(pipe: Pipeline, node: HashJoin, scope: Scope, wanted: Needed) -> tupl
 
     function.line(f"{entry} = None; {table}_rows = 0")
     spill = pipe.spilled(spilling.spill_buckets, table)
-    with function.grows(table, entry, spill, "" if node.unique else f"{table}_rows", hashed=True):
+    with function.spill_when_large(table, entry, spill, "" if node.unique else f"{table}_rows", hashed=True):
         pipe.produce(node.right, scope, wanted | references(node.right_keys), insert)
     if instrument := pipe.plans.instrument_of(pipe, node):
         function.line(f"{instrument}.record_hash_table({table}, {entry})")
@@ -139,7 +139,7 @@ def _count_removed(pipe: Pipeline, node: HashJoin | NestedLoop) -> None:
 
 def _finish_table(pipe: Pipeline, table: str) -> None:
     if pipe.function.kind != "plain":
-        pipe.function.line(f"{table} = {pipe.module.bind(spilling.built, 'ready_for_probing')}({table})")
+        pipe.function.line(f"{table} = {pipe.module.bind(spilling.ready_for_probing, 'ready_for_probing')}({table})")
 
 
 def produce_hash_join(pipe: Pipeline, node: HashJoin, scope: Scope, needed: Needed, consume: Consume) -> None:
@@ -184,7 +184,7 @@ def produce_hash_join(pipe: Pipeline, node: HashJoin, scope: Scope, needed: Need
         inner_row = {**row, **pipe.unpack(match, places, nullable=node.kind == "left")}
         if node.kind == "inner":
             with function.block(f"for {match} in {matches}:"):
-                function.counted_tick()
+                function.counted_yield_point()
                 if residual is not None:
                     with function.block(f"if {pipe.test(residual, inner_row)}:"):
                         consume(inner_row)
@@ -196,14 +196,14 @@ def produce_hash_join(pipe: Pipeline, node: HashJoin, scope: Scope, needed: Need
             passed = module.fresh("ms")
             function.line(f"{passed} = []")
             with function.block(f"for {match} in {matches}:"):
-                function.counted_tick()
+                function.counted_yield_point()
                 test_row = {**row, **pipe.unpack(match, places)}
                 function.line(f"if {pipe.test(residual, test_row)}: {passed}.append({match})")
                 _count_removed(pipe, node)
             matches = passed
         nulls = module.bind([(None,) * max(width, 1)], "nulls")
         with function.block(f"for {match} in {matches} or {nulls}:"):
-            function.counted_tick()
+            function.counted_yield_point()
             consume(inner_row)
 
     pipe.row_goal = goal  # Each left row has about one match.
@@ -238,7 +238,7 @@ def _probe_existence(
     )
     function.line(f"{found} = False")
     with function.block(f"for {match} in {bucket}" + (f" if {tests} else EMPTY:" if tests else ":")):
-        function.counted_tick()
+        function.counted_yield_point()
         with function.block(f"if {pipe.test(node.residual, {**row, **pipe.unpack(match, places)})}:"):
             function.line(f"{found} = True")
             function.line("break")
@@ -287,8 +287,8 @@ def _hash_join_rows(pipe: Pipeline, node: HashJoin, scope: Scope, ids: list[int]
     spill = pipe.spilled(spilling.spill_rows, rows)
     spill_table = pipe.spilled(spilling.spill_buckets, table)
     with (
-        function.grows(rows, entry, spill, hashed=True),
-        function.grows(table, f"({number}, {entry})", spill_table, f"{table}_rows", hashed=True),
+        function.spill_when_large(rows, entry, spill, hashed=True),
+        function.spill_when_large(table, f"({number}, {entry})", spill_table, f"{table}_rows", hashed=True),
     ):
         pipe.produce(node.right, scope, wanted | references(node.right_keys), insert)
     _finish_table(pipe, table)
@@ -302,7 +302,7 @@ def _hash_join_rows(pipe: Pipeline, node: HashJoin, scope: Scope, ids: list[int]
         with function.block(
             f"for {match} in {table}.get({key}, EMPTY)" + (f" if {tests} else EMPTY:" if tests else ":")
         ):
-            function.counted_tick()
+            function.counted_yield_point()
             function.line(f"{held} = {match}[1]")
             both = {**row, **pipe.unpack(held, places)}
             with function.block(f"if {pipe.test(residual, both)}:" if residual is not None else "if True:"):
@@ -349,7 +349,7 @@ def produce_hash_lookup(pipe: Pipeline, node: HashLookup, scope: Scope, needed: 
             with inner_function.block(f"if {tests + ' and ' if tests else ''}{key} == wanted:"):
                 inner_function.line(f"rows.append({inner_pipe.pack(row, wanted)[0]})")
 
-        with inner_function.grows("rows", "rows[-1]", inner_pipe.spilled(spilling.spill_rows, "rows")):
+        with inner_function.spill_when_large("rows", "rows[-1]", inner_pipe.spilled(spilling.spill_rows, "rows")):
             inner_pipe.produce(node.input, inner, wanted | references(node.keys), compare)
         return "rows"
 
@@ -376,7 +376,7 @@ def produce_hash_lookup(pipe: Pipeline, node: HashLookup, scope: Scope, needed: 
             function.line(f"if {table} is False: yield from {fill}(state)")
             function.line(f"{rows} = {table}.get({value}, EMPTY)")
         with function.block(f"for {match} in {rows}:"):
-            function.counted_tick()
+            function.counted_yield_point()
             consume({**scope, **pipe.unpack(match, places)})
 
 
@@ -444,12 +444,12 @@ def _inner_loop(
 
     if memory is None:
         _produce_side(pipe, node.right, row, right_needed, joined)
-        function.counted_tick("4")
+        function.counted_yield_point("4")
         return
     rows, places = memory
     match = pipe.module.fresh("m")
     with function.block(f"for {match} in {rows}:"):
-        function.counted_tick()
+        function.counted_yield_point()
         joined({**row, **pipe.unpack(match, places)})
 
 
@@ -477,7 +477,7 @@ def _left_loop(
     _inner_loop(pipe, node, row, right_needed, memory, gather)
     nulls = module.bind([(None,) * width[0]], "nulls")
     with function.block(f"for {match} in {matches} or {nulls}:"):
-        function.counted_tick()
+        function.counted_yield_point()
         consume({**row, **pipe.unpack(match, kept, nullable=True)})
 
 
@@ -508,7 +508,7 @@ def _nested_loop_rows(pipe: Pipeline, node: NestedLoop, scope: Scope, ids: list[
     def each(row: Scope) -> None:
         function.line(f"{found} = False")
         with function.block(f"for {place}, {match} in enumerate({rows}):"):
-            function.counted_tick()
+            function.counted_yield_point()
             both = {**row, **pipe.unpack(match, places)}
             with function.block(f"if {pipe.test(condition, both)}:" if condition is not None else "if True:"):
                 function.line(f"{found} = True; {marks}[{place}] = 1")

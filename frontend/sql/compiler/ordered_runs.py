@@ -77,13 +77,13 @@ def _runs(
             with function.block("if key != run_key:"):
                 function.line(push_run)
                 function.line("run = []; run_key = key")
-                function.tick()
+                function.yield_point()
             packed, places, _ = inner_pipe.pack(row, wanted)
             layout.update(places)
             function.line(f"run.append({packed})")
 
         inner_pipe.row_goal = SOME
-        with function.grows("run", "run[-1]", inner_pipe.spilled(spilling.spill_rows, "run")):
+        with function.spill_when_large("run", "run[-1]", inner_pipe.spilled(spilling.spill_rows, "run")):
             inner_pipe.produce(node.input, inner_scope, wanted, collect)
         function.line(push_run)
 

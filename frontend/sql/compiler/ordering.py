@@ -118,7 +118,7 @@ def _sorted(
     spill = pipe.spilled(sorting.spill_sorted, rows, module.bind(order, "order"))
     if bound is not None:  # After a spill, stop trimming: keep every row that beats the current cutoff.
         spill += f"; {worst}_full = {1 << 60}"
-    with function.grows(rows, f"{rows}[-1]", spill), function.block("try:") if stop else nullcontext():
+    with function.spill_when_large(rows, f"{rows}[-1]", spill), function.block("try:") if stop else nullcontext():
         pipe.produce(node.input, scope, wanted | references(node.keys), keep)
     if stop:
         function.line(f"except {stop}: pass")
@@ -201,7 +201,7 @@ def produce_distinct(pipe: Pipeline, node: logical.Distinct, scope: Scope, neede
             consume(inner)
 
     used = references(node.on) if node.on is not None else produced_columns(node)
-    with function.grows(seen, name, pipe.spilled(spilling.spill_set, seen), hashed=True):
+    with function.spill_when_large(seen, name, pipe.spilled(spilling.spill_set, seen), hashed=True):
         pipe.produce(node.input, scope, needed | used, first)
 
 

@@ -151,7 +151,7 @@ class Pipeline:
             places.update(found)
             function.line(f"{rows}.append({code})")
 
-        with function.grows(rows, f"{rows}[-1]", self.spilled(spilling.spill_rows, rows)):
+        with function.spill_when_large(rows, f"{rows}[-1]", self.spilled(spilling.spill_rows, rows)):
             self.produce(node, scope, wanted, consume)
         return rows, places
 
@@ -218,4 +218,4 @@ class Pipeline:
                 function.line("continue")
             with function.block(f"for {variable} in {batch}:"):
                 body()
-            function.tick()
+            function.yield_point()

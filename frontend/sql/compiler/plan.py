@@ -230,7 +230,7 @@ class PlanCompiler:
         self.module = module
         self.instrument = instrument
         self.instruments: dict[int, int] = {}
-        self.tables: dict[int, int] = {}  # Frame slot of each WITH query's `CommonRows`, by query id.
+        self.tables: dict[int, int] = {}  # Frame slot of each WITH query's `CteRows`, by query id.
         self.modifying: set[int] = set()  # Ids of the data-modifying WITH queries.
         self.reads = False
         self.changes_settings = False  # If True, stable functions may change value during the statement.

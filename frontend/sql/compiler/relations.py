@@ -14,10 +14,10 @@ from frontend.errors import unsupported
 from frontend.sql.compiler.codegen import Binding, Scope
 from frontend.sql.compiler.pipeline import SOME, Consume, Needed, Pipeline
 from frontend.sql.executor import operators, spilling, values
-from frontend.sql.executor.cte_rows import CommonRows
+from frontend.sql.executor.cte_rows import CteRows
 from frontend.sql.plan import logical, walk
 from frontend.sql.plan.physical import OneTimeFilter, VirtualPath
-from frontend.sql.plan.virtual_relations import Condition, Reading
+from frontend.sql.plan.virtual_relations import Condition, VirtualScanRequest
 from frontend.sql.plan.walk import produced_columns, references
 from frontend.transaction import locks
 from frontend.types.registry import hash_key
@@ -192,14 +192,14 @@ def produce_virtual(pipe: Pipeline, node: logical.VirtualScan, scope: Scope, nee
         [place for column, place in zip(node.columns, node.positions, strict=True) if column.id in needed]
     )
     reading = (
-        f"{module.bind(Reading, 'VirtualScanRequest')}(({''.join(conditions)}), {module.bind(wanted, 'wanted')}, "
+        f"{module.bind(VirtualScanRequest, 'VirtualScanRequest')}(({''.join(conditions)}), {module.bind(wanted, 'wanted')}, "
         f"{node.path.reverse})"
     )
     batch = module.fresh("c")
     with function.block(f"for {batch} in {relation}.batches({function.need('context')}, {reading}):"):
         with function.block(f"for {row} in {batch}:"):
             emit()
-        function.tick()
+        function.yield_point()
 
 
 # ── functions that return rows ──────────────────────────────────────────────────────────────────────────────────────
@@ -234,7 +234,7 @@ def rows_of_call(pipe: Pipeline, call: logical.Expression, scope: Scope) -> str:
 
     def written(codes: Sequence[str]) -> str:
         source = f"{name}({', '.join([*lead, *codes])})"
-        return f"(yield from {module.bind(values.waiting, 'run_blocking')}({source}))" if implementation.blocking else source
+        return f"(yield from {module.bind(values.run_blocking, 'run_blocking')}({source}))" if implementation.blocking else source
 
     if not call.strict:
         rows = written([argument.code for argument in arguments])
@@ -276,7 +276,7 @@ def produce_function_scan(
             )
             names[node.columns[0].id] = Binding(row, not never_null)
     else:
-        zipped = module.bind(operators.side_by_side, "zip_function_rows")
+        zipped = module.bind(operators.zip_function_rows, "zip_function_rows")
         spread = "(" + "".join([f"{width if spreads[at] else 0}, " for at, width in enumerate(widths)]) + ")"
         source = f"{zipped}(({', '.join(calls)},), {spread}, {node.ordinality})"
         for place, column in enumerate(node.columns):
@@ -327,7 +327,7 @@ def produce_project_set(
 
 
 def produce_with(pipe: Pipeline, node: logical.With, scope: Scope, needed: Needed, consume: Consume) -> None:
-    """Emit each WITH query as a function whose rows are computed on demand and cached (`CommonRows`).
+    """Emit each WITH query as a function whose rows are computed on demand and cached (`CteRows`).
 
     As in PostgreSQL, data-modifying queries run to completion: before the body if its FROM clause reads them, otherwise
     when a subquery first reads them, otherwise after the body, in reverse order. This order determines which of two
@@ -340,7 +340,7 @@ def produce_with(pipe: Pipeline, node: logical.With, scope: Scope, needed: Neede
         build = partial(_recursive if cte.recursive_step is not None else _common_rows, cte)
         name, arguments = pipe.sub_function("with", "rows", cte, scope, build)
         pipe.plans.tables[cte.id] = slot
-        made = f"{module.bind(CommonRows, 'CteRows')}({', '.join([name, str(module.new_account()), *arguments])})"
+        made = f"{module.bind(CteRows, 'CteRows')}({', '.join([name, str(module.new_memory_id()), *arguments])})"
         function.line(f"{here} = {made}" if arguments else f"if {here} is None: {here} = {made}")
         scope[cte.id] = _new_version(pipe)
         if cte.modifies:
@@ -400,8 +400,8 @@ def _recursive(cte: logical.CteDefinition, pipe: Pipeline, scope: Scope) -> None
 
         function.line("fresh = []")
         with (
-            function.grows("fresh", "fresh[-1]", pipe.spilled(spilling.spill_rows, "fresh")),
-            function.grows("seen", "key", pipe.spilled(spilling.spill_set, "seen"), hashed=True)
+            function.spill_when_large("fresh", "fresh[-1]", pipe.spilled(spilling.spill_rows, "fresh")),
+            function.spill_when_large("seen", "key", pipe.spilled(spilling.spill_set, "seen"), hashed=True)
             if cte.distinct
             else nullcontext(),
         ):
@@ -411,8 +411,8 @@ def _recursive(cte: logical.CteDefinition, pipe: Pipeline, scope: Scope) -> None
     slot, work_table = pipe.plans.frame_slot(pipe)
     pipe.plans.tables[cte.id] = slot
     with function.block(f"while {module.bind(spilling.count_of, 'count_of')}(fresh):"):
-        function.line(f"{work_table} = {module.bind(CommonRows.of, 'work_table')}(fresh)")
-        function.tick()
+        function.line(f"{work_table} = {module.bind(CteRows.of, 'work_table')}(fresh)")
+        function.yield_point()
         gather(cte.recursive_step, {**scope, cte.id: _new_version(pipe)})
 
 

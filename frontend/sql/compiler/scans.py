@@ -205,10 +205,10 @@ def _union_of_paths(reader: _Reader, path: AccessPath, scope: Scope) -> None:
     value = reader.module.fresh("v")
     function.line(f"{keys.found} = {{}}")
     spill = reader.pipe.spilled(spilling.spill_table, keys.found)
-    with function.grows(keys.found, keys.key, spill, hashed=True):
+    with function.spill_when_large(keys.found, keys.key, spill, hashed=True):
         for arm in path.arms:
             _scan_path(keys, arm, scope)
-    with function.loop(reader.key, keys.found):  # Outside `grows`: a spill would empty the dict mid-loop.
+    with function.loop(reader.key, keys.found):  # Outside `spill_when_large`: a spill would empty the dict mid-loop.
         if reader.with_row:
             function.line(f"{value} = {reader.reads}.get({reader.key})")
             function.line(f"if {value} is None: continue")
@@ -235,7 +235,7 @@ def _search(reader: _Reader, path: AccessPath, scope: Scope) -> None:
             function.line(f"if {value} is None: continue")
             reader.decode_value(value)
             reader.emit(scope)
-        function.tick()
+        function.yield_point()
 
 
 def _bounds(reader: _Reader, path: AccessPath | None) -> tuple[str, str, bytes]:
@@ -311,7 +311,7 @@ def _walk(reader: _Reader, path: AccessPath | None, scope: Scope, bounds: str | 
                 reader.emit(scope)
         if goal is not None:  # More rows are needed, because filters or joins dropped some.
             function.line(f"if {chunk} < {whole}: {chunk} *= 2")
-        function.tick()
+        function.yield_point()
 
 
 def _guard(name: str, column_type: int, value_type: int) -> list[str]:
@@ -335,7 +335,7 @@ def _each(reader: _Reader, path: AccessPath, scope: Scope) -> None:
         items = f"{flattened}({pipe.code(path.many_array, scope)})"
     if path.convert is not None:
         items = _converted(pipe, key_conversions.equal_keys, path.convert, items)
-    fitting = module.bind(key_ranges.fitting, "distinct_lookup_values")
+    fitting = module.bind(key_ranges.distinct_lookup_values, "distinct_lookup_values")
     key = module.bind(hash_key(column.type), "hash_key") if hash_key(column.type) is not None else "None"
     item = module.fresh("i")
     items = f"{fitting}({items}, {column.type}, {key})"
@@ -343,7 +343,7 @@ def _each(reader: _Reader, path: AccessPath, scope: Scope) -> None:
         items = f"sorted({items}, key={module.bind(column_encoder(column), 'encode')}, reverse={path.reverse})"
     with function.block(f"for {item} in {items}:"):
         _one(reader, path, scope, (item,))
-        function.counted_tick("8")
+        function.counted_yield_point("8")
 
 
 def _one(reader: _Reader, path: AccessPath, scope: Scope, extra: tuple[str, ...]) -> None:

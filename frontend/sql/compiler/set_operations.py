@@ -58,7 +58,7 @@ def _rows(pipe: Pipeline, node: logical.SetOperation, wanted: list[int], goal: s
 
         pipe.row_goal = goal
         pipe.produce(plan, scope, ids, consume)
-        function.tick()  # A LIMIT may not need the other input.
+        function.yield_point()  # A LIMIT may not need the other input.
 
     def _plain(key: str) -> bool:
         return "hash_key" not in key
@@ -75,14 +75,14 @@ def _rows(pipe: Pipeline, node: logical.SetOperation, wanted: list[int], goal: s
                 function.line("seen.add(key)")
                 function.push("row")
 
-        with function.grows("seen", "key", pipe.spilled(spilling.spill_set, "seen"), hashed=True):
+        with function.spill_when_large("seen", "key", pipe.spilled(spilling.spill_set, "seen"), hashed=True):
             side(node.left, first)
             side(node.right, first)
         return
     # Count the right input's rows, then match the left input against the counts.
     counts = module.fresh("counts")
     function.line(f"{counts} = {{}}; key = None")
-    with function.grows(counts, "key", pipe.spilled(spilling.spill_table, counts), hashed=True):
+    with function.spill_when_large(counts, "key", pipe.spilled(spilling.spill_table, counts), hashed=True):
         side(node.right, lambda: function.line(f"{counts}[key] = {counts}.get(key, 0) + 1"))
         if not node.all:
             function.line("seen = set()")
@@ -105,7 +105,7 @@ def _rows(pipe: Pipeline, node: logical.SetOperation, wanted: list[int], goal: s
         seen = (
             nullcontext()
             if node.all
-            else function.grows("seen", "key", pipe.spilled(spilling.spill_set, "seen"), hashed=True)
+            else function.spill_when_large("seen", "key", pipe.spilled(spilling.spill_set, "seen"), hashed=True)
         )
         with seen:
             side(node.left, judge)

@@ -74,7 +74,7 @@ def produce_window(pipe: Pipeline, node: logical.Window, scope: Scope, needed: N
         spill = pipe.spilled(spill_sorted, rows, module.bind(window_order, "order"))
     else:
         spill = pipe.spilled(spill_rows, rows)
-    with function.grows(rows, f"{rows}[-1]", spill):
+    with function.spill_when_large(rows, f"{rows}[-1]", spill):
         pipe.produce(node.input, scope, used, gather)
     frame = node.frame
     subtract = add = None

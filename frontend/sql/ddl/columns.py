@@ -20,7 +20,7 @@ from frontend.sql.ddl.sequences import SERIAL_TYPES, next_value_expression, owne
 from frontend.sql.parser import ast
 from frontend.sql.system_catalog.relations import layout_of
 from frontend.types import oids
-from frontend.types.pg_type import type_facts
+from frontend.types.pg_type import pg_type_rows
 from frontend.types.registry import is_supported
 from storage.catalog.objects import Column, Sequence, Table
 from storage.catalog.type_oids import is_user_type
@@ -83,7 +83,7 @@ def refuse_unstorable(types: Types, type_oid: int, position: int = 0) -> None:
     """Raise 0A000 if a table cannot store values of the type."""
     # For a table's row type, `Column.fields` does not describe how to decode the values.
     of_rows = types.is_row(types.element(type_oid) or type_oid) and not is_user_type(type_oid)
-    if of_rows or (type_oid in type_facts() and not is_supported(type_oid)):
+    if of_rows or (type_oid in pg_type_rows() and not is_supported(type_oid)):
         raise unsupported(f"type {types.name(type_oid)}", position=position or None)
 
 

@@ -235,7 +235,7 @@ def drop_database(environment: DdlEnvironment, node: ast.DropDatabase) -> Steps:
     yield from _wait_until_unused(environment, database, message, force=node.force)
     inside = environment.catalogs.by_database[database.oid]
     objects = [oid for oid, item in inside.objects.items() if not isinstance(item, Role | Database)]
-    draft.elsewhere(inside).drop(*objects)
+    draft.for_database(inside).drop(*objects)
     for role in [item for item in draft.catalog.objects.values() if isinstance(item, Role)]:
         if database.oid in role.other_settings:
             draft.put(role.with_settings_in(database.oid, {}))

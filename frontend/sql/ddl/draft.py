@@ -313,7 +313,7 @@ class CatalogDraft:
         self.catalog = self.over(newest)
         self._base = newest
 
-    def elsewhere(self, catalog: Catalog) -> CatalogDraft:
+    def for_database(self, catalog: Catalog) -> CatalogDraft:
         """Return a `CatalogDraft` through which the same transaction can change another database's catalog."""
         return CatalogDraft(catalog, self._transaction, self._allocator)
 

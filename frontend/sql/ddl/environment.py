@@ -81,7 +81,7 @@ class DdlEnvironment(Protocol):
     def has_several(self) -> bool:
         """Return True if further statements may follow in this transaction."""
 
-    def waits_for_commit(self, table: int) -> bool:
+    def has_deferred_checks(self, table: int) -> bool:
         """Check whether the transaction has pending deferred constraint checks on rows of the table."""
 
     def run_query(self, query: ast.Statement, *, stored: bool = False) -> QueryRun:

@@ -15,7 +15,7 @@ from frontend.builtin.keywords import quote_identifier
 from frontend.errors import SqlError
 from frontend.sql.binder.queries import bind_query
 from frontend.sql.binder.scopes import TableSource
-from frontend.sql.binder.statement import Spelling, StatementBinding
+from frontend.sql.binder.statement import ResolvedShorthand, StatementBinding
 from frontend.sql.binder.stored_expressions import (
     BoundExpression,
     ExpressionKind,
@@ -212,7 +212,7 @@ def _spell_out(tree: ast.Select, binding: StatementBinding) -> None:
 
     Column references are qualified, NATURAL joins become USING joins, and date and time literals are normalized.
     """
-    binding.spelling = Spelling()
+    binding.spelling = ResolvedShorthand()
     bind_query(binding, tree, None).finish()
     normalize_literals(tree, binding.spelling.literals, binding.catalog, binding.search_path)
     qualify_functions(tree, binding.spelling.functions)

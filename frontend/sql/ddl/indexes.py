@@ -84,7 +84,7 @@ def create_index(environment: DdlEnvironment, node: ast.CreateIndex) -> Steps:
     return "CREATE INDEX"
 
 
-def renew(environment: DdlEnvironment, oid: int, *, concurrently: bool) -> Work:
+def rebuild_index(environment: DdlEnvironment, oid: int, *, concurrently: bool) -> Work:
     """Rebuild an index from its table's rows. Raise 23505 if a unique index finds duplicates."""
     index = environment.draft.catalog.index(oid)
     table = environment.draft.catalog.table(index.table)
@@ -160,7 +160,7 @@ def index_record(
     included = [_included(table, element) for element in including]
     where = None if predicate is None else _predicate_text(environment, table, predicate)
     if name is None:
-        name = invented_name(environment, table, elements, including, label)
+        name = choose_index_name(environment, table, elements, including, label)
     elif environment.draft.catalog.relation(table.schema, name) is not None:
         raise names.duplicate_relation(name)
     return Index(
@@ -221,7 +221,7 @@ def rebound_index(environment: DdlEnvironment, index: Index, before: Table, afte
     return msgspec.structs.replace(index, key=key, predicate=predicate)
 
 
-def invented_name(
+def choose_index_name(
     environment: DdlEnvironment,
     table: Table,
     elements: Sequence[ast.IndexElement],

@@ -227,7 +227,7 @@ def require_table(environment: DdlEnvironment, name: ast.RelationName) -> Table:
 
 def require_no_pending(environment: DdlEnvironment, table: Table, command: str) -> None:
     """Raise 55006 if the table has pending deferred constraint checks, which DDL on it would lose."""
-    if environment.waits_for_commit(table.oid):
+    if environment.has_deferred_checks(table.oid):
         raise SqlError("55006", f'cannot {command} "{table.name}" because it has pending trigger events')
 
 

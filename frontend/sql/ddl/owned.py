@@ -12,7 +12,7 @@ from frontend.errors import SqlError
 from frontend.sql.ddl import names
 from frontend.sql.ddl.dependencies import DropTarget, Removal, describe_relation
 from frontend.sql.ddl.environment import as_generator
-from frontend.sql.ddl.publications import give_to
+from frontend.sql.ddl.publications import change_publication_owner
 from storage.catalog.objects import (
     BOOTSTRAP_ROLE_OID,
     CatalogObject,
@@ -44,7 +44,7 @@ def reassign_owned(environment: DdlEnvironment, node: ast.ReassignOwned) -> str:
     owned = [item for item in _objects(environment) if item.owner in old]
     for item in owned:
         if isinstance(item, Publication):
-            give_to(environment, item, new.oid)
+            change_publication_owner(environment, item, new.oid)
         else:
             environment.draft.put(owned_by(item, new.oid))
     return "REASSIGN OWNED"

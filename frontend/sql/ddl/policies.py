@@ -19,7 +19,7 @@ from frontend.errors import SqlError
 from frontend.sql.binder.coercion import to_boolean
 from frontend.sql.binder.expressions import bind
 from frontend.sql.binder.scopes import PlanSource, RowSource, Source, TableSource
-from frontend.sql.binder.statement import Query, Spelling, StatementBinding
+from frontend.sql.binder.statement import Query, ResolvedShorthand, StatementBinding
 from frontend.sql.binder.stored_expressions import row_namespace
 from frontend.sql.ddl import names
 from frontend.sql.ddl.canonical import canonical_text, normalize_literals, qualify_functions
@@ -210,14 +210,14 @@ def _roles(environment: DdlEnvironment, written: Sequence[ast.RoleName]) -> tupl
 
 def _bind(
     environment: DdlEnvironment, table: Table, node: ast.Expression, search_path: Sequence[str]
-) -> tuple[logical.Expression, list[_Reference], Spelling]:
+) -> tuple[logical.Expression, list[_Reference], ResolvedShorthand]:
     """Bind a condition over a table row, and return (bound condition, column references, spelling).
 
     The table's columns use their attribute numbers as column ids.
     """
     binding = StatementBinding(environment.draft.catalog, search_path, registry, environment.context)
     binding.row_security = False
-    binding.spelling = Spelling()
+    binding.spelling = ResolvedShorthand()
     ids = {column.number: column.number for column in table.columns}
     for _ in ids:
         binding.new_id()
@@ -259,7 +259,7 @@ def _stored(environment: DdlEnvironment, table: Table, text: str) -> _Condition:
     """Bind an already stored condition to recompute its dependencies."""
     node = parsed_expression(text)
     _, references, _ = _bind(environment, table, node, STORED_PATH)
-    relations = frozenset({table.oid}) | frozenset(qualify_expression(deepcopy(node), environment, Spelling()))
+    relations = frozenset({table.oid}) | frozenset(qualify_expression(deepcopy(node), environment, ResolvedShorthand()))
     return _Condition(text, relations, _uses(references, relations))
 
 

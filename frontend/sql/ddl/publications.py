@@ -126,10 +126,10 @@ def set_owner(environment: DdlEnvironment, name: str, role: ast.RoleName) -> Non
     """Execute ALTER PUBLICATION … OWNER TO."""
     owner = names.resolve_role(environment, role).oid
     publication = require_publication(environment, name)
-    give_to(environment, publication, owner)
+    change_publication_owner(environment, publication, owner)
 
 
-def give_to(environment: DdlEnvironment, publication: Publication, owner: int) -> None:
+def change_publication_owner(environment: DdlEnvironment, publication: Publication, owner: int) -> None:
     """Make the role `owner` the owner of the publication.
 
     Raises:

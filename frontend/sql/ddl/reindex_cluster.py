@@ -17,7 +17,7 @@ import msgspec
 from frontend.access.privileges import not_owner
 from frontend.errors import SqlError
 from frontend.sql.ddl import names, table_rewrite
-from frontend.sql.ddl.indexes import renew
+from frontend.sql.ddl.indexes import rebuild_index
 from frontend.sql.ddl.storage_options import own_index, require_valid
 from frontend.sql.ddl.utility_options import boolean_option
 from storage.catalog.objects import Index, Table
@@ -79,7 +79,7 @@ def _reindex_relation(environment: DdlEnvironment, node: ast.Reindex) -> Work:
             message = f'cannot reindex invalid index "{name}" concurrently, skipping'
             environment.context.notice("0A000", message, severity="WARNING")
         else:
-            yield from renew(environment, index.oid, concurrently=node.concurrently)
+            yield from rebuild_index(environment, index.oid, concurrently=node.concurrently)
 
 
 def cluster(environment: DdlEnvironment, node: ast.Cluster) -> Steps:

@@ -111,7 +111,7 @@ class ValueRun(NamedTuple):
     mark: tuple[Any, ...]
 
 
-class Used(NamedTuple):
+class RunUsage(NamedTuple):
     """A forked worker's report on the last batch of sequence values that it was given.
 
     `value` is the last one that it issued, `left` is the number unused, and `mark` is copied from the `ValueRun`.
@@ -160,7 +160,7 @@ class Node(Protocol):
     def next_transaction_id(self) -> Callable[[], int]: ...
 
 
-class Waiting(Protocol):
+class SuspendableTask(Protocol):
     """The interface for suspending a statement while nextval waits for values to be reserved.
 
     `frontend.offload.tasks.TaskRunner` implements it.
@@ -288,7 +288,7 @@ class SequenceState:
 
     # ── issuing values ─────────────────────────────────────────────────────────────────────────────────────────────
 
-    def next_value(self, task: Waiting) -> int:
+    def next_value(self, task: SuspendableTask) -> int:
         """Return the next value, waiting for a reservation if necessary. Hot path.
 
         Raises:
@@ -305,7 +305,7 @@ class SequenceState:
             self._reserve()
         return value
 
-    def next_run(self, count: int, task: Waiting) -> ValueRun:
+    def next_run(self, count: int, task: SuspendableTask) -> ValueRun:
         """Take at least one and at most `count` consecutive values, suspending `task` if none is reserved yet."""
         first = self.next_value(task)
         increment = self.definition.increment
@@ -334,7 +334,7 @@ class SequenceState:
         self._refresh()
         return self._left >= count
 
-    def _refill(self, task: Waiting) -> None:
+    def _refill(self, task: SuspendableTask) -> None:
         """Start the next block, waiting for its reservation if necessary."""
         self._refused = None
         while not self._left:
@@ -377,7 +377,7 @@ class SequenceState:
             definition = self.definition
             follows = self._row_ts == self._own_ts
             base = self._stored if self._left else self.position
-            block = following(definition, base, max(self._block_count, min(definition.cache, BLOCK_MAX)))
+            block = next_value_block(definition, base, max(self._block_count, min(definition.cache, BLOCK_MAX)))
             return None if block is None else _end(definition, block, base.epoch)
 
         def done(verdict: Verdict | None) -> None:
@@ -434,7 +434,7 @@ def _first_position(definition: Sequence) -> StoredPosition:
     return StoredPosition(first, definition.first is not None and definition.first_is_called)
 
 
-def following(definition: Sequence, position: StoredPosition, count: int) -> ValueBlock | None:
+def next_value_block(definition: Sequence, position: StoredPosition, count: int) -> ValueBlock | None:
     """Return the next block of up to `count` values after `position`, or None if the sequence is exhausted.
 
     A block takes only a share of the values that remain before the sequence's bound. A CYCLE sequence wraps around.
@@ -480,7 +480,7 @@ def _call(waiting: list[Callable[[], None]]) -> None:
         wake()
 
 
-def _wait(task: Waiting, waiting: list[Callable[[], None]]) -> None:
+def _wait(task: SuspendableTask, waiting: list[Callable[[], None]]) -> None:
     """Suspend the task until the callbacks in `waiting` are called, or for at most `RECHECK_SECONDS`."""
     wake = task.wake
     waiting.append(wake)
@@ -504,7 +504,7 @@ class SequenceAllocator:
         self.clock = clock
         self._states: dict[tuple[int, int], SequenceState] = {}
 
-    def session(self, task: Waiting) -> SessionSequences:
+    def session(self, task: SuspendableTask) -> SessionSequences:
         """Create the per-session sequence state for a session whose statements run as `task`."""
         return SessionSequences(self, task)
 
@@ -565,14 +565,14 @@ class TemporarySequence:
         self.definition = definition
         self.position = _first_position(definition)
 
-    def next_value(self, task: Waiting) -> int:
+    def next_value(self, task: SuspendableTask) -> int:
         """Return the next value."""
         return self.next_run(1, task).first
 
-    def next_run(self, count: int, task: Waiting) -> ValueRun:
+    def next_run(self, count: int, task: SuspendableTask) -> ValueRun:
         """Take at least one and at most `count` consecutive values. This never waits."""
         definition = self.definition
-        block = following(definition, self.position, count)
+        block = next_value_block(definition, self.position, count)
         if block is None:
             raise _end_reached(definition)
         self.position = _end(definition, block, 0)
@@ -605,7 +605,7 @@ class SessionSequences:
 
     __slots__ = ("_allocator", "_last", "_task", "_temporary", "_values")
 
-    def __init__(self, allocator: SequenceAllocator, task: Waiting) -> None:
+    def __init__(self, allocator: SequenceAllocator, task: SuspendableTask) -> None:
         self._allocator = allocator
         self._task = task
         self._values: dict[int, int] = {}
@@ -647,7 +647,7 @@ class SessionSequences:
         self._last = oid
         return run
 
-    def used(self, used: Used, catalog: Catalog) -> None:
+    def used(self, used: RunUsage, catalog: Catalog) -> None:
         """Record the last value that a forked worker issued from a `next_run`, and take back the unused values."""
         self._values[used.oid] = used.value
         self._last = used.oid

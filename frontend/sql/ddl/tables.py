@@ -264,7 +264,7 @@ def _copy_index(
     ]
     including = [indexes.element_of(table.columns[mapping[number] - 1].name) for number in index.include]
     label = "pkey" if index.primary else "key" if owner is not None else "idx"
-    name = indexes.invented_name(environment, table, elements, including, label)
+    name = indexes.choose_index_name(environment, table, elements, including, label)
     constraint_oid = draft.new_oid(table.oid) if owner is not None else 0
     parts: list[KeyPart] = [
         msgspec.structs.replace(part, number=number) for part, number in zip(index.key, numbers, strict=True)

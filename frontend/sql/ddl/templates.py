@@ -81,7 +81,7 @@ def copy_database(environment: DdlEnvironment, source: Catalog, made: Database) 
     shared: dict[int, CatalogObject] = {
         item.oid: item for item in draft.catalog.objects.values() if isinstance(item, Role | Database)
     }
-    draft.elsewhere(Catalog(shared, 0, made.oid)).put(*copies)
+    draft.for_database(Catalog(shared, 0, made.oid)).put(*copies)
     for item, copy in zip(items, copies, strict=True):
         if isinstance(item, Table) and isinstance(copy, Table):
             yield from _copy_rows(environment, item, copy)

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 from frontend.errors import SqlError, unsupported
 from frontend.sql.binder.queries import bind_query
 from frontend.sql.binder.scopes import qualifier_of
-from frontend.sql.binder.statement import Query, Spelling, StatementBinding
+from frontend.sql.binder.statement import Query, ResolvedShorthand, StatementBinding
 from frontend.sql.binder.types import Types
 from frontend.sql.parser import ast
 from frontend.sql.plan import logical
@@ -31,14 +31,14 @@ def qualify_view(query: ast.Select, environment: DdlEnvironment) -> list[int]:
     context = environment.context
     binding = StatementBinding(environment.draft.catalog, context.search_path, registry, context)
     binding.row_security = False
-    binding.spelling = Spelling()
+    binding.spelling = ResolvedShorthand()
     bind_query(binding, query, None)
     writer = _Qualifier(environment, binding.spelling)
     writer.query(query, ())
     return list(writer.relations)
 
 
-def qualify_expression(expression: ast.Expression, environment: DdlEnvironment, spelling: Spelling) -> list[int]:
+def qualify_expression(expression: ast.Expression, environment: DdlEnvironment, spelling: ResolvedShorthand) -> list[int]:
     """Qualify the names in an expression's subqueries in place. Return the OIDs of the user relations named.
 
     `spelling` records how the binder resolved each name, and must come from binding this same tree object.
@@ -72,7 +72,7 @@ def spell_out_joins(query: ast.Select, environment: DdlEnvironment, relation: tu
 
 
 class _Qualifier:
-    def __init__(self, environment: DdlEnvironment, spelling: Spelling) -> None:
+    def __init__(self, environment: DdlEnvironment, spelling: ResolvedShorthand) -> None:
         self.environment = environment
         self.spelling = spelling
         self.relations: dict[int, None] = {}
@@ -175,7 +175,7 @@ class _Joins(_Qualifier):
     """Replaces each aliased join that reads the given relation with a subquery."""
 
     def __init__(self, environment: DdlEnvironment, relation: tuple[str, str]) -> None:
-        super().__init__(environment, Spelling())
+        super().__init__(environment, ResolvedShorthand())
         self.relation_name = relation
         self.changed = False
 

@@ -16,7 +16,7 @@ from frontend.sql.executor.state import ExecutionState
 _BATCH_ROWS = 512
 
 
-class CommonRows:
+class CteRows:
     """The rows of one evaluation of a WITH query, computed on demand and cached for all scans of it.
 
     Args:
@@ -35,9 +35,9 @@ class CommonRows:
         self._rows: list[Any] = []
 
     @staticmethod
-    def of(rows: list[Any]) -> CommonRows:
+    def of(rows: list[Any]) -> CteRows:
         """Wrap a complete list of rows, such as the working table of a recursive query."""
-        made = CommonRows(None, 0)
+        made = CteRows(None, 0)
         made._rows = rows
         return made
 
@@ -96,6 +96,6 @@ class CommonRows:
             return []
         if type(batch) is list and batch:
             self._rows += batch
-            if state.keep(self._account, len(self._rows), batch[-1]):
+            if state.needs_spill(self._account, len(self._rows), batch[-1]):
                 self._rows = yield from spill_rows(state, self._rows)
         return batch

@@ -10,7 +10,7 @@ def no_arbiter() -> SqlError:
     return SqlError("42P10", "there is no unique or exclusion constraint matching the ON CONFLICT specification")
 
 
-def second_time() -> SqlError:
+def row_affected_twice() -> SqlError:
     """Build the 21000 error for an ON CONFLICT DO UPDATE that would affect the same row twice."""
     return SqlError(
         "21000",

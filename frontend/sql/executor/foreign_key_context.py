@@ -8,7 +8,7 @@ from __future__ import annotations
 from frontend.builtin.keywords import quote_identifier
 from frontend.builtin.procs import Operator, operator_named
 from frontend.types import oids
-from frontend.types.pg_type import type_facts
+from frontend.types.pg_type import pg_type_rows
 from frontend.types.ranges import is_multirange, is_range
 from frontend.types.registry import is_array
 from storage.catalog.objects import Catalog, Constraint, Schema, Table
@@ -66,7 +66,7 @@ def _condition(parameter: str, parent_type: int, column: str, child_type: int) -
 
 
 def _cast_to(oid: int) -> str:
-    return f"::pg_catalog.{quote_identifier(type_facts()[oid].name)}"
+    return f"::pg_catalog.{quote_identifier(pg_type_rows()[oid].name)}"
 
 
 def _equality(parent_type: int, child_type: int) -> Operator:
@@ -90,5 +90,5 @@ def _class_type(oid: int) -> int:
         return oids.ANYMULTIRANGE
     if operator_named("=", form, form) is not None:
         return form
-    facts = type_facts().get(form)  # Extension types have no entry.
+    facts = pg_type_rows().get(form)  # Extension types have no entry.
     return oids.TEXT if facts is None or facts.category == "S" else oids.OID

@@ -34,7 +34,7 @@ Finish = Generator[list[Any], None, Any]
 Row = tuple[Any, tuple[Any, ...]]
 
 
-class Gathered:
+class AggregateInput:
     """The collected input of one aggregate in one group, as (sort key, arguments) rows.
 
     Attributes:
@@ -72,13 +72,13 @@ class Gathered:
         yield self.rows
 
 
-def _sorted(state: ExecutionState, gathered: Gathered, reverse: bool) -> Finish:
+def _sorted(state: ExecutionState, gathered: AggregateInput, reverse: bool) -> Finish:
     if not gathered.chunks:
         return (yield from sort_rows(gathered.rows, SortOrder(_FIRST, reverse)))
     return (yield from sort_all(state, gathered.stored(), SortOrder(_FIRST, reverse)))
 
 
-def _each_once(state: ExecutionState, gathered: Gathered, natural: Callable[[tuple[Any, ...]], Any]) -> Finish:
+def _each_once(state: ExecutionState, gathered: AggregateInput, natural: Callable[[tuple[Any, ...]], Any]) -> Finish:
     """Return an iterator over lists of the distinct rows, sorted by their arguments."""
     keyed = ([(natural(row[1]), row) for row in piece] for piece in gathered.stored())
     rows = yield from sort_all(state, keyed, SortOrder())
@@ -86,7 +86,7 @@ def _each_once(state: ExecutionState, gathered: Gathered, natural: Callable[[tup
 
 
 def _without_equal(rows: Iterable[tuple[Any, Row]]) -> Iterator[list[Row]]:
-    previous: Any = Gathered  # A sentinel that equals no key.
+    previous: Any = AggregateInput  # A sentinel that equals no key.
     some: list[Row] = []
     for key, row in rows:
         if key != previous:
@@ -109,7 +109,7 @@ def _fed(accumulator: Any, rows: Iterable[Row]) -> Finish:
 
 def finish_gathered(
     state: ExecutionState,
-    gathered: Gathered,
+    gathered: AggregateInput,
     create: Callable[[], Any],
     ordered: bool,
     reverse: bool,
@@ -143,7 +143,7 @@ def finish_gathered(
 
 
 def finish_ordered_set(
-    state: ExecutionState, gathered: Gathered, create: Callable[[], Any], reverse: bool, direct: tuple[Any, ...]
+    state: ExecutionState, gathered: AggregateInput, create: Callable[[], Any], reverse: bool, direct: tuple[Any, ...]
 ) -> Finish:
     """Return the result of an ordered-set aggregate such as percentile_cont or mode.
 
@@ -156,7 +156,7 @@ def finish_ordered_set(
 
 def finish_hypothetical(
     state: ExecutionState,
-    gathered: Gathered,
+    gathered: AggregateInput,
     create: Callable[[], Any],
     reverse: bool,
     direct: tuple[Any, ...],
@@ -198,7 +198,7 @@ class _Sizes:
         """Check whether any of a group's states is large and must stay in memory; spill collected rows."""
         is_large = False
         for item in states:
-            if type(item) is Gathered:
+            if type(item) is AggregateInput:
                 if len(item.rows) > _FEW_ROWS:
                     item.spill(self.file)
             elif hasattr(item, "__dict__"):
@@ -231,7 +231,7 @@ def spill_states(state: ExecutionState, states: tuple[Any, ...]) -> Finish:
         SqlError: 53200 if the states that stay in memory are too large.
     """
     sizes = _Sizes(
-        next((item.file for item in states if type(item) is Gathered and item.file), TemporaryFile(state.files))
+        next((item.file for item in states if type(item) is AggregateInput and item.file), TemporaryFile(state.files))
     )
     sizes.stays(states)
     check_memory_limit(sizes.bytes)

@@ -179,7 +179,7 @@ def _leading_key(columns: Sequence[KeyColumn], values: Sequence[Any]) -> bytes:
     """Encode values up to the first one that is NULL or does not fit its column."""
     key = b""
     for column, value in zip(columns, values, strict=False):
-        if not fitting((value,), column.type, id):
+        if not distinct_lookup_values((value,), column.type, id):
             break
         key += column_encoder(column)(value)
     return key
@@ -207,7 +207,7 @@ def prefix_range_maker(
     return prefix_range
 
 
-def fitting(values: Sequence[Any] | None, type_oid: int, key: Callable[[Any], Any] | None) -> list[Any]:
+def distinct_lookup_values(values: Sequence[Any] | None, type_oid: int, key: Callable[[Any], Any] | None) -> list[Any]:
     """Return the distinct non-NULL values of an IN list that the column's type can hold."""
     if values is None:
         return []

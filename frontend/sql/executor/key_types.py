@@ -33,7 +33,7 @@ hold the value.
 """
 
 
-def is_alike(left: int, right: int) -> bool:
+def is_key_compatible(left: int, right: int) -> bool:
     """Check whether a value of one type can be looked up among values of the other without conversion."""
     return left == right or any(left in group and right in group for group in _ALIKE)
 
@@ -86,21 +86,21 @@ def in_child_type(parent_type: int, child_type: int, value: Any) -> Any:
 
     The types must satisfy `is_invertible`.
     """
-    if is_alike(parent_type, child_type):
+    if is_key_compatible(parent_type, child_type):
         return value
     return int(value) if value.is_finite() and value == int(value) else None
 
 
 def is_invertible(parent_type: int, child_type: int) -> bool:
     """Check whether a parent value equals at most one child value, which `in_child_type` can compute."""
-    return is_alike(parent_type, child_type) or (parent_type == oids.NUMERIC and child_type in _ALIKE[0])
+    return is_key_compatible(parent_type, child_type) or (parent_type == oids.NUMERIC and child_type in _ALIKE[0])
 
 
 @lru_cache(1000)
 def _converters(source: tuple[int, ...], target: tuple[int, ...]) -> tuple[Convert | None, ...] | None:
-    if all(map(is_alike, source, target)):
+    if all(map(is_key_compatible, source, target)):
         return None
-    return tuple([None if is_alike(*pair) else _converter(*pair) for pair in zip(source, target, strict=True)])
+    return tuple([None if is_key_compatible(*pair) else _converter(*pair) for pair in zip(source, target, strict=True)])
 
 
 def _converter(source: int, target: int) -> Convert:

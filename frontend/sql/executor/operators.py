@@ -121,7 +121,7 @@ def spread_rows(rows: Iterable[Any], width: int) -> Iterator[Sequence[Any]]:
         yield nulls if row is None else row
 
 
-def side_by_side(
+def zip_function_rows(
     sources: Sequence[Iterable[Any]], widths: Sequence[int], ordinality: bool
 ) -> Iterator[tuple[Any, ...]]:
     """Yield the rows of ROWS FROM, combining one row from each function and padding with NULLs.

@@ -133,7 +133,7 @@ def sort_all(state: ExecutionState, chunks: Iterable[list[Any]], order: SortOrde
     rows: list[Any] = []
     for piece in chunks:
         rows.extend(piece)
-        if rows and state.keep(_SORTED, len(rows), rows[-1]):
+        if rows and state.needs_spill(_SORTED, len(rows), rows[-1]):
             rows = yield from spill_sorted(state, rows, order)
         yield EMPTY
     return (yield from sort_rows(rows, order))

@@ -406,7 +406,7 @@ def spill_table(
 
 
 class SpilledBuckets(dict[Any, Any]):
-    """A spilled hash join table during the build phase. Lookups ignore the rows on disk until `built` converts it."""
+    """A spilled hash join table during the build phase. Lookups ignore the rows on disk until `ready_for_probing` converts it."""
 
     def __init__(self, files: TemporaryFiles) -> None:
         super().__init__()
@@ -461,6 +461,6 @@ _NUMBER = itemgetter(0)
 RECENT_MAX = 1000
 
 
-def built(table: dict[Any, Any]) -> Any:
+def ready_for_probing(table: dict[Any, Any]) -> Any:
     """Return the hash join table in a form that is ready for probing."""
     return StoredBuckets(table) if type(table) is SpilledBuckets else table

@@ -7,7 +7,7 @@
 The generator yields after about every millisecond of work, whatever it is doing. At each yield, the session checks for
 cancel requests and timeouts, and lets other sessions run.
 
-Memory is accounted for wherever rows are stored (sorts, hash tables, materialized inputs). `keep` estimates the size of
+Memory is accounted for wherever rows are stored (sorts, hash tables, materialized inputs). `needs_spill` estimates the size of
 a growing collection from its newest element, so there is no per-row cost, and reports when the collection must spill to
 disk (`spilling`). Data that cannot spill, such as the arrays of array_agg, has a separate limit (`check_memory_limit`).
 """
@@ -100,7 +100,7 @@ class ExecutionState:
         self.constraints_deferred = constraints_deferred
         self._kept: dict[int, tuple[int, int]] = {}
 
-    def keep(self, slot: int, count: int, newest: Any, hashed: bool = False) -> bool:
+    def needs_spill(self, slot: int, count: int, newest: Any, hashed: bool = False) -> bool:
         """Update a collection's estimated size, and return True if it exceeds the limit and must spill.
 
         Args:

@@ -207,7 +207,7 @@ def more_than_one_row() -> SqlError:
     return SqlError("21000", "more than one row returned by a subquery used as an expression")
 
 
-def waiting(steps: Generator[float, None, Any] | None) -> Generator[Any, None, Any]:
+def run_blocking(steps: Generator[float, None, Any] | None) -> Generator[Any, None, Any]:
     """Run an SQL function that can wait, such as pg_sleep, and return its result. Call with `yield from`.
 
     `steps` is the function's generator. Each wait time that it yields, in seconds, is passed on to the session as a

@@ -75,13 +75,13 @@ class _Results:
         self._untested += 1
         if self._untested >= ROWS_PER_YIELD:
             self._untested = 0
-            if self._state.keep(_RESULTS, len(self.rows), self.rows[-1]):
+            if self._state.needs_spill(_RESULTS, len(self.rows), self.rows[-1]):
                 self.rows = yield from spill_rows(self._state, self.rows)
             yield EMPTY
 
 
 _RESULTS, _PAYLOADS, _PEERS = -2, -3, -4
-"""Memory accounting ids for `ExecutionState.keep`."""
+"""Memory accounting ids for `ExecutionState.needs_spill`."""
 
 
 def _as_a_whole(
@@ -94,7 +94,7 @@ def _as_a_whole(
         payloads.append(row[2])
         if not count % ROWS_PER_YIELD:
             check_memory_limit(len(partition) * size_of(partition[-1]))
-            if state.keep(_PAYLOADS, len(payloads), payloads[-1]):
+            if state.needs_spill(_PAYLOADS, len(payloads), payloads[-1]):
                 payloads = yield from spill_rows(state, payloads)
             yield EMPTY
     values = yield from values_of(partition)
@@ -132,7 +132,7 @@ def _row_by_row(plan: WindowPlan, state: ExecutionState, rows: Iterable[Any], re
             running.add(row)
             payloads.append(row[2])
             if count % ROWS_PER_YIELD == ROWS_PER_YIELD - 1:
-                if state.keep(_PEERS, len(payloads), payloads[-1]):
+                if state.needs_spill(_PEERS, len(payloads), payloads[-1]):
                     payloads = yield from spill_rows(state, payloads)
                 yield EMPTY
         totals = running.totals()

@@ -10,7 +10,7 @@ from frontend.sql.binder.types import Types
 from frontend.sql.plan import logical, walk
 from frontend.sql.plan.walk import references
 from frontend.types import oids
-from frontend.types.pg_type import type_facts
+from frontend.types.pg_type import pg_type_rows
 from frontend.types.registry import format_type, type_by_oid
 
 if TYPE_CHECKING:
@@ -260,7 +260,7 @@ class ExpressionFormatter:
         return quote_literal(text) + ("" if kind == oids.UNKNOWN else f"::{self._type(kind)}")
 
     def _type(self, oid: int) -> str:
-        if oid in type_facts():
+        if oid in pg_type_rows():
             return format_type(oid)
         catalog = self._catalog
         return "record" if catalog is None or catalog.user_type(oid) is None else Types(catalog).name(oid)

@@ -27,7 +27,7 @@ from frontend.sql.plan.physical import (
 from frontend.sql.plan.walk import conjuncts
 from frontend.sql.planner.access_paths import conjunction
 from frontend.sql.planner.optimizer import Planner
-from frontend.types.pg_type import type_facts
+from frontend.types.pg_type import pg_type_rows
 
 if TYPE_CHECKING:
     from frontend.evaluation.context import Context
@@ -471,5 +471,5 @@ def _width_of(columns: Sequence[logical.Column]) -> int:
 
 
 def _width(type_oid: int) -> int:
-    fact = type_facts().get(type_oid)
+    fact = pg_type_rows().get(type_oid)
     return fact.length if fact is not None and fact.length > 0 else 32

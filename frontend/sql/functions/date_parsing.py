@@ -52,7 +52,7 @@ _NOT_DIGITS = frozenset(
 
 
 @dataclass(slots=True)
-class Collected:
+class ParsedFields:
     """The field values read from the input. A field that was not given is 0."""
 
     numbers: dict[str, int] = field(default_factory=dict)
@@ -95,7 +95,7 @@ class _Reader:
         self.at = 0
         self.skipped = 0  # Skipped input characters that the template does not account for.
         self.fixed = False
-        self.found = Collected()
+        self.found = ParsedFields()
 
     def peek(self) -> str:
         return self.text[self.at : self.at + 1]
@@ -106,7 +106,7 @@ class _Reader:
             self.at += 1
         return self.at - start
 
-    def read(self) -> Collected:
+    def read(self) -> ParsedFields:
         self.fixed = any(node.pattern == "FX" for node in self.nodes)
         for place, node in enumerate(self.nodes):
             if self.at >= len(self.text):
@@ -310,7 +310,7 @@ def _overflow(text: str) -> SqlError:
     return SqlError("22008", f'date/time field value out of range: "{text}"')
 
 
-def _year_of(found: Collected) -> int | None:
+def _year_of(found: ParsedFields) -> int | None:
     """Return the astronomical year (0 is 1 BC), or None if neither year nor century was given."""
     year, century = found.get("year"), found.get("CC")
     if year:
@@ -328,7 +328,7 @@ def _year_of(found: Collected) -> int | None:
     return None
 
 
-def _hour_of(found: Collected) -> int:
+def _hour_of(found: ParsedFields) -> int:
     hour = found.get("hour")
     if not found.clock12:
         return hour
@@ -343,7 +343,7 @@ def _hour_of(found: Collected) -> int:
     return 0 if hour == 12 else hour
 
 
-def _date_of(found: Collected, text: str) -> int:
+def _date_of(found: ParsedFields, text: str) -> int:
     """Return the date that the fields describe, as days since 2000-01-01."""
     year, month, day = _year_of(found), found.get("month") or 1, found.get("day") or 1
     year_day = found.get("yearday")

@@ -24,7 +24,7 @@ def _overflow() -> SqlError:
 # ── exact ───────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-class IntegerSpread:
+class IntegerVariance:
     """variance and stddev of integers."""
 
     def __init__(self, sample: bool, root: bool) -> None:
@@ -45,7 +45,7 @@ class IntegerSpread:
         return variance(self.count, Decimal(self.total), Decimal(self.squares), sample=self.sample, root=self.root)
 
 
-class NumericSpread:
+class NumericVariance:
     """variance and stddev of numerics."""
 
     def __init__(self, sample: bool, root: bool) -> None:
@@ -96,7 +96,7 @@ class AverageFloat(_FloatSums):
         return self.total / self.count if self.count else None
 
 
-class FloatSpread(_FloatSums):
+class FloatVariance(_FloatSums):
     """variance and stddev of floats."""
 
     def __init__(self, sample: bool, root: bool) -> None:
@@ -124,9 +124,9 @@ _SPREADS = {  # name → (sample rather than population, standard deviation rath
     "stddev_pop": (False, True),
 }
 for _name, (_sample, _root) in _SPREADS.items():
-    aggregate(f"{_name}(int2)", f"{_name}(int4)", f"{_name}(int8)")(_maker(IntegerSpread, _sample, _root))
-    aggregate(f"{_name}(numeric)")(_maker(NumericSpread, _sample, _root))
-    aggregate(f"{_name}(float4)", f"{_name}(float8)")(_maker(FloatSpread, _sample, _root))
+    aggregate(f"{_name}(int2)", f"{_name}(int4)", f"{_name}(int8)")(_maker(IntegerVariance, _sample, _root))
+    aggregate(f"{_name}(numeric)")(_maker(NumericVariance, _sample, _root))
+    aggregate(f"{_name}(float4)", f"{_name}(float8)")(_maker(FloatVariance, _sample, _root))
 
 
 # ── pairs ───────────────────────────────────────────────────────────────────────────────────────────────────────────

@@ -26,7 +26,7 @@ _STEPS_MAX = 20_000
 """Maximum number of tokens and comment delimiters scanned per text, which limits a scan to a few milliseconds."""
 
 
-def shown(sql: str) -> str:
+def format_for_log(sql: str) -> str:
     """Format a statement for logs, on one line.
 
     Literals and comments are redacted if the statement may contain a secret, which includes any EXECUTE with arguments.

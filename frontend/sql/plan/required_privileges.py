@@ -155,7 +155,7 @@ class Snapshot(NamedTuple):
     """
 
     catalog: Catalog
-    is_past: bool
+    is_historical: bool
     last_known: Callable[[int], CatalogObject | None]
 
 
@@ -168,14 +168,14 @@ def history_denial(
     HISTORY privilege, or must already have had the required privileges at the snapshot. The caller must have checked
     the current privileges with `denial_message`.
     """
-    if asking.is_superuser or (not snapshot.is_past and snapshot.catalog.version == asking.catalog.version):
+    if asking.is_superuser or (not snapshot.is_historical and snapshot.catalog.version == asking.catalog.version):
         return None
-    may_read = _may_read_past if snapshot.is_past else _may_read_superseded
+    may_read = _may_read_past if snapshot.is_historical else _may_read_superseded
     for one in sorted(required, key=lambda one: one.depth):
         principal = asking if one.acting_role is None else Principal(asking.catalog, one.acting_role)
         if not principal.is_superuser and not may_read(principal, one, snapshot):
             return history_denied(object_kind(one.relation), one.relation.name)
-    if snapshot.is_past and not asking.reads_all_history and earlier_principal(asking, snapshot.catalog) is None:
+    if snapshot.is_historical and not asking.reads_all_history and earlier_principal(asking, snapshot.catalog) is None:
         names = [proc_by_oid(oid).name for oid in functions]
         if any(name.startswith("pg_get_") or name.endswith("_description") for name in names):
             return history_denied("schema", "pg_catalog")

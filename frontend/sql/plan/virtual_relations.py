@@ -28,7 +28,7 @@ class Condition(NamedTuple):
     values: Sequence[Any]
 
 
-class Reading(NamedTuple):
+class VirtualScanRequest(NamedTuple):
     """The parameters of one scan of a virtual relation.
 
     Attributes:
@@ -89,7 +89,7 @@ class VirtualRelation(Protocol):
     def lookup_any(self, position: int, values: list[Any] | None, context: Context) -> Iterable[tuple[Any, ...]]:
         """Return the rows whose column at `position` equals any element of an array, each row once."""
 
-    def batches(self, context: Context, reading: Reading) -> Iterable[list[tuple[Any, ...]]]:
+    def batches(self, context: Context, reading: VirtualScanRequest) -> Iterable[list[tuple[Any, ...]]]:
         """Yield the rows in batches, for a relation that is too large to generate in one step.
 
         A batch, possibly empty, is yielded after every few milliseconds of work.

@@ -19,16 +19,16 @@ from typing import Any, Protocol
 from frontend.errors import SqlError
 from frontend.evaluation.context import plain_context
 from frontend.sql.executor.gin import operator_class
-from frontend.sql.executor.key_types import is_alike
+from frontend.sql.executor.key_types import is_key_compatible
 from frontend.sql.functions.key_conversions import BETWEEN_TYPES, OF_PATTERNS
 from frontend.sql.plan import logical, walk
 from frontend.sql.plan.hashing import hashable
 from frontend.sql.plan.physical import AccessPath, Bound, ColumnCondition, Conversion, InvertedCondition, VirtualPath
 from frontend.sql.plan.walk import conjuncts
-from frontend.sql.planner.negations import inward
+from frontend.sql.planner.negations import push_down_not
 from frontend.sql.planner.probes import Probes
 from frontend.types import oids
-from frontend.types.pg_type import type_facts
+from frontend.types.pg_type import pg_type_rows
 from storage.catalog.objects import Catalog, Index, Table
 from storage.encoding.keys import KeyColumn, is_indexable
 from storage.optimizations import ENABLED
@@ -92,7 +92,7 @@ class SelectivityEstimator(Protocol):
     ) -> float:
         """Estimate the fraction of rows in which `key` starts with the fixed prefix of `pattern`."""
 
-    def share(self, condition: logical.Expression | None) -> float:
+    def selectivity(self, condition: logical.Expression | None) -> float:
         """Estimate the fraction of rows for which `condition` is TRUE."""
 
 
@@ -268,7 +268,7 @@ def _expression_binder(table: Table, catalog: Catalog) -> Callable[[str, Any], l
             kind,
             table=table,
         )
-        return walk.rewrite(bound.expression, inward)  # normalize NOT as `rewrite` does for statement conditions
+        return walk.rewrite(bound.expression, push_down_not)  # normalize NOT as `rewrite` does for statement conditions
 
     return bind
 
@@ -292,7 +292,7 @@ class _Match:
 
 def _typed(match: _Match, key: logical.Expression, value_type: int) -> _Match | None:
     """Attach the conversion needed to compare the key with `value_type`, or return None if none exists."""
-    if is_alike(key.type, value_type):
+    if is_key_compatible(key.type, value_type):
         return match
     convert = BETWEEN_TYPES.get((key.type, value_type))
     if convert is None or not ENABLED.converted_keys:
@@ -325,7 +325,7 @@ def _match(condition: logical.Expression, key: logical.Expression, own: frozense
         if stripped(condition.operand) != key or not _plain_comparison(condition.comparison):
             return None
         kind = condition.items[0].type
-        if not all(_independent(item, own) and is_alike(kind, item.type) for item in condition.items):
+        if not all(_independent(item, own) and is_key_compatible(kind, item.type) for item in condition.items):
             return None
         return _typed(_Match("in", None, condition, items=condition.items), key, kind)
     if isinstance(condition, logical.Quantified) and not condition.all:
@@ -361,7 +361,7 @@ def _match_row(condition: logical.RowComparison, key: logical.Expression, own: f
     if stripped(columns[0]) != key or not _independent(values[0], own) or not hashable(key.type):
         return None
     following: tuple[tuple[logical.Expression, logical.Expression], ...] = ()
-    if ENABLED.compound_bounds and is_alike(key.type, values[0].type) and _independent(values, own):
+    if ENABLED.compound_bounds and is_key_compatible(key.type, values[0].type) and _independent(values, own):
         following = tuple(zip(columns[1:], values[1:], strict=True))
     return _typed(_Match(operator, values[0], condition, exact=False, following=following), key, values[0].type)
 
@@ -423,13 +423,13 @@ def candidates(
     own = walk.produced_columns(scan)
     found = []
     for shape in shares.shapes(scan):
-        if not has_all_rows(shape, conditions, own, shares):
+        if not implies_index_predicate(shape, conditions, own, shares):
             continue
         candidate = _match_index(shape, conditions, own, table_rows, shares)
         if candidate is not None and (ENABLED.primary_key_scans if shape.index is None else ENABLED.index_scans):
             found.append(candidate)
     for shape in shares.shapes(scan, inverted=True):
-        if has_all_rows(shape, conditions, own, shares) and ENABLED.inverted_index_scans:
+        if implies_index_predicate(shape, conditions, own, shares) and ENABLED.inverted_index_scans:
             candidate = _search(shape, conditions, own, table_rows)
             if candidate is not None:
                 found.append(candidate)
@@ -441,7 +441,7 @@ def candidates(
     return found
 
 
-def has_all_rows(
+def implies_index_predicate(
     shape: KeyShape, conditions: Sequence[logical.Expression], own: frozenset[int], shares: SelectivityEstimator
 ) -> bool:
     """Check whether the conditions imply the predicate of a partial index."""
@@ -476,7 +476,7 @@ def _is_implied(
         if match is None or not match.exact or not (match.kind in ("=", "in") or match.kind[0] == direction):
             continue
         values = match.items if match.value is None else (match.value,)
-        if len(values) <= ARMS_MAX and all(is_alike(operand.type, value.type) for value in values):
+        if len(values) <= ARMS_MAX and all(is_key_compatible(operand.type, value.type) for value in values):
             tests = [
                 replace(part, operand=value)
                 if isinstance(part, logical.InList | logical.Quantified)
@@ -550,7 +550,7 @@ def _search(
             operator = condition.operator
             if stripped(left) != expression:
                 left, right, operator = right, left, _COMMUTED.get(operator, "")
-            if operator == "=" and not is_alike(expression.type, right.type):
+            if operator == "=" and not is_key_compatible(expression.type, right.type):
                 continue
             if operator in known and stripped(left) == expression and _independent(right, own):
                 found.append(InvertedCondition(part=part, operator=operator, operand=right))
@@ -614,7 +614,7 @@ def _match_index(
     if path.full and not shape.predicate:
         return None
     if shape.predicate:
-        share *= shares.share(conjunction([part for part in shape.predicate if part not in used]))
+        share *= shares.selectivity(conjunction([part for part in shape.predicate if part not in used]))
     count = len(equals) + (path.many is not None or path.many_array is not None)
     complete = shape.unique and count == len(shape.columns) and path.low is None and path.high is None
     complete = complete and (only_values or not shape.nulls_distinct) and path.prefix is None
@@ -694,7 +694,7 @@ def _following(match: _Match, shape: KeyShape, position: int) -> tuple[logical.E
     rest = zip(match.following, shape.expressions[position + 1 :], shape.columns[position + 1 :], strict=False)
     for (column, value), key, form in rest:
         is_next = stripped(column) == key and form.descending == shape.columns[position].descending
-        if not is_next or not is_alike(form.type, value.type) or not hashable(form.type):
+        if not is_next or not is_key_compatible(form.type, value.type) or not hashable(form.type):
             break
         values.append(value)
     return tuple(values)
@@ -719,7 +719,7 @@ def virtual_key(scan: logical.VirtualScan, conditions: Sequence[logical.Expressi
                 return VirtualPath(key=(position, match.value))
         for match in matches if position in keys else ():
             if match.kind in ("in", "any"):
-                listed = logical.ArrayConstructor(type=type_facts()[column.type].array, elements=tuple(match.items))
+                listed = logical.ArrayConstructor(type=pg_type_rows()[column.type].array, elements=tuple(match.items))
                 return VirtualPath(key=(position, match.value or listed), key_is_array=True)
     return None
 

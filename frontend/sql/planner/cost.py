@@ -15,7 +15,7 @@ import math
 from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 
-from frontend.sql.executor.key_types import is_alike
+from frontend.sql.executor.key_types import is_key_compatible
 from frontend.sql.executor.values import flattened
 from frontend.sql.functions.key_conversions import BETWEEN_TYPES, OF_PATTERNS
 from frontend.sql.plan import logical, walk
@@ -90,7 +90,7 @@ class Cost(NamedTuple):
     total: float
 
     def partial(self, share: float) -> float:
-        """Return the cost of producing the first fraction `share` of the rows."""
+        """Return the cost of producing the first fraction `selectivity` of the rows."""
         return self.startup + (self.total - self.startup) * share
 
 
@@ -243,7 +243,7 @@ class Estimates(SelectivityEstimator):
         typical = min((1.0 / self.distinct(key) if column is None else column.typical()) * len(values), 1.0)
         if column is None or len(values) > LIST_ITEMS_MAX:
             return typical
-        if not all(is_alike(stripped(key).type, value.type) for value in values):
+        if not all(is_key_compatible(stripped(key).type, value.type) for value in values):
             return typical
         if not column.is_skewed and not all(isinstance(stripped(value), logical.Constant) for value in values):
             return typical
@@ -253,7 +253,7 @@ class Estimates(SelectivityEstimator):
 
     def in_array(self, key: logical.Expression, array: logical.Expression) -> float:
         """Estimate the fraction of rows in which `key` equals an element of `array`."""
-        by_element = is_alike(stripped(key).type, type_by_oid(array.type).element)
+        by_element = is_key_compatible(stripped(key).type, type_by_oid(array.type).element)
 
         def measure(column: KnownColumn, _: object, value: list[Any] | None) -> float:
             items = flattened(value) or ()
@@ -304,7 +304,7 @@ class Estimates(SelectivityEstimator):
 
         Return `default` if the pattern has no fixed prefix.
         """
-        if not is_alike(stripped(key).type, oids.TEXT) or pattern.type != oids.TEXT:
+        if not is_key_compatible(stripped(key).type, oids.TEXT) or pattern.type != oids.TEXT:
             return default
 
         if self._column(key) is None:
@@ -322,7 +322,7 @@ class Estimates(SelectivityEstimator):
 
         return self._by_value((convert, default), key, (pattern,), measure, default)
 
-    def share(self, condition: logical.Expression | None) -> float:
+    def selectivity(self, condition: logical.Expression | None) -> float:
         """Estimate the fraction of rows that satisfy a condition."""
         result = 1.0
         ranges: dict[logical.Expression, list[logical.Expression | None]] = {}
@@ -341,9 +341,9 @@ class Estimates(SelectivityEstimator):
 
     def _share(self, part: logical.Expression) -> float:
         if isinstance(part, logical.BooleanOperation):
-            return min(sum([self.share(item) for item in part.arguments]), 1.0)
+            return min(sum([self.selectivity(item) for item in part.arguments]), 1.0)
         if isinstance(part, logical.Not):
-            return max(1.0 - self.share(part.operand), 0.0)
+            return max(1.0 - self.selectivity(part.operand), 0.0)
         if isinstance(part, logical.Call) and part.operator in ("=", "<>") and len(part.arguments) == 2:
             first, second = part.arguments
             if references(second) and not references(first):
@@ -387,7 +387,7 @@ class Estimates(SelectivityEstimator):
                 share /= max([self.distinct(side) for side in part.arguments if references(side)], default=1.0)
             else:
                 others.append(part)
-        return share * self.share(conjunction(others))
+        return share * self.selectivity(conjunction(others))
 
     def joined(
         self, kind: str, left: logical.Plan, right: logical.Plan, conditions: Sequence[logical.Expression]
@@ -414,7 +414,7 @@ class Estimates(SelectivityEstimator):
                     mine, other = other, mine
                 share *= min(self._remaining(other, self.rows(right)) / self.distinct(mine), 1.0)
             else:
-                share *= self.share(part)
+                share *= self.selectivity(part)
         return share
 
     def _remaining(self, expression: logical.Expression, rows: float) -> float:
@@ -454,11 +454,11 @@ class Estimates(SelectivityEstimator):
                 # The conditions that imply the predicate have been counted already.
                 assert isinstance(node.input, logical.Scan)
                 rest = [part for part in conjuncts(node.condition) if part not in known]
-                return min(path.rows, self.statistics.rows(node.input.table) * self.share(conjunction([*known, *rest])))
+                return min(path.rows, self.statistics.rows(node.input.table) * self.selectivity(conjunction([*known, *rest])))
             if known:
                 rest = [part for part in conjuncts(node.condition) if part not in known]
-                return self.rows(node.input) * self.share(conjunction(rest))
-            return self.rows(node.input) * self.share(node.condition)
+                return self.rows(node.input) * self.selectivity(conjunction(rest))
+            return self.rows(node.input) * self.selectivity(node.condition)
         if isinstance(node, HashLookup):
             rows = self.rows(node.input)
             for key in node.keys:
@@ -526,7 +526,7 @@ class Estimates(SelectivityEstimator):
             equal = 1.0
             for mine, other in zip(node.left_keys, node.right_keys, strict=True):
                 equal /= max(self.distinct(mine), self.distinct(other))
-            pairs = self.rows(node.left) * self.rows(node.right) * equal * self.share(node.residual)
+            pairs = self.rows(node.left) * self.rows(node.right) * equal * self.selectivity(node.residual)
             return max(pairs, self.rows(node.left)) if node.kind == "left" else pairs
         if isinstance(node, NestedLoop) and node.lateral:
             left, right = self.rows(node.left), self.rows(node.right)
@@ -606,7 +606,7 @@ class Estimates(SelectivityEstimator):
                         is_first = isinstance(item, logical.Exists)
                         needed = 1.0 / max(self.rows(item.plan), 1.0) if is_first else 1.0
                         total += rows * (SUBQUERY_COST + found.partial(needed))
-                rows *= self.share(part)
+                rows *= self.selectivity(part)
         return Cost(source.startup + once, total + once)
 
     def _loop_cost(self, node: NestedLoop) -> Cost:
@@ -674,7 +674,7 @@ _SET_SIZES: dict[str, Callable[..., float | None]] = {
 def _as_key(key: logical.Expression, value_type: int) -> Callable[[Any, Any], Any] | None:
     """Return a function of (context, value) that approximates a value in the key's type; None if there is none."""
     key_type = stripped(key).type
-    if is_alike(key_type, value_type):
+    if is_key_compatible(key_type, value_type):
         return _unchanged
     convert = BETWEEN_TYPES.get((key_type, value_type))
     return None if convert is None else lambda context, value: convert(context, value)[0]

@@ -48,7 +48,7 @@ def in_place_of(scan: logical.CteScan, plan: logical.Plan) -> logical.Plan:
     return logical.Project(columns=scan.columns, input=plan, expressions=tuple(expressions))
 
 
-def streamed(node: logical.With) -> logical.Plan | None:
+def inline_limited_cte(node: logical.With) -> logical.Plan | None:
     """Inline a WITH query that is read only once, under a LIMIT. Return None if there is no such query."""
     scan, is_limited = node.body, False
     while isinstance(scan, logical.Project | logical.Filter | logical.Limit):

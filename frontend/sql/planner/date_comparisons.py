@@ -25,7 +25,7 @@ _WITHIN_A_DAY = {"<": "<=", "<=": "<=", ">": ">", ">=": ">"}
 """Maps `date op timestamp` to the operator to use with the timestamp's day, if the timestamp is not midnight."""
 
 
-def by_date(expression: logical.Expression) -> logical.Expression:
+def as_date_comparison(expression: logical.Expression) -> logical.Expression:
     """Rewrite a comparison of a date with a constant timestamp as a comparison of two dates.
 
     The result is faster and can use an index on the date. Other expressions are returned unchanged.

@@ -131,7 +131,7 @@ class JoinPlanner(Estimates):
         """Plan a scan along `path`, with a filter for the conditions that are not in `answered`."""
 
     @abstractmethod
-    def looked_up(
+    def with_lookup_key(
         self, scan: logical.VirtualScan, conditions: Sequence[logical.Expression]
     ) -> logical.VirtualScan | None:
         """Turn a scan of a system relation into a lookup by one column, or return None if no condition allows it."""
@@ -454,7 +454,7 @@ class JoinPlanner(Estimates):
             return None
         every = [*own, *joining]  # the right side's own conditions go first, since they include row-level security
         if isinstance(scan, logical.VirtualScan):
-            looked_up = self.looked_up(scan, joining)
+            looked_up = self.with_lookup_key(scan, joining)
             if looked_up is None:
                 return None
             return self._loop(kind, left, filtered(looked_up, self.expressions(tuple(every))), projections, columns)

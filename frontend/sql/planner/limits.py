@@ -59,7 +59,7 @@ def _arithmetic(operator: str, left: logical.Expression, right: logical.Expressi
     )
 
 
-def first_rows(node: logical.Plan, keys: Sequence[logical.SortKey], count: logical.Expression) -> logical.Plan | None:
+def push_down_limit(node: logical.Plan, keys: Sequence[logical.SortKey], count: logical.Expression) -> logical.Plan | None:
     """Push a row limit down into `node`, or return None if it cannot be pushed down.
 
     The new plan still includes the first `count` rows of `node` ordered by `keys`, and may have more. Without keys, any
@@ -67,7 +67,7 @@ def first_rows(node: logical.Plan, keys: Sequence[logical.SortKey], count: logic
     """
     if isinstance(node, logical.Project):
         computed = dict(zip([column.id for column in node.columns], node.expressions, strict=True))
-        inner = first_rows(node.input, walk.substitute(tuple(keys), computed), count)
+        inner = push_down_limit(node.input, walk.substitute(tuple(keys), computed), count)
         return None if inner is None else replace(node, input=inner)
     if isinstance(node, logical.SetOperation) and node.operation == "union" and node.all and keys:
         return replace(node, left=_arm(node, node.left, keys, count), right=_arm(node, node.right, keys, count))

@@ -18,7 +18,7 @@ from storage.optimizations import ENABLED
 _OPPOSITES = {"=": "<>", "<>": "=", "<": ">=", "<=": ">", ">": "<=", ">=": "<"}
 
 
-def inward(expression: logical.Expression) -> logical.Expression | None:
+def push_down_not(expression: logical.Expression) -> logical.Expression | None:
     """Push a NOT into its operand. Return None for any other expression."""
     if not isinstance(expression, logical.Not) or not ENABLED.negation_pushdown:
         return None

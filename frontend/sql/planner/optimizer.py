@@ -39,17 +39,17 @@ from frontend.sql.planner.access_paths import (
     candidates,
     conjunction,
     filtered,
-    has_all_rows,
+    implies_index_predicate,
     ordered_path,
     varying_keys,
     virtual_key,
     virtual_path,
 )
 from frontend.sql.planner.cost import RECURSION, SMALL_ROWS, reference_to
-from frontend.sql.planner.ctes import streamed
+from frontend.sql.planner.ctes import inline_limited_cte
 from frontend.sql.planner.joins import JoinGoal, JoinPlanner, equalities, flatten_inner_joins, is_single, usable
 from frontend.sql.planner.leakproof import is_leakproof, may_leak
-from frontend.sql.planner.limits import first_rows, row_count, up_to_rank
+from frontend.sql.planner.limits import push_down_limit, row_count, up_to_rank
 from frontend.sql.planner.one_time_filters import with_one_time_filters
 from frontend.sql.planner.probes import Probes, is_known_at_start
 from frontend.sql.planner.rewrite import push, rewrite
@@ -286,7 +286,7 @@ class Planner(JoinPlanner):
         return None if member is planned else member
 
     def _with(self, node: logical.With) -> logical.Plan:
-        if ENABLED.early_stop and (without := streamed(node)) is not None:
+        if ENABLED.early_stop and (without := inline_limited_cte(node)) is not None:
             return self.physical(without)
         ctes = []
         for cte in node.ctes:
@@ -439,10 +439,10 @@ class Planner(JoinPlanner):
             ]
             scan = replace(scan, path=replace(path, conditions=tuple(pushed), reverse=reverse))
         else:
-            scan = self.looked_up(scan, conditions) or scan
+            scan = self.with_lookup_key(scan, conditions) or scan
         return filtered(scan, self.expressions(tuple(conditions)))
 
-    def looked_up(
+    def with_lookup_key(
         self, scan: logical.VirtualScan, conditions: Sequence[logical.Expression]
     ) -> logical.VirtualScan | None:
         """Turn a scan of a system relation into a lookup by one column, or return None if no condition allows it."""
@@ -485,10 +485,10 @@ class Planner(JoinPlanner):
         if count is None or not is_known_at_start(count):
             return None
         if isinstance(source, logical.Sort):
-            inner = first_rows(source.input, source.keys, count)
+            inner = push_down_limit(source.input, source.keys, count)
             cut = None if inner is None else replace(source, input=inner)
             return None if cut is None or walk.has_effects(source) else self._others(cut)
-        inner = first_rows(source, (), count)
+        inner = push_down_limit(source, (), count)
         return None if inner is None or walk.has_effects(source) else self.physical(inner)
 
     def _rows_for(self, node: logical.Plan, source: logical.Plan, wanted: float | None) -> float | None:
@@ -664,7 +664,7 @@ class Planner(JoinPlanner):
         keys = varying_keys(scan, conditions, keys)
         plans = []
         for shape in self.shapes(scan):
-            if not has_all_rows(shape, conditions, produced_columns(scan), self):
+            if not implies_index_predicate(shape, conditions, produced_columns(scan), self):
                 continue
             candidate = found.get(id(shape.index))
             path = ordered_path(scan, shape, keys, candidate)
@@ -785,7 +785,7 @@ class Planner(JoinPlanner):
             ordered = self._ordered(source, [either], 1.0)
             if ordered is not None:
                 return logical.Limit(columns=source.columns, input=ordered, count=one, offset=None)
-        cut = first_rows(source, [key], one) if ENABLED.repeated_limits else None
+        cut = push_down_limit(source, [key], one) if ENABLED.repeated_limits else None
         return None if cut is None or walk.has_effects(cut) else self.physical(cut)
 
 

@@ -28,11 +28,11 @@ from frontend.sql.plan.hashing import is_plain_equality
 from frontend.sql.plan.walk import conjuncts, produced_columns, references
 from frontend.sql.planner.access_paths import conjunction, filtered, has_subquery
 from frontend.sql.planner.ctes import can_be_copied, in_place_of, renumbered
-from frontend.sql.planner.date_comparisons import by_date
+from frontend.sql.planner.date_comparisons import as_date_comparison
 from frontend.sql.planner.equivalence_classes import separates_equal_values
 from frontend.sql.planner.leakproof import is_leakproof, stable_operand
-from frontend.sql.planner.negations import inward
-from frontend.sql.planner.subqueries import pulled_up, split, without_match
+from frontend.sql.planner.negations import push_down_not
+from frontend.sql.planner.subqueries import subquery_to_join, split, left_join_to_anti_join
 from frontend.types import oids
 from frontend.types.registry import type_by_oid
 from storage.optimizations import ENABLED
@@ -81,7 +81,7 @@ def _simplify_tree(node: object) -> object:
 def simplify(expression: logical.Expression) -> logical.Expression:
     """Simplify one expression whose operands are already simplified."""
     if isinstance(expression, logical.Call):
-        return by_date(_fold(expression))
+        return as_date_comparison(_fold(expression))
     if not ENABLED.boolean_simplification and not isinstance(expression, logical.Cast | logical.ApplyTypmod):
         return expression
     if isinstance(expression, logical.BooleanOperation):
@@ -96,7 +96,7 @@ def simplify(expression: logical.Expression) -> logical.Expression:
             return replace(operand, negated=not operand.negated)
         if isinstance(operand, logical.InList):
             return replace(operand, negated=not operand.negated)
-        return inward(expression) or expression
+        return push_down_not(expression) or expression
     if isinstance(expression, logical.Cast | logical.ApplyTypmod):
         return _fold(expression)
     if isinstance(expression, logical.NullTest):
@@ -426,7 +426,7 @@ def _push_filter(plan: logical.Filter, conditions: list[logical.Expression]) -> 
     plain: list[logical.Expression] = []
     source = plan.input
     for part in mine:
-        joined = pulled_up(source, part)
+        joined = subquery_to_join(source, part)
         if joined is None:
             plain.append(part)
         else:
@@ -483,7 +483,7 @@ def _is_null_with(expression: logical.Expression, ids: frozenset[int]) -> bool:
 
 
 def _push_join(plan: logical.Join, conditions: list[logical.Expression]) -> logical.Plan:
-    if plan.kind == "left" and not plan.lateral and (unmatched := without_match(plan, conditions)) is not None:
+    if plan.kind == "left" and not plan.lateral and (unmatched := left_join_to_anti_join(plan, conditions)) is not None:
         return push(unmatched, conditions)
     left_ids, right_ids = produced_columns(plan.left), produced_columns(plan.right)
     kind = plan.kind

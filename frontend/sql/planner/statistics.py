@@ -150,7 +150,7 @@ class Statistics:
             count,
         )
 
-    def is_due(self, table: Table) -> bool:
+    def needs_auto_analyze(self, table: Table) -> bool:
         """Check whether a table should be analyzed automatically.
 
         It should if it has at least `ANALYZED_ROWS_MIN` rows, and either has never been analyzed or more than the

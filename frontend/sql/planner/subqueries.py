@@ -35,7 +35,7 @@ def split(
     return yes, no
 
 
-def pulled_up(source: logical.Plan, condition: logical.Expression) -> logical.Plan | None:
+def subquery_to_join(source: logical.Plan, condition: logical.Expression) -> logical.Plan | None:
     """Convert a subquery condition on `source` to a semi or anti join, or return None if not possible."""
     if not ENABLED.subquery_joins:
         return None
@@ -172,7 +172,7 @@ def _opened(source: logical.Plan, plan: logical.Plan) -> tuple[logical.Plan, lis
     return None
 
 
-def without_match(plan: logical.Join, conditions: Sequence[logical.Expression]) -> logical.Plan | None:
+def left_join_to_anti_join(plan: logical.Join, conditions: Sequence[logical.Expression]) -> logical.Plan | None:
     """Convert LEFT JOIN … WHERE column IS NULL to an anti join whose right columns are NULL.
 
     The column must be a right-side column that is never NULL in a match. Return None if there is no such condition.

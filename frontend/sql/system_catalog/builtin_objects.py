@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable
 
 from frontend.builtin import catalog_rows
 from frontend.builtin.installed_extensions import installed_functions
-from frontend.builtin.procs import QUALIFIED_PROCS, later_procs
+from frontend.builtin.procs import QUALIFIED_PROCS, newer_procs
 from frontend.evaluation.context import Context
 from frontend.sql.system_catalog.registry import SYSTEM_SCHEMAS, Row, rows_of
 from frontend.sql.system_catalog.relations import with_changed_acls
@@ -45,7 +45,7 @@ def _pg_proc(context: Context) -> Iterable[Row]:
     pattern = dict(zip(columns, next(row for row in rows if row[1] == "txid_status"), strict=True))
     own_procs = [
         (proc, SYSTEM_SCHEMAS[proc.name.rpartition(".")[0] or "pg_catalog"])
-        for proc in (*later_procs(), *QUALIFIED_PROCS)
+        for proc in (*newer_procs(), *QUALIFIED_PROCS)
     ]
     own_procs += [(proc, extension.schema) for extension, proc in installed_functions(context.catalog)]
     for proc, schema in own_procs:

@@ -8,14 +8,14 @@ from frontend.builtin.procs import Proc, all_procs
 from frontend.evaluation.context import Context
 from frontend.sql.system_catalog.information_schema import SCHEMA, information_row
 from frontend.sql.system_catalog.registry import Row, rows_of
-from frontend.types.pg_type import type_facts
+from frontend.types.pg_type import pg_type_rows
 from frontend.types.registry import format_type
 
 _MODES = {"i": "IN", "o": "OUT", "b": "INOUT", "v": "IN", "t": "OUT"}
 
 
 def _data_type(oid: int) -> str:
-    fact = type_facts().get(oid)
+    fact = pg_type_rows().get(oid)
     if fact is not None and fact.category == "A" and fact.element and fact.length == -1:
         return "ARRAY"
     return format_type(oid)
@@ -42,7 +42,7 @@ def _routines(context: Context) -> Iterator[Row]:
                 data_type=_data_type(proc.result_type),
                 type_udt_catalog=database,
                 type_udt_schema="pg_catalog",
-                type_udt_name=type_facts()[proc.result_type].name if proc.result_type in type_facts() else None,
+                type_udt_name=pg_type_rows()[proc.result_type].name if proc.result_type in pg_type_rows() else None,
                 dtd_identifier="0",
                 routine_body="EXTERNAL",
                 external_language="INTERNAL",
@@ -83,6 +83,6 @@ def _parameters(context: Context) -> Iterator[Row]:
                 data_type=_data_type(oid),
                 udt_catalog=database,
                 udt_schema="pg_catalog",
-                udt_name=type_facts()[oid].name if oid in type_facts() else None,
+                udt_name=pg_type_rows()[oid].name if oid in pg_type_rows() else None,
                 dtd_identifier=str(position),
             )

@@ -29,7 +29,7 @@ from frontend.sql.system_catalog.privileges import PRIVILEGES_BY_CODE
 from frontend.sql.system_catalog.registry import Objects, Row, VirtualRelation, rows_by_object, rows_of
 from frontend.sql.system_catalog.updatability import writable_columns
 from frontend.sql.system_catalog.views import owner_name
-from frontend.types.pg_type import type_facts
+from frontend.types.pg_type import pg_type_rows
 from frontend.types.registry import format_type, type_by_oid
 from storage.catalog.objects import (
     Catalog,
@@ -185,7 +185,7 @@ def _view_column_usage(context: Context) -> Iterator[Row]:
 
 def type_columns(catalog: Catalog, type_oid: int, typmod: int) -> dict[str, Any]:
     """Return, by column name, the values that describe a type in information_schema views such as `columns`."""
-    fact = type_facts().get(type_oid)
+    fact = pg_type_rows().get(type_oid)
     values: dict[str, Any] = {"udt_schema": "pg_catalog"}
     if fact is None:
         schema, name = Types(catalog).qualified_name(type_oid)

@@ -25,7 +25,7 @@ from typing import Any
 from frontend.builtin import catalog_rows
 from frontend.evaluation.context import Context
 from frontend.evaluation.safepoints import SHARED_CACHE_BUILDERS
-from frontend.sql.plan.virtual_relations import Reading
+from frontend.sql.plan.virtual_relations import VirtualScanRequest
 from frontend.sql.system_catalog.visibility import RULES, Shown, shown_to
 from frontend.types.arrays import flatten
 from storage.catalog.objects import (
@@ -42,7 +42,7 @@ from storage.optimizations import ENABLED
 
 Row = tuple[Any, ...]
 RowsFunction = Callable[[Context], Iterable[Row]]
-BatchesFunction = Callable[[Context, Reading], Iterable[list[Row]]]
+BatchesFunction = Callable[[Context, VirtualScanRequest], Iterable[list[Row]]]
 Overlay = Callable[[Row, Context], Row]
 
 SYSTEM_SCHEMAS: dict[str, int] = {
@@ -174,7 +174,7 @@ class VirtualRelation:
         shown = self._shown(context)
         return rows if shown is None else [seen for row in rows if (seen := shown(row)) is not None]
 
-    def batches(self, context: Context, reading: Reading) -> Iterable[list[Row]]:
+    def batches(self, context: Context, reading: VirtualScanRequest) -> Iterable[list[Row]]:
         """Return batches of rows, limited to what the statement requests in `reading`."""
         assert self._batches is not None
         return self._batches(context, reading)
@@ -188,7 +188,7 @@ class VirtualRelation:
     def _all_rows(self, context: Context) -> Iterable[Row]:
         function = self._rows
         if self._batches is not None:
-            everything = Reading((), frozenset(range(len(self.columns))), False)
+            everything = VirtualScanRequest((), frozenset(range(len(self.columns))), False)
             return chain.from_iterable(self._batches(context, everything))
         if function is None:
             return ()

@@ -9,7 +9,7 @@ from collections.abc import Iterable, Iterator
 
 from frontend.evaluation.context import Context
 from frontend.evaluation.system_information import JournalColumn, JournalRange
-from frontend.sql.plan.virtual_relations import Condition, Reading
+from frontend.sql.plan.virtual_relations import Condition, VirtualScanRequest
 from frontend.sql.system_catalog.object_ddl import schema_name
 from frontend.sql.system_catalog.registry import Row, batches_of, rows_of
 from frontend.sql.system_catalog.relations import CLASS_OID
@@ -63,7 +63,7 @@ _NAMES = (JournalColumn.SCHEMA, JournalColumn.TABLE)
 
 
 @batches_of("sys", "journal", conditioned=("position", "lsn", "committed_at", "schema", "table"), order="position")
-def _journal(context: Context, reading: Reading) -> Iterable[list[Row]]:
+def _journal(context: Context, reading: VirtualScanRequest) -> Iterable[list[Row]]:
     """Every row change in commit order, with its author and time. See [Change history](../guides/history.md)."""
     ranges = dict.fromkeys(_RANGES, _EVERYTHING)
     names: dict[JournalColumn, frozenset[str] | None] = dict.fromkeys(_NAMES)
@@ -89,7 +89,7 @@ def _journal(context: Context, reading: Reading) -> Iterable[list[Row]]:
 
 
 @batches_of("sys", "conflicts", conditioned=("occurred_at",))
-def _conflicts(context: Context, reading: Reading) -> Iterable[list[Row]]:
+def _conflicts(context: Context, reading: VirtualScanRequest) -> Iterable[list[Row]]:
     """The most recent transactions on this node that failed with a row or schema conflict.
 
     Each row also identifies the transaction that won the conflict. See [Change history](../guides/history.md).

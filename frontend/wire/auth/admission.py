@@ -2,7 +2,7 @@
 
     Caller ──rule_for──▶ first matching rule ──method──┬─▶ trust, peer, cert: no further messages
                                                        ├─▶ scram-sha-256: SASL exchange (scram.py)
-                                                       └─▶ password, token: cleartext secret inside TLS ──▶ `prove`
+                                                       └─▶ password, token: cleartext secret inside TLS ──▶ `verify_secret`
 
 Connections from other machines must be encrypted regardless of the rules, unless `tls_required` is off. The reason why
 a secret was rejected appears only in the log, except that a client with a validly signed token is given the reason too.
@@ -93,7 +93,7 @@ host     replication  all  all           scram-sha-256
 """
 
 
-class Access(NamedTuple):
+class AuthConfig(NamedTuple):
     """The contents of the authentication configuration files.
 
     Attributes:
@@ -106,7 +106,7 @@ class Access(NamedTuple):
     token_keys: Sequence[Ed25519PublicKey] = ()
 
     @classmethod
-    def of(cls, text: str) -> Access:
+    def of(cls, text: str) -> AuthConfig:
         """Build a configuration from pg_hba.conf text, which must not contain invalid lines."""
         rules = parse_rules(text)
         found = [rule for rule in rules if isinstance(rule, AccessRule)]
@@ -114,7 +114,7 @@ class Access(NamedTuple):
         return cls(found)
 
 
-class Admission:
+class Authenticator:
     """The authentication checks that the endpoints call.
 
     Attributes:
@@ -123,9 +123,9 @@ class Admission:
     """
 
     def __init__(
-        self, access: Access | None = None, roles: Roles | None = None, *, tls_required: bool = True, cluster: str = ""
+        self, access: AuthConfig | None = None, roles: Roles | None = None, *, tls_required: bool = True, cluster: str = ""
     ) -> None:
-        self.access = access or Access.of(LOOPBACK_TRUST)
+        self.access = access or AuthConfig.of(LOOPBACK_TRUST)
         self.roles = roles or NoRoles()
         self.throttle = LoginThrottle()
         self._tls_required = tls_required
@@ -218,7 +218,7 @@ class Admission:
 
     # ── with a secret ──────────────────────────────────────────────────────────────────────────────────────────────
 
-    async def prove(self, rule: AccessRule, caller: Caller, origin: str, secret: str) -> Callable[[], bool]:
+    async def verify_secret(self, rule: AccessRule, caller: Caller, origin: str, secret: str) -> Callable[[], bool]:
         """Verify a password or token that the client sent in cleartext.
 
         Return a function that checks whether the credential has been revoked since. Expiry of a token does not count as

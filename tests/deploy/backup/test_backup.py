@@ -26,8 +26,8 @@ from hypothesis import strategies as st
 
 from deploy.backup import create
 from deploy.backup.create import MERGED_MIN, BackupWriter, mergeable
-from deploy.backup.encryption import SealedTarget, make_key, read_identities
-from deploy.backup.journal_reader import JournalReader, Place
+from deploy.backup.encryption import EncryptingTarget, make_key, read_identities
+from deploy.backup.journal_reader import JournalReader, RecordBoundary
 from deploy.backup.listing import EVENTS, MARK, Segment, exact_time
 from deploy.backup.planning import RestorePoint, parse_restore_point
 from deploy.backup.prune import expire, read_backup, spans, verify
@@ -45,7 +45,7 @@ from tests.bucket import bucket
 from tests.server import Server
 from tests.soak import soak
 
-Written = tuple[Segment, Place] | None
+Written = tuple[Segment, RecordBoundary] | None
 
 ROWS = 40
 BASE_AT = 20
@@ -69,7 +69,7 @@ def history(tmp_path_factory: pytest.TempPathFactory) -> Iterator[History]:
     with Server(directory / "node") as server:
         with server.connect() as connection:
             connection.execute("CREATE TABLE item (number integer PRIMARY KEY, name text)")
-            taker = BackupWriter(SealedTarget(DirectoryTarget(backup)), server.data)
+            taker = BackupWriter(EncryptingTarget(DirectoryTarget(backup)), server.data)
             for number in range(ROWS):
                 connection.execute("INSERT INTO item VALUES (%s, 'item')", [number])
                 if number % 7 == 0:
@@ -80,7 +80,7 @@ def history(tmp_path_factory: pytest.TempPathFactory) -> Iterator[History]:
         server.stop()
         taker.advance()
         log = EventLog(SystemDisk(), str(server.data / "journal" / "events"), segment_bytes=0)
-        events = [event for event in log.proven() if not event.more]
+        events = [event for event in log.verified_events() if not event.more]
         log.abandon()
         yield History(
             server.data,
@@ -98,8 +98,8 @@ def copied(history: History, tmp_path: Path) -> Path:
     return copy
 
 
-def opened(path: Path) -> SealedTarget:
-    return SealedTarget(DirectoryTarget(path))
+def opened(path: Path) -> EncryptingTarget:
+    return EncryptingTarget(DirectoryTarget(path))
 
 
 def silent(what: str, done: int, total: int) -> None:
@@ -107,7 +107,7 @@ def silent(what: str, done: int, total: int) -> None:
 
 
 def restored(
-    target: SealedTarget | Path, directory: Path, point: RestorePoint = ALL, *, is_recent: bool = False
+    target: EncryptingTarget | Path, directory: Path, point: RestorePoint = ALL, *, is_recent: bool = False
 ) -> Restored:
     """Restore into `directory`, and verify the restored tables against a replay of the restored journal."""
     target = opened(target) if isinstance(target, Path) else target
@@ -238,15 +238,15 @@ def test_restore_needs_an_empty_directory_and_an_incomplete_one_does_not_start(
 def test_encrypted_with_the_operators_key(history: History, tmp_path: Path) -> None:
     recipients = [make_key(tmp_path / "right")]
     make_key(tmp_path / "wrong")
-    plain, sealed = opened(history.backup), SealedTarget(DirectoryTarget(tmp_path / "sealed"), recipients)
+    plain, sealed = opened(history.backup), EncryptingTarget(DirectoryTarget(tmp_path / "sealed"), recipients)
     for item in plain.items(""):
         sealed.put(item.name if item.name == MARK else f"{item.name}.age", [plain.read(item.name)])
     for key, message in ((None, "its secret key is needed"), ("wrong", "cannot decrypt .*[.]age")):
         identities = read_identities(tmp_path / key if key else None)
         with pytest.raises(BackupError, match=message):
-            restored(SealedTarget(DirectoryTarget(tmp_path / "sealed"), (), identities), tmp_path / "data")
+            restored(EncryptingTarget(DirectoryTarget(tmp_path / "sealed"), (), identities), tmp_path / "data")
     identities = read_identities(tmp_path / "right")
-    found = restored(SealedTarget(DirectoryTarget(tmp_path / "sealed"), (), identities), tmp_path / "data")
+    found = restored(EncryptingTarget(DirectoryTarget(tmp_path / "sealed"), (), identities), tmp_path / "data")
     assert found.hash == history.hashes[found.position]
 
 
@@ -268,7 +268,7 @@ def test_an_encrypted_target_accepts_no_plaintext(tmp_path: Path) -> None:
         connection.execute("INSERT INTO t VALUES ('second secret')")
         assert run_boreal("backup", target, "--data", server.data, "--base").returncode == 0
         with pytest.raises(BackupError, match=f"is encrypted to {key}"):
-            BackupWriter(SealedTarget(DirectoryTarget(target), [make_key(tmp_path / "other")]), server.data)
+            BackupWriter(EncryptingTarget(DirectoryTarget(target), [make_key(tmp_path / "other")]), server.data)
     files = [path for path in target.rglob("*") if path.is_file()]
     assert [path.name for path in files if path.suffix != ".age" or b"secret" in path.read_bytes()] == [MARK]
     assert run_boreal("restore", target, "--data", tmp_path / "restored", "--key", tmp_path / "key").returncode == 0
@@ -280,7 +280,7 @@ def test_an_encrypted_target_accepts_no_plaintext(tmp_path: Path) -> None:
 
 def test_targets_from_before_recipients_were_recorded(history: History, copied: Path, tmp_path: Path) -> None:
     key, target = make_key(tmp_path / "key"), new_target(history, tmp_path / "sealed")
-    BackupWriter(SealedTarget(DirectoryTarget(target), [key]), history.data).advance()
+    BackupWriter(EncryptingTarget(DirectoryTarget(target), [key]), history.data).advance()
     mark = json.loads((target / MARK).read_text())
     (target / MARK).write_text(json.dumps({"format": 1, "database": mark["database"]}))
     with pytest.raises(BackupError, match="give them once with --encrypt-to"):
@@ -292,7 +292,7 @@ def test_targets_from_before_recipients_were_recorded(history: History, copied: 
 def test_a_running_backup_notices_that_the_target_is_encrypted_now(history: History, tmp_path: Path) -> None:
     target = new_target(history, tmp_path / "sealed")
     earlier = BackupWriter(opened(target), history.data)
-    BackupWriter(SealedTarget(DirectoryTarget(target), [make_key(tmp_path / "key")]), history.data)
+    BackupWriter(EncryptingTarget(DirectoryTarget(target), [make_key(tmp_path / "key")]), history.data)
     assert earlier.advance()
     assert {path.suffix for path in (target / EVENTS).iterdir()} == {".age"}
 
@@ -317,8 +317,8 @@ def test_no_plaintext_is_in_a_temporary_file(history: History, tmp_path: Path, m
             super().put(name, file)
 
     target = Searching(new_target(history, tmp_path / "sealed"))
-    BackupWriter(SealedTarget(target, [make_key(tmp_path / "key")]), history.data).advance()
-    verify(SealedTarget(target, (), read_identities(tmp_path / "key")), search)
+    BackupWriter(EncryptingTarget(target, [make_key(tmp_path / "key")]), history.data).advance()
+    verify(EncryptingTarget(target, (), read_identities(tmp_path / "key")), search)
     assert len(searched) >= 3
 
 
@@ -327,10 +327,10 @@ def test_a_damaged_encrypted_object_is_refused(
     history: History, tmp_path: Path, damage: Callable[[Path], None]
 ) -> None:
     target = DirectoryTarget(new_target(history, tmp_path / "sealed"))
-    BackupWriter(SealedTarget(target, [make_key(tmp_path / "key")]), history.data).advance()
+    BackupWriter(EncryptingTarget(target, [make_key(tmp_path / "key")]), history.data).advance()
     damage(next((tmp_path / "sealed" / EVENTS).iterdir()))
     with pytest.raises(BackupError, match="cannot decrypt .*[.]age"):
-        verify(SealedTarget(target, (), read_identities(tmp_path / "key")), silent)
+        verify(EncryptingTarget(target, (), read_identities(tmp_path / "key")), silent)
 
 
 def test_an_error_while_encrypting_stores_nothing(tmp_path: Path) -> None:
@@ -338,7 +338,7 @@ def test_an_error_while_encrypting_stores_nothing(tmp_path: Path) -> None:
         yield b"x" * 100_000
         raise CorruptData("the journal is damaged")
 
-    target = SealedTarget(DirectoryTarget(tmp_path / "sealed"), [make_key(tmp_path / "key")])
+    target = EncryptingTarget(DirectoryTarget(tmp_path / "sealed"), [make_key(tmp_path / "key")])
     with pytest.raises(CorruptData):
         target.put("events/piece.age", chunks())
     assert target.items("") == []
@@ -351,7 +351,7 @@ def test_following_a_growing_journal_reads_little(history: History, tmp_path: Pa
     source.abandon()
     log = EventLog(SystemDisk(), str(tmp_path / "journal" / "events"))
     reader = JournalReader(tmp_path)
-    place = reader.place_before(1)
+    place = reader.boundary_before(1)
     log.append_record("", records[0].kind, 1, records.pop(0).payload)
     tracemalloc.start()
     try:
@@ -398,7 +398,7 @@ class Ending(DirectoryTarget):
 def small_pieces(monkeypatch: pytest.MonkeyPatch) -> None:
     """Limit each backup segment to two events, as if the journal were growing during the backup."""
 
-    def write_small(reader: JournalReader, begin: Place, through: int | None = None) -> Written:
+    def write_small(reader: JournalReader, begin: RecordBoundary, through: int | None = None) -> Written:
         return next_segment(reader, begin, through or begin.position + 2)
 
     monkeypatch.setattr(create, "next_segment", write_small)
@@ -413,7 +413,7 @@ def test_backup_interrupted_at_any_step_is_usable(history: History, tmp_path: Pa
     last = ended = 0
     for attempt in range(200):
         try:
-            taker = BackupWriter(SealedTarget(Ending(backup, attempt % 4 + 1)), history.data)
+            taker = BackupWriter(EncryptingTarget(Ending(backup, attempt % 4 + 1)), history.data)
             while taker.advance():
                 pass
             break

@@ -22,7 +22,7 @@ from psycopg import pq
 
 from deploy import config
 from deploy.backup.create import BackupWriter
-from deploy.backup.encryption import SealedTarget
+from deploy.backup.encryption import EncryptingTarget
 from deploy.backup.planning import RestorePoint
 from deploy.backup.prune import read_backup, spans
 from deploy.backup.restore import restore
@@ -40,7 +40,7 @@ Connection = psycopg.Connection[Any]
 class Original(NamedTuple):
     """The backup, the position of the branch point, the cursor after each row, and the webhook's receiver."""
 
-    target: SealedTarget
+    target: EncryptingTarget
     position: int
     cursors: dict[int, str]
     receiver: Receiver
@@ -77,15 +77,15 @@ def insert(connection: Connection, numbers: range) -> None:
         connection.execute("INSERT INTO t VALUES (%s)", [number])
 
 
-def restored(target: SealedTarget, directory: Path, position: int) -> Server:
+def restored(target: EncryptingTarget, directory: Path, position: int) -> Server:
     server = Server(directory)
     settings = config.Config(data_directory=str(server.data))
     restore(target, settings, RestorePoint(position=position), is_recent=False, progress=lambda *_: None)
     return server
 
 
-def back_up(server: Server, path: Path) -> SealedTarget:
-    target = SealedTarget(DirectoryTarget(path))
+def back_up(server: Server, path: Path) -> EncryptingTarget:
+    target = EncryptingTarget(DirectoryTarget(path))
     BackupWriter(target, server.data).advance_to_now()
     return target
 
@@ -138,7 +138,7 @@ def test_http_positions(original: Original, copy: Server) -> None:
 
 def test_a_stopped_copy_does_not_continue_the_backup_of_its_original(original: Original, tmp_path: Path) -> None:
     """The copy is restored to the backup's end, so its events follow those of the target without a gap."""
-    target = SealedTarget(DirectoryTarget(shutil.copytree(str(original.target), tmp_path / "backup")))
+    target = EncryptingTarget(DirectoryTarget(shutil.copytree(str(original.target), tmp_path / "backup")))
     last = spans(read_backup(target))[-1].last
     with restored(target, tmp_path / "copy", last) as server, server.connect() as connection:
         insert(connection, range(101, 102))

@@ -26,12 +26,12 @@ from hypothesis import strategies as st
 
 from deploy.config import Config
 from deploy.data import retention
-from deploy.data.retention import Limits, Need, choose
+from deploy.data.retention import Limits, RetentionHold, choose
 from deploy.data.verify import verify_directory
 from deploy.data.view_consumer import mark_damaged
 from deploy.monitoring.status import NodeStatus, fetch_status
 from deploy.node.server import Node
-from journal.log.event_segments import Beginning
+from journal.log.event_segments import RetentionPoint
 
 ROWS = 40
 
@@ -53,9 +53,9 @@ def test_choose_matches_its_specification(
     places, lsn = [], begin
     for number, size in enumerate(sizes, 1):
         lsn += size
-        places.append(Beginning(number, 10 * number, lsn))
+        places.append(RetentionPoint(number, 10 * number, lsn))
     end = lsn + 300
-    needs = [Need(f"{lsn} {commit_ts}", lsn, commit_ts) for lsn, commit_ts in needed]
+    needs = [RetentionHold(f"{lsn} {commit_ts}", lsn, commit_ts) for lsn, commit_ts in needed]
     chosen, held_by = choose(Limits(age_us, bytes_max), now_us, begin, end, places, needs)
 
     def unwanted(number: int) -> bool:

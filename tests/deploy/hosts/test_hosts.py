@@ -15,7 +15,7 @@ import pytest
 from deploy.certificates import make_authority, make_token_key
 from deploy.config import ConfigError
 from deploy.hosts import credentials, package, plan
-from deploy.hosts.checks import Facts, judge
+from deploy.hosts.checks import Facts, check_host
 from deploy.hosts.inventory import (
     ACCESS_FILES,
     BACKUP_FILE,
@@ -119,7 +119,7 @@ def test_wrong_inventory(file: Path, before: str, after: str, message: str) -> N
 
 
 def test_a_good_host(shop: Inventory) -> None:
-    assert judge(shop.node("n1"), BARE, PACKAGE, 0.0) == []
+    assert check_host(shop.node("n1"), BARE, PACKAGE, 0.0) == []
 
 
 @pytest.mark.parametrize(
@@ -147,7 +147,7 @@ def test_a_good_host(shop: Inventory) -> None:
 def test_host_checks_report_each_problem(
     shop: Inventory, change: dict[str, object], ahead_seconds: float, stops: bool, words: str
 ) -> None:
-    (finding,) = judge(shop.node("n1"), msgspec.structs.replace(BARE, **change), PACKAGE, ahead_seconds)
+    (finding,) = check_host(shop.node("n1"), msgspec.structs.replace(BARE, **change), PACKAGE, ahead_seconds)
     assert finding.stops == stops
     assert words in finding.text
 
@@ -226,7 +226,7 @@ def test_the_first_deployment_starts_gateways_after_the_members(file: Path, monk
     rollout = Rollout(nodes, file.parent, lambda: file, print)
     rollout.facts = dict.fromkeys(nodes.remotes, BARE)
     files = {name: nodes.inventory.files(name, file.parent) for name in nodes.remotes}
-    rollout.carry_out([plan.make(name, BARE, PACKAGE.name, texts, {}) for name, texts in files.items()])
+    rollout.apply_plans([plan.make(name, BARE, PACKAGE.name, texts, {}) for name, texts in files.items()])
     first_add = next(index for index, (_, script) in enumerate(scripts) if "member add g1" in script)
     assert {name for name, _ in scripts[:first_add]} == {"n1", "n2", "n3", "n4"}
     assert {name for name, script in scripts if "--now boreal.socket" in script} == {"g1", "g2"}
@@ -290,10 +290,10 @@ def test_certificates(file: Path) -> None:
     assert credentials.authority(kept, "members") == members
     files = credentials.make(members, "n1", "10.0.1.1")
     issuer = files["ca.pem"]
-    assert credentials.is_good(files["node.pem"], issuer, "n1", "10.0.1.1")
-    assert not credentials.is_good("", issuer, "n1", "10.0.1.1")
-    assert not credentials.is_good(files["node.pem"], issuer, "n1", "10.0.1.2")
-    assert not credentials.is_good(files["node.pem"], (clients / "ca.pem").read_text(), "n1", "10.0.1.1")
+    assert credentials.is_certificate_current(files["node.pem"], issuer, "n1", "10.0.1.1")
+    assert not credentials.is_certificate_current("", issuer, "n1", "10.0.1.1")
+    assert not credentials.is_certificate_current(files["node.pem"], issuer, "n1", "10.0.1.2")
+    assert not credentials.is_certificate_current(files["node.pem"], (clients / "ca.pem").read_text(), "n1", "10.0.1.1")
     assert not list(kept.rglob("*node*"))  # node keys are not kept on the operator's machine
 
 

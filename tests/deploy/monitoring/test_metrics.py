@@ -25,7 +25,7 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from deploy.backup.status_file import FILE, read_record, write_record
 from deploy.config import Config, MemberSetting
-from deploy.monitoring.loop_lag import LoopWaiting
+from deploy.monitoring.loop_lag import LoopLagMonitor
 from deploy.monitoring.metrics import METRICS, NodeMetrics
 from deploy.monitoring.status import fetch_status
 from deploy.node.server import Node
@@ -116,8 +116,8 @@ def test_latencies_are_measured(node: Node) -> None:
 
 
 def test_loop_lag_is_sampled_at_the_same_rate_during_a_stall() -> None:
-    async def keep() -> LoopWaiting:
-        waiting = LoopWaiting()
+    async def keep() -> LoopLagMonitor:
+        waiting = LoopLagMonitor()
         waiting.start()
         asyncio.get_running_loop().call_soon(time.sleep, 1.3)
         await asyncio.sleep(0.01)
@@ -170,7 +170,7 @@ def test_a_witness_shows_members_and_no_clients() -> None:
             driver=SimpleNamespace(disk_seconds=0.001, synchronizations=Histogram()),
             reads=SimpleNamespace(clock_watch=SimpleNamespace(distrusted=False), lag=Histogram()),
         ),
-        loop_waiting=LoopWaiting(),
+        loop_waiting=LoopLagMonitor(),
     )
     registry = CollectorRegistry()
     registry.register(NodeMetrics(witness))

@@ -17,7 +17,7 @@ import psycopg
 import pytest
 
 from deploy.certificates import make_authority, make_node
-from frontend.wire.auth.admission import Access, Admission, NoRoles, user_of
+from frontend.wire.auth.admission import AuthConfig, Authenticator, NoRoles, user_of
 from frontend.wire.auth.hba import NameMapping, parse_mappings
 from tests.server import Server
 from tests.soak import soak
@@ -96,8 +96,8 @@ def test_peer_authentication_maps_os_users_to_roles() -> None:
         mappings = [
             each for each in parse_mappings(f"m {other_user.pw_name} postgres") if isinstance(each, NameMapping)
         ]
-        access = Access.of(rule)._replace(mappings=mappings)
-        admission = Admission(access, Superuser() if is_superuser else NoRoles())
+        access = AuthConfig.of(rule)._replace(mappings=mappings)
+        admission = Authenticator(access, Superuser() if is_superuser else NoRoles())
         return admission.is_peer(access.rules[0], user_id, role)
 
     assert comes_in(0, "postgres", is_superuser=True)

@@ -17,8 +17,8 @@ from pathlib import Path
 import pytest
 
 from frontend.errors import SqlError
-from frontend.gateway.advisory_locks import LockKey, Ticket
-from frontend.gateway.cluster_locks import CUT_OFF_SECONDS, GONE_SECONDS, JournalledLocks
+from frontend.gateway.advisory_locks import LockKey, AdvisoryLockRequest
+from frontend.gateway.cluster_locks import CUT_OFF_SECONDS, GONE_SECONDS, ClusterAdvisoryLocks
 from journal.adjudication.adjudicator import Adjudicator
 from journal.event import Event, Outcome, Proposal, Verdict
 from storage.view import StorageView
@@ -43,10 +43,10 @@ class Cluster:
         self.views = {node: StorageView(path / str(node)) for node in (1, 2)}
         self.locks = {node: self.start(node) for node in self.views}
 
-    def start(self, node: int) -> JournalledLocks:
+    def start(self, node: int) -> ClusterAdvisoryLocks:
         """Return the lock manager of a newly started process on `node`."""
         self.views[node].observers = ()
-        return JournalledLocks(
+        return ClusterAdvisoryLocks(
             node, lambda: next(self.numbers), self.views[node], JournalLink(self, node), lambda: self.now
         )
 
@@ -111,7 +111,7 @@ class Session:
 
     def __init__(self, cluster: Cluster, node: int, *, is_shared: bool = False) -> None:
         self.locks = cluster.locks[node]
-        self.ticket: Ticket = self.locks.ticket(KEY, node << 20 | next(cluster.numbers), is_shared=is_shared)
+        self.ticket: AdvisoryLockRequest = self.locks.ticket(KEY, node << 20 | next(cluster.numbers), is_shared=is_shared)
         self.is_lost = False
         self.ticket.on_lost = partial(setattr, self, "is_lost", True)
         self.results: list[SqlError | Verdict] = []

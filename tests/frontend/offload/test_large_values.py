@@ -29,11 +29,11 @@ functions.load()
 
 @pytest.fixture
 def serving_loop() -> Iterator[None]:
-    large_values.guard_loop()
+    large_values.enable_size_checks()
     try:
         yield
     finally:
-        large_values.release_loop()
+        large_values.disable_size_checks()
 
 
 @pytest.mark.usefixtures("serving_loop")
@@ -94,12 +94,12 @@ def test_result_size_is_checked_in_advance(signature: str, arguments: tuple[Argu
     returns = "_int4" if "array" in signature else None
     made = ours(signature, arguments, returns)
     assert isinstance(made, str)
-    large_values.guard_loop()
+    large_values.enable_size_checks()
     try:
         with pytest.raises(large_values.ValueTooLarge):
             ours(signature, arguments, returns)
     finally:
-        large_values.release_loop()
+        large_values.disable_size_checks()
 
 
 @pytest.mark.usefixtures("serving_loop")

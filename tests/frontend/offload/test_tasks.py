@@ -284,12 +284,12 @@ def test_copy_input(bench: Bench) -> None:
 
     bench.runner.start(steps())
     assert bench.connection.told == []
-    bench.runner.proceed()
-    bench.runner.proceed()
+    bench.runner.resume_after_copy_data()
+    bench.runner.resume_after_copy_data()
     assert (done, bench.connection.told) == ([0, 1], ["suspend"])
     bench.runner.wake()
     assert bench.connection.told == ["suspend", "resume"]
-    bench.runner.proceed()
+    bench.runner.resume_after_copy_data()
     assert done == [0, 1, 2]
     assert not bench.runner.running
 

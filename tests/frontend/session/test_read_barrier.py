@@ -21,7 +21,7 @@ from frontend.wire.codec.limits import WireLimits
 from frontend.wire.codec.messages import message
 from frontend.wire.connection import PostgresConnection
 from frontend.wire.session_contract import Startup
-from frontend.wire.write_batching import LoopTurn
+from frontend.wire.write_batching import WriteBatcher
 from tests.frontend.wire.test_reads import Barriers, Transport
 
 SYNC = message(b"S", b"")
@@ -48,7 +48,7 @@ class Client:
             WireLimits(),
             None,
             lambda _: None,
-            LoopTurn(asyncio.get_running_loop()),
+            WriteBatcher(asyncio.get_running_loop()),
         )
         self.connection.start(partial(open_session, node.gateway), b"")
         session = self.connection.session

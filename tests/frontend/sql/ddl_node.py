@@ -79,7 +79,7 @@ class Node:
         else:
             self.view = StorageView(path)
         self.adjudicator = Adjudicator()
-        self.predict_conflict = self.adjudicator.foresee
+        self.predict_conflict = self.adjudicator.predict_conflict
         self.identifiers = IdentifierAllocator(0)
         self._ids = itertools.count(1 << 20)
         self.sequences = SequenceAllocator(self)
@@ -166,7 +166,7 @@ class TestSession:
     def has_several(self) -> bool:
         return self.in_block
 
-    def waits_for_commit(self, table: int) -> bool:
+    def has_deferred_checks(self, table: int) -> bool:
         return False
 
     def run_query(self, query: ast.Statement, *, stored: bool = False) -> QueryRun:

@@ -26,7 +26,7 @@ from frontend.sql.planner.statistics import Statistics
 from frontend.sql.system_catalog import registry
 from frontend.transaction.transaction import Transaction
 from frontend.types import oids
-from frontend.types.pg_type import type_facts
+from frontend.types.pg_type import pg_type_rows
 from frontend.types.registry import type_by_oid
 from journal.event import NO_PROVENANCE, Event
 from storage.catalog.objects import Catalog
@@ -155,7 +155,7 @@ class Engine:
                 if isinstance(batch, list):
                     rows.extend(batch)
             outputs = [
-                type_by_oid(column.type if column.type in type_facts() else oids.RECORD).output
+                type_by_oid(column.type if column.type in pg_type_rows() else oids.RECORD).output
                 for column in plan.columns
             ]
             texts = [

@@ -151,7 +151,7 @@ def sides(oracle: Oracle, tmp_path_factory: pytest.TempPathFactory) -> Iterator[
                 values = ", ".join([f"({', '.join(map(literal, row))})" for row in rows[start : start + INSERTED_ROWS]])
                 engine.run(f"INSERT INTO {table} VALUES {values}")
         tables = [item for item in engine.catalog.objects.values() if isinstance(item, Table)]
-        due = [table for table in tables if engine.statistics.is_due(table)]
+        due = [table for table in tables if engine.statistics.needs_auto_analyze(table)]
         for _ in AutoAnalyze(engine.view, engine.statistics, lambda step: None).analyze(due):
             pass
         yield Sides(connection, engine)

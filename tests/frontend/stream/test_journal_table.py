@@ -23,7 +23,7 @@ from psycopg import errors
 from frontend.access.privileges import Principal
 from frontend.evaluation.context import Context
 from frontend.evaluation.system_information import JournalColumn, JournalRange
-from frontend.stream.journal_table import History
+from frontend.stream.journal_table import JournalScan
 from journal.log.lookup import some_records
 from storage.catalog.objects import BOOTSTRAP_ROLE_OID, Catalog
 from tests.frontend.stream.test_decoder import Journal
@@ -294,7 +294,7 @@ def _changes_after_garbage_collection(directory: Path, changes: str) -> list[tup
         assert journal.view.horizon > 0
         everything = (0, 2**64)
         wanted = JournalRange(everything, everything, everything, None, frozenset({"customers"}))
-        history = History(
+        history = JournalScan(
             journal.view,
             lambda position, place: some_records(journal.log, position, place),
             cast(Context, _Superuser(journal.view.catalogs.first)),

@@ -17,7 +17,7 @@ import msgspec
 import psycopg
 import pytest
 
-from frontend.stream.retention import Needed, SlotRetention
+from frontend.stream.retention import OldestNeededEvent, SlotRetention
 from frontend.stream.slots import Done, Slot, Slots
 from journal.event import Outcome, Verdict
 from journal.log.event_log import EventLog
@@ -42,10 +42,10 @@ class SomeSlots:
         done(Verdict(Outcome.COMMITTED))
 
 
-def located(log: EventLog) -> list[Needed]:
+def located(log: EventLog) -> list[OldestNeededEvent]:
     """Return the start LSN and the commit timestamp of each event."""
     found = [each for events, _ in log.located(1) for each in events]
-    return [Needed(each.lsn, each.event.commit_ts) for each in found]
+    return [OldestNeededEvent(each.lsn, each.event.commit_ts) for each in found]
 
 
 def retention(log: EventLog, slots: SomeSlots, bytes_max: int, retention_us: int = HOUR_US) -> SlotRetention:

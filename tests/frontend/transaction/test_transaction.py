@@ -23,7 +23,7 @@ from hypothesis import strategies as st
 from rocksdict import Options, Rdict, RdictIter
 
 from frontend.errors import SqlError
-from frontend.session.state.lock_release import Release
+from frontend.session.state.lock_release import IncrementalRelease
 from frontend.transaction.transaction import (
     DELETE,
     EXCLUSIVE,
@@ -353,7 +353,7 @@ def test_a_large_write_buffer_is_freed_incrementally(store: VersionedStore) -> N
             transaction.put_new({b"%05d" % number: (b"value", INSERT) for number in range(25_000)})
             writes = transaction.writes
             holder[:] = [transaction] * len(holder)
-            Release(transaction)
+            IncrementalRelease(transaction)
             del transaction
             seen: list[int] = []
             while len(seen) < 5 or (writes and not holder):

@@ -8,7 +8,7 @@ import psycopg
 import pytest
 
 from frontend.errors import SqlError
-from frontend.types.pg_type import type_facts
+from frontend.types.pg_type import pg_type_rows
 from frontend.types.registry import format_type, type_by_name
 from tests.oracle import Oracle
 
@@ -49,7 +49,7 @@ def test_format_type_matches_postgresql(oracle: Oracle) -> None:
             "select oid, format_type(oid, null), format_type(oid, -1) from pg_type where typnamespace = "
             "'pg_catalog'::regnamespace"
         ).fetchall()
-    facts = type_facts()
+    facts = pg_type_rows()
     known = [row for row in rows if row[0] in facts and (facts[row[0]].element or row[0]) in facts]
     assert len(known) > 150
     assert [(oid, format_type(oid, None), format_type(oid, -1)) for oid, _, _ in known] == known

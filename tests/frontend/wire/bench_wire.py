@@ -24,7 +24,7 @@ from frontend.wire.codec.limits import WireLimits
 from frontend.wire.connection import PostgresConnection
 from frontend.wire.listener import Listener
 from frontend.wire.session_contract import Startup
-from frontend.wire.write_batching import LoopTurn
+from frontend.wire.write_batching import WriteBatcher
 from tests.frontend.wire.trivial_session import TrivialSession
 
 QUERY = messages.message(b"Q", b"select 1\0")
@@ -68,7 +68,7 @@ async def in_process() -> None:
         WireLimits(),
         None,
         lambda _: None,
-        LoopTurn(asyncio.get_running_loop()),
+        WriteBatcher(asyncio.get_running_loop()),
     )
     connection.start(TrivialSession, b"")
     connection.data_received(messages.message(b"P", b"s\0select $1\0\0\0") + messages.message(b"S", b""))

@@ -20,7 +20,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from frontend.wire.auth.admission import LOOPBACK_TRUST, Access, Admission, NoRoles
+from frontend.wire.auth.admission import LOOPBACK_TRUST, AuthConfig, Authenticator, NoRoles
 from frontend.wire.codec import messages
 from frontend.wire.listener import Listener
 from tests.frontend.wire.trivial_session import TrivialSession
@@ -98,9 +98,9 @@ def admission(
     rules: str = LOOPBACK_TRUST,
     verifier: Callable[[str], str | None] = lambda role: None,
     superusers: Collection[str] = (),
-) -> Admission:
+) -> Authenticator:
     """Build an Admission from `rules` in pg_hba.conf syntax."""
-    return Admission(Access.of(rules), TestedRoles(verifier, superusers))
+    return Authenticator(AuthConfig.of(rules), TestedRoles(verifier, superusers))
 
 
 class RawClient:

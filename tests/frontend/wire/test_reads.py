@@ -20,7 +20,7 @@ from frontend.wire.codec.limits import WireLimits
 from frontend.wire.codec.messages import message
 from frontend.wire.connection import PostgresConnection
 from frontend.wire.session_contract import Startup
-from frontend.wire.write_batching import LoopTurn
+from frontend.wire.write_batching import WriteBatcher
 from tests.frontend.wire.trivial_session import TrivialSession
 
 QUERY = message(b"Q", b"select 1\0")
@@ -110,7 +110,7 @@ class Connected:
             limits or WireLimits(),
             None,
             lambda _: None,
-            LoopTurn(asyncio.get_running_loop()),
+            WriteBatcher(asyncio.get_running_loop()),
         )
 
         def make(connection: Any) -> TrivialSession:

@@ -13,7 +13,7 @@ from collections.abc import Callable
 from time import perf_counter
 from typing import cast
 
-from frontend.wire.write_batching import BACKOFF_ITERATIONS, EMPTY_POLLS_MAX, REPLIES_MAX, LoopTurn
+from frontend.wire.write_batching import BACKOFF_ITERATIONS, EMPTY_POLLS_MAX, REPLIES_MAX, WriteBatcher
 
 
 class Connection:
@@ -28,7 +28,7 @@ class Connection:
 def test_replies_go_out_together_and_in_order() -> None:
     async def work() -> None:
         log: list[int] = []
-        turn = LoopTurn(asyncio.get_running_loop())
+        turn = WriteBatcher(asyncio.get_running_loop())
         for number in range(REPLIES_MAX - 1):
             turn.touch()
             turn.add(Connection(number, log))
@@ -48,7 +48,7 @@ def test_replies_go_out_together_and_in_order() -> None:
 def test_sole_active_connection_may_write_immediately() -> None:
     async def work() -> None:
         log: list[int] = []
-        turn = LoopTurn(asyncio.get_running_loop())
+        turn = WriteBatcher(asyncio.get_running_loop())
         one, other = Connection(1, log), Connection(2, log)
         for _ in range(20):
             assert turn.only is None or len(log) > 4
@@ -95,7 +95,7 @@ class Loop:
 def test_polls_for_the_configured_time() -> None:
     def turns(poll_seconds: float) -> float:
         loop = Loop()
-        turn = LoopTurn(cast(asyncio.AbstractEventLoop, loop), poll_seconds)
+        turn = WriteBatcher(cast(asyncio.AbstractEventLoop, loop), poll_seconds)
         turn.touch()
         began = perf_counter()
         while loop.ready:
@@ -109,7 +109,7 @@ def test_polls_for_the_configured_time() -> None:
 def test_polling_backs_off_when_no_messages_arrive() -> None:
     """If a client is slower than the polling window, the loop stops polling after a few misses and retries later."""
     loop = Loop()
-    turn = LoopTurn(cast(asyncio.AbstractEventLoop, loop), 0.0001)
+    turn = WriteBatcher(cast(asyncio.AbstractEventLoop, loop), 0.0001)
     polled = []
     for _ in range(EMPTY_POLLS_MAX + BACKOFF_ITERATIONS + 1):
         turn.touch()
@@ -123,7 +123,7 @@ def test_polling_backs_off_when_no_messages_arrive() -> None:
 
 def test_polling_continues_while_messages_arrive() -> None:
     loop = Loop()
-    turn = LoopTurn(cast(asyncio.AbstractEventLoop, loop), 60.0)
+    turn = WriteBatcher(cast(asyncio.AbstractEventLoop, loop), 60.0)
     turn.touch()
     for _ in range(3 * EMPTY_POLLS_MAX):
         loop.ready.popleft()()

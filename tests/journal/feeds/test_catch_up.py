@@ -32,7 +32,7 @@ from journal.errors import CorruptData, MemberRemoved, NodeFatal
 from journal.event import GENESIS_HASH, Event, Outcome, Proposal, Verdict
 from journal.feeds import catch_up
 from journal.feeds.base_transfer import BaseWanted
-from journal.feeds.catch_up import CatchUp, Mark, StillVoter, read_mark
+from journal.feeds.catch_up import CatchUp, CatchUpMarker, StillVoter, read_mark
 from journal.feeds.remote_feed import FeedClient, FeedCut, FeedHeader, FeedRefused, follow_remote
 from journal.log.event_log import EventLog
 from journal.log.raft_log import RaftLog
@@ -97,7 +97,7 @@ def test_a_member_behind_the_compacted_log_catches_up_from_a_feed(loss: Loss) ->
         assert list(again.events.verify())[-1] == last.position
         view = cluster.views[number]
         assert view.position == last.position
-        assert read_mark(cluster.disks[number], "/j") is Mark.NONE
+        assert read_mark(cluster.disks[number], "/j") is CatchUpMarker.NONE
         # The member adjudicates like the others: an old snapshot conflicts with a newer event.
         while not again.consensus.has_committed_in_term:
             if await transfer_to(cluster, again):
@@ -184,7 +184,7 @@ def test_joining_member_survives_a_crash_of_its_source_and_of_itself() -> None:
         assert served.count("node-0") < 4 < served.count("node-2")
         assert joining.frontier.position < 80
         await cluster.crash(3, Loss.SOME)
-        assert read_mark(cluster.disks[3], "/j") is Mark.JOINING
+        assert read_mark(cluster.disks[3], "/j") is CatchUpMarker.JOINING
         joining = await cluster.start(3, joining=True)
         await asyncio.wait_for(joining.applier.reached(80), 20)
         await cluster.start(1)

@@ -13,7 +13,7 @@ import pytest
 
 from journal.event import decode_event_head
 from journal.log import event_log, event_segments
-from journal.log.event_log import FIRST_LSN, EventLog, Located
+from journal.log.event_log import FIRST_LSN, EventLog, LocatedEvent
 from journal.log.event_records import EVENT_PREFIX_BYTES, bodies_of
 from journal.log.lookup import lsn_of, position_after, position_at_lsn
 from journal.runtime.simulated import SimulatedDisk
@@ -96,7 +96,7 @@ def test_truncated_event_does_not_affect_lsns() -> None:
 
 def test_append_callback_receives_events_with_their_lsns() -> None:
     log = opened(SimulatedDisk())
-    told: list[Located] = []
+    told: list[LocatedEvent] = []
     log.on_append = told.extend
     append(log, 1, 1, 2, 3)
     append(log, 2, 4)

@@ -164,8 +164,8 @@ def test_leadership_transfer_drops_the_lease_first_and_needs_no_election_timeout
     group = Group()
     group.run(3)
     leader, other = group.leader(), group.others()[0]
-    assert not leader.consensus.hand_over("outsider")
-    assert leader.consensus.hand_over(other.consensus._own_name)
+    assert not leader.consensus.transfer_leadership("outsider")
+    assert leader.consensus.transfer_leadership(other.consensus._own_name)
     assert not leader.consensus.has_lease
     assert leader.consensus.is_leader
     group.run(0.1)

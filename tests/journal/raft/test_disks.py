@@ -11,7 +11,7 @@ import asyncio
 import msgspec
 import pytest
 
-from journal.raft.disks import FRESH_SECONDS, Disks
+from journal.raft.disks import FRESH_SECONDS, FsyncLatencies
 from journal.raft.messages import ClockAnswer, decode_message, encode_message
 
 
@@ -41,7 +41,7 @@ def test_clock_answer_is_compatible_with_the_older_format() -> None:
 )
 def test_disk_is_slower_only_by_a_clear_margin(own_ms: float, other_ms: float | None, is_slower: bool) -> None:
     time = Time()
-    disks = Disks(time, "n1", lambda: own_ms / 1000)
+    disks = FsyncLatencies(time, "n1", lambda: own_ms / 1000)
     disks.record("n2", -1 if other_ms is None else int(other_ms * 1000))
     assert disks.is_slower("n1", than="n2") == is_slower
     assert not disks.is_slower("n2", than="n1")

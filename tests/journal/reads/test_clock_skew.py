@@ -17,7 +17,7 @@ from itertools import count
 import pytest
 
 from journal.raft.messages import ClockAnswer, ClockQuestion, SideMessage
-from journal.reads.clock_skew import FRESH_SECONDS, PROBE_SECONDS, RECOVERY_SECONDS, ClockWatch
+from journal.reads.clock_skew import FRESH_SECONDS, PROBE_SECONDS, RECOVERY_SECONDS, ClockSkewMonitor
 
 BOUND_US = 500
 EPOCH_US = 1_700_000_000_000_000
@@ -58,7 +58,7 @@ class Node:
         self.bound_us: int | None = BOUND_US
         self.reachable = True
         self._boot = 1000.0 * int(name[1:])
-        self.watch = ClockWatch(self, self, self._post, self._peers, lead_us=lead_us)
+        self.watch = ClockSkewMonitor(self, self, self._post, self._peers, lead_us=lead_us)
 
     def start(self) -> None:
         self.watch.on_timer()
@@ -106,7 +106,7 @@ def test_single_node_trusts_its_clock() -> None:
     world.run(0.1)
     watch = world.nodes["n1"].watch
     assert watch.trusted
-    assert watch.may_promise
+    assert watch.may_close_timestamps
     assert watch.may_read("", 0)
 
 
@@ -136,7 +136,7 @@ def test_stepped_clock_among_three_is_distrusted_immediately(skew_us: int, caplo
         assert world.trusting() == ["n1", "n3"]
         assert len(caplog.records) == 1
         assert f"offset of n1 is {-skew_us / 1000:+.1f} ms" in caplog.text
-        assert not wrong.watch.may_promise
+        assert not wrong.watch.may_close_timestamps
         assert not wrong.watch.may_read("n1", 0)
         assert not world.nodes["n1"].watch.may_read("n2", 0)  # n1 does not rely on closed timestamps from n2
         assert world.nodes["n1"].watch.may_read("n3", 0)
@@ -177,14 +177,14 @@ def test_clocks_without_an_error_bound_are_ignored() -> None:
     world.nodes["n3"].offset_us = 3_600_000_000
     world.run(2)
     assert world.trusting() == ["n1", "n2"]
-    assert world.nodes["n3"].watch.may_promise
+    assert world.nodes["n3"].watch.may_close_timestamps
     assert not world.nodes["n1"].watch.may_read("n3", 0)
     world.nodes["n2"].bound_us = None
     world.run(2)
     only = world.nodes["n1"].watch
     assert not only.trusted
     assert not only.distrusted
-    assert only.may_promise  # reads of past snapshots continue
+    assert only.may_close_timestamps  # reads of past snapshots continue
 
 
 def test_isolated_node_stops_trusting_its_clock() -> None:

@@ -51,7 +51,7 @@ def attempt(connection: psycopg.Connection[Any], queries: Sequence[str]) -> list
 def shared_functions() -> list[str]:
     """Return the signatures of the scalar functions that both Boreal and PostgreSQL 16 implement."""
     frontend.sql.functions.load()
-    later = {builtin_procs.signature_of(proc) for proc in builtin_procs.later_procs()}
+    later = {builtin_procs.signature_of(proc) for proc in builtin_procs.newer_procs()}
     qualified = {builtin_procs.signature_of(proc) for proc in builtin_procs.QUALIFIED_PROCS}
     in_extensions = {
         builtin_procs.signature_of(proc) for procs in builtin_procs.extension_procs().values() for proc in procs

@@ -23,7 +23,7 @@ from frontend.evaluation import large_values
 from frontend.sql import functions
 from frontend.sql.functions import ordered_aggregates
 from frontend.types import oids
-from frontend.types.pg_type import type_facts
+from frontend.types.pg_type import pg_type_rows
 from frontend.types.registry import TypeEntry, is_supported, type_by_oid
 from tests.frontend.sql.functions.comparison import CONTEXT, SessionDouble
 
@@ -295,16 +295,16 @@ class Faults(dict[str, str]):
 
 @pytest.fixture(autouse=True)
 def serving_loop() -> Iterator[None]:
-    large_values.guard_loop()
+    large_values.enable_size_checks()
     try:
         yield
     finally:
-        large_values.release_loop()
+        large_values.disable_size_checks()
 
 
 @pytest.fixture(scope="module")
 def types() -> list[TypeEntry]:
-    return [type_by_oid(oid) for oid in type_facts() if is_supported(oid)]
+    return [type_by_oid(oid) for oid in pg_type_rows() if is_supported(oid)]
 
 
 def _shown(value: object) -> str:

@@ -30,7 +30,7 @@ def test_procs_match_postgresql(oracle: Oracle) -> None:
                 " from pg_proc where pronamespace = 'pg_catalog'::regnamespace"
             )
         }
-    later = set(procs.later_procs())
+    later = set(procs.newer_procs())
     assert not facts.keys() & {proc.oid for proc in later}
     for proc in procs.all_procs():
         kind = proc.kind

@@ -83,7 +83,7 @@ def test_built_in_rows(both: Pair, relation: str) -> None:
     key = {"pg_aggregate": "aggfnoid", "pg_range": "rngtypid"}.get(relation, "oid")
     where = f"{key}::oid < 16384"
     if relation == "pg_proc":
-        later = ", ".join([str(proc.oid) for proc in procs.later_procs()])
+        later = ", ".join([str(proc.oid) for proc in procs.newer_procs()])
         where = f"pronamespace = 11 and proname not like 'plpgsql%' and oid not in ({later})"
     sql = f"select {BUILT_IN[relation]} from {relation} where {where} order by {key}::oid"
     actual, expected = both.session.execute(sql), rows(both.connection, sql)

@@ -14,7 +14,7 @@ import pytest
 
 from frontend.errors import SqlError
 from frontend.session.system.hba_views import mapping_rows, rule_rows
-from frontend.wire.auth.admission import Access, Admission, NoRoles
+from frontend.wire.auth.admission import AuthConfig, Authenticator, NoRoles
 from frontend.wire.auth.hba import AccessRule, Caller, FaultyLine, parse_mappings, parse_rules
 from tests.oracle import Oracle
 
@@ -167,7 +167,7 @@ class Team(NoRoles):
     ],
 )
 def test_first_matching_rule_applies(caller: Caller, line: int) -> None:
-    admission = Admission(Access.of(ORDERED), Team(), tls_required=False)
+    admission = Authenticator(AuthConfig.of(ORDERED), Team(), tls_required=False)
     if line:
         assert admission.rule_for(caller).line == line
     else:
@@ -189,10 +189,10 @@ def test_first_matching_rule_applies(caller: Caller, line: int) -> None:
     ],
 )
 def test_remote_connections_require_tls(address: str | None, is_encrypted: bool, comes_in: bool) -> None:
-    rules = Access.of("local all all trust\nhost all all all trust")
+    rules = AuthConfig.of("local all all trust\nhost all all all trust")
     caller = Caller("anna", "x", address, is_encrypted)
-    assert Admission(rules, tls_required=False).rule_for(caller)
-    admission = Admission(rules)
+    assert Authenticator(rules, tls_required=False).rule_for(caller)
+    admission = Authenticator(rules)
     if comes_in:
         assert admission.rule_for(caller)
     else:
@@ -204,7 +204,7 @@ def test_remote_connections_require_tls(address: str | None, is_encrypted: bool,
 def test_maps() -> None:
     text = "m anna postgres\nm /^(.*)@example\\.com$ \\1\nm /^carl$ +team\nn anna all"
     mappings = [each for each in parse_mappings(text) if not isinstance(each, FaultyLine)]
-    admission = Admission(Access.of("local all all peer map=m")._replace(mappings=mappings), Team())
+    admission = Authenticator(AuthConfig.of("local all all peer map=m")._replace(mappings=mappings), Team())
     rule = admission.access.rules[0]
     assert isinstance(rule, AccessRule)
     for name, user, is_mapped in (
