@@ -138,7 +138,7 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
         optimizations_off: Names of the optimizations to disable on this node, or `all` (see optimizations.md). For
             diagnosis and testing. Results do not change, but statements may become much slower.
         check_plans: Debug mode that raises an internal error if a plan has lost an outer reference, duplicated a
-            volatile call or moved a condition past a security barrier. It slows down planning.
+            volatile call, moved a condition past a security barrier, or writes with an outdated schema. It is slower.
         busy_poll_us: How long the node polls for a client's next message before it sleeps. 0 disables busy polling.
         journal_segment_bytes: Size of a Raft log file. The Raft log is compacted when it exceeds two files, and event
             log files are twice this size. The first file of each log has 1 MiB, and each further one doubles until it

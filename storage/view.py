@@ -11,8 +11,7 @@ never repaired: opening a damaged or foreign directory raises CorruptData, and t
 **Write batching.** Several events are written to RocksDB together, because a batch of one row costs almost as much as a
 batch of ten. Buffered events are written soon after they exceed `_WAITING_WRITES` writes, or when a reader needs more
 than the recent versions held in memory (`storage.cache.recent_writes`). `StorageView.written_database` writes them
-before it returns
-the handle.
+before it returns the handle.
 
 A large event arrives in parts. Its rows are written part by part under its commit timestamp, which is above the
 frontier and therefore invisible, and the frontier advances with the last part. If its rows were staged before it
@@ -46,7 +45,7 @@ from rocksdict import BlockBasedOptions, Cache, DBCompressionType, Options, Rdic
 
 from journal.errors import CorruptData
 from journal.event import Event, Write
-from journal.value_chunks import Joiner
+from journal.value_chunks import ChunkAssembler
 from storage.cache.column_pages import ReadAhead
 from storage.catalog.databases import Catalogs, CurrentCatalog, first_catalogs
 from storage.catalog.history import CatalogHistory
@@ -197,7 +196,7 @@ class StorageView:
         self._waiting_records: list[tuple[bytes, bytes]] = []  # bookkeeping records for those events
         self._events_since_flush = 0
         self._archived_since_flush = 0
-        self._joiner = Joiner()
+        self._joiner = ChunkAssembler()
         self._changed_objects: dict[int, CatalogObject | None] = {}  # applied but not yet in `catalogs`
         self._changed_version = 0
         self._changing_catalog = False  # a multi-part DDL event is incomplete; only its first part is flagged as DDL

@@ -12,7 +12,7 @@ from typing import BinaryIO
 
 import msgspec
 
-from deploy.backup.journal_reader import JournalReader, Place
+from deploy.backup.journal_reader import JournalReader, RecordBoundary
 from deploy.backup.listing import Segment, short_hash
 from deploy.backup.target import BackupError
 from journal.errors import CorruptData
@@ -27,7 +27,9 @@ _NUMBER = 0
 """Segment number written to every backup segment. It seeds the record checksums."""
 
 
-def next_segment(reader: JournalReader, begin: Place, through: int | None = None) -> tuple[Segment, Place] | None:
+def next_segment(
+    reader: JournalReader, begin: RecordBoundary, through: int | None = None
+) -> tuple[Segment, RecordBoundary] | None:
     """Determine the next backup segment from the complete events after `begin`.
 
     Args:
@@ -56,13 +58,15 @@ def next_segment(reader: JournalReader, begin: Place, through: int | None = None
     return segment, end
 
 
-def segment_bytes(reader: JournalReader, begin: Place, end: Place) -> Iterator[bytes]:
-    """Yield the contents of a segment found by `next_segment`, one record at a time.
+def segment_bytes(reader: JournalReader, begin: RecordBoundary, end: RecordBoundary) -> Iterator[bytes]:
+    """Yield the bytes of the backup segment that holds the events from `begin` to `end`, one record at a time.
 
-    The journal is read a second time, so that a segment of any size can be encrypted without a plaintext file.
+    `next_segment` has already read these events. The journal is read a second time, so that a segment of any size can
+    be encrypted without a plaintext file.
 
     Raises:
-        CorruptData, Removed: See `next_segment`.
+        CorruptData: The journal is damaged.
+        Removed: The journal no longer retains these events.
         BackupError: The node rewrote the tail of its journal after a crash. The caller should retry.
     """
     yield _header(begin)
@@ -73,7 +77,7 @@ def segment_bytes(reader: JournalReader, begin: Place, end: Place) -> Iterator[b
     raise BackupError(f"the journal changed before position {end.position} while it was read")
 
 
-def _header(begin: Place) -> bytes:
+def _header(begin: RecordBoundary) -> bytes:
     header = SegmentHeader(FORMAT_VERSION, _NUMBER, begin.position + 1, begin.commit_ts, begin.hash, 0, 0, begin.lsn)
     return encode_record(_NUMBER, KIND_HEADER, 0, 0, 0, msgspec.msgpack.encode(header))
 

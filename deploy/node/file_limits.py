@@ -3,8 +3,7 @@
 A node that cannot open its next journal segment must stop, so clients never get the last descriptors, however many
 connect. Connections beyond `connections_max` are rejected with 53300, unauthenticated connections evict each other
 (`journal.pending_connections`), and the listen backlogs bound the number accepted in one event loop iteration before
-those limits
-apply.
+those limits apply.
 """
 
 from __future__ import annotations

@@ -4,7 +4,7 @@
     check_numeric_size(digits)      the same for a number, whose arithmetic is quadratic in its length
 
 On the event loop, a value above the limit offloads the statement: it continues from that call in a forked worker. The
-checks do nothing in a forked worker, in a separate thread or tool, or if `guard_loop` has not been called.
+checks do nothing in a forked worker, in a separate thread or tool, or if `enable_size_checks` has not been called.
 
 A signal handler cannot interrupt C code, and most work on a large value is a single C call (`'x' * 900_000_000`, md5,
 json, int → str). The size is therefore checked before the call, not while it runs.
@@ -49,7 +49,7 @@ class ValueTooLarge(BaseException):
 
 
 def check_value_size(size_bytes: int) -> None:
-    """Offload the running statement if a value of this size is too large for the event loop.
+    """Move (offload) the running statement to a forked worker if a value of this size would stall the event loop.
 
     Call this before creating or processing the value.
 
@@ -74,16 +74,20 @@ def check_value_size(size_bytes: int) -> None:
 
 
 def check_numeric_size(digits: int) -> None:
-    """Apply `check_value_size` to a number with this many decimal digits."""
+    """Move the running statement to a forked worker if arithmetic on this many digits would stall the event loop.
+
+    This calls `check_value_size`, counting each decimal digit as 1 KiB, because the arithmetic takes quadratic time.
+    """
     if digits * _BYTES_PER_DIGIT > _bytes_max:
         check_value_size(digits * _BYTES_PER_DIGIT)
 
 
 @contextmanager
 def raising_if_too_large() -> Iterator[None]:
-    """Make size checks on the event loop raise `ValueTooLarge` if the statement cannot be offloaded.
+    """Within this context, raise `ValueTooLarge` for a large value if the statement cannot move to a forked worker.
 
-    This lets the caller fall back to another way of doing the work.
+    Otherwise the value would be processed on the event loop or rejected with 0A000. The exception lets the caller fall
+    back to another way of doing the work.
     """
     before = _raises_if_too_large.set(True)
     try:
@@ -92,7 +96,7 @@ def raising_if_too_large() -> Iterator[None]:
         _raises_if_too_large.reset(before)
 
 
-def guard_loop(bytes_max: int = VALUE_BYTES_MAX, offload: Callable[[FrameType], None] | None = None) -> None:
+def enable_size_checks(bytes_max: int = VALUE_BYTES_MAX, offload: Callable[[FrameType], None] | None = None) -> None:
     """Enable size checks in this process, whose event loop serves all sessions.
 
     Args:
@@ -104,7 +108,7 @@ def guard_loop(bytes_max: int = VALUE_BYTES_MAX, offload: Callable[[FrameType], 
     _bytes_max, _offload = bytes_max, offload
 
 
-def release_loop() -> None:
+def disable_size_checks() -> None:
     """Disable size checks in this process. A forked worker calls this on startup, as it serves no other session."""
     global _bytes_max, _offload
     _bytes_max, _offload = sys.maxsize, None

@@ -31,7 +31,14 @@ from typing import TYPE_CHECKING, NamedTuple
 
 import msgspec
 
-from frontend.gateway.advisory_locks import COMMITTED, AdvisoryLocks, Done, LockKey, Queues, Ticket
+from frontend.gateway.advisory_locks import (
+    COMMITTED,
+    AdvisoryLockQueues,
+    AdvisoryLockRequest,
+    AdvisoryLocks,
+    Done,
+    LockKey,
+)
 from frontend.transaction.commit_errors import refusal
 from frontend.transaction.proposer import Proposer
 from journal.event import Lock, LockStrength, Proposal, Verdict, Write, WriteKind
@@ -61,8 +68,8 @@ _EXCLUSIVE = int(LockStrength.EXCLUSIVE)
 logger = logging.getLogger(__name__)
 
 
-class Entry(NamedTuple):
-    """The value of a ticket's row."""
+class LockRequestRow(NamedTuple):
+    """The stored value of the row that represents one advisory lock request in the journal."""
 
     node: int
     process_id: int
@@ -71,7 +78,7 @@ class Entry(NamedTuple):
 
 
 _encode = msgspec.msgpack.Encoder().encode
-_decode = msgspec.msgpack.Decoder(Entry).decode
+_decode = msgspec.msgpack.Decoder(LockRequestRow).decode
 
 
 class _Heartbeat(NamedTuple):
@@ -81,20 +88,20 @@ class _Heartbeat(NamedTuple):
     seen_at: float
 
 
-def _row_key(ticket: Ticket) -> bytes:
+def _row_key(ticket: AdvisoryLockRequest) -> bytes:
     return _TICKETS + _KEY.pack(*ticket.key, ticket.number)
 
 
-def _ticket_of(key: bytes, value: bytes, commit_ts: int) -> Ticket:
+def _ticket_of(key: bytes, value: bytes, commit_ts: int) -> AdvisoryLockRequest:
     *lock, number = _KEY.unpack_from(key, keys.PREFIX_LENGTH)
     node, process_id, is_shared, entered_us = _decode(value)
-    ticket = Ticket(number, LockKey(*lock), node, process_id, is_shared, entered_us)
+    ticket = AdvisoryLockRequest(number, LockKey(*lock), node, process_id, is_shared, entered_us)
     ticket.version = commit_ts
     return ticket
 
 
-class JournalledLocks(AdvisoryLocks):
-    """An advisory lock manager that stores its tickets in the journal.
+class ClusterAdvisoryLocks(AdvisoryLocks):
+    """A cluster-wide advisory lock manager that commits each lock request (ticket) as a row through the journal.
 
     Args:
         next_number: Returns a new transaction id; these also serve as ticket numbers.
@@ -113,9 +120,9 @@ class JournalledLocks(AdvisoryLocks):
         self._view = view
         self._journal = journal
         self._monotonic = monotonic
-        self._own: dict[int, Ticket] = {}  # tickets of this node's sessions, by number
+        self._own: dict[int, AdvisoryLockRequest] = {}  # tickets of this node's sessions, by number
         self._leaving: set[int] = set()  # released tickets whose deletion is not committed yet
-        self._known: dict[int, Ticket] = {}  # all queued tickets, while the queues are tracked
+        self._known: dict[int, AdvisoryLockRequest] = {}  # all queued tickets, while the queues are tracked
         self._is_following = False
         self._heartbeats: dict[int, _Heartbeat] = {}  # by id of the other node
         self._alive_at = 0.0  # send time of this node's latest committed heartbeat or ticket
@@ -124,16 +131,20 @@ class JournalledLocks(AdvisoryLocks):
 
     # ── the queues ─────────────────────────────────────────────────────────────────────────────────────────────────
 
-    def queues(self) -> Queues:
-        """Return the tracked queues, or read them from the storage view if they are not being tracked."""
+    def queues(self) -> AdvisoryLockQueues:
+        """Return the request queues of all advisory locks in the cluster.
+
+        They are kept in memory while this node has, or recently had, requests of its own. Otherwise they are read from
+        the storage view.
+        """
         if self._is_following:
             return self._queues
-        queues = Queues()
+        queues = AdvisoryLockQueues()
         for ticket in self._stored():
             queues.add(ticket)
         return queues
 
-    def _stored(self) -> list[Ticket]:
+    def _stored(self) -> list[AdvisoryLockRequest]:
         """Return all tickets in the storage view, in commit order."""
         view = self._view
         scan = view.store.scan(_TICKETS, keys.successor(_TICKETS), view.snapshot)
@@ -149,7 +160,7 @@ class JournalledLocks(AdvisoryLocks):
         """Load the queues and keep them up to date from applied events."""
         if self._is_following:
             return
-        self._queues = Queues()
+        self._queues = AdvisoryLockQueues()
         self._known = {}
         for ticket in self._stored():
             self._known[ticket.number] = ticket
@@ -184,18 +195,20 @@ class JournalledLocks(AdvisoryLocks):
 
     # ── sessions ───────────────────────────────────────────────────────────────────────────────────────────────────
 
-    def would_wait(self, ticket: Ticket) -> bool:
-        """Check whether `ticket` is blocked, ignoring tickets that this node is already deleting."""
+    def would_wait(self, ticket: AdvisoryLockRequest) -> bool:
+        """Check whether another session's request blocks this lock request, ignoring those this node is deleting."""
         return any(other.number not in self._leaving for other in self.queues().blockers(ticket))
 
-    def enter(self, ticket: Ticket, done: Done) -> None:
-        """Commit the ticket's row, then call `done` with the verdict, or with an error if the commit failed."""
+    def enter(self, ticket: AdvisoryLockRequest, done: Done) -> None:
+        """Queue a lock request by committing its row; call `done` with the verdict, or an error if the commit
+        failed.
+        """
         self._entered_at = sent_at = self._monotonic()
         if not self._own:
             self._alive_at = self._heartbeat_at = sent_at
         self._follow()
         self._own[ticket.number] = ticket
-        entry = Entry(self.node_id, ticket.process_id, ticket.is_shared, ticket.entered_us)
+        entry = LockRequestRow(self.node_id, ticket.process_id, ticket.is_shared, ticket.entered_us)
 
         def decided(verdict: Verdict) -> None:
             if verdict.committed:
@@ -207,14 +220,14 @@ class JournalledLocks(AdvisoryLocks):
 
         self._propose([(_row_key(ticket), _encode(entry), _INSERT)], decided, number=ticket.number)
 
-    def leave(self, ticket: Ticket, done: Done) -> None:
-        """Delete the ticket's row, then call `done`. If the commit fails, `maintain` retries it."""
+    def leave(self, ticket: AdvisoryLockRequest, done: Done) -> None:
+        """Release or withdraw a lock request by deleting its row, then call `done`. `maintain` retries on failure."""
         if self._own.pop(ticket.number, None) is None:
             done(COMMITTED)  # the ticket was already revoked
             return
         self._remove(ticket, done)
 
-    def _remove(self, ticket: Ticket, done: Done) -> None:
+    def _remove(self, ticket: AdvisoryLockRequest, done: Done) -> None:
         self._leaving.add(ticket.number)
 
         def decided(verdict: Verdict) -> None:
@@ -240,7 +253,11 @@ class JournalledLocks(AdvisoryLocks):
     # ── periodic maintenance ───────────────────────────────────────────────────────────────────────────────────────
 
     def maintain(self) -> None:
-        """Send a heartbeat if one is due, and remove orphaned tickets and the tickets of failed nodes."""
+        """Renew this node's heartbeat every `RENEWAL_SECONDS` while it has lock requests, and remove stale requests.
+
+        Stale requests are this node's rows that no session owns, and those of nodes whose heartbeat has stopped. If
+        this node has committed no heartbeat for `CUT_OFF_SECONDS`, it gives up its own locks.
+        """
         now = self._monotonic()
         if self._own:
             if now - self._alive_at > CUT_OFF_SECONDS:
@@ -249,7 +266,7 @@ class JournalledLocks(AdvisoryLocks):
                 self._renew(now)
         elif self._is_following and not self._leaving and now - self._entered_at > FOLLOWING_SECONDS:
             self._stop_following()
-        others: defaultdict[int, list[Ticket]] = defaultdict(list)
+        others: defaultdict[int, list[AdvisoryLockRequest]] = defaultdict(list)
         for ticket in list(self.queues()):
             if ticket.node != self.node_id:
                 others[ticket.node].append(ticket)
@@ -279,7 +296,7 @@ class JournalledLocks(AdvisoryLocks):
             del self._own[ticket.number]
             ticket.on_lost()
 
-    def _watch(self, node: int, tickets: list[Ticket], now: float) -> None:
+    def _watch(self, node: int, tickets: list[AdvisoryLockRequest], now: float) -> None:
         """Revoke another node's tickets if it has committed no heartbeat or ticket for `GONE_SECONDS`."""
         view = self._view
         key = _HEARTBEATS + _NODE.pack(node)

@@ -1,9 +1,8 @@
 """Tracks and limits HTTP connections, so that no client can lock out the others.
 
 Every accepted connection counts as a pending connection (`journal.pending_connections`), and each request resets its
-idle
-timeout. Most connections stay pending until they close. A connection that has authenticated for the change stream is
-exempted by `mark_authenticated` and can stay idle indefinitely. This is needed because aiohttp limits neither the
+idle timeout. Most connections stay pending until they close. A connection that has authenticated for the change stream
+is exempted by `mark_authenticated` and can stay idle indefinitely. This is needed because aiohttp limits neither the
 number of connections nor the time until the first request.
 """
 
@@ -21,7 +20,7 @@ from aiohttp import web
 from frontend.http.lazy_listener import COUNT_MAX
 from frontend.http.tls import TlsTransport
 from frontend.wire.handshakes import Handshakes
-from frontend.wire.keepalive import watch
+from frontend.wire.keepalive import enable_keepalive
 from frontend.wire.tls import FIRST_BYTE, ServerTls, TlsChannel
 from journal.pending_connections import PendingConnections
 
@@ -53,7 +52,7 @@ class HttpConnections:
         return HttpConnection(handler, self)
 
     def mark_authenticated(self, request: web.Request, on_lost: Callable[[], object]) -> None:
-        """Exempt the request's connection from the limits on pending connections.
+        """Exempt the request's connection from the idle timeout and count limits for unauthenticated connections.
 
         `on_lost` is called when the connection closes, or immediately if it has already closed.
         """
@@ -92,16 +91,16 @@ class HttpConnection(asyncio.Protocol):
             self._connections.pending.advance(self._transport)
 
     def mark_authenticated(self, on_lost: Callable[[], object]) -> None:
-        """Exempt this connection from the pending-connection limits, and call `on_lost` when it closes."""
+        """Exempt this connection from the limits on unauthenticated connections, and call `on_lost` when it closes."""
         assert self._transport is not None
         self._connections.pending.leave(self._transport)
         self._on_lost = on_lost
-        watch(self._transport)
+        enable_keepalive(self._transport)
 
     # ── Transport callbacks ──────────────────────────────────────────────────────────────────────────────────────────
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Register the new connection as pending. Its first byte will show whether it uses TLS."""
+        """Count the new connection as unauthenticated. Its first byte will show whether it uses TLS."""
         self._transport = cast(asyncio.Transport, transport)  # uvloop's transports are not subclasses
         self._connections.pending.enter(self._transport, transport.get_extra_info("peername")[0])
 

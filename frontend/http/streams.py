@@ -1,7 +1,7 @@
 """GET /v1/stream: change data capture (CDC) over HTTP. Sends every committed transaction, in order, as JSON.
 
     request ──Login──▶ role ──Selection──▶ tables that the role may read
-       └─from─▶ start point ──Follower──▶ Parts ──LineEncoder──▶ Lines ──StreamWriter──▶ client
+       └─from─▶ start point ──ChangeReader──▶ Parts ──LineEncoder──▶ Lines ──StreamWriter──▶ client
 
 Each stream is one task. It runs at the pace of the journal or of its client, whichever is slower, and has no queue
 between them. docs/guides/cdc.md describes the client interface.
@@ -23,7 +23,7 @@ from frontend.evaluation.system_information import SenderRow, SessionRow
 from frontend.gateway.node_state import Gateway
 from frontend.http.auth import Login
 from frontend.http.connections import CONNECTIONS
-from frontend.http.errors import Refusal
+from frontend.http.errors import HttpError
 from frontend.http.stream_request import StreamRequest, find_begin, not_retained, parse_request
 from frontend.http.stream_writers import StreamWriter, WebSocketWriter, writer_for
 from frontend.session.state.clock import postgres_now
@@ -33,7 +33,7 @@ from frontend.stream.jsonlines import CommitPoint, Line, LineEncoder, heartbeat
 from frontend.stream.relations import Relations
 from frontend.stream.selection import Selection
 from frontend.stream.snapshot import TableSnapshot
-from frontend.stream.tail import STEP_SECONDS, Tail
+from frontend.stream.tail import STEP_SECONDS, JournalTailer
 from frontend.wire.auth.admission import credential_revoked
 from frontend.wire.cancellation import CancelRegistry
 from frontend.wire.session_contract import Startup
@@ -60,7 +60,9 @@ class StreamEndpoint:
         registry: Allocates process IDs.
     """
 
-    def __init__(self, gateway: Gateway, tail: Tail, login: Login, version: str, registry: CancelRegistry) -> None:
+    def __init__(
+        self, gateway: Gateway, tail: JournalTailer, login: Login, version: str, registry: CancelRegistry
+    ) -> None:
         self._registry = registry
         self.gateway = gateway
         self.tail = tail
@@ -97,10 +99,10 @@ class StreamEndpoint:
             process_id, secret = self._registry.allocate()
             startup = replace(startup, process_id=process_id)
             stream = Stream(self, reader, startup, request, wanted, is_current=is_current)
-        except Refusal as refusal:
+        except HttpError as refusal:
             return refusal.response()
         except SqlError as error:
-            return Refusal.of(error).response()
+            return HttpError.of(error).response()
         self._streams.add(stream)
         self._registry.register(process_id, secret, stream)
         self.gateway.http_streams[process_id] = stream
@@ -125,16 +127,16 @@ class StreamEndpoint:
 
     def _require_capacity(self) -> None:
         if self._is_draining:
-            raise Refusal("57P03", "this node is shutting down: connect to another node")
+            raise HttpError("57P03", "this node is shutting down: connect to another node")
         if len(self._streams) >= STREAMS_MAX:
-            raise Refusal("53300", f"this node has reached its limit of {STREAMS_MAX} streams")
+            raise HttpError("53300", f"this node has reached its limit of {STREAMS_MAX} streams")
 
 
 class Stream:
     """The change stream of one HTTP client.
 
     Raises:
-        Refusal, SqlError: The requested start point or tables are unavailable, or the role may not read them.
+        HttpError, SqlError: The requested start point or tables are unavailable, or the role may not read them.
     """
 
     def __init__(
@@ -183,7 +185,7 @@ class Stream:
         known = {(relation.schema, relation.name): relation for relation in relations if relation.database == database}
         for name in sorted(names):
             if name not in known:
-                raise Refusal("42P01", f'table "{name[0]}.{name[1]}" does not exist')
+                raise HttpError("42P01", f'table "{name[0]}.{name[1]}" does not exist')
             self._selection.shows(known[name])
 
     def end(self) -> asyncio.Future[None]:
@@ -198,7 +200,7 @@ class Stream:
         self.end()
 
     def cancel(self) -> None:
-        """Stop as for pg_cancel_backend."""
+        """Stop the stream and send the client error 57014. This implements pg_cancel_backend."""
         self.terminate(SqlError("57014", "canceling statement due to user request"))
 
     def row(self) -> SenderRow:
@@ -259,10 +261,10 @@ class Stream:
             asyncio.get_running_loop().call_exception_handler(
                 {"message": "fatal error in a change stream", "exception": error}
             )
-            error = Refusal("57P01", "this node is stopping: connect to another node")
+            error = HttpError("57P01", "this node is stopping: connect to another node")
         elif isinstance(error, SqlError):
-            error = Refusal.of(error)
-        if error is not None and not isinstance(error, Refusal):
+            error = HttpError.of(error)
+        if error is not None and not isinstance(error, HttpError):
             raise error
         try:
             await asyncio.wait_for(self._writer.close(error), CLOSE_SECONDS_MAX)

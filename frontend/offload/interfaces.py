@@ -25,14 +25,18 @@ class WorkerLink(Protocol):
         """Send a request for this session to the node, and return its result or raise its error."""
 
     def answer(self, reply: bytes, tag: bytes, *, is_final: bool) -> NoReturn:
-        """Finish the statement with its messages (`reply`) and its CommandComplete message (`tag`), and exit."""
+        """Finish the statement with its messages (`reply`) and its CommandComplete message (`tag`), and exit.
+
+        If `is_final` is false, the statement may still be retried, so `reply` is handed to the node instead of being
+        sent.
+        """
 
     def finish(self, end: BaseException) -> NoReturn:
         """Report the exception that ended the statement to the node, and exit."""
 
 
-class PortableBlock(Protocol):
-    """The session's transaction block."""
+class OffloadBlockState(Protocol):
+    """The parts of a session's transaction block that offloading to a forked worker uses."""
 
     @property
     def transaction(self) -> Transaction | None: ...
@@ -46,7 +50,7 @@ class PortableBlock(Protocol):
         """Return the activity counters of the session's database."""
 
 
-class PortableContext(Context, Protocol):
+class OffloadContextState(Context, Protocol):
     """The session's expression context, with the additional state that offloading needs."""
 
     login_role_oid: int
@@ -61,14 +65,14 @@ class PortableContext(Context, Protocol):
         """Return the catalog from which to read the definition of a sequence."""
 
 
-class PortableReplies(Protocol):
-    """The session's sender of replies to the client."""
+class OffloadReplyState(Protocol):
+    """The parts of a session's reply sender that offloading to a forked worker uses."""
 
     worker_side: WorkerLink | None
     """The channel to the node, to which a forked worker sends its replies. None in the node."""
 
 
-class PortableSession(Protocol):
+class OffloadSessionState(Protocol):
     """The parts of a session that offloading uses."""
 
     @property
@@ -78,13 +82,13 @@ class PortableSession(Protocol):
     def tasks(self) -> TaskRunner: ...
 
     @property
-    def block(self) -> PortableBlock: ...
+    def block(self) -> OffloadBlockState: ...
 
     @property
-    def context(self) -> PortableContext: ...
+    def context(self) -> OffloadContextState: ...
 
     @property
-    def replies(self) -> PortableReplies: ...
+    def replies(self) -> OffloadReplyState: ...
 
     @property
     def view(self) -> StorageView: ...

@@ -46,9 +46,9 @@ from storage.encoding.versions import DamagedView
 if TYPE_CHECKING:
     from types import FrameType
 
-    from frontend.offload.interfaces import PortableSession
+    from frontend.offload.interfaces import OffloadSessionState
     from frontend.offload.interruptible import Work
-    from frontend.sql.ddl.sequence_allocator import Used, ValueRun
+    from frontend.sql.ddl.sequence_allocator import RunUsage, ValueRun
     from journal.proposals.transaction_ids import TransactionIds
     from storage.view import StorageView
 
@@ -111,7 +111,11 @@ class WorkerPool:
     # ── admission ──────────────────────────────────────────────────────────────────────────────────────────────────
 
     def has_room(self, role: int) -> bool:
-        """Check whether a worker may be forked now for a role (OID), for work that could also stay in the node."""
+        """Check whether optional work of a role (OID) can get a forked worker without waiting.
+
+        This requires a free slot for the role, no eligible statement queued for one, and that the fork rate limit
+        allows it.
+        """
         return perf_counter() >= self._next_at and role not in self._full([role]) and self._first_in_queue() is None
 
     def is_waiting(self, tasks: TaskRunner) -> bool:
@@ -183,7 +187,7 @@ class WorkerPool:
         if worker is not None:
             raise worker.offloaded_exception()
 
-    def fork(self, session: PortableSession) -> Worker | None:
+    def fork(self, session: OffloadSessionState) -> Worker | None:
         """Fork a worker for the session. Return its handle in the node, and None in the worker.
 
         Raises:
@@ -300,7 +304,7 @@ class Worker:
         is_stopped: Whether the process is stopped while it waits for a slot.
     """
 
-    def __init__(self, pool: WorkerPool, session: PortableSession, process: int, connection: socket.socket) -> None:
+    def __init__(self, pool: WorkerPool, session: OffloadSessionState, process: int, connection: socket.socket) -> None:
         self.role = session.context.login_role_oid
         self.tasks = session.tasks
         self._pool = pool
@@ -411,7 +415,7 @@ class Worker:
                     assert transaction is not None
                     assert transaction.lock_manager is not None
                     if busy is None:
-                        busy = transaction.lock_manager.take_again(value, transaction)
+                        busy = transaction.lock_manager.take_from_worker(value, transaction)
                     else:
                         busy.then += value
                     yield TICK
@@ -556,7 +560,7 @@ class Worker:
         context = self._session.context
         return context.sequences.next_run(oid, count, context.sequence_catalog(oid))
 
-    def _do_sequence_used(self, used: Used) -> None:
+    def _do_sequence_used(self, used: RunUsage) -> None:
         context = self._session.context
         context.sequences.used(used, context.sequence_catalog(used.oid))
 

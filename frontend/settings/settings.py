@@ -12,10 +12,8 @@ and invokes a callback for each change so that the session can send ParameterSta
 
 **To add a parameter** that has an effect, add an entry to `EFFECTIVE`. Code that runs rarely reads it with
 `Settings.get` or `Settings.amount`. For a hot path, `Session._on_change` (session/protocol/handlers.py) copies the
-value to a
-plain attribute when it changes. tests/frontend/settings/test_settings.py compares all parameters with PostgreSQL's, so
-add a
-Boreal-specific one (`boreal.*`) to its `DIFFERENT` list.
+value to a plain attribute when it changes. tests/frontend/settings/test_settings.py compares all parameters with
+PostgreSQL's, so add a Boreal-specific one (`boreal.*`) to its `DIFFERENT` list.
 """
 
 from __future__ import annotations
@@ -146,7 +144,7 @@ def _amount(value: str, definition: Definition) -> int:
 def _integer(value: str, definition: Definition) -> str:
     amount = _amount(value, definition)
     minimum, maximum = definition.minimum, definition.maximum
-    facts = postgresql_fact(definition.name.lower())
+    facts = postgresql_setting_row(definition.name.lower())
     if facts is not None and (minimum, maximum) == (0, INT4_MAX) and facts["unit"] in (None, definition.unit):
         minimum, maximum = int(facts["min_val"]), int(facts["max_val"])
     if not minimum <= amount <= maximum:
@@ -191,7 +189,7 @@ def _real(value: str, definition: Definition) -> str:
         raise _invalid(definition, value) from None
     if not math.isfinite(amount):
         raise _invalid(definition, value)
-    facts = postgresql_fact(definition.name.lower())
+    facts = postgresql_setting_row(definition.name.lower())
     if facts is not None and not float(facts["min_val"]) <= amount <= float(facts["max_val"]):
         raise SqlError(
             "22023",
@@ -212,7 +210,7 @@ def _choice(value: str, definition: Definition) -> str:
             return candidate
     hint = f"Available values: {', '.join(definition.values)}."
     name = definition.name.lower()
-    in_postgresql = (postgresql_fact(name) or {}).get("enumvals") or ()
+    in_postgresql = (postgresql_setting_row(name) or {}).get("enumvals") or ()
     if lowered in in_postgresql or name.startswith("lc_") or (name.endswith("_messages") and lowered in _ALIASES):
         raise unsupported(f'the value "{value}" of parameter "{definition.name}"', hint=hint)
     raise _invalid(definition, value, hint)
@@ -640,7 +638,7 @@ def _postgresql_settings() -> dict[str, dict[str, Any]]:
     return {row[0].lower(): dict(zip(facts["columns"], row, strict=True)) for row in facts["rows"]}
 
 
-def postgresql_fact(lowered: str) -> dict[str, Any] | None:
+def postgresql_setting_row(lowered: str) -> dict[str, Any] | None:
     """Return PostgreSQL's pg_settings row for a lower-case parameter name, or None if it has none.
 
     The row includes the unit, category, context, type and bounds.
@@ -673,8 +671,8 @@ def _internal(name: str, value: str) -> Definition:
 def definitions() -> dict[str, Definition]:
     """Return the definitions of all built-in parameters, keyed by lower-case name.
 
-    Effective and harmless parameters come first, then Boreal's read-only values, then PostgreSQL's remaining parameters
-    as read-only.
+    Settable parameters come first, including those that are accepted but have no effect. Boreal's read-only values
+    follow, then PostgreSQL's remaining parameters as read-only.
     """
     table = {definition.name.lower(): definition for definition in (*EFFECTIVE, *HARMLESS)}
     for name, value in _FACTS.items():
@@ -724,7 +722,10 @@ class Settings:
         return self.live[lowered]() if lowered in self.live else self.stored(lowered)
 
     def stored(self, lowered: str) -> str | None:
-        """Return the stored or default value for a lower-case name, ignoring `live`, or None if it is unknown."""
+        """Return the stored or default value for a lower-case name, or None if the name is unknown.
+
+        Unlike `get`, this does not call the functions that compute some parameters' displayed values.
+        """
         value = self._values.get(lowered)
         if value is not None:
             return value
@@ -758,7 +759,7 @@ class Settings:
         self._base[name.lower()] = self.normalize(name, value)
         self.version += 1
 
-    def set_fact(self, name: str, value: str) -> None:
+    def set_read_only_value(self, name: str, value: str) -> None:
         """Set a read-only parameter and report the change. Rollback does not undo it."""
         lowered = name.lower()
         if self._base.get(lowered) != value:
@@ -832,7 +833,10 @@ class Settings:
         self._put(lowered, None if oid is None else str(oid))
 
     def pin(self, lowered: str) -> None:
-        """Freeze a mode of the current transaction, so that changing its default does not affect it."""
+        """Fix a transaction mode, such as transaction_isolation, at its current value until the transaction ends.
+
+        A later change of the corresponding default_* parameter then does not affect this transaction.
+        """
         if lowered not in self._values:
             self.set(lowered, self.get(lowered), local=True, in_transaction=True)
 

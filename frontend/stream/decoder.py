@@ -28,8 +28,8 @@ import msgspec
 from frontend.stream.changes import Change, Definition, Message, Operation, Part, TableName
 from frontend.stream.relations import KeyOnly, Relations, StreamedRelation
 from journal.event import Event, Write, WriteKind
-from journal.log.event_log import Located
-from journal.value_chunks import Joiner
+from journal.log.event_log import LocatedEvent
+from journal.value_chunks import ChunkAssembler
 from storage.before_images import BeforeImages, HistoryRemoved
 from storage.catalog.databases import Catalogs
 from storage.encoding import keys
@@ -68,12 +68,12 @@ _FIRST_CHANGE = 2
 
 CHANGES_PER_PART = 1000
 
-ReadParts = Callable[[], Iterator[Located]]
+ReadParts = Callable[[], Iterator[LocatedEvent]]
 """A function that iterates over all parts of a large event, starting from the first on every call."""
 
 
 class Decoder:
-    """Decodes consecutive events into `Part` objects.
+    """Decodes consecutive journal events into transactions with row changes (`Part` objects), for CDC.
 
     Args:
         view: A storage view that has applied every event to be decoded.
@@ -83,8 +83,8 @@ class Decoder:
         tables: The tables whose changes are needed, by their names at the time of the change, or None for all. Changes
             to other tables may be omitted.
         known: Table metadata from another decoder, for reuse.
-        beyond_history: Also decode events older than the storage view's retention horizon. Their before-images are None
-            or `KeyOnly`, and they use the table schemas as of the horizon.
+        beyond_history: Also decode events older than the oldest timestamp that the storage view can still read. Their
+            before-images are None or contain only the primary key, and they use the table schemas as of that timestamp.
     """
 
     def __init__(
@@ -116,8 +116,11 @@ class Decoder:
         """Release the storage files held for before-images, because the decoder will be idle for a while."""
         self._old_rows.release()
 
-    def decode(self, located: Located) -> Part:
-        """Decode an event that is stored in a single part. Hot path."""
+    def decode(self, located: LocatedEvent) -> Part:
+        """Decode the next journal event into a transaction with its row changes. Hot path.
+
+        The event must fit in one log record. Use `decode_large` for one that spans several.
+        """
         event, lsn, end_lsn = located
         node, user, application = event.provenance
         catalogs = self._relations.catalogs
@@ -156,10 +159,13 @@ class Decoder:
         return part
 
     def decode_large(self, read: ReadParts) -> Iterator[Part | None]:
-        """Yield a large event as parts of bounded size. The last part is empty.
+        """Decode one large transaction incrementally, yielding its changes in chunks (`Part`) of bounded size.
 
-        None is yielded after each few milliseconds of work without output, so that the caller can yield to the event
-        loop.
+        The last chunk is empty and has `more` set to False. None is yielded after each few milliseconds of work without
+        output, so that the caller can let the event loop run.
+
+        Args:
+            read: Iterates over the event's log records, starting from the first on every call.
         """
         read = _with_whole_values(read)
         parts = read()
@@ -351,8 +357,8 @@ class Decoder:
 
 
 def _with_whole_values(read: ReadParts) -> ReadParts:
-    def whole() -> Iterator[Located]:
-        joiner = Joiner()
+    def whole() -> Iterator[LocatedEvent]:
+        joiner = ChunkAssembler()
         return (located._replace(event=joiner.whole(located.event)) for located in read())
 
     return whole

@@ -42,7 +42,7 @@ from frontend.wire.internal_errors import as_sql_error
 from frontend.wire.keepalive import has_hung_up, set_socket_option
 from frontend.wire.partial_messages import LONG_BYTES, IncompleteMessages
 from frontend.wire.session_contract import Session, SessionFactory, Startup
-from frontend.wire.write_batching import REPLIES_MAX, LoopTurn
+from frontend.wire.write_batching import REPLIES_MAX, WriteBatcher
 
 logger = logging.getLogger(__name__)
 
@@ -128,7 +128,7 @@ class PostgresConnection(asyncio.Protocol):
         limits: WireLimits,
         channel: Channel | None,
         lost: Callable[[PostgresConnection], None],
-        write_batcher: LoopTurn,
+        write_batcher: WriteBatcher,
         incomplete: IncompleteMessages | None = None,
     ) -> None:
         self.startup = startup
@@ -223,11 +223,11 @@ class PostgresConnection(asyncio.Protocol):
         self.write_paused = False
 
     def suspend(self) -> None:
-        """Stop dispatching until the session calls `resume` or `answer`."""
+        """Leave the current message unfinished, and buffer later ones until the session calls `resume` or `answer`."""
         self._blocked |= SUSPENDED
 
     def resume(self, error: SqlError | None = None) -> None:
-        """Finish the suspended message, reporting `error` if given, and continue dispatching."""
+        """Finish the message that `suspend` left in progress, reporting `error` if given, and handle buffered input."""
         if self._blocked & CLOSED:
             return
         self._blocked &= ~SUSPENDED
@@ -238,7 +238,10 @@ class PostgresConnection(asyncio.Protocol):
             self._continue()
 
     def answer(self, reply: bytes) -> None:
-        """Send `reply` and resume, with a fast path for a Sync that has no input waiting behind it."""
+        """Send `reply`, finish the message that `suspend` left in progress, and handle buffered input.
+
+        There is a fast path for a Sync that has no input waiting behind it.
+        """
         if (
             self._command != SYNC
             or self._blocked != SUSPENDED
@@ -263,7 +266,7 @@ class PostgresConnection(asyncio.Protocol):
         """Arrange for `Session.report` to be called before the next ReadyForQuery."""
         self._blocked |= REPORTING
 
-    def translate(self, encoding: str) -> None:
+    def set_client_encoding(self, encoding: str) -> None:
         """Switch to the client encoding `encoding`."""
         self.flush()  # queued output must use the previous encoding
         recoder = self._recoder = recoder_for(encoding)
@@ -293,8 +296,12 @@ class PostgresConnection(asyncio.Protocol):
         held = self._blocked & (STOPS & ~WRITE_PAUSED) or self._mode != self._usual_mode
         return not (held or self._buffered or self._dispatching)
 
-    def tune(self, parameter: str, amount: int) -> None:
-        """Apply a TCP setting or client_connection_check_interval (in milliseconds) to this connection."""
+    def set_connection_option(self, parameter: str, amount: int) -> None:
+        """Set a connection parameter to `amount`.
+
+        The unit is milliseconds for client_connection_check_interval and tcp_user_timeout, seconds for
+        tcp_keepalives_idle and tcp_keepalives_interval, and probes for tcp_keepalives_count.
+        """
         if parameter == "client_connection_check_interval":
             self._disconnect_grace_seconds = amount / 1000
         else:
@@ -303,7 +310,7 @@ class PostgresConnection(asyncio.Protocol):
     # --- called by the listener -----------------------------------------------------------------------------------
 
     def cancel(self) -> None:
-        """Cancel the suspended statement or the COPY FROM in progress, if there is one."""
+        """Cancel the statement or the COPY FROM that is in progress, if there is one."""
         if self._blocked & (SUSPENDED | CLOSED):
             if self.session is not None and not self._blocked & CLOSED:
                 self.session.cancel()
@@ -393,7 +400,7 @@ class PostgresConnection(asyncio.Protocol):
             self._dispatching = False
         write_batcher = self._write_batcher
         if self._output and write_batcher.only is not self:
-            ready = write_batcher.ready  # hot path: `LoopTurn.add`, inlined
+            ready = write_batcher.ready  # hot path: `WriteBatcher.add`, inlined
             ready.append(self)
             if not write_batcher.scheduled or len(ready) >= REPLIES_MAX:
                 write_batcher.added()

@@ -62,8 +62,8 @@ _STILL_VOTER_MAX = 3
 """Number of times per peer that a joining member may be reported as a voter before it stops."""
 
 
-class Mark(enum.Enum):
-    """The content of the catch-up marker file."""
+class CatchUpMarker(enum.Enum):
+    """The content of the marker file that lets a restarted node resume an interrupted catch-up from a peer."""
 
     NONE = b""
     BEHIND = b"behind"
@@ -71,22 +71,22 @@ class Mark(enum.Enum):
     """The directory was empty. Until the node has caught up, it must not vote or acknowledge entries."""
 
 
-def read_mark(disk: Disk, directory: str) -> Mark:
-    """Read the catch-up marker, or return `Mark.NONE` if no catch-up was in progress. Raises CorruptData."""
+def read_mark(disk: Disk, directory: str) -> CatchUpMarker:
+    """Read the catch-up marker, or return `CatchUpMarker.NONE` if no catch-up was in progress. Raises CorruptData."""
     if _MARK not in disk.names(directory):
-        return Mark.NONE
+        return CatchUpMarker.NONE
     file = disk.open(f"{directory}/{_MARK}")
     try:
         content = file.read(file.size(), 0)
     finally:
         file.close()
     try:
-        return Mark(content or b"nothing")
+        return CatchUpMarker(content or b"nothing")
     except ValueError as error:
         raise CorruptData(f"{directory}/{_MARK} has invalid content {content[:20]!r}") from error
 
 
-def write_mark(disk: Disk, directory: str, mark: Mark) -> None:
+def write_mark(disk: Disk, directory: str, mark: CatchUpMarker) -> None:
     """Write the catch-up marker atomically and durably. Raises NodeFatal."""
     try:
         file = disk.open(f"{directory}/{_MARK}.tmp", create=True)
@@ -137,7 +137,7 @@ class LaggingMember(Protocol):
         ...
 
     async def continue_after(self, cut: Cut) -> None:
-        """Make the received events durable and let the Raft log resume after the cut."""
+        """Make the received events durable and resume Raft replication after `cut`, the last Raft entry they cover."""
         ...
 
 
@@ -262,7 +262,10 @@ class CatchUp:
 
 
 class StillVoter(BorealError):
-    """The configuration at the cut lists a member with an empty directory as a voter, from its previous directory."""
+    """A node that is joining with an empty data directory is still listed as a voter.
+
+    That vote belongs to the node's previous data directory, so the member must be removed and added again.
+    """
 
     sqlstate = "58000"
 

@@ -33,9 +33,9 @@ from journal.configuration import Configuration, Peer
 from journal.environment import Disk, Environment, WallClock
 from journal.errors import BorealError, CorruptData
 from journal.event import GENESIS_HASH, Event, chain_hash, decode_event
-from journal.feeds.base_transfer import BaseEnd, BaseKeeper, BasePiece, BaseWanted, read_base
+from journal.feeds.base_transfer import BaseEnd, BasePiece, BaseSnapshotProvider, BaseWanted, read_base
 from journal.frames import read_frame, write_frame
-from journal.log.event_log import EventLog, Found, Place
+from journal.log.event_log import EventLog, LocatedRecord, RecordBoundary
 from journal.log.event_records import bodies_of
 from journal.log.segment import Record
 from journal.log.timelines import Timelines
@@ -63,7 +63,8 @@ class FeedRequest(msgspec.Struct, array_like=True):
 
     Attributes:
         position: The first position to send.
-        until_cut: If True, the feed ends with a cut. Otherwise, it continues indefinitely.
+        until_cut: If True, the feed ends with a `FeedCut`, which names the Raft entry after which the consumer can
+            resume Raft replication. Otherwise, it continues indefinitely.
         parts_known: Number of parts of the event at `position` that the consumer already has.
         base: The part of the base snapshot to send instead of events, if any.
     """
@@ -98,7 +99,11 @@ class FeedRecords(msgspec.Struct, array_like=True, tag=2):
 
 
 class FeedCut(msgspec.Struct, array_like=True, tag=3):
-    """The last message of a catch-up feed: all events up to this Raft entry were sent. See `Cut` for `is_newest`."""
+    """The last message of a catch-up feed: all events up to this Raft entry were sent.
+
+    `is_newest` is True if, according to the sender's leader, no configuration is newer than `configuration`. It is
+    False while there is no leader.
+    """
 
     raft_index: int
     raft_term: int
@@ -161,7 +166,7 @@ class FeedSource(Protocol):
         ...
 
     async def applied(self, position: int) -> None:
-        """Wait until the frontier has reached a position."""
+        """Wait until the event at `position` has been published to the subscribers."""
         ...
 
     @property
@@ -170,7 +175,7 @@ class FeedSource(Protocol):
         ...
 
     @property
-    def base(self) -> BaseKeeper | None:
+    def base(self) -> BaseSnapshotProvider | None:
         """Return the provider of the base snapshot, or None if this member has none."""
         ...
 
@@ -309,7 +314,7 @@ class FeedServer:
 
     async def _send(self, out: _FeedWriter, position: int, index_max: int | None, skip: int) -> int:
         """Send the available records from `position` on, except the first `skip` parts. Return the next position."""
-        place: Place | None = None
+        place: RecordBoundary | None = None
         while position <= self._source.frontier[0]:
             began = self._clock.monotonic()
             batch: list[tuple[int, int, bytes]] = []
@@ -330,7 +335,9 @@ class FeedServer:
         return position
 
 
-def _records_until(source: FeedSource, position: int, after: Place | None, index_max: int | None) -> Iterator[Found]:
+def _records_until(
+    source: FeedSource, position: int, after: RecordBoundary | None, index_max: int | None
+) -> Iterator[LocatedRecord]:
     """Yield the records of published events from `position` on, up to Raft index `index_max` if given."""
     end = source.frontier[0]
     for found in source.events.records(position, after, read_bytes=BATCH_BYTES):
@@ -362,7 +369,13 @@ class FeedClient:
         until_cut: bool,
         base: BaseWanted = BaseWanted.NOTHING,
     ) -> AsyncIterator[FeedMessage]:
-        """Request a feed and yield its header, then either records and an optional cut, or the base snapshot.
+        """Request a peer's event log from `position` on, and yield a header followed by messages with records.
+
+        Args:
+            parts_known: Number of parts of the event at `position` that the caller already has.
+            until_cut: If True, end with a `FeedCut`, which names the Raft entry after which the caller can resume Raft
+                replication. Otherwise, continue indefinitely.
+            base: The part of the base snapshot to yield instead of records, if any.
 
         Raises:
             OSError: The connection failed or was idle for too long.

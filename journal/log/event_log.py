@@ -67,7 +67,14 @@ from journal.log.event_records import (
     events_of,
     first_timestamp,
 )
-from journal.log.event_segments import FORMAT_VERSION, Beginning, EventSegments, Segment, SegmentHeader, decode_header
+from journal.log.event_segments import (
+    FORMAT_VERSION,
+    EventSegments,
+    RetentionPoint,
+    Segment,
+    SegmentHeader,
+    decode_header,
+)
 from journal.log.segment import (
     OVERHEAD_BYTES,
     READ_BYTES_DEFAULT,
@@ -78,7 +85,7 @@ from journal.log.segment import (
     preallocated_bytes,
     scan,
 )
-from journal.log.sparse_index import SparseIndex, Start
+from journal.log.sparse_index import ScanStart, SparseIndex
 from journal.log.timelines import Timelines, load_timelines, save_timelines
 
 SEGMENT_BYTES_DEFAULT = 64 << 20
@@ -93,7 +100,7 @@ Part = tuple[Event, bytes]
 """(one part of a large event without its writes, the encoded writes)"""
 
 
-class Place(NamedTuple):
+class RecordBoundary(NamedTuple):
     """A record boundary: segment number, offset in the segment, and LSN. It stays valid while the log is open."""
 
     sequence: int
@@ -101,16 +108,16 @@ class Place(NamedTuple):
     lsn: int
 
 
-class Found(NamedTuple):
+class LocatedRecord(NamedTuple):
     """A record, its last position, whether the record completes that event, and the boundary after the record."""
 
     record: Record
     last: int
     is_complete: bool
-    place: Place
+    place: RecordBoundary
 
 
-class Located(NamedTuple):
+class LocatedEvent(NamedTuple):
     """An event or event part, with the LSN of its first byte and the LSN just past its last byte."""
 
     event: Event
@@ -161,7 +168,7 @@ class EventLog:
         self._open_part = 0
         self._lsn = FIRST_LSN  # end of all written data, including parts of an incomplete event
         self._complete_lsn = FIRST_LSN
-        self.on_append: Callable[[list[Located]], None] | None = None
+        self.on_append: Callable[[list[LocatedEvent]], None] | None = None
         self.committed_ids = CommittedIds(self.transaction_ids)
         disk.make_directory(directory)
         self.timelines = load_timelines(disk, directory)
@@ -183,7 +190,7 @@ class EventLog:
         self._behind.append((raft_index, events))
 
     def append_parts_later(self, raft_index: int, parts: Iterator[Part]) -> None:
-        """Queue a large event, like `append_later`.
+        """Queue the parts of one large event, to be appended by `write_behind` or before the next read.
 
         The Raft entries that `parts` reads must not be compacted until the event has been appended.
         """
@@ -252,7 +259,7 @@ class EventLog:
             located = []
             for event, body in zip(events, pieces[2::3], strict=True):
                 end = lsn + EVENT_PREFIX_BYTES + len(body)
-                located.append(Located(event, lsn, end))
+                located.append(LocatedEvent(event, lsn, end))
                 lsn = end
             self.on_append(located)
 
@@ -391,11 +398,11 @@ class EventLog:
         """Return the commit timestamp of the last removed event. All later events are retained."""
         return self._segments[0].header.previous_ts
 
-    def beginnings(self) -> list[Beginning]:
+    def beginnings(self) -> list[RetentionPoint]:
         """Return the points up to which old segments can be removed, oldest first. The newest segments are kept."""
         return [each._replace(lsn=each.lsn + self._lsn_offset) for each in self._files.beginnings()]
 
-    def remove_before(self, beginning: Beginning) -> None:
+    def remove_before(self, beginning: RetentionPoint) -> None:
         """Remove the segments before `beginning`, which must come from `beginnings`.
 
         The caller must retain every event that the adjudicator may need, based on the durable state
@@ -436,8 +443,8 @@ class EventLog:
                         yield event
 
     def records(
-        self, position: int, after: Place | None = None, *, read_bytes: int = READ_BYTES_DEFAULT
-    ) -> Iterator[Found]:
+        self, position: int, after: RecordBoundary | None = None, *, read_bytes: int = READ_BYTES_DEFAULT
+    ) -> Iterator[LocatedRecord]:
         """Yield the records that a feed sends, from the one containing `position` to the current end.
 
         Args:
@@ -462,24 +469,29 @@ class EventLog:
             elif sequence < after.sequence:
                 continue
             else:
-                start = Start(after.offset, after.lsn - self._lsn_offset) if sequence == after.sequence else None
+                start = ScanStart(after.offset, after.lsn - self._lsn_offset) if sequence == after.sequence else None
             lsn = (start.lsn if start is not None else segment.header.lsn) + self._lsn_offset
             for record in self._files.records(segment, start, read_bytes):
                 lsn += len(record.payload)
                 last = record.term + count_events(segment.path, record) - 1
                 if last >= position:
-                    yield Found(record, last, record.kind not in OPEN_KINDS, Place(sequence, record.end, lsn))
+                    yield LocatedRecord(
+                        record, last, record.kind not in OPEN_KINDS, RecordBoundary(sequence, record.end, lsn)
+                    )
 
     def located(
-        self, position: int, after: Place | None = None, *, read_bytes: int = READ_BYTES_DEFAULT
-    ) -> Iterator[tuple[list[Located], Place]]:
-        """Yield (events with their LSNs, boundary after the record) for each record that `records` yields."""
+        self, position: int, after: RecordBoundary | None = None, *, read_bytes: int = READ_BYTES_DEFAULT
+    ) -> Iterator[tuple[list[LocatedEvent], RecordBoundary]]:
+        """Yield (events with their LSNs, boundary after the record) for each record from `position` to the end.
+
+        The first record is the one that contains `position`. Pass a yielded boundary as `after` to resume there.
+        """
         for found in self.records(position, after, read_bytes=read_bytes):
             lsn = found.place.lsn - len(found.record.payload)
             events = []
             for own, body in bodies_of(self._directory, found.record):
                 end = lsn + EVENT_PREFIX_BYTES + len(body)
-                events.append(Located(decode_event(body, b"", own), lsn, end))
+                events.append(LocatedEvent(decode_event(body, b"", own), lsn, end))
                 lsn = end
             yield events, found.place
 
@@ -506,9 +518,9 @@ class EventLog:
         return max(self.first_position, self._files.index(segment).position_near(lsn) or segment.header.next_position)
 
     def heads(self, after_ts: int) -> Iterator[EventHead]:
-        """Yield the head of each event part, without decoding its writes.
+        """Yield the leading fields of each event or part of a large event, without decoding its writes.
 
-        Iteration starts at or shortly before the first event after `after_ts`.
+        Iteration starts at or shortly before the first event whose commit timestamp (µs) is after `after_ts`.
         """
         for path, record in self._records_after(after_ts):
             for _, body in bodies_of(path, record):
@@ -565,7 +577,10 @@ class EventLog:
                     yield event
 
     def transaction_ids(self, after_ts: int, through_ts: int) -> Iterator[tuple[int, int]]:
-        """Yield (commit_ts, txid) for each event part that `history` would yield, without decoding its writes."""
+        """Yield (commit_ts, txid) for the events with after_ts < commit_ts <= through_ts, without decoding writes.
+
+        A large event is yielded once for each of its parts.
+        """
         for event in self.heads(after_ts):
             if event.commit_ts > through_ts or event.position > self.position:
                 return
@@ -583,12 +598,16 @@ class EventLog:
                 yield segment.path, record
 
     def verify(self) -> Iterator[int]:
-        """Verify the whole log, yielding the position of each complete event. Raises CorruptData (see `proven`)."""
-        for event in self.proven():
+        """Verify every event's CRC, position, timestamp and hash, yielding the position of each complete event.
+
+        Raises:
+            CorruptData: A check failed.
+        """
+        for event in self.verified_events():
             if not event.more:
                 yield event.position
 
-    def proven(self) -> Iterator[Event]:
+    def verified_events(self) -> Iterator[Event]:
         """Yield every event after verifying its CRC, position, timestamp and hash chain link.
 
         Events appended during the iteration may be omitted.

@@ -17,8 +17,7 @@ KIND_PART = 3
 KIND_LAST_PART = 4
 KIND_CHUNK = 5
 """An event part that ends with a value chunk (`journal.value_chunks`). It has its own kind so that older builds reject
-it
-instead of mistaking the chunk for a whole value.
+it instead of mistaking the chunk for a whole value.
 """
 
 OPEN_KINDS = (KIND_PART, KIND_CHUNK)

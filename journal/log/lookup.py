@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Generator
 
 from journal.event import Provenance
-from journal.log.event_log import EventLog, Found, Located, Place
+from journal.log.event_log import EventLog, LocatedEvent, LocatedRecord, RecordBoundary
 
 HEADS_PER_STEP = 500
 REST_SECONDS = 0.001
@@ -39,7 +39,7 @@ def position_at_lsn(log: EventLog, lsn: int) -> int:
     return log.position + 1 if located is None else located.event.position
 
 
-def event_at_lsn(log: EventLog, lsn: int) -> Located | None:
+def event_at_lsn(log: EventLog, lsn: int) -> LocatedEvent | None:
     """Return the event or event part that contains `lsn`, or None if the log does not reach that far.
 
     Raises:
@@ -89,10 +89,11 @@ def positions_between(log: EventLog, lsns: tuple[int, int], times: tuple[int, in
     return first, last
 
 
-def some_records(log: EventLog, position: int, place: Place | None) -> list[Found]:
-    """Return about `RECORDS_BYTES` of records, starting at `place` or at the record containing `position`.
+def some_records(log: EventLog, position: int, place: RecordBoundary | None) -> list[LocatedRecord]:
+    """Return the next batch of event log records, about 256 KiB, or an empty list at the end of the log.
 
-    The list is empty at the end of the log.
+    The batch starts at `place`, the boundary after a record that was returned earlier. If `place` is None, it starts at
+    the record containing `position`, or at the oldest retained record if that is later.
     """
     found = []
     size = 0
@@ -105,10 +106,10 @@ def some_records(log: EventLog, position: int, place: Place | None) -> list[Foun
 
 
 def author_of(log: EventLog, txid: int, times: tuple[int, int]) -> Generator[float, None, Provenance | None]:
-    """Find the provenance of a transaction that committed with times[0] < commit_ts <= times[1].
+    """Find the node, user and application of a transaction that committed with times[0] < commit_ts <= times[1].
 
-    The generator returns None if there is no such transaction. Between steps, it yields the number of seconds that the
-    caller should sleep.
+    The times are in µs since the Unix epoch. The generator returns None if there is no such transaction. Between steps,
+    it yields the number of seconds that the caller should sleep.
     """
     for count, head in enumerate(log.heads(max(times[0], log.retained_after)), 1):
         if head.txid == txid:

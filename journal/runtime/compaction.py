@@ -18,7 +18,7 @@ from journal.configuration import Configuration
 from journal.environment import Disk
 from journal.errors import NodeFatal
 from journal.log.event_log import EventLog
-from journal.log.event_segments import Beginning
+from journal.log.event_segments import RetentionPoint
 from journal.log.raft_log import RaftLog
 from journal.log.snapshot import FORMAT_VERSION, Snapshot, save_snapshot
 from journal.pacing import OTHERS_SHARE
@@ -38,7 +38,7 @@ _OVERSIZE_FACTOR = 4
 """Factor by which the Raft log may exceed `compact_bytes` while large events are still being written."""
 
 
-class Housekeeper:
+class LogCompactor:
     """Fsyncs the event log, compacts the Raft log and removes old events for one replica.
 
     Args:
@@ -76,7 +76,11 @@ class Housekeeper:
 
     @property
     def due(self) -> bool:
-        """Return whether the Raft log needs compaction or the event log needs an fsync."""
+        """Return whether it is time to compact the Raft log or fsync the event log.
+
+        That is when the Raft log exceeds `compact_bytes`, or the event log has changed and its last fsync is older than
+        `event_log_sync_seconds`. While a large event is being written, only a far larger Raft log counts.
+        """
         if self._events.large_behind and self._log.bytes_kept < _OVERSIZE_FACTOR * self._settings.compact_bytes:
             return False  # a large event that is being written incrementally would have to be written in one go
         if self._log.bytes_kept > self._settings.compact_bytes:
@@ -142,7 +146,7 @@ class Housekeeper:
         """Return the commit timestamp (µs) up to which the journal no longer needs events."""
         return self._events.commit_ts - WINDOWS_KEPT * self._settings.window_us
 
-    async def remove_events(self, beginning: Beginning) -> None:
+    async def remove_events(self, beginning: RetentionPoint) -> None:
         """Remove the events before `beginning`, which must be one of the event log's `beginnings`.
 
         The event log is fsynced first. Otherwise a crash could roll it back to a point where the adjudicator's window

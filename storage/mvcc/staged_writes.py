@@ -8,8 +8,7 @@ later COMMIT would wait, because a snapshot sees a complete prefix of the journa
 the transaction is still being sent, in a *layer*: a separate key range that no snapshot reads. Publishing only records
 the layer's commit timestamp together with the frontier. From then on, reads at that snapshot or a later one also
 consult the layer (`storage.mvcc.store`), until all its rows have been moved to their final keys. The end result is the
-same
-as with ordinary writes, and older versions are never touched.
+same as with ordinary writes, and older versions are never touched.
 
 A crash loses nothing. When the storage view is opened, the remaining rows of published layers are moved and unpublished
 layers are deleted. If such a transaction did commit, its event is delivered again with all its writes.
@@ -40,7 +39,7 @@ import msgspec
 from rocksdict import WriteBatch
 
 from journal.event import Event, Write, WriteKind
-from journal.value_chunks import Joiner
+from journal.value_chunks import ChunkAssembler
 from storage.catalog.objects import CATALOG_STORAGE_ID, FIRST_USER_STORAGE_ID
 from storage.encoding import keys
 from storage.encoding.versions import DIRECT_LOAD_SUFFIX, SENTINEL, damage, failure, inverted, key_of
@@ -84,7 +83,7 @@ class _Staged:
 
     def __init__(self, number: int) -> None:
         self.prefix = _prefix(number)
-        self.joiner = Joiner()
+        self.joiner = ChunkAssembler()
         self.catalog: list[Write] = []  # not staged: catalog reads do not consult layers
         self.tally: Counter[bytes] = Counter()  # see storage.mvcc.row_counts
         self.is_in_place: dict[bytes, bool] = {}  # by table or index prefix: whether the transaction loads it directly

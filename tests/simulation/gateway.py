@@ -3,10 +3,9 @@
     client ─▶ SimulatedNetwork ─▶ PostgresConnection ─▶ Session ─▶ Gateway ─▶ StorageView (RocksDB), Replica
 
 The components are wired as in `deploy.node.server`, without TLS, authentication and HTTP. RocksDB is the only lower
-layer that
-is not simulated; its files are in a temporary directory. It is deterministic in this use, because a storage view is
-read only from its own thread. A crash is simulated externally: the storage view is either restored from a copy of its
-files taken at the last flush, or deleted and replayed.
+layer that is not simulated; its files are in a temporary directory. It is deterministic in this use, because a storage
+view is read only from its own thread. A crash is simulated externally: the storage view is either restored from a copy
+of its files taken at the last flush, or deleted and replayed.
 """
 
 from __future__ import annotations
@@ -29,7 +28,7 @@ from frontend.wire.cancellation import CancelRegistry
 from frontend.wire.codec.limits import WireLimits
 from frontend.wire.connection import PostgresConnection
 from frontend.wire.session_contract import Startup
-from frontend.wire.write_batching import LoopTurn
+from frontend.wire.write_batching import WriteBatcher
 from journal.event import Event
 from storage.view import StorageView, compare
 from tests.indexes import index_differences
@@ -96,7 +95,7 @@ class Gateways:
         self._gateways[node.name] = gateway
         gateway.index_builds.leads = lambda: replica.is_leader
         registry = CancelRegistry(node.number)
-        turn = LoopTurn(self._cluster.loop)
+        turn = WriteBatcher(self._cluster.loop)
         # An unreferenced StreamWriter closes its transport.
         held: list[asyncio.StreamWriter] = []
 

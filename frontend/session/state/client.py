@@ -37,12 +37,12 @@ from frontend.sql.executor.temporary_files import TemporaryFiles
 if TYPE_CHECKING:
     from frontend.gateway.node_state import Gateway
     from frontend.session.state.copy_input import CopyInput
-    from frontend.session.state.walsender import Sender
+    from frontend.session.state.walsender import WalSender
     from frontend.wire.session_contract import Connection
 
 
 class Client:
-    """The components of one session (see the module docstring).
+    """The components of one session: settings, transaction state, prepared statements, portals, locks and replies.
 
     Attributes:
         gateway: State shared with the node's other sessions. `view` and `workers` are shortcuts into it.
@@ -81,7 +81,7 @@ class Client:
         self.slots = SessionSlots(gateway, connection, self.context, self.tasks)
         self.locks = SessionLocks(gateway, self.slots, self.lock_wait, self.block, self.tasks)
         self.block.participants = (self.inbox, self.locks)
-        self.sender: Sender | None = None
+        self.sender: WalSender | None = None
         self.copy_input: CopyInput | None = None
         self.timer: Timer | None = None
         self.current_sql = ""
@@ -94,7 +94,7 @@ class Client:
 
     @property
     def session(self) -> Client:
-        """Return the session that owns inline work on this object's methods (see `frontend.evaluation.safepoints`)."""
+        """Return this object. Offloading reads `self.session` from a stack frame to find a statement's session."""
         return self
 
     def _transaction_ended(self, committed: bool) -> None:

@@ -28,7 +28,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 from frontend.errors import SqlError
 from frontend.evaluation.context import Context
 from frontend.session.state.clock import postgres_now
-from frontend.session.state.lock_release import LARGE_BYTES, Release, free_temporary_rows, release_locks
+from frontend.session.state.lock_release import LARGE_BYTES, IncrementalRelease, free_temporary_rows, release_locks
 from frontend.sql.compiler.foreign_keys import check_deferred, check_no_longer_deferred
 from frontend.sql.ddl.draft import CatalogDraft
 from frontend.transaction.commit_errors import resolve_conflict_key, verdict_error
@@ -86,12 +86,13 @@ class Savepoint(NamedTuple):
     ranges: tuple[tuple[bytes, bytes], ...] | None
 
 
-class Compound(NamedTuple):
-    """A running statement that executes other statements. It has a savepoint named `INTERNAL_SAVEPOINT`.
+class CompoundStatement(NamedTuple):
+    """A running statement, such as DO, that executes other statements. Its savepoint is `INTERNAL_SAVEPOINT`.
 
     Attributes:
-        restorers: The first restorer of each name that its finished statements have registered.
-        was_alone: The value of `TransactionBlock.is_alone` when it began.
+        restorers: Callbacks, by name, that undo its finished statements' changes to session state. The first of each
+            name is kept.
+        was_alone: Whether, when it began, the transaction was going to end with it.
     """
 
     restorers: dict[Hashable, Callable[[], None]]
@@ -102,7 +103,7 @@ class Participant(Protocol):
     """A session component with transactional state outside the write buffer, such as LISTEN or advisory locks."""
 
     def mark(self) -> int:
-        """Return a mark of the current state, for `rollback_to` and `undo`."""
+        """Return a number that identifies the current state, so that `rollback_to` and `undo` can return to it."""
 
     def rollback_to(self, mark: int) -> None:
         """Discard all changes requested since `mark`."""
@@ -142,7 +143,7 @@ class TransactionBlock:
         temporary: The session's temporary objects; None until it creates one.
         serializable, read_only, read_committed: The transaction's modes.
         default_modes: Default values of (`serializable`, `read_committed`, `read_only`).
-        is_used: Some state was set that the next transaction must not inherit (see `forget`).
+        is_used: Some state was set that the next transaction must not inherit (see `reset_state`).
         deferred: Constraint checks deferred until COMMIT.
         constraints_deferred: The modes from SET CONSTRAINTS. The dict is replaced, not modified, on each change.
         savepoints: The session's only savepoint stack.
@@ -158,7 +159,8 @@ class TransactionBlock:
         exported: (database OID, journal position) of each snapshot that this transaction has exported.
         may_retry: The last COMMIT failed for a transient reason, so a retry may succeed.
         counts: Activity counters of all sessions in this database.
-        has_participants: At least one of `participants` must be notified when the transaction ends (see `join`).
+        has_participants: At least one of `participants` must be notified when the transaction ends
+            (`enlist_participants`).
         context, participants: Set once, when the session is constructed, as are the following callbacks.
         ended: Called at the end of every transaction, with whether it committed.
         oldest_cursor: Returns the oldest snapshot that a cursor reads at, or None.
@@ -207,10 +209,10 @@ class TransactionBlock:
         self._deferred_before = 0
         self._participants_before: tuple[int, ...] | None = None
         self.restorers: dict[Hashable, Callable[[], None]] = {}
-        self.compounds: list[Compound] = []
-        self.forget()
+        self.compounds: list[CompoundStatement] = []
+        self.reset_state()
 
-    def forget(self) -> None:
+    def reset_state(self) -> None:
         """Reset the per-transaction state, so that the next transaction starts with the default modes."""
         self.serializable, self.read_committed, self.read_only = self.default_modes
         self.is_used = False
@@ -248,7 +250,7 @@ class TransactionBlock:
     def newest_catalog(self) -> Catalog:
         """Return the latest committed catalog, including the session's temporary objects."""
         newest = self.newest.catalog
-        return newest if self.temporary is None else self.temporary.over(newest)
+        return newest if self.temporary is None else self.temporary.overlay_cached(newest)
 
     @property
     def catalog(self) -> Catalog:
@@ -378,7 +380,7 @@ class TransactionBlock:
         assert transaction is not None
         if not (transaction.writes or transaction.locks or transaction.assigned_id or transaction.table_locks):
             return None
-        return self._gateway.journal.foresee(
+        return self._gateway.journal.predict_conflict(
             transaction.assigned_id,
             transaction.snapshot,
             transaction.writes,
@@ -403,7 +405,7 @@ class TransactionBlock:
         assert transaction is not None
         transaction.undo_statement()
         if self._gateway.row_locks.queues:
-            self._gateway.row_locks.weakened(transaction)
+            self._gateway.row_locks.grant_after_downgrade(transaction)
         del self.deferred[self._deferred_before :]
         self.restore_session()
         self._undo_participants(self._participants_before, runs_again=True)
@@ -420,18 +422,20 @@ class TransactionBlock:
                 "54001", "stack depth limit exceeded", detail=f"Statements can be nested {NESTING_MAX} levels deep."
             )
         self.savepoint(INTERNAL_SAVEPOINT)
-        self.compounds.append(Compound({}, self.is_alone))
+        self.compounds.append(CompoundStatement({}, self.is_alone))
         self.is_alone = False  # a later statement may read an earlier one's writes
 
     def undo_compound(self) -> Iterator[None]:
-        """Roll back everything that the innermost compound statement has done, yielding between batches."""
+        """Roll back everything that the innermost enclosing statement, such as DO, has done. Yield between batches."""
         self._collect_restorers()
         self.restore_session()
         yield from self.prepare_rollback_to(INTERNAL_SAVEPOINT)
         self.rollback_to(INTERNAL_SAVEPOINT)
 
     def end_compound(self) -> None:
-        """End the innermost compound statement. `restorers` then undo all of it, as for any other statement."""
+        """End the innermost statement that executes others, such as DO. A retry then undoes it as a single
+        statement.
+        """
         self._collect_restorers()
         self.is_alone = self.compounds.pop().was_alone
         if self.savepoints:  # a terminated session has no savepoints left
@@ -466,7 +470,9 @@ class TransactionBlock:
         self.snapshot_catalog = self.newest_catalog
 
     def remember_settings(self) -> None:
-        """Register a restorer for the settings before the current statement changes them."""
+        """Register a callback that restores the settings if the current statement is retried. Call before changing
+        them.
+        """
         if "settings" not in self.restorers:
             self.restorers["settings"] = partial(self._restore_settings, self._settings.mark(), self.read_only)
 
@@ -481,7 +487,7 @@ class TransactionBlock:
             self.transaction.read_only = False
 
     def restore_session(self) -> None:
-        """Undo the current statement's changes to session state by running its restorers."""
+        """Undo the current statement's changes to session state by running the callbacks that it registered."""
         while self.restorers:
             self.restorers.popitem()[1]()
 
@@ -500,7 +506,7 @@ class TransactionBlock:
         if past is None:
             raise SqlError("3D000", f'database "{self.newest.catalog.database.name}" did not exist at that time')
         self.is_historical = is_historical
-        self.snapshot_catalog = past if self.temporary is None else self.temporary.put_into(past)
+        self.snapshot_catalog = past if self.temporary is None else self.temporary.overlay(past)
         self.transaction = Transaction(
             self._store,
             snapshot,
@@ -610,8 +616,11 @@ class TransactionBlock:
         self.constraints_deferred = modes
         self.is_used = True
 
-    def join(self) -> None:
-        """Record that a participant must be notified when the transaction ends."""
+    def enlist_participants(self) -> None:
+        """Arrange for LISTEN state and advisory locks (`participants`) to be notified when the transaction ends.
+
+        Outside a transaction block, this starts a transaction.
+        """
         self.has_participants = True
         if not self.in_block:
             self.current()  # start a transaction, so that there is one to end
@@ -693,7 +702,7 @@ class TransactionBlock:
         assert transaction is not None
         transaction.release_locks(count)
         if row_locks.queues:
-            row_locks.weakened(transaction)
+            row_locks.grant_after_downgrade(transaction)
 
     def _mark_participants(self) -> tuple[int, ...]:
         return tuple([each.mark() for each in self.participants])
@@ -880,7 +889,7 @@ class TransactionBlock:
             if transaction.locked_keys:
                 release_locks(self._gateway.row_locks, transaction)
             if transaction.bytes > LARGE_BYTES:
-                Release(transaction)
+                IncrementalRelease(transaction)
         self.draft = None
         self._settings.end_transaction(committed=committed)
         if self.has_participants:
@@ -889,7 +898,7 @@ class TransactionBlock:
                 participant.ended(committed=committed)
         if self.status != "I" or self.is_used or self.implicit_several or self.deferred:
             self.status = "I"
-            self.forget()
+            self.reset_state()
         self.ended(committed)
 
     def _end_abandoned(self, error: SqlError | None) -> None:

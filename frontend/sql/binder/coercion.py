@@ -20,7 +20,7 @@ from frontend.sql.binder.types import POLYMORPHIC
 from frontend.sql.plan import logical
 from frontend.types import oids
 from frontend.types.casts import CastPath, find_cast
-from frontend.types.pg_type import type_facts
+from frontend.types.pg_type import pg_type_rows
 from storage.catalog.objects import Domain
 from storage.catalog.type_oids import element_of, is_user_type
 
@@ -36,8 +36,11 @@ longer bit string.
 
 
 def cast_path(binding: StatementBinding, source: int, target: int, context: CoercionContext) -> CastPath | None:
-    """Return the conversion from `source` to `target`, or None if `context` allows none."""
-    facts = type_facts()
+    """Return the conversion from type `source` to type `target`, or None if there is none in `context`.
+
+    `context` is "i" (implicit), "a" (assignment) or "e" (explicit), as in pg_cast.castcontext.
+    """
+    facts = pg_type_rows()
     if source in facts and target in facts:
         return find_cast(source, target, context)
     types = binding.types
@@ -78,7 +81,10 @@ def _through_domains(binding: StatementBinding, source: int, target: int, contex
 
 
 def can_coerce(binding: StatementBinding, source: int, target: int, context: CoercionContext) -> bool:
-    """Check whether `source` converts to `target`. `resolution` checks polymorphic targets."""
+    """Check whether type `source` can be cast to `target` in an implicit, assignment or explicit `context`.
+
+    A polymorphic target always gives True; overload resolution checks it separately.
+    """
     if source == target or target == oids.ANY or target in POLYMORPHIC or source == oids.UNKNOWN:
         return True
     if cast_path(binding, source, target, context) is not None:
@@ -256,7 +262,7 @@ def apply_typmod(expression: logical.Expression, typmod: int, explicit: bool) ->
     """Truncate, pad or round a value to `typmod`, unless it is already known to conform."""
     if typmod < 0 or expression.typmod == typmod:
         return expression
-    fact = type_facts().get(expression.type)
+    fact = pg_type_rows().get(expression.type)
     if fact is None:
         return expression
     return logical.ApplyTypmod(

@@ -1,15 +1,13 @@
 """CREATE, ALTER and DROP DATABASE.
 
 A database is a catalog record plus the records that refer to it (`storage.catalog.databases`). These statements are
-therefore
-ordinary transactions, and their effect becomes visible to all sessions atomically. As in PostgreSQL, they cannot run
-inside a transaction block.
+therefore ordinary transactions, and their effect becomes visible to all sessions atomically. As in PostgreSQL, they
+cannot run inside a transaction block.
 
 No other session may be connected to a database that is dropped, renamed or copied. A node knows its own sessions
 exactly, and learns with a delay of a second or two which databases are in use on other nodes
 (`frontend.gateway.database_usage`). A session that this check misses is terminated when its node learns that the
-database is
-gone (`frontend.session.protocol.dropped_databases`).
+database is gone (`frontend.session.protocol.dropped_databases`).
 """
 
 from __future__ import annotations
@@ -235,7 +233,7 @@ def drop_database(environment: DdlEnvironment, node: ast.DropDatabase) -> Steps:
     yield from _wait_until_unused(environment, database, message, force=node.force)
     inside = environment.catalogs.by_database[database.oid]
     objects = [oid for oid, item in inside.objects.items() if not isinstance(item, Role | Database)]
-    draft.elsewhere(inside).drop(*objects)
+    draft.for_database(inside).drop(*objects)
     for role in [item for item in draft.catalog.objects.values() if isinstance(item, Role)]:
         if database.oid in role.other_settings:
             draft.put(role.with_settings_in(database.oid, {}))

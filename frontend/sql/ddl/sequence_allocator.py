@@ -79,7 +79,7 @@ values after them.
 
 
 class StoredPosition(NamedTuple):
-    """A sequence's state row.
+    """The durable state of a sequence, stored as one row that nodes overwrite to reserve blocks of values.
 
     Attributes:
         last: The last reserved value.
@@ -100,7 +100,7 @@ class ValueBlock(NamedTuple):
 
 
 class ValueRun(NamedTuple):
-    """A run of `length` values starting at `first`, handed to a forked worker.
+    """`length` consecutive sequence values starting at `first`, handed to a forked worker for its nextval calls.
 
     `mark` records the sequence's state at that time, to determine later whether unused values can be returned.
     """
@@ -111,8 +111,11 @@ class ValueRun(NamedTuple):
     mark: tuple[Any, ...]
 
 
-class Used(NamedTuple):
-    """A forked worker's use of its last run of a sequence: the last value issued, and how many are left."""
+class RunUsage(NamedTuple):
+    """A forked worker's report on the last batch of sequence values that it was given.
+
+    `value` is the last one that it issued, `left` is the number unused, and `mark` is copied from the `ValueRun`.
+    """
 
     oid: int
     value: int
@@ -125,12 +128,12 @@ _decode = msgspec.msgpack.Decoder(StoredPosition).decode
 
 
 def state_key(oid: int, generation: int) -> bytes:
-    """Return the storage key of a sequence's state row."""
+    """Return the key of the row that records a sequence's last reserved value. RESTART changes `generation`."""
     return _PREFIX + _KEY.pack(oid, generation)
 
 
 def state_row(sequence: Sequence, last: int, is_called: bool) -> tuple[bytes, bytes]:
-    """Return (key, value) of the state row for a sequence that continues from `last`."""
+    """Return (key, value) of the row that stores a sequence's state, set so that it continues from `last`."""
     return state_key(sequence.oid, sequence.generation), _encode(StoredPosition(last, is_called))
 
 
@@ -157,8 +160,11 @@ class Node(Protocol):
     def next_transaction_id(self) -> Callable[[], int]: ...
 
 
-class Waiting(Protocol):
-    """The task of the statement that requests values (`frontend.offload.tasks.TaskRunner`)."""
+class SuspendableTask(Protocol):
+    """The interface for suspending a statement while nextval waits for values to be reserved.
+
+    `frontend.offload.tasks.TaskRunner` implements it.
+    """
 
     def wait_for_wake(self, seconds: float) -> None:
         """Suspend the statement until `wake` is called, or for at most `seconds`."""
@@ -167,11 +173,11 @@ class Waiting(Protocol):
 
 
 class SequenceState:
-    """This node's state for one generation of a sequence.
+    """This node's state for one generation of a sequence. RESTART begins a new generation.
 
-    The node's *run* consists of the newest values that it has reserved without an intervening reservation by another
-    node or a setval. While the state row is the one that ends the run, only this node knows the sequence's exact
-    position.
+    Nodes reserve blocks of values by overwriting the sequence's state row. This node's *run* consists of the newest
+    values that it has reserved without an intervening reservation by another node or a setval. While the state row is
+    the one that ends the run, only this node knows the sequence's exact position.
 
     Attributes:
         definition: The sequence's catalog record, as seen by the session that used the sequence last.
@@ -231,7 +237,11 @@ class SequenceState:
 
     @property
     def position(self) -> StoredPosition:
-        """Return the sequence's position: exact during this node's run, otherwise the last reserved value."""
+        """Return the sequence's last_value and is_called, as far as this node knows them.
+
+        They are exact if this node made the latest reservation of values. Otherwise the last reserved value is
+        reported, which may not have been issued yet.
+        """
         self._refresh()
         if self._row_ts != self._own_ts:
             return self._stored
@@ -278,7 +288,7 @@ class SequenceState:
 
     # ── issuing values ─────────────────────────────────────────────────────────────────────────────────────────────
 
-    def next_value(self, task: Waiting) -> int:
+    def next_value(self, task: SuspendableTask) -> int:
         """Return the next value, waiting for a reservation if necessary. Hot path.
 
         Raises:
@@ -295,8 +305,8 @@ class SequenceState:
             self._reserve()
         return value
 
-    def next_run(self, count: int, task: Waiting) -> ValueRun:
-        """Return a run of at least one and at most `count` consecutive values."""
+    def next_run(self, count: int, task: SuspendableTask) -> ValueRun:
+        """Take at least one and at most `count` consecutive values, suspending `task` if none is reserved yet."""
         first = self.next_value(task)
         increment = self.definition.increment
         more = min(count - 1, self._left)
@@ -309,7 +319,10 @@ class SequenceState:
         return self._next, self._left, self._stored.epoch, _options(self.definition)
 
     def take_back(self, count: int, mark: tuple[Any, ...]) -> None:
-        """Take back the last `count` values of a run. They are lost if the sequence has changed since `mark`."""
+        """Make the last `count` values from `next_run` available again, because they were not used.
+
+        They are lost if the sequence has changed since that call, whose result supplied `mark`.
+        """
         self._refresh()
         if self._mark() == mark:
             self._next -= count * self.definition.increment
@@ -321,7 +334,7 @@ class SequenceState:
         self._refresh()
         return self._left >= count
 
-    def _refill(self, task: Waiting) -> None:
+    def _refill(self, task: SuspendableTask) -> None:
         """Start the next block, waiting for its reservation if necessary."""
         self._refused = None
         while not self._left:
@@ -364,7 +377,7 @@ class SequenceState:
             definition = self.definition
             follows = self._row_ts == self._own_ts
             base = self._stored if self._left else self.position
-            block = following(definition, base, max(self._block_count, min(definition.cache, BLOCK_MAX)))
+            block = next_value_block(definition, base, max(self._block_count, min(definition.cache, BLOCK_MAX)))
             return None if block is None else _end(definition, block, base.epoch)
 
         def done(verdict: Verdict | None) -> None:
@@ -387,9 +400,10 @@ class SequenceState:
         self._write(make, done)
 
     def release_unused(self, done: Callable[[], None]) -> None:
-        """Release the unused values, so that other nodes continue right after the last value issued.
+        """Release the values that this node reserved but did not issue, to avoid a gap, and then call `done`.
 
-        This has an effect only if the state row still ends this node's run. No values may be requested afterwards.
+        This has no effect if another node has reserved values or called setval since. No values may be requested
+        afterwards.
         """
         self._in_flight = True
 
@@ -420,8 +434,11 @@ def _first_position(definition: Sequence) -> StoredPosition:
     return StoredPosition(first, definition.first is not None and definition.first_is_called)
 
 
-def following(definition: Sequence, position: StoredPosition, count: int) -> ValueBlock | None:
-    """Return up to `count` values after `position`, within the sequence's bounds, or None if it is exhausted."""
+def next_value_block(definition: Sequence, position: StoredPosition, count: int) -> ValueBlock | None:
+    """Return the next block of up to `count` values after `position`, or None if the sequence is exhausted.
+
+    A block takes only a share of the values that remain before the sequence's bound. A CYCLE sequence wraps around.
+    """
     increment, low, high = definition.increment, definition.minimum, definition.maximum
     first = position.last + increment if position.is_called else position.last
     if not low <= first <= high:
@@ -463,7 +480,7 @@ def _call(waiting: list[Callable[[], None]]) -> None:
         wake()
 
 
-def _wait(task: Waiting, waiting: list[Callable[[], None]]) -> None:
+def _wait(task: SuspendableTask, waiting: list[Callable[[], None]]) -> None:
     """Suspend the task until the callbacks in `waiting` are called, or for at most `RECHECK_SECONDS`."""
     wake = task.wake
     waiting.append(wake)
@@ -487,12 +504,12 @@ class SequenceAllocator:
         self.clock = clock
         self._states: dict[tuple[int, int], SequenceState] = {}
 
-    def session(self, task: Waiting) -> SessionSequences:
+    def session(self, task: SuspendableTask) -> SessionSequences:
         """Create the per-session sequence state for a session whose statements run as `task`."""
         return SessionSequences(self, task)
 
     def state(self, definition: Sequence) -> SequenceState:
-        """Return the state of the sequence's current generation, loading it on first use."""
+        """Return this node's allocation state for the sequence, loading it on first use or after a RESTART."""
         key = (definition.oid, definition.generation)
         state = self._states.get(key)
         if state is None:
@@ -534,7 +551,7 @@ class SequenceAllocator:
 
 
 class TemporarySequence:
-    """One generation of a temporary sequence, with the same methods as `SequenceState`.
+    """The state of a temporary sequence since its creation or last RESTART, with the methods of `SequenceState`.
 
     Only the owning session uses it, so its position is kept in memory and needs no reservations.
 
@@ -548,21 +565,24 @@ class TemporarySequence:
         self.definition = definition
         self.position = _first_position(definition)
 
-    def next_value(self, task: Waiting) -> int:
+    def next_value(self, task: SuspendableTask) -> int:
         """Return the next value."""
         return self.next_run(1, task).first
 
-    def next_run(self, count: int, task: Waiting) -> ValueRun:
-        """Return a run of at least one and at most `count` consecutive values."""
+    def next_run(self, count: int, task: SuspendableTask) -> ValueRun:
+        """Take at least one and at most `count` consecutive values. This never waits."""
         definition = self.definition
-        block = following(definition, self.position, count)
+        block = next_value_block(definition, self.position, count)
         if block is None:
             raise _end_reached(definition)
         self.position = _end(definition, block, 0)
         return ValueRun(*block, definition.increment, (self.position, definition))
 
     def take_back(self, count: int, mark: tuple[Any, ...]) -> None:
-        """Take back the last `count` values of a run, unless the sequence has changed since `mark`."""
+        """Make the last `count` values from `next_run` available again, because they were not used.
+
+        They are lost if the sequence has changed since that call, whose result supplied `mark`.
+        """
         if mark == (self.position, self.definition):
             self.position = StoredPosition(self.position.last - count * self.definition.increment, True)
 
@@ -585,7 +605,7 @@ class SessionSequences:
 
     __slots__ = ("_allocator", "_last", "_task", "_temporary", "_values")
 
-    def __init__(self, allocator: SequenceAllocator, task: Waiting) -> None:
+    def __init__(self, allocator: SequenceAllocator, task: SuspendableTask) -> None:
         self._allocator = allocator
         self._task = task
         self._values: dict[int, int] = {}
@@ -593,7 +613,7 @@ class SessionSequences:
         self._temporary: dict[tuple[int, int], TemporarySequence] = {}
 
     def state(self, definition: Sequence) -> SequenceState | TemporarySequence:
-        """Return the state of the sequence's current generation."""
+        """Return the object that issues the sequence's values: per session if it is temporary, else per node."""
         if not is_temporary(definition.oid):
             return self._allocator.state(definition)
         key = (definition.oid, definition.generation)
@@ -604,7 +624,10 @@ class SessionSequences:
         return state
 
     def forget_dropped(self, catalog: Catalog) -> None:
-        """Discard the states of dropped temporary sequences if there are many. Called when a transaction ends."""
+        """Discard the states of dropped temporary sequences once more than `TEMPORARY_STATES_MAX` states are kept.
+
+        Called when a transaction ends.
+        """
         if len(self._temporary) > TEMPORARY_STATES_MAX:
             self._temporary = {key: state for key, state in self._temporary.items() if key[0] in catalog.objects}
 
@@ -624,7 +647,7 @@ class SessionSequences:
         self._last = oid
         return run
 
-    def used(self, used: Used, catalog: Catalog) -> None:
+    def used(self, used: RunUsage, catalog: Catalog) -> None:
         """Record the last value that a forked worker issued from a `next_run`, and take back the unused values."""
         self._values[used.oid] = used.value
         self._last = used.oid

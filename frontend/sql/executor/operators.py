@@ -18,8 +18,8 @@ from frontend.transaction.visibility import Reader
 
 __all__ = [
     "NULL_HIGH", "NULL_LOW", "Descending", "Stop", "flattened", "perf_counter", "quantified_rows",
-    "remember", "remember_keyed", "row_count", "row_key_maker", "row_version", "run_to_end", "side_by_side", "single",
-    "spread_rows", "zip_longest",
+    "remember", "remember_keyed", "row_count", "row_key_maker", "row_version", "run_to_end", "single",
+    "spread_rows", "zip_function_rows", "zip_longest",
 ]  # fmt: skip
 
 MEMO_ENTRIES_MAX = 10_000
@@ -121,7 +121,7 @@ def spread_rows(rows: Iterable[Any], width: int) -> Iterator[Sequence[Any]]:
         yield nulls if row is None else row
 
 
-def side_by_side(
+def zip_function_rows(
     sources: Sequence[Iterable[Any]], widths: Sequence[int], ordinality: bool
 ) -> Iterator[tuple[Any, ...]]:
     """Yield the rows of ROWS FROM, combining one row from each function and padding with NULLs.

@@ -2,8 +2,7 @@
 
 A value keeps the case in which it was written. Row and key encoding, sorting and hashing recognize the type by its OID
 (`storage/catalog/type_oids.py`); this module has its operators and functions. Pattern matching ignores case in the same
-way as
-`~~*` and `~*`.
+way as `~~*` and `~*`.
 """
 
 from __future__ import annotations

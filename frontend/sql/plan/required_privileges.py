@@ -149,30 +149,33 @@ class Snapshot(NamedTuple):
 
     Attributes:
         catalog: The catalog that the statement was bound against.
-        is_past: True if the client chose the snapshot with AS OF. Otherwise it was current when the transaction began.
+        is_historical: True if the client chose the snapshot with AS OF. Otherwise it was current when the transaction
+            began.
         last_known: Looks up an object by OID, and returns its current state or its state when it was dropped.
     """
 
     catalog: Catalog
-    is_past: bool
+    is_historical: bool
     last_known: Callable[[int], CatalogObject | None]
 
 
 def history_denial(
     asking: Principal, required: Iterable[RequiredPrivileges], functions: frozenset[int], snapshot: Snapshot
 ) -> SqlError | None:
-    """Return the 42501 error if a role may not run a statement at `snapshot`, or None if it may.
+    """Return the 42501 error if a role may not read the old data at `snapshot`, or None if it may.
 
-    The caller must already have checked the current privileges with `denial_message`.
+    The check covers AS OF reads, and relations that were redefined after the snapshot. In general the role needs the
+    HISTORY privilege, or must already have had the required privileges at the snapshot. The caller must have checked
+    the current privileges with `denial_message`.
     """
-    if asking.is_superuser or (not snapshot.is_past and snapshot.catalog.version == asking.catalog.version):
+    if asking.is_superuser or (not snapshot.is_historical and snapshot.catalog.version == asking.catalog.version):
         return None
-    may_read = _may_read_past if snapshot.is_past else _may_read_superseded
+    may_read = _may_read_past if snapshot.is_historical else _may_read_superseded
     for one in sorted(required, key=lambda one: one.depth):
         principal = asking if one.acting_role is None else Principal(asking.catalog, one.acting_role)
         if not principal.is_superuser and not may_read(principal, one, snapshot):
             return history_denied(object_kind(one.relation), one.relation.name)
-    if snapshot.is_past and not asking.reads_all_history and earlier_principal(asking, snapshot.catalog) is None:
+    if snapshot.is_historical and not asking.reads_all_history and earlier_principal(asking, snapshot.catalog) is None:
         names = [proc_by_oid(oid).name for oid in functions]
         if any(name.startswith("pg_get_") or name.endswith("_description") for name in names):
             return history_denied("schema", "pg_catalog")

@@ -18,7 +18,7 @@ _new_ids = count(1 << 32)  # higher than any id that the binder assigns
 
 
 def can_be_copied(cte: logical.CteDefinition) -> bool:
-    """Check whether a WITH query is NOT MATERIALIZED and can be copied by `renumbered`."""
+    """Check whether a WITH query can be copied to each reference: it is NOT MATERIALIZED and contains no WITH."""
     return cte.materialized is False and not any(isinstance(item, logical.With) for item in walk.walk(cte.plan))
 
 
@@ -48,7 +48,7 @@ def in_place_of(scan: logical.CteScan, plan: logical.Plan) -> logical.Plan:
     return logical.Project(columns=scan.columns, input=plan, expressions=tuple(expressions))
 
 
-def streamed(node: logical.With) -> logical.Plan | None:
+def inline_limited_cte(node: logical.With) -> logical.Plan | None:
     """Inline a WITH query that is read only once, under a LIMIT. Return None if there is no such query."""
     scan, is_limited = node.body, False
     while isinstance(scan, logical.Project | logical.Filter | logical.Limit):

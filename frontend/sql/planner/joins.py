@@ -114,7 +114,11 @@ class JoinPlanner(Estimates):
 
     @abstractmethod
     def for_each_row(self, node: logical.Plan, conditions: list[logical.Expression]) -> logical.Plan | None:
-        """Plan a node to run once per outer row, with `conditions` pushed in, or return None."""
+        """Plan a node to run once per outer row, with `conditions` pushed in.
+
+        Return None if a pushed condition could raise an error on rows that the node would have dropped, or if the
+        statement's limit on replanning has been reached.
+        """
 
     @abstractmethod
     def with_path(
@@ -127,10 +131,10 @@ class JoinPlanner(Estimates):
         """Plan a scan along `path`, with a filter for the conditions that are not in `answered`."""
 
     @abstractmethod
-    def looked_up(
+    def with_lookup_key(
         self, scan: logical.VirtualScan, conditions: Sequence[logical.Expression]
     ) -> logical.VirtualScan | None:
-        """Return the virtual scan with a lookup key, or None if the conditions provide none."""
+        """Turn a scan of a system relation into a lookup by one column, or return None if no condition allows it."""
 
     # ── order ──────────────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -450,7 +454,7 @@ class JoinPlanner(Estimates):
             return None
         every = [*own, *joining]  # the right side's own conditions go first, since they include row-level security
         if isinstance(scan, logical.VirtualScan):
-            looked_up = self.looked_up(scan, joining)
+            looked_up = self.with_lookup_key(scan, joining)
             if looked_up is None:
                 return None
             return self._loop(kind, left, filtered(looked_up, self.expressions(tuple(every))), projections, columns)

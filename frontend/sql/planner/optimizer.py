@@ -39,17 +39,17 @@ from frontend.sql.planner.access_paths import (
     candidates,
     conjunction,
     filtered,
-    has_all_rows,
+    implies_index_predicate,
     ordered_path,
     varying_keys,
     virtual_key,
     virtual_path,
 )
 from frontend.sql.planner.cost import RECURSION, SMALL_ROWS, reference_to
-from frontend.sql.planner.ctes import streamed
+from frontend.sql.planner.ctes import inline_limited_cte
 from frontend.sql.planner.joins import JoinGoal, JoinPlanner, equalities, flatten_inner_joins, is_single, usable
 from frontend.sql.planner.leakproof import is_leakproof, may_leak
-from frontend.sql.planner.limits import first_rows, row_count, up_to_rank
+from frontend.sql.planner.limits import push_down_limit, row_count, up_to_rank
 from frontend.sql.planner.one_time_filters import with_one_time_filters
 from frontend.sql.planner.probes import Probes, is_known_at_start
 from frontend.sql.planner.rewrite import push, rewrite
@@ -80,7 +80,8 @@ def plan(
 
     Args:
         catalog: Supplies the indexes. With None, only primary keys are used.
-        probes: Supplies known properties of run-time values, and records further ones that could affect the plan.
+        probes: Supplies known properties of the parameter values, such as `$1 IS NULL`, and records further ones that
+            could affect the plan. With None, the plan is the same for all values.
     """
     planner = Planner(catalog, statistics or NoStatistics(), probes)
     rewritten = statement.plan
@@ -208,7 +209,8 @@ class Planner(JoinPlanner):
     def for_each_row(self, node: logical.Plan, conditions: list[logical.Expression]) -> logical.Plan | None:
         """Plan a node to run once per outer row, with `conditions` pushed in and no hash lookups.
 
-        Return None if that is unsafe or the statement has exceeded `REPLANNED_MAX`.
+        Return None if a pushed condition could raise an error on rows that the node would have dropped, or if the
+        statement has already replanned `REPLANNED_MAX` nodes.
         """
         self._replanned += 1
         if self._replanned > REPLANNED_MAX:
@@ -284,7 +286,7 @@ class Planner(JoinPlanner):
         return None if member is planned else member
 
     def _with(self, node: logical.With) -> logical.Plan:
-        if ENABLED.early_stop and (without := streamed(node)) is not None:
+        if ENABLED.early_stop and (without := inline_limited_cte(node)) is not None:
             return self.physical(without)
         ctes = []
         for cte in node.ctes:
@@ -437,13 +439,13 @@ class Planner(JoinPlanner):
             ]
             scan = replace(scan, path=replace(path, conditions=tuple(pushed), reverse=reverse))
         else:
-            scan = self.looked_up(scan, conditions) or scan
+            scan = self.with_lookup_key(scan, conditions) or scan
         return filtered(scan, self.expressions(tuple(conditions)))
 
-    def looked_up(
+    def with_lookup_key(
         self, scan: logical.VirtualScan, conditions: Sequence[logical.Expression]
     ) -> logical.VirtualScan | None:
-        """Return the virtual scan with a lookup key, or None if the conditions provide none."""
+        """Turn a scan of a system relation into a lookup by one column, or return None if no condition allows it."""
         path = virtual_key(scan, conditions)
         if path is None or path.key is None:
             return None
@@ -483,10 +485,10 @@ class Planner(JoinPlanner):
         if count is None or not is_known_at_start(count):
             return None
         if isinstance(source, logical.Sort):
-            inner = first_rows(source.input, source.keys, count)
+            inner = push_down_limit(source.input, source.keys, count)
             cut = None if inner is None else replace(source, input=inner)
             return None if cut is None or walk.has_effects(source) else self._others(cut)
-        inner = first_rows(source, (), count)
+        inner = push_down_limit(source, (), count)
         return None if inner is None or walk.has_effects(source) else self.physical(inner)
 
     def _rows_for(self, node: logical.Plan, source: logical.Plan, wanted: float | None) -> float | None:
@@ -662,7 +664,7 @@ class Planner(JoinPlanner):
         keys = varying_keys(scan, conditions, keys)
         plans = []
         for shape in self.shapes(scan):
-            if not has_all_rows(shape, conditions, produced_columns(scan), self):
+            if not implies_index_predicate(shape, conditions, produced_columns(scan), self):
                 continue
             candidate = found.get(id(shape.index))
             path = ordered_path(scan, shape, keys, candidate)
@@ -783,7 +785,7 @@ class Planner(JoinPlanner):
             ordered = self._ordered(source, [either], 1.0)
             if ordered is not None:
                 return logical.Limit(columns=source.columns, input=ordered, count=one, offset=None)
-        cut = first_rows(source, [key], one) if ENABLED.repeated_limits else None
+        cut = push_down_limit(source, [key], one) if ENABLED.repeated_limits else None
         return None if cut is None or walk.has_effects(cut) else self.physical(cut)
 
 

@@ -25,7 +25,7 @@ from typing import Any
 from frontend.builtin import catalog_rows
 from frontend.evaluation.context import Context
 from frontend.evaluation.safepoints import SHARED_CACHE_BUILDERS
-from frontend.sql.plan.virtual_relations import Reading
+from frontend.sql.plan.virtual_relations import VirtualScanRequest
 from frontend.sql.system_catalog.visibility import RULES, Shown, shown_to
 from frontend.types.arrays import flatten
 from storage.catalog.objects import (
@@ -42,7 +42,7 @@ from storage.optimizations import ENABLED
 
 Row = tuple[Any, ...]
 RowsFunction = Callable[[Context], Iterable[Row]]
-BatchesFunction = Callable[[Context, Reading], Iterable[list[Row]]]
+BatchesFunction = Callable[[Context, VirtualScanRequest], Iterable[list[Row]]]
 Overlay = Callable[[Row, Context], Row]
 
 SYSTEM_SCHEMAS: dict[str, int] = {
@@ -105,14 +105,16 @@ class _RowCache:
 
 
 class VirtualRelation:
-    """One system relation.
+    """One system relation, whose rows are computed on demand.
 
     Attributes:
         oid, schema, schema_oid, name: The same as in PostgreSQL.
         columns: (name, type OID, typmod) of each column. Attribute numbers start at 1.
         row_type: OID of the relation's row type; 0 for relations in sys.
         not_null: For each column, whether pg_attribute reports it as NOT NULL.
-        conditioned, order, lookup_keys: See `frontend.sql.plan.virtual_relations`.
+        conditioned: Indexes of the columns whose query conditions are pushed down to `batches`.
+        order: Index of the column by which `batches` orders the rows, or -1 if there is none.
+        lookup_keys: Indexes of the columns by which `lookup` finds rows without computing all of them.
     """
 
     __slots__ = (
@@ -172,7 +174,7 @@ class VirtualRelation:
         shown = self._shown(context)
         return rows if shown is None else [seen for row in rows if (seen := shown(row)) is not None]
 
-    def batches(self, context: Context, reading: Reading) -> Iterable[list[Row]]:
+    def batches(self, context: Context, reading: VirtualScanRequest) -> Iterable[list[Row]]:
         """Return batches of rows, limited to what the statement requests in `reading`."""
         assert self._batches is not None
         return self._batches(context, reading)
@@ -186,7 +188,7 @@ class VirtualRelation:
     def _all_rows(self, context: Context) -> Iterable[Row]:
         function = self._rows
         if self._batches is not None:
-            everything = Reading((), frozenset(range(len(self.columns))), False)
+            everything = VirtualScanRequest((), frozenset(range(len(self.columns))), False)
             return chain.from_iterable(self._batches(context, everything))
         if function is None:
             return ()
@@ -289,9 +291,11 @@ def rows_by_object(
     """Register a function that computes the rows for given objects, so a lookup need not compute all rows.
 
     Args:
-        keys: The columns that hold the name or OID of the object that a row describes; see `_objects_for`.
+        names: The system relations in `schema` whose rows the function computes.
+        keys: The columns that hold the name or OID of the object that a row describes.
         by_search_path: The rows also depend on the search path, as the text of expressions does.
-        overlay: See `rows_of`.
+        overlay: Updates a cached row with values that change independently of the catalog, such as row counts. It must
+            not change columns that are used for lookups.
     """
 
     def register(function: ObjectRowsFunction) -> ObjectRowsFunction:
