@@ -18,8 +18,7 @@ class ReplicaSettings:
     directory: str = "journal"
     base_directory: str = ""
     """Directory for a base snapshot received from another member (`journal.feeds.base_transfer`). If empty, this member
-    either
-    needs no base snapshot or stops when it does.
+    either needs no base snapshot or stops when it does.
     """
     joining: bool = False
     """If True, a node with an empty directory copies the journal from its peers and waits to be added to the cluster.

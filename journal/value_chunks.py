@@ -11,8 +11,9 @@ The chunks of a value are consecutive writes of the same key. All but the last h
 adjudicator never checks. The last chunk has the kind of the original write. A PIECE write is always the last write of
 its part, and the next part starts with the next chunk.
 
-A consumer of the event log or of a subscription that reads values must therefore pass the events through a `Joiner`
-first. A consumer that reads only keys must skip PIECE writes. Small events have no parts and therefore no chunks.
+A consumer of the event log or of a subscription that reads values must therefore pass the events through a
+`ChunkAssembler` first. A consumer that reads only keys must skip PIECE writes. Small events have no parts and therefore
+no chunks.
 """
 
 from __future__ import annotations
@@ -27,7 +28,7 @@ from journal.event import Event, Write, WriteKind
 PIECE = int(WriteKind.PIECE)
 
 
-def cut(write: Write, chunk_bytes: int) -> Iterator[Write]:
+def split_write(write: Write, chunk_bytes: int) -> Iterator[Write]:
     """Split a write into chunks of about equal size, none larger than `chunk_bytes`."""
     key, value, kind = write
     count = -(-len(value) // chunk_bytes)
@@ -38,7 +39,7 @@ def cut(write: Write, chunk_bytes: int) -> Iterator[Write]:
     yield key, value[last:], kind
 
 
-class Joiner:
+class ChunkAssembler:
     """Reassembles chunked values for one reader. Between two parts, it buffers the chunks of at most one value."""
 
     __slots__ = ("_key", "_pieces")
@@ -48,12 +49,12 @@ class Joiner:
         self._pieces: list[bytes] = []
 
     def whole(self, event: Event) -> Event:
-        """Return the next event or event part with only complete values.
+        """Return the next event, or part of a large event, with values that were split into chunks reassembled.
 
         A reassembled value appears in the part that contains its last chunk.
 
         Raises:
-            CorruptData: See `join`.
+            CorruptData: The previous part ended with an incomplete value, and this one does not continue it.
         """
         if not event.part:
             self._pieces = []  # discard chunks of an event whose end this reader never saw

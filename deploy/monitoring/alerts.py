@@ -1,8 +1,7 @@
 """Prometheus alerting rules, from which `python -m deploy.cli.reference` generates deploy/monitoring/alerts.yml.
 
 The rules cover the conditions that `deploy.monitoring.diagnostics` reports for a single node, with the same thresholds,
-and
-conditions that show only across several nodes or over several minutes.
+and conditions that show only across several nodes or over several minutes.
 """
 
 from __future__ import annotations

@@ -5,8 +5,7 @@ entries. For example, the codes `r*w` mean SELECT with grant option, and UPDATE.
 
 Grants form trees rooted at the owner, because every grantor must hold the grant option. REVOKE therefore checks for
 dependent grants (`revoked`). All functions here depend only on ACLs and OIDs; `frontend.access.privileges` resolves the
-privileges
-that a role inherits from other roles.
+privileges that a role inherits from other roles.
 """
 
 from __future__ import annotations
@@ -136,6 +135,10 @@ def _entry(acl: Acl, grantee: int, grantor: int) -> frozenset[str]:
 
 def granted(access: Access, grantor: int, grantee: int, letters: Collection[str], with_option: bool, held: Held) -> Acl:
     """Return the ACL that results from a GRANT.
+
+    Args:
+        letters: One-letter privilege codes, as in PostgreSQL's aclitem.
+        held: Returns a role's privileges and grant options on the object, including inherited ones.
 
     Raises:
         SqlError: 0LP01 if a grant option would go to PUBLIC, or back to a role from which the grantor received it.

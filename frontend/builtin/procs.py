@@ -11,8 +11,7 @@ rows of pg_proc take about 8 ms and 2 MiB.
     pg_type.json      ─▶ type_name(oid): internal names only; `frontend.types` has everything else about types
 
 `frontend.builtin.newer_functions` adds functions from newer PostgreSQL releases. `frontend.builtin.extensions` adds the
-functions
-and operators of extensions, under the name `extension.function`. Overload resolution is done by the binder.
+functions and operators of extensions, under the name `extension.function`. Overload resolution is done by the binder.
 """
 
 from __future__ import annotations
@@ -186,7 +185,7 @@ QUALIFIED_PROCS = (
 
 
 @cache
-def later_procs() -> tuple[Proc, ...]:
+def newer_procs() -> tuple[Proc, ...]:
     """Return the pg_proc entries of functions added after PostgreSQL 16."""
     types = {name: oid for oid, name in _type_names().items()}
     procs = []
@@ -268,7 +267,7 @@ def _procs() -> tuple[dict[int, Proc], dict[str, list[Proc]]]:
     by_name: dict[str, list[Proc]] = {}
     for proc in (
         *_rows("pg_proc.json", Proc),
-        *later_procs(),
+        *newer_procs(),
         *QUALIFIED_PROCS,
         *chain.from_iterable(extension_procs().values()),
     ):
@@ -340,7 +339,7 @@ def signature_of(proc: Proc) -> str:
 
 
 def proc_by_signature(signature: str) -> Proc | None:
-    """Return the entry whose `signature_of` equals `signature`, or None."""
+    """Return the pg_proc entry with a signature such as "array_length(anyarray,int4)", or None if there is none."""
     for proc in procs_by_name(signature[: signature.index("(")]):
         if signature_of(proc) == signature:
             return proc

@@ -56,12 +56,15 @@ class AutoAnalyze:
         self._busy_tables: dict[int, tuple[int, int, int]] = {}
 
     def poll(self) -> None:
-        """Start analyzing the tables that are due and idle, unless an analysis is already running."""
+        """Start a background ANALYZE of the tables in which a large share of the rows has changed.
+
+        Tables that are still being loaded are postponed. Nothing is started while an analysis is already running.
+        """
         self._statistics.check_row_count_drift()
         if self._work is None:
             tables = list(self._view.catalogs.tables())
             self._statistics.forget({table.storage for table in tables})
-            due = [table for table in tables if self._statistics.is_due(table)]
+            due = [table for table in tables if self._statistics.needs_auto_analyze(table)]
             seen, self._busy_tables = self._busy_tables, {}
             due = [table for table in due if self._is_idle(table, *seen.get(table.storage, (-1, 0, 0)))]
             if due:

@@ -21,8 +21,8 @@ from frontend.evaluation.context import Context
 from frontend.evaluation.safepoints import PLANNING
 from frontend.evaluation.strong_reads import LocalReads, StrongReads
 from frontend.gateway.advisory_locks import AdvisoryLocks
-from frontend.gateway.cluster_locks import JournalledLocks
-from frontend.gateway.database_usage import Presence
+from frontend.gateway.cluster_locks import ClusterAdvisoryLocks
+from frontend.gateway.database_usage import DatabaseUsage
 from frontend.gateway.index_builds import IndexBuilds
 from frontend.gateway.notifications import Notifications
 from frontend.gateway.plan_cache import NO_ARGUMENTS, PLANS_MAX, Arguments, BoundedCache, LiftedPlan, PlannedStatement
@@ -47,8 +47,8 @@ from frontend.sql.planner.optimizer import plan
 from frontend.sql.planner.statistics import Statistics
 from frontend.sql.system_catalog import registry as system_registry
 from frontend.stream.slots import Slots
-from frontend.stream.tail import Tail
-from frontend.transaction.conflict_log import Conflicts
+from frontend.stream.tail import JournalTailer
+from frontend.transaction.conflict_log import ConflictLog
 from frontend.transaction.locks import LockTable
 from frontend.transaction.proposer import Proposer
 from frontend.transaction.transaction import Transaction
@@ -113,19 +113,25 @@ class Journal(Proposer, Protocol):
     """The part of `journal.runtime.replica.Replica` that the gateway uses."""
 
     def propose_large(self, proposal: Proposal, chunks: Iterator[Chunk], callback: Callable[[Verdict], None]) -> None:
-        """Submit a transaction that is too large for one journal batch; otherwise like `propose`."""
+        """Submit a transaction that is too large for one journal batch, and pass the verdict to `callback`.
+
+        Its writes are supplied separately, as `chunks`. If it commits, the callback runs after this node's storage view
+        has applied it.
+        """
 
     @property
-    def foresee(self) -> Foresee:
-        """Return this node's `journal.adjudication.adjudicator.Adjudicator.foresee`, the early conflict check.
+    def predict_conflict(self) -> Foresee:
+        """Return a function that predicts, from this node's adjudicator state, whether a transaction would conflict.
 
-        Do not cache the result: catching up replaces the adjudicator.
+        The function returns the rejecting verdict, or None if no conflict is known. Do not cache it: catching up
+        replaces the adjudicator.
         """
 
     def resolve(self, txid: int, callback: Callable[[str], None]) -> None:
         """Pass the status of a transaction to `callback`: committed, aborted, in progress or unknown.
 
-        The request itself forces a decision on an outcome that is still open.
+        Asking has a side effect: if the transaction is not in the journal, the request races with it to decide the
+        outcome, and a transaction that loses can never commit.
         """
 
 
@@ -142,7 +148,10 @@ class History(Protocol):
         """
 
     def closed_us(self) -> int | None:
-        """Return the timestamp up to which the storage view can receive no more events, or None if unknown."""
+        """Return the timestamp at or before which all commits are in the storage view, or None if the node has stopped.
+
+        No later commit will get such a timestamp. The unit is microseconds since the Unix epoch.
+        """
 
 
 class PlanningContext(Context, Protocol):
@@ -156,7 +165,7 @@ class PlanningContext(Context, Protocol):
         """Check whether the snapshot, and thus the schema, is fixed, so that planning can be preempted."""
 
     @property
-    def reads_past(self) -> bool:
+    def reads_history(self) -> bool:
         """Check whether the transaction reads at a client-chosen timestamp, which needs extra privileges."""
 
 
@@ -257,7 +266,7 @@ class Gateway:
         monotonic: Callable[[], float] = time.monotonic,
         workers: WorkerPool | None = None,
         facts: Mapping[str, str] = MappingProxyType({}),
-        stream: Tail | None = None,
+        stream: JournalTailer | None = None,
         cluster: str = "",
         is_alone: bool = True,
     ) -> None:
@@ -276,7 +285,7 @@ class Gateway:
         self.sessions: set[OpenSession] = set()
         self.http_streams: dict[int, HttpStream] = {}  # by process id
         self.row_locks = LockTable()
-        self.conflicts = Conflicts()
+        self.conflicts = ConflictLog()
         self.commits = Histogram()
         self.counts: dict[int, DatabaseCounts] = {}
         self.workers = workers or WorkerPool()
@@ -297,10 +306,10 @@ class Gateway:
         self.locks = (
             AdvisoryLocks(node_id, next_transaction_id)
             if is_alone
-            else JournalledLocks(node_id, next_transaction_id, view, journal, monotonic)
+            else ClusterAdvisoryLocks(node_id, next_transaction_id, view, journal, monotonic)
         )
         self.index_builds = IndexBuilds(self, monotonic)
-        self.presence = Presence(node_id, next_transaction_id, view, journal, is_alone=is_alone)
+        self.presence = DatabaseUsage(node_id, next_transaction_id, view, journal, is_alone=is_alone)
         self.slot_retention: SlotRetention | None = None
         self.started_us = time.time_ns() // 1000
         # These return the current contents of pg_hba.conf and pg_ident.conf, for the system catalog.
@@ -336,14 +345,14 @@ class Gateway:
         role: int,
         search_path: tuple[str, ...],
         settings: Any,
-        is_past: bool,
+        is_historical: bool,
     ) -> int:
         """Return a number that identifies all inputs of a plan other than the SQL text, for use in cache keys.
 
         Args:
             authority_version: Version of the catalog that determines the role's privileges.
             role: OID of the current role.
-            is_past: See `PlanningContext.reads_past`.
+            is_historical: Whether the transaction reads at a client-chosen timestamp, which needs extra privileges.
         """
         key = (
             self.statistics.version,
@@ -351,7 +360,7 @@ class Gateway:
             catalog.version,
             authority_version,
             role,
-            is_past,
+            is_historical,
             search_path,
             settings.get("timezone"),
             settings.get("datestyle"),
@@ -372,7 +381,10 @@ class Gateway:
     def plan(
         self, context: PlanningContext, node: ast.Statement, sql: str, parameter_types: Sequence[int]
     ) -> PlannedStatement:
-        """Return the plan of a prepared statement, which is shared by all sessions with the same scope."""
+        """Return the plan of a prepared statement from the node's plan cache, planning it if necessary.
+
+        Sessions share the plan if they resolve names identically and have the same privileges.
+        """
         key = (sql, tuple(parameter_types), context.scope())
         found = self.prepared_plans.get(key)
         if found is None:
@@ -476,7 +488,7 @@ class Gateway:
         refused = denial_message(context.principal, bound.required_privileges, bound.functions)
         if refused is not None:
             return PlannedStatement(bound, refuse(plan(bound, catalog, self.statistics), refused), refused)
-        snapshot = Snapshot(catalog, context.reads_past, self.view.last_known)
+        snapshot = Snapshot(catalog, context.reads_history, self.view.last_known)
         error = history_denial(context.principal, bound.required_privileges, bound.functions, snapshot)
         if error is not None:
             refusing = refuse(plan(bound, catalog, self.statistics), error.message, "42501", error.hint)
@@ -576,10 +588,11 @@ class Gateway:
         return self.plan_inner(context, ast.Select(targets=[ast.Target(expression=cast)]), NO_ARGUMENTS)
 
     def oldest_snapshot(self) -> int:
-        """Return the oldest snapshot that is still being read, which is the horizon for garbage collection.
+        """Return the oldest snapshot that is still being read; garbage collection must keep what it sees.
 
         A statement that runs in time slices keeps its transaction in the session's `block` from the first slice to the
-        last, even outside a transaction block. An inline statement finishes before this method can be called.
+        last, even outside a transaction block. A statement that runs in a single call finishes before this method can
+        be called.
         """
         oldest = self.index_builds.oldest_snapshot or self.view.snapshot
         for session in self.sessions:

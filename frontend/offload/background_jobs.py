@@ -17,7 +17,7 @@ from frontend.offload.tasks import TICK
 from frontend.sql.executor.state import Sleep
 
 if TYPE_CHECKING:
-    from frontend.offload.interfaces import PortableSession
+    from frontend.offload.interfaces import OffloadSessionState
     from frontend.offload.interruptible import Work
     from frontend.offload.worker_pool import WorkerPool
     from storage.view import StorageView
@@ -79,7 +79,7 @@ async def run_background_job(workers: WorkerPool, job: BackgroundJob, work: Work
     Raises:
         SqlError: 53000 if there are too many workers.
     """
-    worker = workers.fork(cast("PortableSession", job))
+    worker = workers.fork(cast("OffloadSessionState", job))
     workers.run_if_worker(work)  # The worker never returns from this call.
     assert worker is not None
     following = worker.follow()

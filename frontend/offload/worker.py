@@ -34,14 +34,14 @@ from frontend.evaluation import large_values
 from frontend.offload import ipc
 from frontend.offload.state_transfer import ForkBaseline
 from frontend.offload.tasks import TICK, WRITABLE
-from frontend.sql.ddl.sequence_allocator import Used
+from frontend.sql.ddl.sequence_allocator import RunUsage
 from frontend.sql.executor.state import Sleep
 from frontend.transaction.locks import LockConflict, WritesTooMuch
 from journal.errors import BorealError
 from storage.encoding.versions import DamagedView
 
 if TYPE_CHECKING:
-    from frontend.offload.interfaces import PortableSession
+    from frontend.offload.interfaces import OffloadSessionState
     from frontend.offload.interruptible import Work
     from frontend.sql.ddl.sequence_allocator import SessionSequences, ValueRun
     from journal.proposals.transaction_ids import TransactionIds
@@ -73,11 +73,11 @@ RUN_MAX = 1024
 
 
 class SequenceProxy:
-    """A worker's proxy for `SessionSequences`.
+    """A forked worker's proxy for the sequence functions of its session, which lives in the node.
 
     The session in the node allocates values, tracks the last ones used, and waits for reservations to become durable.
-    The worker reserves values in runs, each twice as long as the previous one, and finally returns the unused values
-    (`report_usage`).
+    The worker reserves values in batches, each twice as large as the previous one, and finally returns the unused
+    values (`report_usage`).
     """
 
     def __init__(self, worker_side: WorkerSide) -> None:
@@ -87,7 +87,7 @@ class SequenceProxy:
         self._last = 0
 
     def next_value(self, oid: int, catalog: Catalog) -> int:
-        """Return nextval(oid), reserving another run of values from the node if necessary."""
+        """Return nextval(oid), reserving another batch of values from the node if necessary."""
         left = self._left.get(oid, 0)
         if not left:
             before = self._runs.get(oid)
@@ -106,7 +106,7 @@ class SequenceProxy:
     def report_usage(self) -> None:
         """Report the used and unused values of each sequence to the node, ending with the sequence for lastval()."""
         for oid in sorted(self._runs, key=lambda oid: oid == self._last):
-            self._ask("sequence_used", Used(oid, self._value(oid), self._left[oid], self._runs[oid].mark))
+            self._ask("sequence_used", RunUsage(oid, self._value(oid), self._left[oid], self._runs[oid].mark))
         self._runs.clear()
         self._left.clear()
 
@@ -162,7 +162,7 @@ class WorkerSide:
 
     def __init__(
         self,
-        session: PortableSession,
+        session: OffloadSessionState,
         node: socket.socket,
         bytes_max: int,
         transaction_ids: TransactionIds | None,
@@ -178,7 +178,7 @@ class WorkerSide:
         _close_files(node.fileno())
         _limit_memory(bytes_max)
         gc.freeze()  # Keep the collector from touching inherited objects, which would trigger copy-on-write.
-        large_values.release_loop()
+        large_values.disable_size_checks()
         self._kept = kept, session.view.become_worker(partial(self.ask, "relation_bytes"))
         if transaction_ids is not None:
             transaction_ids.draw_from(self._more_ids)
@@ -210,10 +210,10 @@ class WorkerSide:
     # ── the work ───────────────────────────────────────────────────────────────────────────────────────────────────
 
     def run(self, work: Work, signal: Any, *, may_return: bool) -> NoReturn:
-        """Run `work` to completion, report the outcome to the node, and exit.
+        """Run the generator `work` to completion, report the outcome to the node, and exit the worker process.
 
         Args:
-            signal: The signal that `work` yielded last, or None.
+            signal: The scheduler request (such as a sleep) that `work` yielded last, or None.
             may_return: Whether the statement may be restarted in the node if it writes too much.
         """
         try:
@@ -243,7 +243,7 @@ class WorkerSide:
             os._exit(0)
 
     def answer(self, reply: bytes, tag: bytes, *, is_final: bool) -> NoReturn:
-        """Finish an inline statement with its rows (`reply`) and its CommandComplete message (`tag`), and exit.
+        """Finish a fast path statement with its rows (`reply`) and its CommandComplete (`tag`), and exit the worker.
 
         The tag is returned to the node as the result, because sending it may have to wait. Unless `is_final` is true,
         the statement may still be retried, so the rows are held back in the same way.

@@ -17,7 +17,7 @@ from frontend.errors import SqlError
 from frontend.sql.parser.lexer import tokenize
 from frontend.sql.parser.token_stream import TokenStream
 from frontend.stream.changes import Change, Definition, Message, Operation, Part, TableName
-from frontend.stream.privileges import could_follow, could_read_messages, has_history, reads_messages
+from frontend.stream.privileges import could_read_in_versions, could_read_messages, has_history, reads_messages
 from frontend.stream.relations import StreamedRelation
 from storage.catalog.catalog import Catalog
 from storage.catalog.databases import Catalogs
@@ -142,7 +142,8 @@ class Selection:
         """Return the tables of an initial snapshot as the consumer sees them. Call `move_to` first.
 
         Raises:
-            SqlError: 42501, as for `changes`, or because a key column is hidden. Snapshot cursors would reveal the key.
+            SqlError: 42501 if the consumer requested a table by name that it may not read, or if a key column is hidden
+                from it, because snapshot cursors would reveal the key.
         """
         found = list(filter(None, map(self.visible, relations)))
         for relation in found:
@@ -153,7 +154,8 @@ class Selection:
     def visible(self, relation: StreamedRelation) -> StreamedRelation | None:
         """Return the table as the consumer may see it under the catalogs set by `move_to`, or None if hidden.
 
-        Raises the same errors as `changes`.
+        Raises:
+            SqlError: The consumer requested the table by name but may not read it (42501).
         """
         if relation not in self._visible:
             is_shown = self.shows(relation)
@@ -167,7 +169,7 @@ class Selection:
         if has_history(self._view, self._principal, relation):
             return relation
         numbers = [column.number for column in relation.columns]
-        if not could_follow(self._principal, relation, numbers, versions):
+        if not could_read_in_versions(self._principal, relation, numbers, versions):
             return None
         now = self._view.last_known(relation.oid)
         dropped = {column.number for column in now.columns if column.dropped} if isinstance(now, Table) else set()
@@ -177,7 +179,11 @@ class Selection:
         return relation.without(dropped)
 
     def shows(self, relation: StreamedRelation) -> bool:
-        """Check whether the consumer receives the table's changes. Raises the same errors as `changes`."""
+        """Check whether the consumer subscribes to the table and currently has the privileges to read it.
+
+        Raises:
+            SqlError: The consumer requested the table by name but may not read it (42501).
+        """
         found = self._shown.get(relation)
         if found is None:
             if relation.database != self._newest.catalog.database_oid:

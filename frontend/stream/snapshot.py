@@ -11,7 +11,7 @@ from collections.abc import Sequence
 
 from frontend.stream.changes import Row
 from frontend.stream.relations import StreamedRelation
-from frontend.stream.tail import STEP_SECONDS, Tail
+from frontend.stream.tail import STEP_SECONDS, JournalTailer
 from storage.before_images import HistoryRemoved
 from storage.encoding import keys
 from storage.mvcc.store import StoredScan
@@ -22,16 +22,21 @@ _BEHIND_KEY = b"\xff" * 9
 
 
 class TableSnapshot:
-    """Reads the rows of a set of tables as of one commit timestamp.
+    """Reads the rows of a set of tables, in OID and key order, as of one commit timestamp.
 
     Args:
-        commit_ts: Commit timestamp of the last transaction that is visible.
+        commit_ts: Commit timestamp of the last visible transaction, in microseconds since the Unix epoch.
         relations: The tables, as defined at that timestamp.
-        table, key: The point to resume after; see `frontend.stream.cursors`.
+        table, key: Resume after this row key in the table with this OID. The defaults start at the beginning.
     """
 
     def __init__(
-        self, tail: Tail, commit_ts: int, relations: Sequence[StreamedRelation], table: int = 0, key: bytes = b""
+        self,
+        tail: JournalTailer,
+        commit_ts: int,
+        relations: Sequence[StreamedRelation],
+        table: int = 0,
+        key: bytes = b"",
     ) -> None:
         self._tail = tail
         self._commit_ts = commit_ts

@@ -2,9 +2,8 @@
 
 The text and binary formats of a record need its field types, which a plain tuple does not have.
 `storage.encoding.records.record_class` creates one tuple subclass per combination of types, and row constructors build
-instances
-of it. A plain tuple is also accepted, in which case the field types are inferred from the Python types of its items (an
-int prints as an integer).
+instances of it. A plain tuple is also accepted, in which case the field types are inferred from the Python types of its
+items (an int prints as an integer).
 """
 
 from __future__ import annotations

@@ -37,7 +37,7 @@ CONFLICT_SUM = 4
 _IS_OF_STRENGTH = tuple([strength == each for each in STRENGTH] for strength in (NONE, SHARE, UPDATE, EXCLUSIVE))
 
 
-class Touches(msgspec.Struct, gc=False, frozen=True):
+class KeyAccesses(msgspec.Struct, gc=False, frozen=True):
     """Keys, each with a WriteKind or LockStrength.
 
     There can be millions of keys, so instances are not tracked by the garbage collector.
@@ -47,13 +47,17 @@ class Touches(msgspec.Struct, gc=False, frozen=True):
     kinds: tuple[int, ...]
 
     @classmethod
-    def of(cls, writes: Sequence[Write]) -> Touches:
+    def of(cls, writes: Sequence[Write]) -> KeyAccesses:
         """Extract the keys and kinds from `writes`."""
         return cls(tuple([key for key, _, _ in writes]), tuple([kind for _, _, kind in writes]))
 
 
 def strengths_of(kinds: Collection[int]) -> set[int]:
-    """Return the distinct strengths of these kinds. Raises IndexError for an unknown kind."""
+    """Return the distinct conflict strengths of these WriteKind or LockStrength values.
+
+    The strengths are 0 (never conflicts), 1 (share), 2 (non-key update) and 3 (exclusive). Raises IndexError for an
+    unknown kind.
+    """
     different = set(kinds)
     if different and not 0 <= min(different) <= max(different) < len(STRENGTH):
         raise IndexError(f"unknown kind of write or lock: {min(different)} … {max(different)}")
@@ -94,7 +98,7 @@ class TouchedKeys:
             (self.share if strength == SHARE else self.update if strength == UPDATE else self.exclusive).update(chosen)
 
     def strength(self, key: bytes) -> int:
-        """Return the highest strength with which `key` is accessed, or NONE."""
+        """Return the strongest access to `key`: EXCLUSIVE, UPDATE, SHARE, or NONE if it is not accessed."""
         if key in self.exclusive:
             return EXCLUSIVE
         return UPDATE if key in self.update else SHARE if key in self.share else NONE

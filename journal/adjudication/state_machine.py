@@ -8,8 +8,7 @@ cause an exception. Any exception that does occur stops the node.
 A large transaction is concluded by its proposal and then published in parts. `conclude` returns an iterator that
 appends and publishes one part per step, so that the replica can run other work between steps. The frontier advances
 with the last part. A storage view that has already staged the rows (`journal.adjudication.early_apply`) receives only
-the
-last part.
+the last part.
 """
 
 from __future__ import annotations
@@ -19,7 +18,7 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import NamedTuple
 
 from journal.adjudication.adjudicator import Adjudicator
-from journal.adjudication.early_apply import Ahead
+from journal.adjudication.early_apply import EarlyApplyQueue
 from journal.adjudication.staging import FragmentLoader, StagedTransaction, Staging
 from journal.errors import BorealError
 from journal.event import Event, Fragment, Proposal, Verdict, decode_writes, encode_writes
@@ -94,7 +93,7 @@ class StateMachine:
         return verdicts
 
     def stage(self, index: int, fragment: Fragment) -> None:
-        """Stage the fragment in Raft entry `index` until its proposal arrives."""
+        """Keep one batch of a large transaction's writes, from Raft entry `index`, until its proposal arrives."""
         self.staging.add(index, fragment)
 
     def abandon(self, txids: Iterable[int]) -> None:
@@ -188,7 +187,7 @@ class StateMachine:
             proposal.writes,
         )
 
-    def _ahead_of(self, proposal: Proposal) -> Ahead | None:
+    def _ahead_of(self, proposal: Proposal) -> EarlyApplyQueue | None:
         """Return the early-apply queue if it received all fragments of this transaction, otherwise None."""
         ahead = self.staging.ahead
         return ahead if ahead is not None and ahead.has(proposal.txid, proposal.fragments) else None
@@ -202,7 +201,10 @@ class StateMachine:
         self._publish(events)
 
     def continue_with(self, adjudicator: Adjudicator) -> None:
-        """Resume at the end of the event log after catch-up, with a new adjudicator and nothing staged."""
+        """Resume at the end of the event log after catching up from a peer.
+
+        Switches to `adjudicator` and discards the fragments held for undecided large transactions.
+        """
         self.adjudicator = adjudicator
         ahead = self.staging.ahead
         if ahead is not None:
@@ -211,10 +213,14 @@ class StateMachine:
 
     # ---- subscribers ------------------------------------------------------------------------------------------------
 
-    def subscribe(self, subscriber: Subscriber, after: int | None, ahead: Ahead | None = None) -> None:
-        """Register a subscriber, as described in `journal.runtime.applier.Applier.subscribe`.
+    def subscribe(self, subscriber: Subscriber, after: int | None, ahead: EarlyApplyQueue | None = None) -> None:
+        """Call `subscriber(events)` for every batch of events that is published, in order.
 
-        `ahead`, if given, must feed the same storage view as `subscriber`.
+        Args:
+            after: The position that the subscriber already has. Later events in the event log are replayed within this
+                call. If None, only events published from now on are delivered.
+            ahead: Writes the rows of large transactions before they commit. It must feed the same storage view as
+                `subscriber`.
         """
         if self.is_publishing:
             raise BorealError("a large event is being published; subscribe before or after it")
@@ -231,7 +237,7 @@ class StateMachine:
         return bool(self._waiters)
 
     async def reached(self, position: int) -> None:
-        """Wait until the frontier is at `position` or beyond."""
+        """Wait until the event at `position` has been delivered to the subscribers."""
         if self.frontier.position < position:
             future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
             self._waiters.append((position, future))

@@ -6,9 +6,8 @@
     next start ─▶ the event log starts at that point ─▶ the remaining events arrive through a normal feed
 
 Only the composition root knows the content of the files (`storage.base_snapshot`), and a witness requests none. This
-module
-treats them as opaque files in a directory that does not change during the transfer. Received files are not used until
-the marker exists, and a crash before then restarts the transfer. The marker is removed last, after everything is
+module treats them as opaque files in a directory that does not change during the transfer. Received files are not used
+until the marker exists, and a crash before then restarts the transfer. The marker is removed last, after everything is
 installed (`deploy.data.view_consumer`), so a crash during installation repeats the installation.
 
 The receiver trusts the sender's hash chain value for the start of the log. All later events are verified, and the
@@ -63,7 +62,7 @@ class BaseReceived(RestartWanted):
     """The base snapshot has been received. The node must restart to install it."""
 
 
-class BaseKeeper(Protocol):
+class BaseSnapshotProvider(Protocol):
     """The provider of the base snapshot, implemented by the composition root."""
 
     def lend(self) -> AbstractAsyncContextManager[str]:

@@ -15,7 +15,7 @@ import msgspec
 STEP_BYTES = 64 << 10
 
 
-class Start(NamedTuple):
+class ScanStart(NamedTuple):
     """A starting point for reading a segment: a record's offset and the LSN of its first byte."""
 
     offset: int
@@ -34,7 +34,9 @@ class SparseIndex:
         self.lsns = array("Q")
 
     def due(self, offset: int) -> bool:
-        """Check whether the record at this offset should get an index entry."""
+        """Check whether the record at `offset` should be indexed: it is the first, or 64 KiB past the last indexed
+        one.
+        """
         return not self.offsets or offset - self.offsets[-1] >= STEP_BYTES
 
     def cut(self, end: int) -> None:
@@ -44,14 +46,14 @@ class SparseIndex:
                 column.pop()
 
     def note(self, position: int, commit_ts: int, offset: int, lsn: int) -> None:
-        """Add an entry for a record that was appended or read, if one is due."""
+        """Index the record at `offset` if it is the first, or at least 64 KiB past the last indexed one."""
         if self.due(offset):
             self.positions.append(position)
             self.stamps.append(commit_ts)
             self.offsets.append(offset)
             self.lsns.append(lsn)
 
-    def before_position(self, position: int) -> Start | None:
+    def before_position(self, position: int) -> ScanStart | None:
         """Return an indexed record before the one containing the first part of `position`.
 
         Fall back to the segment's first record. Return None if the segment has no records.
@@ -62,16 +64,16 @@ class SparseIndex:
         """Return the position of an indexed record at or before `lsn`, or 0 if the segment has no records."""
         return self.positions[max(0, bisect_right(self.lsns, lsn) - 1)] if self.positions else 0
 
-    def before_time(self, commit_ts: int) -> Start | None:
+    def before_time(self, commit_ts: int) -> ScanStart | None:
         """Return an indexed record before the first event after `commit_ts`.
 
         Fall back to the segment's first record. Return None if the segment has no records.
         """
         return self._start(bisect_right(self.stamps, commit_ts) - 1)
 
-    def _start(self, at: int) -> Start | None:
+    def _start(self, at: int) -> ScanStart | None:
         at = max(0, at)
-        return Start(self.offsets[at], self.lsns[at]) if self.offsets else None
+        return ScanStart(self.offsets[at], self.lsns[at]) if self.offsets else None
 
     def encode(self) -> bytes:
         """Encode the index for its file, as a CRC-32 followed by msgpack."""

@@ -2,8 +2,7 @@
 
 A commit waits for the leader's disk and for the disks of a majority. One slow disk therefore affects only the clients
 of its own node, unless that node is the leader. In that case `journal.raft.leadership_transfer` moves the leadership to
-another
-member.
+another member.
 """
 
 from __future__ import annotations
@@ -19,7 +18,7 @@ FRESH_SECONDS = 5.0
 """Reports older than this are ignored. Members report once a second."""
 
 
-class Disks:
+class FsyncLatencies:
     """The fsync latencies of all members, as known to one member.
 
     Args:
@@ -58,7 +57,10 @@ class Disks:
         return (self.seconds(name) or 0.0) > SLOW_SECONDS
 
     def is_slower(self, name: str, than: str) -> bool:
-        """Check whether the disk of `name` is slow and also clearly slower than that of the member `than`."""
+        """Check whether the fsync latency of `name` exceeds both 50 ms and three times that of the member `than`.
+
+        Return False if either latency is unknown.
+        """
         if not self.is_slow(name):
             return False
         other = self.seconds(than)

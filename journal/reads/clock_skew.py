@@ -15,12 +15,11 @@ their clocks. A clock that has not been compared with any other is not trusted, 
 without an error bound is neither trusted nor used as evidence.
 
 **Purpose.** Clock-based reads (`deploy.node.strong_reads`) miss acknowledged commits if the local clock is behind, or
-the leader's
-is ahead, by more than the bounds. They therefore require a trusted local clock, a leader's clock that agrees with it,
-and a closed timestamp no later than a correct clock could have issued (`may_read`). The last check is needed because
-closed timestamps from a leader whose clock was ahead persist after that clock is corrected. A leader that distrusts its
-clock publishes no closed timestamps (`may_promise`), and a node that distrusts its clock does not use it to time commit
-acknowledgments (`journal.runtime.applier`).
+the leader's is ahead, by more than the bounds. They therefore require a trusted local clock, a leader's clock that
+agrees with it, and a closed timestamp no later than a correct clock could have issued (`may_read`). The last check is
+needed because closed timestamps from a leader whose clock was ahead persist after that clock is corrected. A leader
+that distrusts its clock publishes no closed timestamps (`may_close_timestamps`), and a node that distrusts its clock
+does not use it to time commit acknowledgments (`journal.runtime.applier`).
 
 **Limitations.** The resolution is half a round trip: between regions 60 ms apart, an error below 30 ms may go
 undetected unless a closer member sees it. The error bounds come from the operator or the kernel. Skew within them is
@@ -87,7 +86,7 @@ class ClockOffset(NamedTuple):
     agrees: bool | None
 
 
-class ClockWatch:
+class ClockSkewMonitor:
     """Decides whether this node's clock can be trusted, by comparing it with the peers' clocks.
 
     Args:
@@ -142,22 +141,26 @@ class ClockWatch:
         return not self.trusted and self._distrusted
 
     @property
-    def may_promise(self) -> bool:
-        """Return whether a leader may publish closed timestamps from this clock, which other nodes' reads rely on.
+    def may_close_timestamps(self) -> bool:
+        """Return whether a leader may use this clock to promise that no later commit will have an earlier timestamp.
 
-        If no clock has an error bound, or only this one has, no client uses clock-based reads. The closed timestamp
-        then keeps advancing for historical (AS OF) reads.
+        Other nodes' reads rely on these promises (closed timestamps), so the peers' clocks must confirm this one. The
+        result is also True if this clock has no error bound, or only this one has. No client then uses clock-based
+        reads, and the closed timestamp keeps advancing for historical (AS OF) reads.
         """
         if self.trusted or self._error.error_us() is None:
             return True
         return bool(self._offsets) and all(each.bound_us is None for each in self._offsets.values())
 
     def may_read(self, leader: str | None, closed_us: int) -> bool:
-        """Check whether a clock-based read is safe.
+        """Check whether a strong read may rely on clocks, instead of asking the leader, without missing a commit.
+
+        This requires that the peers' clocks confirm this node's clock, that the leader's clock agrees with it, and that
+        `closed_us` is no later than a correct clock could have issued.
 
         Args:
             leader: The leader's name; "" if this node is the leader; None if no leader is known.
-            closed_us: The closed timestamp that the read would rely on.
+            closed_us: The timestamp up to which this node has every commit (its closed timestamp).
         """
         if not self.trusted or leader is None:
             return False
@@ -176,7 +179,7 @@ class ClockWatch:
     # ---- messages ---------------------------------------------------------------------------------------------------
 
     def on_timer(self) -> None:
-        """Probe the peers that are due, and reevaluate whether this node's clock is trusted."""
+        """Ask each peer for its time, at most once a second, and reevaluate whether this node's clock is trusted."""
         now = self._clock.monotonic()
         peers = self._peers()
         for name in [*self._samples, *self._asked]:

@@ -18,14 +18,22 @@ from journal.event import Event, Outcome, Verdict
 from journal.feeds.base_transfer import (
     RECEIVED_FILES_NAME,
     BaseEnd,
-    BaseKeeper,
     BasePiece,
     BaseReceived,
+    BaseSnapshotProvider,
     BaseWanted,
     BaseWriter,
     write_received,
 )
-from journal.feeds.catch_up import CatchUp, Mark, NotReady, StillVoter, adopt_timelines, remove_mark, write_mark
+from journal.feeds.catch_up import (
+    CatchUp,
+    CatchUpMarker,
+    NotReady,
+    StillVoter,
+    adopt_timelines,
+    remove_mark,
+    write_mark,
+)
 from journal.feeds.remote_feed import Cut, FeedClient, FeedHeader, FeedMessage, FeedRefused
 from journal.log.event_log import EventLog
 from journal.log.raft_log import RaftLog
@@ -35,7 +43,7 @@ from journal.raft.membership import Membership
 from journal.raft.messages import Behind
 from journal.raft.transport import PeerTransport
 from journal.runtime.applier import Applier
-from journal.runtime.compaction import Housekeeper
+from journal.runtime.compaction import LogCompactor
 from journal.runtime.lifecycle import Lifetime
 from journal.runtime.members import Members
 from journal.runtime.reads import Reads
@@ -74,7 +82,7 @@ class Feeds:
         applier: Applier,
         reads: Reads,
         members: Members,
-        keeper: Housekeeper,
+        keeper: LogCompactor,
         tls: ssl.SSLContext | None,
         wake: Callable[[], None],
     ) -> None:
@@ -97,7 +105,7 @@ class Feeds:
         self._joins = False
         self._task: asyncio.Task[None] | None = None
         self.events = events
-        self.base: BaseKeeper | None = None
+        self.base: BaseSnapshotProvider | None = None
 
     # ---- serving feeds ----------------------------------------------------------------------------------------------
 
@@ -108,7 +116,7 @@ class Feeds:
 
     @property
     def closed_us(self) -> int:
-        """Return the closed timestamp."""
+        """Return the closed timestamp in µs: this node will publish no further event at or below it."""
         return self._reads.closed.closed_us
 
     @property
@@ -178,7 +186,7 @@ class Feeds:
         disk, directory = self._environment.disk, self._settings.directory
         client = FeedClient(self._environment, self._settings.cluster, self._settings.name, self._tls)
         try:
-            write_mark(disk, directory, Mark.JOINING if self._joins else Mark.BEHIND)
+            write_mark(disk, directory, CatchUpMarker.JOINING if self._joins else CatchUpMarker.BEHIND)
             await CatchUp(client, self, lambda: self._lifetime.running).run()
         except asyncio.CancelledError:
             raise
@@ -250,7 +258,9 @@ class Feeds:
                     self._applier.answer(self._forwarder.take(event.txid), verdict)
 
     async def continue_after(self, cut: Cut) -> None:
-        """Finish catch-up and resume Raft replication after `cut`. The event log must have all events up to it.
+        """Finish catch-up and resume Raft replication after the Raft entry that `cut` names.
+
+        The event log must have all events up to that entry.
 
         Raises:
             StillVoter: This node started with an empty directory but is configured as a voter.

@@ -17,7 +17,7 @@ from journal.log.raft_log import RaftLog
 from journal.proposals.pending import Callback, Waiting
 from journal.proposals.queue import ProposalQueue
 from journal.raft.consensus import Consensus
-from journal.raft.identity import Identities, another_directory
+from journal.raft.identity import Identities, replaced_directory_message
 from journal.raft.leadership_transfer import Transfer, TransferCallback
 from journal.raft.membership import Membership
 from journal.raft.replication import Timing
@@ -94,7 +94,7 @@ class Members:
         return self._membership.configuration
 
     def on_log_changed(self) -> None:
-        """Resolve provisional deletes in the Raft log and switch to its newest configuration.
+        """Restore Raft log entries that were deleted without a conflict, and switch to the newest configuration.
 
         Must be called after each delivered message, and after anything else that may have changed the log.
         """
@@ -187,7 +187,7 @@ class Members:
         if not membership.is_member:
             raise MemberRemoved(f"{self._settings.name} was removed from the cluster")
         # Keep the connection for now, so that a removed member learns of its removal from the next heartbeats.
-        self._lifetime.loop.call_later(2 * self._settings.election_seconds_max, membership.drop_leavers, index)
+        self._lifetime.loop.call_later(2 * self._settings.election_seconds_max, membership.disconnect_removed, index)
 
     def on_timer(self) -> None:
         """Finish a pending change with UNKNOWN if this node has lost the leadership. The change may still commit."""
@@ -222,7 +222,7 @@ class Members:
             # member with this name has another directory.
             return ""
         if self.has_wrong_directory(name, identity, added):
-            return another_directory(name)
+            return replaced_directory_message(name)
         return self.identities.refusal(name, identity, added)
 
     def has_wrong_directory(self, name: str, identity: int, added: Added) -> bool:
@@ -234,7 +234,7 @@ class Members:
         return member is not None and member.directory not in (0, identity) and added <= member.added
 
     def may_be_added(self, added: Added) -> bool:
-        """Check whether the addition `added` comes after the last entry that this node has applied."""
+        """Check whether this node has yet to apply the Raft entry `added` (term, index), which added a member."""
         return added[1] > self._applier.index
 
     # ---- this node's own membership ---------------------------------------------------------------------------------

@@ -1,9 +1,8 @@
 """More than fifty hostile or heavy statements, and the results that they must nevertheless return.
 
 The expected results are PostgreSQL's, as `python -m loadtest.noisy_neighbor --nodes postgresql` shows. Both a result
-and an
-error are listed where the outcome depends on a limit that PostgreSQL leaves to the installation, such as nesting depth
-or statement memory.
+and an error are listed where the outcome depends on a limit that PostgreSQL leaves to the installation, such as nesting
+depth or statement memory.
 """
 
 from __future__ import annotations

@@ -11,8 +11,7 @@ blocks, but finding a row there takes a seek through several files, 5 µs or mor
 **Correctness.** The cache holds only the newest state, and an entry is invalidated as soon as an event writes to it.
 Readers at older snapshots must not use it:
 - A row is cached only if it is not among the recent versions (`storage.cache.recent_writes`). It has then not been
-  written since
-  `known_since`, and is valid for that snapshot and all later ones.
+  written since `known_since`, and is valid for that snapshot and all later ones.
 - A range records the commit timestamp from which it is valid.
 
 Staged writes become visible without passing through `applied`, so publishing them empties the cache (`clear`).

@@ -26,7 +26,7 @@ from frontend.session.state.prepared import PreparedStatement
 from frontend.settings.privileges import may_examine, require_examinable
 from frontend.sql.ddl.setting_values import written_value
 from frontend.sql.executor.state import ExecutionState
-from frontend.sql.executor.values import waiting
+from frontend.sql.executor.values import run_blocking
 from frontend.sql.parser import ast
 from frontend.sql.plan.logical import Column
 from frontend.stream.slots import position_of_snapshot
@@ -216,12 +216,12 @@ def _show(client: Client, node: ast.Show, arguments: Arguments) -> CommandResult
 
 def _discard(client: Client, node: ast.Discard, arguments: Arguments) -> Steps:
     if node.target == "all":
-        transactions.require_alone(client, "DISCARD ALL")
+        transactions.require_outside_block(client, "DISCARD ALL")
         client.portals.close_all()
         identity.set_session_role(client.context, None, local=False)
         client.settings.reset_all()
         client.inbox.change("", listens=False)
-        yield from waiting(client.locks.unlock_all())
+        yield from run_blocking(client.locks.unlock_all())
         client.statements.by_name.clear()
         client.context.sequences.discard()
         _drop_temporary(client)
@@ -247,6 +247,8 @@ def _drop_temporary(client: Client) -> None:
 def _prepare(client: Client, node: ast.Prepare, arguments: Arguments) -> CommandResult:
     if node.name in client.statements.by_name:
         raise SqlError("42P05", f'prepared statement "{node.name}" already exists')
+    if client.block.must_plan_again:
+        client.block.advance_snapshot()
     declared = [client.gateway.resolve_type(client.context, type_name)[0] for type_name in node.types]
     prepared = PreparedStatement(node.name, client.current_sql, node.statement, declared, postgres_now(), True)
     client.statements.plan_first(prepared)
@@ -259,6 +261,8 @@ def _execute(client: Client, node: ast.Execute, arguments: Arguments) -> Steps:
     result: CommandResult
     if prepared.node is None or isinstance(prepared.node, (*PLANNABLE, ast.AsOfQuery)):
         result = yield from client.runner.execute(partial(_execute_plan, client, prepared, node))
+    elif client.block.compounds and isinstance(prepared.node, do_block.REFUSED):
+        raise unsupported(f"{prepared.sql.split(maxsplit=1)[0].upper()} in DO")
     else:  # a Parse message can prepare any statement
         given = Arguments(_values(client, prepared, node), prepared.parameters)
         result = yield from run(client, prepared.node, prepared.sql, given)
@@ -395,6 +399,8 @@ def _run_ddl(client: Client, node: ast.Statement, arguments: Arguments) -> Steps
 def _lock(client: Client, node: ast.Lock, arguments: Arguments) -> Steps:
     if not client.block.has_several:
         raise SqlError("25P01", "LOCK TABLE can only be used in transaction blocks")
+    if client.block.must_plan_again:
+        client.block.advance_snapshot()
     tables: dict[int, Table] = {}
     for target in node.targets:
         relation = client.gateway.resolve_relation(client.context, target.relation)

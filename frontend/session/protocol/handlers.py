@@ -81,7 +81,10 @@ Repeat = Callable[[], Generator[Signal, None, bytes]]
 
 
 class Session(Client):
-    """A SQL session. See `frontend.wire.session_contract.Session` for the contract of each method."""
+    """A SQL session, which handles the PostgreSQL protocol messages of one authenticated connection.
+
+    It implements `frontend.wire.session_contract.Session`.
+    """
 
     timer: StatementTimer | None
 
@@ -98,14 +101,14 @@ class Session(Client):
         self.context.system = SessionInformation(self)
         initial_settings.apply(self.context, connection.startup)
         self.block.set_default_modes()
-        self.block.forget()
+        self.block.reset_state()
         settings.on_change = self._on_change
         self._set_timer()
         for name in OF_CONNECTION:
             if settings.get(name) != definitions()[name].default:
-                connection.tune(name, settings.amount(name))
+                connection.set_connection_option(name, settings.amount(name))
         if settings.get("client_encoding") != "UTF8":
-            connection.translate(settings.get("client_encoding") or "UTF8")
+            connection.set_client_encoding(settings.get("client_encoding") or "UTF8")
         self._reported = dict(settings.reported())
         self._reported_version = settings.version
         for name, value in self._reported.items():
@@ -129,9 +132,9 @@ class Session(Client):
         if lowered in (LOG_MIN_DURATION_STATEMENT, TRACK_STATEMENTS):
             self._set_timer()
         if lowered in OF_CONNECTION:
-            self.connection.tune(lowered, self.settings.amount(lowered))
+            self.connection.set_connection_option(lowered, self.settings.amount(lowered))
         if lowered == "client_encoding" and self.replies.worker_side is None:
-            self.connection.translate(self.settings.get(lowered) or "UTF8")
+            self.connection.set_client_encoding(self.settings.get(lowered) or "UTF8")
         if lowered.startswith("default_transaction_"):
             self.block.set_default_modes()
 
@@ -152,7 +155,7 @@ class Session(Client):
         self.inbox.deliver()
 
     def wants_snapshot(self, kind: int, body: bytes) -> bool:
-        """Check whether a read barrier must run before this message is handled."""
+        """Check whether this node must catch up with the latest commits (a read barrier) before handling a message."""
         return wants_snapshot(self, kind, body)
 
     # ── inline statements ─────────────────────────────────────────────────────────────────────────────────────────────
@@ -258,11 +261,13 @@ class Session(Client):
         catalog, parameters = block.snapshot_catalog, runner.state.parameters
 
         def attempt() -> Generator[Signal, None, bytes]:
-            nonlocal catalog, planned, parameters
+            nonlocal catalog, formats, planned, parameters
             yield from ()
             if block.snapshot_catalog is not catalog:
                 catalog = block.snapshot_catalog
                 planned, parameters = self._plan_again(prepared, parameters)
+                if described:  # the result columns of a simple query may have changed
+                    formats = planned.text_formats
             rows = planned.compiled.run_inline(runner.prepare(runner.transaction_for(planned), parameters))
             return self._answer(planned, rows, formats, described=described, before=before)
 
@@ -295,6 +300,8 @@ class Session(Client):
             self.connection.send((yield from self.runner.until_committed(run)))
         else:
             self.replies.held_reply = yield from run()
+            if self.replies.repeat is not None:
+                self.replies.repeat = run  # it has the current plan, if the schema changed during the wait
 
     # ── simple queries ─────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -332,7 +339,7 @@ class Session(Client):
                     return
         nodes = gateway.parsed.get(sql)
         if nodes is not None and len(nodes) == 1 and isinstance(nodes[0].statement, ast.Transaction):
-            reply = transactions.run_hot(self, nodes[0].statement)
+            reply = transactions.run_fast_path(self, nodes[0].statement)
             if reply is not None:
                 if reply:
                     self.connection.send(reply)
@@ -369,6 +376,9 @@ class Session(Client):
             self._prepared.pop("", None)
         elif name in self._prepared:
             raise SqlError("42P05", f'prepared statement "{name}" already exists')
+        # Bind reports any conflict, because this may be the Parse of a ROLLBACK.
+        if self.block.must_plan_again and self.block.predict_conflict() is None:
+            self.block.advance_snapshot()
         if len(sql) > large_statements.TEXT_KEPT_MAX and self.workers.enabled:
             self.tasks.start(self._parse_long(name, sql, parameter_types))
         elif self.gateway.is_planned(sql, parameter_types, self.context.scope()):
@@ -509,6 +519,7 @@ class Session(Client):
         parameters: list[bytes | None],
         result_formats: Sequence[int],
     ) -> None:
+        catalog = self.block.catalog  # read first, because the schema may change during planning
         planned = self.statements.plan(prepared)
         columns = planned.columns if planned is not None else dispatch.columns_of(self, prepared.node)
         count = len(prepared.parameters)
@@ -518,7 +529,7 @@ class Session(Client):
         if count or prepared.values is not None:
             values = self.statements.decode(prepared, parameter_formats, parameters, portal)
         formats = expand_formats(result_formats, len(columns), "result") if columns else ()
-        self.portals.open(Portal(portal, prepared, planned, values, formats, columns))
+        self.portals.open(Portal(portal, prepared, planned, values, formats, columns, catalog))
         self.connection.send(messages.BIND_COMPLETE)
 
     def describe_portal(self, name: str) -> None:
@@ -551,7 +562,14 @@ class Session(Client):
         found = self.portals.find(portal)
         planned = found.planned
         prepared = found.prepared
-        if planned is not None and planned.compiled.inline and found.state is None and not row_count_max:
+        if (
+            planned is not None
+            and planned.compiled.inline
+            and found.state is None
+            and not (found.finished or row_count_max)
+            and found.catalog is self.block.catalog
+            and not self.block.must_plan_again
+        ):
             if self.block.status == "E":
                 raise in_failed_transaction()
             self.current_sql = prepared.sql if prepared is not None else ""
@@ -565,7 +583,7 @@ class Session(Client):
         node = prepared.node if prepared is not None else None
         self.current_sql = prepared.sql if prepared is not None else found.sql
         if isinstance(node, ast.Transaction):
-            reply = transactions.run_hot(self, node)
+            reply = transactions.run_fast_path(self, node)
             if reply is not None:
                 if reply:
                     self.connection.send(reply)
@@ -615,8 +633,14 @@ class Session(Client):
     def run_extended_batch(self, body: bytes, described: bool, *, permitted: bool) -> bytes | None:
         """Handle Bind, [Describe,] Execute and Sync in one call. Hot path of prepared statements.
 
-        Return the reply, b"" if it will be sent later, or None if the messages must be handled one by one. See
-        `frontend.wire.session_contract.Session`.
+        Args:
+            body: The body of the Bind message.
+            described: Whether the batch includes Describe.
+            permitted: Whether the connection has already waited for this node to have the latest commits.
+
+        Returns:
+            The reply; b"" if it has been or will be sent separately; or None if the messages must be handled one by
+                one.
         """
         timer = self.timer
         began = perf_counter() if timer is not None else 0.0
@@ -730,7 +754,7 @@ class Session(Client):
         if node is None or self._prepared.get(prepared.name) is not prepared or self.block.status == "E":
             return None
         prefix = batch.described if described else messages.BIND_COMPLETE
-        reply = transactions.run_hot(self, node, prefix)
+        reply = transactions.run_fast_path(self, node, prefix)
         if reply is not None:
             self.current_sql = prepared.sql
             if self.timer is not None:
@@ -742,13 +766,13 @@ class Session(Client):
     def copy_data(self, data: bytes) -> None:
         """Handle a CopyData message."""
         if self.copy_input is not None and self.copy_input.add(data):
-            self.tasks.proceed()
+            self.tasks.resume_after_copy_data()
 
     def copy_done(self) -> None:
         """Handle a CopyDone message."""
         if self.copy_input is not None:
             self.copy_input.ended = True
-            self.tasks.proceed()
+            self.tasks.resume_after_copy_data()
 
     def copy_fail(self, message: str) -> None:
         """Handle a CopyFail message by raising 57014."""

@@ -24,6 +24,7 @@ if TYPE_CHECKING:
     from frontend.session.state.transaction_block import TransactionBlock
     from frontend.sql.executor.state import ExecutionState
     from frontend.sql.plan.logical import Column
+    from storage.catalog.catalog import Catalog
 
 Rows = list[Sequence[Any]]
 
@@ -48,6 +49,7 @@ class Portal:
         name: "" for the unnamed portal.
         prepared: The statement that it was bound from; None for a cursor created by DECLARE.
         planned: The plan of a query or DML statement; None for a utility statement.
+        catalog: The catalog at Bind, which `planned` is valid for; None for a cursor created by DECLARE.
         parameters: The decoded parameter values.
         formats: Result format codes, one per column.
         state: The execution state, once started.
@@ -68,9 +70,9 @@ class Portal:
     """
 
     __slots__ = (
-        "at_end", "columns", "created_us", "exhausted", "failed", "finished", "formats", "held", "held_bytes",
-        "held_elsewhere", "held_values", "hold", "iterator", "kept", "level", "name", "parameters", "place", "planned",
-        "prepared", "rows", "scroll", "sql", "state", "tag",
+        "at_end", "catalog", "columns", "created_us", "exhausted", "failed", "finished", "formats", "held",
+        "held_bytes", "held_elsewhere", "held_values", "hold", "iterator", "kept", "level", "name", "parameters",
+        "place", "planned", "prepared", "rows", "scroll", "sql", "state", "tag",
     )  # fmt: skip
 
     def __init__(
@@ -81,10 +83,12 @@ class Portal:
         parameters: Sequence[Any],
         formats: tuple[int, ...],
         columns: Sequence[Column],
+        catalog: Catalog | None = None,
     ) -> None:
         self.name = name
         self.prepared = prepared
         self.planned = planned
+        self.catalog = catalog
         self.parameters = parameters
         self.formats = formats
         self.columns = columns
@@ -118,7 +122,7 @@ class Portal:
         while not self.exhausted and (count == 0 or count_of(self.rows) < count):
             before = len(self.rows)
             yield from self._produce()
-            if len(self.rows) > before and self.account(self.rows[before:]):
+            if len(self.rows) > before and self.track_memory(self.rows[before:]):
                 self.rows = yield from self.spill(self.rows)
         rows, total = self.rows, count_of(self.rows)
         self._forget_memory()
@@ -163,7 +167,7 @@ class Portal:
         else:
             yield batch  # a Sleep
 
-    def account(self, rows: Rows) -> bool:
+    def track_memory(self, rows: Rows) -> bool:
         """Add `rows` to the portal's memory usage, and return whether it must spill to disk.
 
         A value shared by several large rows is counted once. The limits are work_mem for the session's portals and

@@ -1,8 +1,7 @@
 """The session side of PostgreSQL's replication slot functions.
 
 Their SQL definitions are in `frontend.sql.functions.replication_slots`. A forked worker forwards these calls to the
-session
-in the node, because they affect shared state.
+session in the node, because they affect shared state.
 """
 
 from __future__ import annotations
@@ -55,7 +54,10 @@ def _at_node(
 
 
 class SlotFunctions:
-    """The session's implementation of `frontend.evaluation.system_information.ReplicationSlots`."""
+    """The replication slot SQL functions (create, drop, advance, copy, read changes) of one session.
+
+    It implements `frontend.evaluation.system_information.ReplicationSlots`.
+    """
 
     def __init__(self, client: Client) -> None:
         self._client = client

@@ -4,9 +4,8 @@
     writing   INSERT, UPDATE    ──row_checks▶ conditions that each new row must pass before its constraints (42501)
 
 The policies are those of the role that reads or writes the relation (`frontend.sql.plan.required_privileges`).
-Superusers
-and roles with BYPASSRLS are exempt, as are owners unless the table has FORCE ROW LEVEL SECURITY. Each plan belongs to
-one role and contains only the policies selected for it.
+Superusers and roles with BYPASSRLS are exempt, as are owners unless the table has FORCE ROW LEVEL SECURITY. Each plan
+belongs to one role and contains only the policies selected for it.
 
 A policy's USING applies to existing rows. Its WITH CHECK, or USING if it has none, applies to new rows. At least one
 permissive policy and all restrictive policies must pass, so without a permissive policy no row passes. As in PostgreSQL
@@ -135,16 +134,17 @@ def barrier(source: TableSource) -> logical.Expression | None:
 
     It combines the table's policies with the condition of a security barrier view that the statement writes through.
     """
-    parts = tuple([part for part in (readable(source), source.restriction) if part is not None])
+    parts = tuple([part for part in (policy_condition(source), source.restriction) if part is not None])
     if len(parts) < 2:
         return parts[0] if parts else None
     return logical.BooleanOperation(type=oids.BOOL, operator="and", arguments=parts)
 
 
-def readable(source: TableSource) -> logical.Expression | None:
-    """Return the policy condition for the statement to see, change or lock a row, or None if all pass.
+def policy_condition(source: TableSource) -> logical.Expression | None:
+    """Return the row-level security condition that a row must pass to be read, changed or locked.
 
-    Call this only after the whole query level is bound, when the required privileges are known.
+    Return None if no policies restrict the statement's access to the table. Call this only after the whole query level
+    is bound, when the required privileges are known.
     """
     privileges, query = source.privileges, source.query
     binding = query.binding
@@ -246,9 +246,13 @@ def conflict_checks(
 def existing_checks(
     query: Query, privileges: RequiredPrivileges, existing_ids: tuple[int, ...], commands: str
 ) -> tuple[logical.PolicyCheck, ...]:
-    """Return the USING checks of the policies for `commands`, to be applied to an existing row.
+    """Return the USING checks of the row-level security policies, to be applied to an existing row.
 
     A row that fails one of these checks makes the statement fail.
+
+    Args:
+        existing_ids: The column ids of the row, in attribute order.
+        commands: The commands whose policies to check: any of "r" (SELECT), "w" (UPDATE) and "d" (DELETE).
     """
     found = _secured(query.binding, privileges)
     if found is None:

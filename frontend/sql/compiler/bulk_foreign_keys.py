@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any
 
 from frontend.sql.compiler import foreign_keys
 from frontend.sql.compiler.foreign_keys import CHUNK, EMPTY, Row, Yields
-from frontend.sql.executor.key_types import is_alike
+from frontend.sql.executor.key_types import is_key_compatible
 from frontend.transaction.transaction import KEY_SHARE
 from frontend.transaction.write_only_buffer import make_readable
 from frontend.types import oids
@@ -42,7 +42,7 @@ _PLAIN = frozenset(
 class NewReferences:
     """The distinct keys that a table's new rows reference through one foreign key.
 
-    For a deferred constraint, this object is queued for COMMIT along with the `Deferred` checks.
+    For a deferred constraint, this object is added to the transaction's list of checks to run at COMMIT.
 
     Attributes:
         values: Maps each referenced key to the number of the first row that references it.
@@ -98,7 +98,7 @@ class NewReferences:
                 yield EMPTY
 
 
-class Gathered:
+class ReferencedKeys:
     """The referenced keys, for all foreign keys, of the rows that one statement inserts into a table."""
 
     __slots__ = ("_count", "references")
@@ -141,10 +141,12 @@ class Gathered:
             raise foreign_keys.no_parent(state.context, references.table, references.constraint, values)
 
 
-def gatherer(target: WriteTarget) -> Callable[[], Gathered] | None:
-    """Return a factory of `Gathered` objects for the table, or None if rows must be checked one by one.
+def referenced_keys_factory(target: WriteTarget) -> Callable[[], ReferencedKeys] | None:
+    """Return a factory of collectors that check the foreign keys of a statement's inserted rows in bulk.
 
-    Each execution of an inserting statement creates its own `Gathered`.
+    Each execution creates its own collector. Return None if rows must be checked one by one: the table has a deferrable
+    unique constraint, or a foreign key that is NOT VALID, is MATCH FULL, or has key types whose values cannot be
+    compared directly.
     """
     table = target.table
     for constraint in target.checked_later:
@@ -154,12 +156,14 @@ def gatherer(target: WriteTarget) -> Callable[[], Gathered] | None:
         types = [table.columns[number - 1].type for number in constraint.columns]
         if parent is None or not _PLAIN.issuperset(types):
             return None
-        if not all(map(is_alike, types, [parent.columns[number - 1].type for number in constraint.foreign_columns])):
+        if not all(
+            map(is_key_compatible, types, [parent.columns[number - 1].type for number in constraint.foreign_columns])
+        ):
             return None
-    return partial(Gathered, table, target.checked_later)
+    return partial(ReferencedKeys, table, target.checked_later)
 
 
-def finish_statement(state: ExecutionState, gathered: Sequence[Gathered]) -> Yields:
+def finish_statement(state: ExecutionState, gathered: Sequence[ReferencedKeys]) -> Yields:
     """Finish the bulk foreign key checks of all tables that the statement has written."""
     for each in gathered:
         yield from each.finish(state)

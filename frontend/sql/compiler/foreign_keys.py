@@ -45,7 +45,7 @@ CHUNK = 128
 DEPTH_MAX = 1_000_000
 
 
-class Links:
+class AffectedConstraints:
     """The constraints that a write to a table can affect and that are checked after the row is written.
 
     Args:
@@ -79,10 +79,10 @@ class Links:
         self.concerned = bool(self.referencing or (self.own and changed is not None))
 
 
-Work = tuple[Links, bytes, Row | None, Row | None]
+Work = tuple[AffectedConstraints, bytes, Row | None, Row | None]
 
 
-class Deferred:
+class PendingCheck:
     """A constraint check that is pending until the end of the statement or until COMMIT.
 
     `restricts` is True for the check of a RESTRICT action.
@@ -117,10 +117,10 @@ def _is_same(old: tuple[Any, ...], new: tuple[Any, ...]) -> bool:
 
 
 def is_deferred(constraint: Constraint, overrides: dict[int | None, bool] | None) -> bool:
-    """Check whether the constraint is deferred until COMMIT.
+    """Check whether the constraint is deferred until COMMIT, by SET CONSTRAINTS or else by its definition.
 
     Args:
-        overrides: The SET CONSTRAINTS state; see `ExecutionState.constraints_deferred`.
+        overrides: For each constraint OID named in SET CONSTRAINTS, whether it is deferred. The key None means ALL.
     """
     if not constraint.deferrable:
         return False
@@ -141,7 +141,7 @@ def finish_statement(state: ExecutionState, queue: list[Work]) -> Yields:
     transaction, context = state.transaction, state.context
     acted_on: dict[int, ChildTable] = {}
     is_as_written = len(queue) == 1 and queue[0][2] is None  # The only write was one inserted row.
-    parents = None if is_as_written else Parents()
+    parents = None if is_as_written else LockedParentCache()
     for place, (links, key, old, new) in enumerate(queue, 1):  # Actions append to the queue.
         if place > DEPTH_MAX:
             raise SqlError("54001", "foreign-key actions affect too many rows in one statement")
@@ -153,10 +153,10 @@ def finish_statement(state: ExecutionState, queue: list[Work]) -> Yields:
                 action = constraint.on_delete if new is None else constraint.on_update
                 if action not in "ar":
                     yield from _act(state, queue, acted_on, table, constraint, action, values, new)
-                    parents = Parents()  # The action may have deleted cached parents.
+                    parents = LockedParentCache()  # The action may have deleted cached parents.
                 if action not in "ard":  # The default may be the very key that is being removed.
                     continue
-                check = Deferred(links.table, constraint, key, values, True, action == "r")
+                check = PendingCheck(links.table, constraint, key, values, True, action == "r")
                 if action == "a" and is_deferred(constraint, state.constraints_deferred):
                     state.deferred.append(check)
                 else:
@@ -170,7 +170,7 @@ def finish_statement(state: ExecutionState, queue: list[Work]) -> Yields:
                     and not (links.follows_moves and _take(new, links.key_columns) != _take(old, links.key_columns))
                 ):
                     continue
-                check = Deferred(links.table, constraint, key, values, False)
+                check = PendingCheck(links.table, constraint, key, values, False)
                 if is_deferred(constraint, state.constraints_deferred):
                     state.deferred.append(check)
                 elif constraint.kind == "u":
@@ -189,7 +189,7 @@ def check_no_longer_deferred(
     """Run the pending checks that SET CONSTRAINTS has made immediate, and leave the others pending.
 
     Args:
-        overrides: The SET CONSTRAINTS state; see `ExecutionState.constraints_deferred`.
+        overrides: For each constraint OID named in SET CONSTRAINTS, whether it is deferred. The key None means ALL.
         keep: Also run these checks at COMMIT, because rolling back to a savepoint can make them pending again.
 
     Raises:
@@ -209,13 +209,13 @@ def check_deferred(transaction: Transaction, context: Context, deferred: list[An
     """
     pending = deferred[:]
     deferred.clear()
-    parents = Parents()
+    parents = LockedParentCache()
     for count, check in enumerate(pending):
         if not count % CHUNK:
             yield EMPTY
         if not _constraint_exists(context.catalog, check):
             continue
-        if not isinstance(check, Deferred):
+        if not isinstance(check, PendingCheck):
             yield from check.check(transaction, context)
         elif check.parent_side or check.constraint.kind == "u":
             yield from _check(transaction, context, check)
@@ -223,14 +223,14 @@ def check_deferred(transaction: Transaction, context: Context, deferred: list[An
             parents.check(transaction, context, check)
 
 
-def _check(transaction: Transaction, context: Context, check: Deferred) -> Yields:
+def _check(transaction: Transaction, context: Context, check: PendingCheck) -> Yields:
     if check.constraint.kind == "u":
         _check_unique(transaction, context, check)
     else:
         yield from _check_parent_side(transaction, context, check)
 
 
-class Parents:
+class LockedParentCache:
     """Cache of the parent rows that one run of checks has found and locked. Many child rows share a parent."""
 
     __slots__ = ("_known",)
@@ -238,8 +238,11 @@ class Parents:
     def __init__(self) -> None:
         self._known: set[tuple[int, tuple[Any, ...]]] = set()
 
-    def check(self, transaction: Transaction, context: Context, check: Deferred) -> None:
-        """Run `_check_child_side`, unless the parent has already been found and locked."""
+    def check(self, transaction: Transaction, context: Context, check: PendingCheck) -> None:
+        """Find and lock the parent that a child row references, unless an earlier check already has.
+
+        Raises 23503 if the parent is missing or MATCH FULL is violated.
+        """
         what = check.constraint.oid, check.values
         try:
             is_known = what in self._known
@@ -250,7 +253,7 @@ class Parents:
             self._known.add(what)
 
 
-def _constraint_exists(catalog: Catalog, check: Deferred) -> bool:
+def _constraint_exists(catalog: Catalog, check: PendingCheck) -> bool:
     """Check whether the constraint still exists; the transaction may have dropped it or its table."""
     table = catalog.objects.get(check.table.oid)
     if not isinstance(table, Table):
@@ -259,7 +262,7 @@ def _constraint_exists(catalog: Catalog, check: Deferred) -> bool:
     return owner is not None and any(item.oid == check.constraint.oid for item in owner.constraints)
 
 
-def _is_as_checked(transaction: Transaction, check: Deferred) -> bool:
+def _is_as_checked(transaction: Transaction, check: PendingCheck) -> bool:
     """Check whether the row still exists with the values to check, and was not deleted or changed since."""
     data = transaction.get(check.key)
     if data is None:
@@ -283,7 +286,7 @@ def _entries_maker(table: Table, index: Index) -> Callable[..., bytes]:
     return make
 
 
-def _check_unique(transaction: Transaction, context: Context, check: Deferred) -> None:
+def _check_unique(transaction: Transaction, context: Context, check: PendingCheck) -> None:
     constraint, values, table = check.constraint, check.values, check.table
     index = context.catalog.index(constraint.index)
     if None in values and not index.nulls_not_distinct:
@@ -313,7 +316,9 @@ def _check_unique(transaction: Transaction, context: Context, check: Deferred) -
 # ── child side ──────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def _check_child_side(transaction: Transaction, context: Context, check: Deferred, is_as_written: bool = False) -> bool:
+def _check_child_side(
+    transaction: Transaction, context: Context, check: PendingCheck, is_as_written: bool = False
+) -> bool:
     """Find and lock the row's parent; return False if the row needs no parent.
 
     Args:
@@ -395,7 +400,10 @@ class ParentFinder:
         self._places = [numbers.index(number) for number in parts]
 
     def find_each(self, transaction: Transaction, wanted: Sequence[Sequence[Any]]) -> list[bytes | None]:
-        """Return the result of `find` for each value list in `wanted`, using one batched read."""
+        """Return the parent row's storage key, or None if there is no parent, for each value list in `wanted`.
+
+        All lookups are done in one batched read.
+        """
         keys = [self.key(values) for values in wanted]
         some = iter(transaction.get_each([key for key in keys if key is not None]))
         found = [None if key is None else next(some) for key in keys]
@@ -404,7 +412,10 @@ class ParentFinder:
         return [None if suffix is None else self._rows_at + suffix for suffix in found]
 
     def key(self, values: Sequence[Any]) -> bytes | None:
-        """Return the row or index key that `find` reads, or None if a value is out of its column's range."""
+        """Return the storage key of the parent row or unique index entry that has the key `values`.
+
+        Return None if a value is out of its column's range, so that no parent can exist.
+        """
         for place, low, high in self._limits:
             if not low <= values[place] <= high:
                 return None
@@ -475,7 +486,7 @@ def _unique_index(catalog: Catalog, parent: Table, constraint: Constraint) -> In
 # ── parent side ─────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def _check_parent_side(transaction: Transaction, context: Context, check: Deferred) -> Yields:
+def _check_parent_side(transaction: Transaction, context: Context, check: PendingCheck) -> Yields:
     constraint, values, parent = check.constraint, check.values, check.table
     catalog = context.catalog
     if not check.restricts and parent_finder(catalog, parent, constraint).find(transaction, values) is not None:
@@ -683,7 +694,7 @@ def _delete_children(
     state: ExecutionState, queue: list[Work], child: ChildTable, found: list[tuple[bytes, Row]]
 ) -> Yields:
     transaction, writer = state.transaction, child.writer
-    links = Links(child.target, writer, None)
+    links = AffectedConstraints(child.target, writer, None)
     for count, (key, row) in enumerate(found):
         if transaction.get(key) is None:
             continue
@@ -719,7 +730,9 @@ def _update_children(
             if is_user_type(table.columns[number - 1].type):
                 child.assigned(number, oids.UNKNOWN, None, context)  # A domain may reject NULL.
     changed = frozenset(columns)
-    links_of = {flag: Links(child.target, child.writer, changed, was_written=flag) for flag in (False, True)}
+    links_of = {
+        flag: AffectedConstraints(child.target, child.writer, changed, was_written=flag) for flag in (False, True)
+    }
     update = child.writer.updater(changed)
     for count, (key, row) in enumerate(found):
         new = row.copy()

@@ -15,7 +15,7 @@ from frontend.builtin.keywords import quote_identifier
 from frontend.errors import SqlError
 from frontend.sql.binder.queries import bind_query
 from frontend.sql.binder.scopes import TableSource
-from frontend.sql.binder.statement import Spelling, StatementBinding
+from frontend.sql.binder.statement import ResolvedShorthand, StatementBinding
 from frontend.sql.binder.stored_expressions import (
     BoundExpression,
     ExpressionKind,
@@ -116,11 +116,11 @@ def _volatility(expression: logical.Expression) -> str:
 def bind_default(
     environment: DdlEnvironment, node: ast.Expression, column: Column, source: Column | None = None
 ) -> BoundText:
-    """Bind a DEFAULT expression for the column.
+    """Bind a DEFAULT expression for the column, and return it in the form that the catalog stores.
 
     Args:
-        source: The column before a type change. If given, `node` is its stored default and is bound under
-            `STORED_PATH`.
+        source: The column before a type change. If given, `node` is its stored default, whose names are already
+            qualified, and is bound with only pg_catalog in the search path.
     """
     path = None if source is None else STORED_PATH
     bound = _bind(environment, node, "DEFAULT", target=(column.name, column.type, column.typmod), search_path=path)
@@ -212,7 +212,7 @@ def _spell_out(tree: ast.Select, binding: StatementBinding) -> None:
 
     Column references are qualified, NATURAL joins become USING joins, and date and time literals are normalized.
     """
-    binding.spelling = Spelling()
+    binding.spelling = ResolvedShorthand()
     bind_query(binding, tree, None).finish()
     normalize_literals(tree, binding.spelling.literals, binding.catalog, binding.search_path)
     qualify_functions(tree, binding.spelling.functions)

@@ -179,7 +179,7 @@ def _leading_key(columns: Sequence[KeyColumn], values: Sequence[Any]) -> bytes:
     """Encode values up to the first one that is NULL or does not fit its column."""
     key = b""
     for column, value in zip(columns, values, strict=False):
-        if not fitting((value,), column.type, id):
+        if not distinct_lookup_values((value,), column.type, id):
             break
         key += column_encoder(column)(value)
     return key
@@ -188,7 +188,11 @@ def _leading_key(columns: Sequence[KeyColumn], values: Sequence[Any]) -> bytes:
 def prefix_range_maker(
     key_prefix: bytes, columns: Sequence[KeyColumn], equal_count: int, text: str
 ) -> Callable[[tuple[Any, ...], Any, Any], Range | None]:
-    """Return a function like `range_maker`'s for the strings that start with `text` (LIKE 'text%')."""
+    """Return a function that gives the key range [start, end) of the strings that start with `text`.
+
+    This serves LIKE 'text%' on the column after the first `equal_count`. The function takes the tuple of values for
+    those leading columns, and two bounds that it ignores so that it can be called like `range_maker`'s result.
+    """
     make_base = key_maker(key_prefix, columns[:equal_count])
     column = columns[equal_count]
     marker = b"\x02" if column.nullable else b""
@@ -203,7 +207,7 @@ def prefix_range_maker(
     return prefix_range
 
 
-def fitting(values: Sequence[Any] | None, type_oid: int, key: Callable[[Any], Any] | None) -> list[Any]:
+def distinct_lookup_values(values: Sequence[Any] | None, type_oid: int, key: Callable[[Any], Any] | None) -> list[Any]:
     """Return the distinct non-NULL values of an IN list that the column's type can hold."""
     if values is None:
         return []

@@ -2,8 +2,8 @@
 
 The functions here only need the session (`Context`). Those that need the names of catalog objects (privileges,
 visibility, definitions, comments, relation sizes) are registered by `frontend.sql.system_catalog`. Functions for
-replication,
-files, snapshot export and advisory locks either have their own modules or are not implemented and raise 0A000.
+replication, files, snapshot export and advisory locks either have their own modules or are not implemented and raise
+0A000.
 """
 
 from __future__ import annotations
@@ -431,7 +431,7 @@ def setval(context: Context, sequence: int, value: int, is_called: bool = True) 
 
 @scalar("pg_sleep(float8)", blocking=True)
 def pg_sleep(seconds: float) -> Generator[float, None, str]:
-    """Yield the number of seconds for the executor to wait (see `ScalarImplementation.blocking`)."""
+    """Implement pg_sleep: yield `seconds`, for which the executor pauses the statement, and return "" (void)."""
     if seconds > 0:  # Also false for NaN.
         yield seconds
     return ""

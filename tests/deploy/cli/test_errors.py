@@ -179,7 +179,7 @@ def test_errors_that_a_test_cannot_cause(error: BaseException, expected: str, mo
 
 def test_a_missing_extra(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "pyrage", None)
-    assert re.search(r"pip install .*\[backup\]", failure("backup key new"))
+    assert "pip install pyrage" in failure("backup key new")
 
 
 def test_an_unexpected_error_saves_its_traceback(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
