@@ -45,8 +45,8 @@ HARMLESS = {
     "Drop.if_exists": "read where something is missing",
     "FunctionItem.rows_from": "how it was written, for printing",
     "GrantRole.granted_by": "no grantor is kept for memberships",
-    "Lock.nowait": "no session ever waits for a lock on a table",
-    "Locking.wait": "nothing is locked by others; see docs/reference/compatibility.md",
+    "Lock.nowait": "read only for lock modes that can conflict",
+    "Locking.wait": "no other session holds a row lock in this test",
     "TableItem.only": "there are no inheritance children",
 }
 

@@ -68,6 +68,7 @@ def _report() -> None:
 
 def main() -> None:
     """Instrument the syntax tree classes and the gateway's parse function, then run the CLI."""
+    vars(ast.expressions)["Select"] = ast.Select  # msgspec.structs.fields must resolve the annotations
     for kind in vars(ast).values():
         if isinstance(kind, type) and issubclass(kind, ast.Node):
             _watch(kind)
