@@ -36,7 +36,10 @@ READ_PAUSE_SECONDS = 0.01
 
 
 def open_base(path: Path) -> StorageView:
-    """Open the base snapshot at `path`, creating an empty one if necessary. Raises CorruptData."""
+    """Open the base snapshot at `path`, creating an empty one if necessary. Raises CorruptData.
+
+    The base snapshot is a storage view that holds the state produced by the events removed from the journal.
+    """
     return StorageView(path, cache_bytes=CACHE_BYTES)
 
 
@@ -69,7 +72,10 @@ def advance(base: StorageView, events: Iterable[Event], position: int, horizon: 
 
 
 def restore(base: Path, view: Path) -> None:
-    """Replace a storage view with a copy of the base snapshot, or delete it if there is no base snapshot.
+    """Replace the storage view in directory `view` with a copy of the base snapshot in directory `base`.
+
+    The base snapshot holds the state produced by the events removed from the journal. If there is none, the storage
+    view is only deleted.
 
     A crash during the call leaves either no storage view or the previous one. The next startup then finds that it needs
     events that have been removed, and calls this function again.

@@ -38,7 +38,7 @@ class HistoryRemoved(LookupError):
 
 
 class BeforeImages:
-    """Before-image lookup for one consumer of events."""
+    """A lookup of the value that a key had just before an event, for one CDC consumer that reads events in order."""
 
     __slots__ = ("_bytes", "_count", "_iterator", "_view", "_written")
 

@@ -86,7 +86,8 @@ class Switches:
             it. It is not volatile and has no LIMIT or row locks; the conditions cannot tell equal values apart.
         deduplicated_semi_joins: a semi join becomes an inner join with its distinct right rows. All its conditions are
             plain equalities; neither side is volatile or locks rows.
-        inline_plans: compile a plan to a plain function that never yields. Its work is bounded whatever the data.
+        inline_plans: compile a plan to a plain function that never pauses to let other sessions run. Its work is
+            bounded whatever the data.
         subquery_memoization: remember a correlated subquery's result by its outer values. It depends on nothing else
             and is not volatile; equal values are identical.
         hashed_subqueries: IN (SELECT …) as an expression tests a hash set. The equality agrees with the hash keys of
@@ -132,15 +133,15 @@ class Switches:
             part of the cache key.
         plan_cache: sessions share plans. Catalog version, statistics, role, search path and the settings that affect
             binding are the same.
-        plan_variants: a statement runs the plan made for the outcomes of its probes. Probed expressions read no rows
-            and have no effects; those that a result depends on are immutable.
+        plan_variants: checks of run-time values at statement start select among cached plans. The checked expressions
+            read no rows and have no effects; those that a result depends on are immutable.
         custom_plans: a costly statement is planned with its parameters as constants. It runs that plan only with
             identical values.
         bulk_values: a long VALUES list is planned as one row over a list of parameters. Its rows have the same shape.
         extended_fast_path: Bind, Execute and Sync are answered in one step. Catalog, privileges, settings and formats
             are those of the previous execution.
-        optimistic_execution: a statement that reads ranges starts without a task, and restarts in one if it takes long.
-            It is not volatile and has sent nothing.
+        optimistic_execution: a statement that reads ranges starts as a direct call, and restarts in an asyncio task if
+            it takes long. It is not volatile and has sent nothing.
         forking: a long statement continues in a forked worker. Its reads, writes and locks can be returned to the node.
     """
 

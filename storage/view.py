@@ -122,7 +122,7 @@ def _options(cache_bytes: int, write_buffer_bytes: int) -> Options:
 
 
 class StorageView:
-    """The materialized state at `frontier`, readable at any snapshot that it still retains.
+    """The database state in RocksDB as of the last applied event (`frontier`), readable at any retained snapshot.
 
     Args:
         path: Directory of the RocksDB database. Created if missing.
@@ -130,7 +130,7 @@ class StorageView:
             for column pages (`storage.cache.read_cache`).
         write_buffer_bytes: Size of a memtable.
         later: Schedules a callback to run after the sessions waiting for the applied events have been served. If None,
-            no session can be waiting, and batches are written inline.
+            no session can be waiting, and batches are written immediately.
 
     Attributes:
         catalogs: The catalogs at the frontier.
@@ -339,15 +339,21 @@ class StorageView:
                 observe(events)
 
     def stage(self, txid: int, writes: list[Write]) -> None:
-        """Stage writes of a large uncommitted transaction (`storage.mvcc.staged_writes`), invisible until `publish`."""
+        """Store a batch of a large uncommitted transaction's writes, invisible to readers until `publish`."""
         self.layers.stage(txid, writes)
 
     def unstage(self, txid: int) -> None:
-        """Discard the staged writes of a transaction that aborted, or whose event arrives with all its writes."""
+        """Delete the uncommitted writes that `stage` stored for a transaction.
+
+        Used when the transaction aborted, or when its event arrives with all its writes.
+        """
         self.layers.unstage(txid)
 
     def publish(self, event: Event) -> None:
-        """Apply a large event whose earlier writes were passed to `stage`. `event.writes` holds the rest."""
+        """Apply the event that commits a large transaction, making visible the writes stored earlier by `stage`.
+
+        `event.writes` holds the remaining writes.
+        """
         if event.position <= self.frontier.position:
             self.layers.unstage(event.txid)
             return
@@ -358,10 +364,12 @@ class StorageView:
         self.apply([event])
 
     def move(self) -> int:
-        """Move a batch of published staged rows to their final keys, which takes a few milliseconds.
+        """Move a batch of a committed large transaction's rows from their temporary key range to their final keys.
+
+        One call takes a few milliseconds. The rows are visible to readers both before and after.
 
         Returns:
-            The number of events that still have rows to move.
+            The number of transactions that still have rows to move.
         """
         return self.layers.move()
 
@@ -442,11 +450,12 @@ class StorageView:
     def catalogs_at(self, snapshot: int) -> Catalogs:
         """Return the catalogs as of `snapshot`, from the cache if they were requested recently.
 
-        A returned catalog's version distinguishes it from every other catalog of its database that a snapshot at or
-        after the horizon can see.
+        A returned catalog's version distinguishes it from every other catalog of its database that a retained snapshot
+        can see.
 
         Args:
-            snapshot: A commit timestamp between the horizon and the frontier, inclusive.
+            snapshot: A commit timestamp (µs) between the garbage collection cutoff (`horizon`) and that of the last
+                applied event, inclusive.
         """
         if snapshot >= self.catalogs.version:
             return self.catalogs
@@ -498,10 +507,12 @@ class StorageView:
         return self._garbage.horizon
 
     def archive(self, limit: int, keys_max: int = 200) -> bool:
-        """Archive a few milliseconds' worth of superseded versions, and return whether there may be more.
+        """Move some superseded row versions to a separate key range, so that current reads need not step over them.
+
+        One call takes a few milliseconds. Returns True if any were moved, in which case there may be more.
 
         Args:
-            limit: Commit timestamp (µs). Only versions invisible to every snapshot at or after it are archived.
+            limit: Commit timestamp (µs). Only versions invisible to every snapshot at or after it are moved.
         """
         self._write_waiting()
         writes = self._garbage.archive(limit, keys_max)
@@ -531,7 +542,7 @@ class StorageView:
     # ── table sizes ────────────────────────────────────────────────────────────────────────────────────────────────
 
     def row_count(self, storage: int) -> RowCount:
-        """Return the maintained row count of a storage id at the frontier."""
+        """Return the row and change counts of the table with this storage id as of the last event, without a scan."""
         self.written_database()
         return self._row_counts[storage]
 
@@ -609,7 +620,10 @@ class StorageView:
             raise failure(self.path, error) from error
 
     async def flush_async(self) -> None:
-        """Flush like `flush` without blocking the event loop: RocksDB's background threads do the work."""
+        """Make all applied events durable in the storage view's own files, without blocking the event loop.
+
+        RocksDB's background threads do the work, and the call returns when they have finished.
+        """
         self._flush(wait=False)
         while self.rocksdb_property("rocksdb.num-immutable-mem-table"):  # noqa: ASYNC110 - RocksDB has no completion callback
             await asyncio.sleep(FLUSH_POLL_SECONDS)

@@ -41,7 +41,12 @@ Row = tuple[Any, ...]
 
 
 def columns_of(rows: list[list[Any]], places: Sequence[int], added: Sequence[Any]) -> list[list[Any]]:
-    """Extract columns from decoded rows, padding short rows in place. See `ColumnScan` for the arguments."""
+    """Return one list of values per wanted column of the decoded `rows`. Short rows are padded in place.
+
+    Args:
+        places: Zero-based positions of the wanted columns (attribute number - 1).
+        added: For every column of the table, its value in rows written before the column was added.
+    """
     width = len(added)
     for row in rows:
         if len(row) < width:
@@ -50,7 +55,7 @@ def columns_of(rows: list[list[Any]], places: Sequence[int], added: Sequence[Any
 
 
 class RowScan:
-    """An adapter that gives an ordinary scan the interface of `ColumnScan`, without caching."""
+    """An uncached table scan that returns batches of rows with only selected columns, in place of a `ColumnScan`."""
 
     __slots__ = ("_added", "_places", "_scan", "done")
 
@@ -61,7 +66,10 @@ class RowScan:
         self.done = False
 
     def fetch(self) -> Iterable[Row]:
-        """Return the next batch of rows, as `ColumnScan.fetch` does."""
+        """Return the next few hundred rows, as tuples of the selected columns.
+
+        The result may be empty before the end of the scan; check `done`.
+        """
         rows = self._scan.fetch_rows(PAGE_ROWS, decode_stored)
         self.done = self._scan.done
         return zip(*columns_of(rows, self._places, self._added), strict=True)

@@ -44,7 +44,10 @@ class EntryScan:
         self.done = low >= high
 
     def fetch(self, limit: int) -> list[tuple[bytes, bytes]]:
-        """Return the next (key, value) pairs, as `storage.mvcc.scans.Scan.fetch` does."""
+        """Return up to `limit` more index entries in scan order, as (key, value) pairs.
+
+        A short or empty result does not mean that the scan has ended; check `done`.
+        """
         if self.done:
             return []
         limit = min(limit, PAGE_ROWS)
@@ -64,7 +67,10 @@ class EntryScan:
         return self._read(self._rest, limit)
 
     def fetch_rows(self, limit: int, decode: Callable[[bytes], list[Any]]) -> list[list[Any]]:
-        """Return the next decoded values, as `storage.mvcc.scans.Scan.fetch_rows` does."""
+        """Return the values of up to `limit` more index entries in scan order, each decoded by `decode`.
+
+        A short or empty result does not mean that the scan has ended; check `done`.
+        """
         return [decode(value) for _, value in self.fetch(limit)]
 
     def _read(self, rest: Scan, limit: int) -> list[tuple[bytes, bytes]]:

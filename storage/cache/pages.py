@@ -51,7 +51,7 @@ class Page:
 
     @property
     def bytes(self) -> int:
-        """Return the estimated memory use of the page."""
+        """Return the estimated memory use of the page in bytes."""
         return PAGE_BYTES + sum(map(len, self.columns.values()))
 
 

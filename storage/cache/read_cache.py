@@ -97,7 +97,7 @@ class TableCache:
 
 
 class ReadCache:
-    """The read cache of one storage view. See the module docstring.
+    """A storage view's cache of the newest rows, short key ranges, and pages of table columns or index entries.
 
     Args:
         bytes_max: Memory limit for rows and short ranges. 0 disables caching them.

@@ -36,7 +36,7 @@ Version = tuple[int, bytes]
 
 
 class RecentVersions:
-    """A two-generation cache of recent writes. See the module docstring.
+    """A cache of the newest versions of recently written keys, evicted one whole generation at a time.
 
     Attributes:
         known_since: Commit timestamp (µs). Every key written after it is in the cache.
@@ -83,7 +83,10 @@ class RecentVersions:
         self.gaps += 1
 
     def find(self, key: bytes) -> Version | None:
-        """Return the newest version of `key` if it was written after `known_since`, otherwise None."""
+        """Return (commit timestamp, value) of the newest version of `key`; the value is b"" if it was deleted.
+
+        Returns None if the key has not been written after the commit timestamp `known_since`.
+        """
         return self.young.get(key) or self.older.get(key)
 
     def changed(self, keys: Iterable[bytes], snapshot: int) -> bool | None:

@@ -24,11 +24,11 @@ EVENT_WRITES_MAX = 500
 
 
 class FirstLiveKeys:
-    """The first-live-key hints of one storage view.
+    """Hints that let the scans of one storage view skip a run of deleted rows at the start of their key range.
 
     Attributes:
         newest: Commit timestamp (µs) of the last applied event.
-        starts: Maps the lower bound of a scan to (first live key, snapshot at which it was found).
+        starts: The hints. Maps the lower bound of a scan to (first live key, snapshot at which it was found).
     """
 
     __slots__ = ("starts", "newest")
@@ -60,11 +60,15 @@ class FirstLiveKeys:
         starts[low] = (first, snapshot)
 
     def clear(self) -> None:
-        """Discard all hints. Needed when staged writes become visible, since `applied` does not see them."""
+        """Forget all recorded runs of deleted rows, so that scans start at their lower bound again.
+
+        Needed when the rows that a large transaction wrote before its commit become visible, since they are not passed
+        to `applied`.
+        """
         self.starts.clear()
 
     def applied(self, events: Sequence[Event]) -> None:
-        """Discard the hints whose skipped range these events have written a row into. Hot path."""
+        """Forget each recorded run of deleted rows into which these events have written a row. Hot path."""
         self.newest = events[-1].commit_ts
         starts = self.starts
         if not starts:

@@ -92,9 +92,9 @@ class Catalog:
                 self._by_name[item.schema, item.name] = item
 
     def replace(self, changed: dict[int, CatalogObject | None], version: int) -> Catalog:
-        """Return a new catalog with the `changed` objects added, replaced or (if None) removed.
+        """Return a new catalog at `version`, with the `changed` objects (by OID) added, replaced or, if None, removed.
 
-        The types of changed extensions are added or removed with them.
+        The data types that an extension provides are added or removed together with the extension.
         """
         before = self.objects
         if any(isinstance(item, Extension) for oid, new in changed.items() for item in (before.get(oid), new)):

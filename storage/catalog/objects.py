@@ -199,7 +199,10 @@ class Index(Record, frozen=True, kw_only=True, tag="index"):
 
     @property
     def exclusive(self) -> bool:
-        """Check whether a key never has more than one entry, except for keys with NULLs that are distinct."""
+        """Check whether the index is unique at all times, that is, unique and not deferrable.
+
+        Keys that contain NULL may still repeat if the index treats NULLs as distinct.
+        """
         return self.unique and self.immediate
 
 
@@ -236,8 +239,8 @@ class Policy(msgspec.Struct, frozen=True, kw_only=True):
             "*" for all.
         roles: OIDs of the roles that the policy applies to. 0 is PUBLIC.
         using, check: Canonical SQL text of the clause, or None if the policy has none.
-        depends_on, column_uses: The relations and columns that the two clauses read, including the table itself, in the
-            same form as in `View`.
+        depends_on, column_uses: The relations and columns that the two clauses read, including the table itself, as
+            OIDs and as (relation OID, attribute number) pairs.
     """
 
     oid: int
@@ -331,7 +334,10 @@ class MaterializedView(Table, frozen=True, kw_only=True, tag="materialized view"
     """A table that holds the result of a query as of the last REFRESH.
 
     Attributes:
-        query, depends_on, column_uses, grouped_keys: As in `View`.
+        query: Canonical SQL text, with names schema-qualified as needed.
+        depends_on: OIDs of the objects that the query depends on.
+        column_uses: (relation OID, attribute number) of the columns that the query reads.
+        grouped_keys: OIDs of the primary keys that allow the query to select ungrouped columns.
         populated: The materialized view has been filled. Until then it cannot be read.
     """
 

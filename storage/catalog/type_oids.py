@@ -80,21 +80,24 @@ def is_user_type(oid: int) -> bool:
 
 
 def type_oid(kept_as: int, number: int) -> int:
-    """Compute the OID of a new user-defined type.
+    """Compute the OID of a new user-defined type. The OID encodes which built-in type represents its values.
 
     Args:
         kept_as: The built-in or user-defined type that represents its values, or `ENUM` for an enum.
         number: A number from 1 to `NUMBER_MAX` that no type has ever had.
 
     Raises:
-        KeyError: `kept_as` has no supported form.
+        KeyError: A user-defined type cannot be based on `kept_as`.
     """
     form = ENUM if holds_labels(kept_as) else form_of(kept_as)
     return _USER_BIT | _FORMS[_ALIKE.get(form, form)] << _FORM_SHIFT | number
 
 
 def range_forms(subtype: int) -> tuple[int, int]:
-    """Return the (range, multirange) forms for `subtype`, to be passed to `type_oid`.
+    """Return the OIDs of the built-in (range, multirange) types that represent ranges over `subtype`.
+
+    They are pseudo-OIDs if PostgreSQL has no suitable range type. Pass each to `type_oid` to compute the OID of a new
+    user-defined range or multirange type.
 
     Raises:
         KeyError: Ranges of this subtype are not supported.
@@ -104,7 +107,7 @@ def range_forms(subtype: int) -> tuple[int, int]:
 
 
 def number_of(oid: int) -> int:
-    """Return the `number` that was passed to `type_oid`."""
+    """Return the serial number in the low 22 bits of a user-defined type's OID, as passed to `type_oid`."""
     return oid & NUMBER_MAX
 
 

@@ -117,9 +117,12 @@ def _is_array(value: Any, element_oid: int) -> bool:
 
 
 def restorer(type_oid: int, fields: Sequence[Field] = ()) -> Restorer | None:
-    """Return the function that restores a value of this type, or NULL, from its raw msgpack form.
+    """Return a function that converts a msgpack-decoded value of this type to its run-time representation.
 
-    Returns None if msgpack decodes the type's values unchanged.
+    For example, it turns the stored string of a numeric into a Decimal. It passes NULL (None) through. `fields`
+    describes the attributes of a composite type.
+
+    Returns None instead of a function if the type's values need no conversion.
     """
     type_oid = form_of(type_oid)
     if type_oid == RECORD:
@@ -359,6 +362,9 @@ def columns_decoder(
 
 
 def encode_value(value: Any, column: Column | None = None) -> bytes:
-    """Encode one value in the format of `Column.missing`. Composite values require their `column`."""
+    """Encode one value as msgpack bytes, as stored in `Column.missing` for rows that predate ADD COLUMN.
+
+    Composite values require their `column`.
+    """
     store = _storer(column.type, column.fields) if column is not None else None
     return _encode(value if store is None else store(value))

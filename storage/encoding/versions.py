@@ -74,7 +74,10 @@ def check(iterator: Any, database: Any) -> None:
 
 
 def inverted(timestamp: int) -> bytes:
-    """Return the version suffix for a commit timestamp (microseconds)."""
+    """Return the 8-byte key suffix for a commit timestamp (µs): 2^64 - 1 - timestamp, big-endian.
+
+    The inversion makes the versions of a key sort newest first.
+    """
     return _U64.pack(_MAXIMUM - timestamp)
 
 
@@ -86,7 +89,8 @@ def timestamp_of(stored_key: bytes) -> int:
 def newest_version(iterator: Any, database: Any, key: bytes, snapshot: int) -> tuple[int, bytes] | None:
     """Return (commit timestamp, value) of the newest version stored under `key` at `snapshot`, or None.
 
-    Does not consult staged writes or the version archive.
+    A tombstone has the value b"". Does not find archived versions, or rows of a large transaction that are still in
+    their temporary key range (`storage.mvcc.staged_writes`).
     """
     iterator.seek(key + _U64.pack(_MAXIMUM - snapshot))
     found = iterator.key()

@@ -38,7 +38,7 @@ _ID_BYTES = 4
 
 
 class TemporaryRows:
-    """The rows and index entries of one storage id.
+    """The in-memory rows and index entries of one temporary table.
 
     Attributes:
         rows: Values by key.
@@ -55,7 +55,7 @@ class TemporaryRows:
 
 
 class TemporaryScan:
-    """A scan of one temporary table's keys in a range, with the methods of `storage.mvcc.scans.Scan`."""
+    """A scan of one temporary table's keys with low <= key < high. It returns batches until `done` is set."""
 
     __slots__ = ("_high", "_is_after", "_low", "_reverse", "_rows", "done")
 
@@ -68,7 +68,7 @@ class TemporaryScan:
         self.done = rows is None
 
     def fetch(self, limit: int) -> list[tuple[bytes, bytes]]:
-        """Return the next (key, value) pairs, as `Scan.fetch` does."""
+        """Return up to `limit` more (key, value) pairs, fewer if values are long. Sets `done` at the end."""
         found: list[tuple[bytes, bytes]] = []
         if self._rows is None:
             return found
@@ -91,12 +91,12 @@ class TemporaryScan:
         return found
 
     def fetch_rows(self, limit: int, decode: Callable[[bytes], list[Any]]) -> list[list[Any]]:
-        """Return the next decoded rows, as `Scan.fetch_rows` does."""
+        """Return up to `limit` more rows, each decoded by `decode`. Only `done` signals the end of the scan."""
         return [decode(value) for _, value in self.fetch(limit)]
 
 
 class TemporaryStore:
-    """A store that serves temporary tables from memory and delegates all other reads. See the module docstring.
+    """A store that serves temporary tables from memory and delegates all other reads to `shared`.
 
     Args:
         shared: The storage view's store.
@@ -121,28 +121,43 @@ class TemporaryStore:
         return table.rows.get(key) if table is not None else None
 
     def get_joined(self, key: bytes, snapshot: int) -> bytes | None:
-        """Look up a row that was reached from another row. See `VersionedStore.get_joined`."""
+        """Return the value of `key` at `snapshot`, or None if it does not exist.
+
+        Rows of permanent tables are read through the row cache. Intended for rows that are likely to be read again, as
+        in a join.
+        """
         return self._shared.get_joined(key, snapshot) if key < TEMPORARY_KEYS else self.get(key, snapshot)
 
     def get_known(self, keys: Sequence[bytes], snapshot: int) -> list[bytes | None]:
-        """Return the values of the leading `keys` that are in memory. See `VersionedStore.get_known`."""
+        """Return the values of as many leading `keys` as can be looked up without reading RocksDB.
+
+        For a permanent table the result stops at the first row cache miss. For a temporary table it covers all keys,
+        with None for those that do not exist. `keys` must be non-empty and belong to one table.
+        """
         return self._shared.get_known(keys, snapshot) if keys[0] < TEMPORARY_KEYS else self.get_each(keys, snapshot)
 
     def get_each(self, keys: Sequence[bytes], snapshot: int) -> list[bytes | None]:
-        """Return the result of `get` for each key. All keys must belong to one table."""
+        """Return each key's value at `snapshot`, or None if it does not exist. All keys must belong to one table."""
         if keys and keys[0] < TEMPORARY_KEYS:
             return self._shared.get_each(keys, snapshot)
         return [self.get(key, snapshot) for key in keys]
 
     def get_version(self, key: bytes, snapshot: int) -> tuple[int, bytes] | None:
-        """Return (version, value) for `key`, or None. Rows of temporary tables all have the version FROZEN."""
+        """Return (commit timestamp, value) of the newest version of `key` at `snapshot`, or None.
+
+        A deleted row of a permanent table has the value b"". Rows of temporary tables are not versioned, and have the
+        constant FROZEN in place of a timestamp.
+        """
         if key < TEMPORARY_KEYS:
             return self._shared.get_version(key, snapshot)
         value = self.get(key, snapshot)
         return (FROZEN, value) if value is not None else None
 
     def changed(self, keys: Sequence[bytes], snapshot: int, newest: int) -> bool:
-        """Check for changes like `VersionedStore.changed`, ignoring the unversioned keys of temporary tables."""
+        """Check whether any of the keys has a version after `snapshot` and no later than `newest`.
+
+        Both are commit timestamps (µs). Keys of temporary tables are ignored, because they are not versioned.
+        """
         return self._shared.changed([key for key in keys if key < TEMPORARY_KEYS], snapshot, newest)
 
     def scan(self, low: bytes, high: bytes, snapshot: int, *, reverse: bool = False) -> StoredScan | TemporaryScan:
@@ -154,11 +169,20 @@ class TemporaryStore:
     def scan_columns(
         self, low: bytes, high: bytes, snapshot: int, places: Sequence[int], added: Sequence[Any]
     ) -> ColumnScan | RowScan:
-        """Delegate to `VersionedStore.scan_columns`. Must not be used for temporary tables."""
+        """Start a full scan of a permanent table that returns selected columns. Not for temporary tables.
+
+        Args:
+            low, high: The table's key prefix and the exclusive upper bound of its keys.
+            places: Zero-based positions of the wanted columns (attribute number - 1).
+            added: For every column of the table, its value in rows written before the column was added.
+        """
         return self._shared.scan_columns(low, high, snapshot, places, added)
 
     def count_rows(self, storage: int, snapshot: int) -> int | None:
-        """Return the row count from `VersionedStore.count_rows`, or None for a temporary table."""
+        """Return the maintained row count at `snapshot` of the table with storage id `storage`.
+
+        Returns None if the caller must count by scanning, as it always must for a temporary table.
+        """
         return self._shared.count_rows(storage, snapshot) if storage < FIRST_TEMPORARY_STORAGE_ID else None
 
     # ── writing, at COMMIT ─────────────────────────────────────────────────────────────────────────────────────────

@@ -87,9 +87,10 @@ class Overflow:
         transaction.bytes_max = 0  # makes every further write take the over-limit path
 
     def prepare_fork(self) -> list[object]:
-        """Return the objects that a forked worker must keep alive, as `StorageView.prepare_fork` does.
+        """Return the spilled write buffers, and iterators that pin their state, for a forked worker to keep alive.
 
-        The worker may read other transactions' writes, and must never free them: RocksDB would wait for its threads.
+        Call it immediately before the fork. The worker may read other transactions' writes, and must never free them:
+        RocksDB would wait for its threads.
         """
         spilled = list(self._spilled.values())
         return [*spilled, *[writes.prepare_fork() for writes in spilled if writes.is_open]]
@@ -103,7 +104,7 @@ class Spilling(Protocol):
 
 
 class SpilledWrites(MutableMapping[bytes, Write]):
-    """A write buffer that is partly on disk. See the module docstring.
+    """A large transaction's write buffer: its first writes in memory, later keys in a private RocksDB database.
 
     Attributes:
         memory: The writes made before spilling began. In a forked worker, also all later changes.
@@ -149,7 +150,11 @@ class SpilledWrites(MutableMapping[bytes, Write]):
         return default if stored is None else (stored[_HEAD.size :], stored[0])
 
     def get_older(self, key: bytes, number: int) -> Write | None:
-        """Look up a key like `get`, but ignore it if it was spilled with sequence number `number` or later."""
+        """Return the write for `key` as (value, write kind), or None if the transaction has not written the key.
+
+        Also returns None if the key was spilled to disk with sequence number `number` or later. This hides new keys
+        from a statement that started before they were written.
+        """
         if key in self.memory:
             found: Write | None = self.get(key)
             return found
@@ -290,7 +295,11 @@ class SpilledWrites(MutableMapping[bytes, Write]):
     # ── forked workers and cleanup ─────────────────────────────────────────────────────────────────────────────────
 
     def prepare_fork(self) -> object:
-        """Return the iterator that a forked worker must keep alive, as `StorageView.prepare_fork` does."""
+        """Return an iterator that pins the current RocksDB state. Call it immediately before a fork.
+
+        The forked worker must keep the iterator alive, so that its reads need no lock that another thread held at the
+        fork.
+        """
         return self._database.iter()
 
     def become_worker(self) -> None:

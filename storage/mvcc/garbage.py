@@ -77,7 +77,13 @@ class GarbageCollector:
         return version_archive.superseded_at(self._archived)
 
     def archive(self, limit: int, keys_max: int) -> int:
-        """Archive versions as `StorageView.archive` does. Return the number of RocksDB writes, which may be 0."""
+        """Move superseded row versions of about `keys_max` keys to the archive, a separate key range.
+
+        Only versions invisible to every snapshot at or after `limit` (commit timestamp, µs) are moved.
+
+        Returns:
+            The number of RocksDB writes, which may be 0.
+        """
         record, batch = version_archive.archive(self._database, self._archived, self._staged.bound(limit), keys_max)
         if record == self._archived:
             return 0
@@ -87,7 +93,13 @@ class GarbageCollector:
         return writes
 
     def collect(self, horizon: int, keys_max: int) -> int:
-        """Delete versions and dropped key ranges as `StorageView.collect` does."""
+        """Delete row versions and dropped tables and indexes that no snapshot at or after `horizon` can see.
+
+        `horizon` is a commit timestamp (µs). One call processes at most about `keys_max` superseded keys.
+
+        Returns:
+            The number of keys and dropped key ranges processed. 0 means that nothing more can be deleted now.
+        """
         horizon = self._staged.bound(horizon)
         batch = WriteBatch(raw_mode=True)
         done = 0

@@ -42,10 +42,10 @@ _KIND_BYTES = tuple([bytes([kind]) if kind in _ROWS_ADDED else b"" for kind in r
 
 
 class RowCount(NamedTuple):
-    """The counters of one storage id.
+    """The row count and change count of one storage id (a table's data until it is truncated or rewritten).
 
     Attributes:
-        rows: Number of rows visible at the frontier.
+        rows: Number of rows as of the last applied event.
         changes: Number of rows inserted, updated or deleted since the storage id was created.
     """
 
@@ -120,7 +120,11 @@ class RowCounts:
         self._changed.discard(storage)
 
     def begin(self, tally: Counter[bytes] | None = None) -> None:
-        """Start counting a large event. `tally` holds the counts of its staged writes, if any."""
+        """Start counting the row writes of a large event.
+
+        `tally` holds the counts (from `tally_of`) of the writes that were stored before the transaction committed, if
+        any.
+        """
         self._unfinished = Counter(tally)
 
     def note(self, events: Sequence[Event]) -> None:
@@ -168,7 +172,7 @@ class RowCounts:
             self._counts[storage] = self._counts[storage]._replace(rows=rows)
 
     def add(self, tally: Counter[bytes]) -> None:
-        """Add a result of `tally_of` to the counts."""
+        """Update the row and change counts from `tally`, which counts row writes by storage id and write kind."""
         counts, written = self._counts, self._written
         for what, times in tally.items():
             storage = _STORAGE.unpack_from(what)[0]

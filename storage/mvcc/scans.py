@@ -28,7 +28,10 @@ _KEY, _VALUE = itemgetter(0), itemgetter(1)
 
 
 class StagedLayer:
-    """The staged rows of one published large event, stored as prefix + key → post-image + write kind (1 byte).
+    """The rows of one committed large transaction, in the temporary key range where they were written before commit.
+
+    Reads consult this range (a layer) until all rows have been moved to their final keys. Each row is stored as prefix
+    + key → post-image + write kind (1 byte).
 
     The marker keys `prefix` and prefix + SENTINEL enclose the rows. A RocksDB iterator steps over every key written
     after its creation until it finds a visible one; without the markers it might step through the whole next layer.
@@ -36,7 +39,7 @@ class StagedLayer:
     Args:
         database: The RocksDB handle, which already holds all the rows. None is added, and none is removed while a
             reader uses the layer.
-        commit_ts: Commit timestamp of the event. Older snapshots do not see the layer.
+        commit_ts: Commit timestamp of the transaction. Older snapshots do not see the layer.
 
     Attributes:
         moved_to: Rows below this key have been moved to their final keys. SENTINEL means that all have; their versions
@@ -60,7 +63,7 @@ class StagedLayer:
         return bytes(self._iterator.value()[:-1])
 
     def holds(self, low: bytes, high: bytes) -> bool:
-        """Check whether a row with low <= key < high has yet to be moved to its final key."""
+        """Check whether a row with low <= key < high has yet to be moved out of this temporary key range."""
         return self._seek(self.prefix + max(low, self.moved_to)) < self.prefix + high
 
     def _seek(self, wanted: bytes) -> bytes:
@@ -140,12 +143,15 @@ class Scan:
         return found
 
     def fetch_rows(self, limit: int, decode: Callable[[bytes], list[Any]]) -> list[list[Any]]:
-        """Fetch a batch like `fetch`, and return only the decoded rows."""
+        """Return up to `limit` more rows in scan order, each decoded from its stored value by `decode`.
+
+        A short or empty result does not mean that the scan has ended; check `done`.
+        """
         return [decode(value) for _, value in self.fetch(limit)]
 
 
 class ReverseScan:
-    """A scan like `Scan`, in descending key order."""
+    """A scan of the rows visible at `snapshot` with low <= key < high, in batches and in descending key order."""
 
     __slots__ = ("_bound", "_database", "_iterator", "_low", "_suffix", "done")
 
@@ -158,7 +164,10 @@ class ReverseScan:
         self.done = False
 
     def fetch(self, limit: int) -> list[tuple[bytes, bytes]]:
-        """Return the next (key, value) pairs, as `Scan.fetch` does."""
+        """Return up to `limit` more (key without version suffix, value) pairs, in descending key order.
+
+        A short or empty result does not mean that the scan has ended; check `done`.
+        """
         if self._bound is None:
             return []
         found, self._bound = backward(self._iterator, self._database, self._low, self._bound, self._suffix, limit)
@@ -166,7 +175,10 @@ class ReverseScan:
         return found
 
     def fetch_rows(self, limit: int, decode: Callable[[bytes], list[Any]]) -> list[list[Any]]:
-        """Return the next decoded rows, as `Scan.fetch_rows` does."""
+        """Return up to `limit` more rows in scan order, each decoded from its stored value by `decode`.
+
+        A short or empty result does not mean that the scan has ended; check `done`.
+        """
         return [decode(value) for _, value in self.fetch(limit)]
 
 
@@ -179,6 +191,9 @@ def backward(iterator: Any, database: Any, low: bytes, bound: bytes, suffix: byt
 
     Iterating backward reaches a key's oldest version first, which for most keys is the only one. `suffix` is the
     inverted snapshot timestamp.
+
+    Returns:
+        (list of (key, value) pairs, `bound` for the next call or None at the end of the range).
     """
     found: list[tuple[bytes, bytes]] = []
     iterator.seek_for_prev(bound)
@@ -210,7 +225,13 @@ def backward(iterator: Any, database: Any, low: bytes, bound: bytes, suffix: byt
 
 
 def forward(iterator: Any, database: Any, low: bytes, high: bytes, suffix: bytes, limit: int) -> ScanBatch:
-    """Read up to `limit` visible pairs starting at `low`, stopping early after many skipped versions."""
+    """Read up to `limit` visible pairs with low <= key < high, stopping early after many skipped versions.
+
+    `suffix` is the inverted snapshot timestamp.
+
+    Returns:
+        (list of (key, value) pairs, `low` for the next call or None at the end of the range).
+    """
     found: list[tuple[bytes, bytes]] = []
     last = b""
     passed = 0
@@ -237,7 +258,7 @@ def forward(iterator: Any, database: Any, low: bytes, high: bytes, suffix: bytes
 
 
 class Batches(Protocol):
-    """A scan that returns (key, value) pairs in batches, as `Scan.fetch` does."""
+    """A scan whose `fetch` returns up to `limit` (key, value) pairs per call, possibly none, until `done` is set."""
 
     done: bool
 
@@ -262,7 +283,10 @@ class MergedScan:
         self.done = False
 
     def fetch(self, limit: int) -> list[tuple[bytes, bytes]]:
-        """Return the next (key, value) pairs, as `Scan.fetch` does."""
+        """Return up to `limit` more (key, value) pairs in scan order.
+
+        A short or empty result does not mean that the scan has ended; check `done`.
+        """
         buffers, reverse = self._buffers, self._reverse
         ends = []
         for number, scan in enumerate(self._scans):
@@ -289,12 +313,18 @@ class MergedScan:
         return lower
 
     def fetch_rows(self, limit: int, decode: Callable[[bytes], list[Any]]) -> list[list[Any]]:
-        """Return the next decoded rows, as `Scan.fetch_rows` does."""
+        """Return up to `limit` more rows in scan order, each decoded from its stored value by `decode`.
+
+        A short or empty result does not mean that the scan has ended; check `done`.
+        """
         return [decode(value) for _, value in self.fetch(limit)]
 
 
 class LayerScan:
-    """A scan of the keys that one layer has staged, for `MergedScan`. A deleted row has the value b"".
+    """A scan of the rows that a committed large transaction still has in its temporary key range (`layer`).
+
+    It returns the rows' final keys, for `MergedScan` to overlay on a scan of the table. A deleted row has the value
+    b"".
 
     Rows may be moved from the layer to their final keys during the scan. That is harmless: the layer's iterator sees
     all rows as of the start of the scan, and a row found in both places is identical.
@@ -328,7 +358,10 @@ class LayerScan:
         self.done = False
 
     def fetch(self, limit: int) -> list[tuple[bytes, bytes]]:
-        """Return up to `limit` more (key, value) pairs, fewer if values are long."""
+        """Return up to `limit` more (key, value) pairs, fewer if values are long. Sets `done` at the end.
+
+        A deleted row has the value b"".
+        """
         low, high, length = self._low, self._high, len(self._layer.prefix)
         found: list[tuple[bytes, bytes]] = []
         for stored, value in self._rows:
@@ -377,7 +410,7 @@ class PinnedDatabase:
 
 
 class ArchiveScan:
-    """A scan of the version archive that returns the original keys, for `MergedScan`."""
+    """A scan of archived (superseded) row versions that strips the archive's key prefix, for `MergedScan`."""
 
     __slots__ = ("_scan", "done")
 
@@ -386,7 +419,10 @@ class ArchiveScan:
         self.done = False
 
     def fetch(self, limit: int) -> list[tuple[bytes, bytes]]:
-        """Return the next (key, value) pairs, as `Scan.fetch` does."""
+        """Return up to `limit` more (key, value) pairs, with the archive's prefix removed from the keys.
+
+        A short or empty result does not mean that the scan has ended; check `done`.
+        """
         length = len(ARCHIVE_PREFIX)
         found = [(key[length:], value) for key, value in self._scan.fetch(limit)]
         self.done = self._scan.done

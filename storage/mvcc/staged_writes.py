@@ -94,7 +94,11 @@ class _Staged:
 
 
 class StagedWrites:
-    """The staged writes of one storage view.
+    """The rows that large transactions write to one storage view before they commit (staged writes).
+
+    Rows go to a temporary key range per transaction (a layer), become visible at commit (are published), and are then
+    moved to their final keys. Rows of a table or index that readers cannot reach yet go straight to their final keys (a
+    direct load).
 
     Args:
         database: The RocksDB handle.
@@ -116,7 +120,7 @@ class StagedWrites:
         self.store = VersionedStore(database)
 
     def stage(self, txid: int, writes: list[Write]) -> None:
-        """Stage writes of an uncommitted transaction. See `StorageView.stage`."""
+        """Store a batch of a large uncommitted transaction's writes, invisible to readers until `publish`."""
         batch = WriteBatch(raw_mode=True)
         put = batch.put
         staged = self._staged.get(txid)
@@ -187,9 +191,10 @@ class StagedWrites:
         self.store.release()  # its iterator may still see the rows, and another transaction may reuse the prefix
 
     def evict_direct_loads(self, event: Event) -> None:
-        """Delete directly loaded rows under the prefixes that `event` writes, before it is applied normally.
+        """Delete uncommitted rows from the tables and indexes that `event` writes, before it is applied normally.
 
-        Either the transaction that loaded them will not commit, or `event` is its own event with all its writes.
+        A large transaction writes the rows of a new table or index straight to their final keys before it commits (a
+        direct load). Either that transaction will not commit, or `event` is its own event with all its writes.
         """
         self._evict({key[: keys.PREFIX_LENGTH] for key, _, _ in event.writes})
 
@@ -203,7 +208,10 @@ class StagedWrites:
             write_batch(self._database, batch)
 
     def unstage(self, txid: int) -> None:
-        """Discard the staged writes of a transaction. See `StorageView.unstage`."""
+        """Delete the uncommitted writes that `stage` stored for a transaction, if any.
+
+        Used when the transaction aborted, or when its event arrives with all its writes.
+        """
         staged = self._staged.pop(txid, None)
         if staged is not None:
             batch = WriteBatch(raw_mode=True)
@@ -212,19 +220,22 @@ class StagedWrites:
             write_batch(self._database, batch)
 
     def has(self, txid: int) -> bool:
-        """Check whether the transaction has staged anything. It may have sent only locks."""
+        """Check whether `stage` has stored uncommitted writes for the transaction.
+
+        This is False for a large transaction that has sent only locks.
+        """
         return txid in self._staged
 
     def tally(self, txid: int) -> Counter[bytes]:
-        """Return the counts of the transaction's staged row writes (see `storage.mvcc.row_counts`)."""
+        """Return the counts of the row writes passed to `stage`, keyed by storage id (4 bytes) + kind (1 byte)."""
         return self._staged[txid].tally
 
     def publish(self, event: Event) -> tuple[list[Write], list[tuple[bytes, bytes]]]:
-        """Make the staged rows of `event` visible to readers.
+        """Make visible the rows that `stage` stored for the transaction that `event` commits.
 
         Returns:
-            (writes that were not staged, bookkeeping records that locate the staged ones). The caller must write both
-                together with the event's frontier.
+            (the transaction's remaining writes, (key, value) bookkeeping records that locate the stored rows). The
+                caller must write both atomically with the record that `event` has been applied.
         """
         staged = self._staged.pop(event.txid)
         prefix = staged.prefix
@@ -254,7 +265,13 @@ class StagedWrites:
         return staged.catalog + last, records
 
     def move(self) -> int:
-        """Move one batch of rows from the oldest layer to their final keys. See `StorageView.move`."""
+        """Move a batch of a committed large transaction's rows from their temporary key range to their final keys.
+
+        The oldest such transaction goes first.
+
+        Returns:
+            The number of transactions that still have rows to move.
+        """
         if not self.store.layers:
             return 0
         layer = self.store.layers[-1]
@@ -301,10 +318,10 @@ class StagedWrites:
         return len(self.store.layers)
 
     def recover(self) -> None:
-        """Recover after a crash or shutdown.
+        """Finish or discard the writes of large transactions that a crash or shutdown interrupted.
 
-        Moves the rows of published layers to their final keys, and deletes unpublished layers and uncommitted direct
-        loads. Transactions among these that did commit are delivered again.
+        Rows that were already visible are moved from their temporary key ranges to their final keys. Rows that were not
+        are deleted; if their transaction did commit, its event is delivered again.
         """
         batch = WriteBatch(raw_mode=True)
         for stored, value in self._database.items(from_key=DIRECT_LOADS_PREFIX):
@@ -334,20 +351,29 @@ class StagedWrites:
             write_batch(self._database, batch)
 
     def forget(self, dropped: bytes, batch: WriteBatch) -> None:
-        """Delete the direct-load records of a dropped storage id or index, given by its key prefix."""
+        """Add to `batch` the deletion of the direct-load records of a dropped table or index.
+
+        Such a record holds the commit timestamp of rows that were written to their final keys before commit. `dropped`
+        is the key prefix of the storage id or index.
+        """
         low, high = dropped, keys.successor(dropped)
         batch.delete_range(DIRECT_LOADS_PREFIX + low, DIRECT_LOADS_PREFIX + high)
         for place in [place for place in self.store.direct_loads if low <= place < high]:
             del self.store.direct_loads[place]
 
     def bound(self, horizon: int) -> int:
-        """Cap a garbage collection horizon at the oldest event whose rows have not all been moved."""
+        """Return the garbage collection cutoff `horizon` (commit timestamp, µs), lowered if necessary.
+
+        The result is at most the commit timestamp of the oldest large transaction that still has rows to move from its
+        temporary key range to their final keys.
+        """
         return min(horizon, self.store.layers[-1].commit_ts) if self.store.layers else horizon
 
     def close(self) -> None:
-        """Release the RocksDB iterators. Rows not yet moved are moved when the storage view is next opened.
+        """Release the RocksDB iterators, and delete uncommitted rows that were written straight to their final keys.
 
-        Uncommitted direct loads are deleted, because a release without direct loads would treat them as committed rows.
+        An earlier release would treat those rows as committed. Committed rows that are still in a temporary key range
+        are moved when the storage view is next opened.
         """
         self._moving = None
         self.store.layers = ()

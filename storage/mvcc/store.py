@@ -67,7 +67,8 @@ class VersionedStore:
         column_bytes: Memory limit for cached table columns (`storage.cache.column_pages`).
 
     Attributes:
-        layers: Published layers of staged writes that have not been fully moved, newest first.
+        layers: The temporary key ranges of committed large transactions whose rows have not all been moved to their
+            final keys, newest first.
         written_since_publish: Storage ids (4 bytes each) that events have written to while `layers` was not empty.
         direct_loads: Maps a table or index prefix to the commit timestamp of its rows that are stored with timestamp 0.
         count_rows: Callback that returns the row count of a storage id at a snapshot, or None if that requires a scan.
@@ -116,7 +117,7 @@ class VersionedStore:
         return iterator.value() or None
 
     def get_joined(self, key: bytes, snapshot: int) -> bytes | None:
-        """Look up a key like `get`, through the row cache (`storage.cache.read_cache`).
+        """Return the value of `key` at `snapshot`, or None if absent or deleted, using and filling the row cache.
 
         Intended for rows reached from other rows, as in a join, which are likely to be read again.
         """
@@ -138,7 +139,10 @@ class VersionedStore:
         return [*takewhile(bool, map(self.cache.of(keys[0]).rows.get, keys))]
 
     def get_each(self, keys: Sequence[bytes], snapshot: int) -> list[bytes | None]:
-        """Return the result of `get` for each key, using batched reads. All keys must belong to one table."""
+        """Return the value of each key at `snapshot`, or None if absent or deleted, using batched reads.
+
+        All keys must belong to one table.
+        """
         if not keys:
             return []
         if self.layers or snapshot < self.archived_us or not ENABLED.batched_reads:
@@ -262,7 +266,13 @@ class VersionedStore:
     def scan_columns(
         self, low: bytes, high: bytes, snapshot: int, places: Sequence[int], added: Sequence[Any]
     ) -> ColumnScan | RowScan:
-        """Start a full table scan that returns selected columns. See `storage.cache.column_pages.ColumnScan`."""
+        """Start a full table scan that returns batches of rows with only the selected columns, as raw msgpack values.
+
+        Args:
+            low, high: The table's key prefix and the exclusive upper bound of its keys.
+            places: Zero-based positions of the wanted columns (attribute number - 1).
+            added: For every column of the table, its value in rows written before the column was added.
+        """
         if snapshot < self.archived_us or not ENABLED.column_pages:
             return RowScan(self.dedicated_scan(low, high, snapshot), places, added)
         return ColumnScan(self, low, high, snapshot, places, added)
@@ -275,7 +285,10 @@ class VersionedStore:
         return self._iterator
 
     def dedicated_scan(self, low: bytes, high: bytes, snapshot: int, *, reverse: bool = False) -> StoredScan:
-        """Start a scan like `scan`, with a dedicated iterator, which costs as much as reading a few dozen rows."""
+        """Start a scan of the (key, value) pairs visible at `snapshot` with low <= key < high.
+
+        Unlike `scan`, it always creates its own RocksDB iterator, which costs as much as reading a few dozen rows.
+        """
         database = self.database
         kind = ReverseScan if reverse else Scan
         if snapshot < self.archived_us:
@@ -356,7 +369,10 @@ class SharedIteratorScan:
         return found
 
     def fetch(self, limit: int) -> list[tuple[bytes, bytes]]:
-        """Return the next (key, value) pairs, as `Scan.fetch` does."""
+        """Return up to `limit` more (key, value) pairs in scan order.
+
+        A short or empty result does not mean that the scan has ended; check `done`.
+        """
         found: list[tuple[bytes, bytes]] = []
         if self._after is None:
             if self.done:
@@ -371,7 +387,10 @@ class SharedIteratorScan:
         return found + more if found else more
 
     def fetch_rows(self, limit: int, decode: Callable[[bytes], list[Any]]) -> list[list[Any]]:
-        """Return the next decoded rows, as `Scan.fetch_rows` does."""
+        """Return up to `limit` more rows in scan order, each decoded from its stored value by `decode`.
+
+        A short or empty result does not mean that the scan has ended; check `done`.
+        """
         if self._after is None:
             return [decode(value) for _, value in self.fetch(limit)]
         rest = self._go_on()

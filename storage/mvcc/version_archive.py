@@ -38,14 +38,17 @@ _decode_keys = msgspec.msgpack.Decoder(list[bytes]).decode
 
 
 def superseded_at(record: bytes) -> int:
-    """Return the commit timestamp (µs) in the key of a garbage queue record, or 0 for b""."""
+    """Return the commit timestamp (µs) at which the row versions listed in a garbage queue record were superseded.
+
+    `record` is the record's key. Returns 0 for b"".
+    """
     return int(_U64.unpack_from(record, keys.PREFIX_LENGTH)[0]) if record else 0
 
 
 def is_archivable(key: bytes) -> bool:
-    """Check whether superseded versions of `key` are archived.
+    """Check whether superseded versions of `key` get moved to the archive, a separate key range.
 
-    Those of the catalog, sequences and other system data are not.
+    This holds for user tables and indexes, but not for the catalog, sequences and other system data.
     """
     return key >= _FIRST_USER_KEY
 
