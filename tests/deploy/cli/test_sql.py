@@ -11,6 +11,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -112,7 +113,12 @@ def test_a_fatal_error_is_printed(server: Server) -> None:
 def test_ctrl_c_cancels_the_statement(server: Server) -> None:
     sleeping = "SELECT count(*) FROM pg_stat_activity WHERE state = 'active' AND query = 'SELECT pg_sleep(1000)'"
     command = [*BOREAL.split(), "sql", "--data", str(server.data), "-c", "SELECT pg_sleep(1000)"]
-    with server.connect() as connection, subprocess.Popen(command, stderr=subprocess.PIPE, cwd=ROOT) as process:
+    # A test run that was started as a background job ignores SIGINT, and its children would inherit that.
+    restore = partial(signal.signal, signal.SIGINT, signal.SIG_DFL)
+    with (
+        server.connect() as connection,
+        subprocess.Popen(command, stderr=subprocess.PIPE, cwd=ROOT, preexec_fn=restore) as process,
+    ):
         while connection.execute(sleeping).fetchone() == (0,):
             assert process.poll() is None
             time.sleep(0.05)
