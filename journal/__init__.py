@@ -1,0 +1,1 @@
+"""The replicated log of committed transactions: Raft, conflict checks, the event log and its feeds."""

@@ -1,0 +1,1 @@
+"""The storage view: tables, indexes and the catalog in RocksDB, built by applying the journal."""

@@ -1,0 +1,1 @@
+"""The administrative API through which commands control a running node."""

@@ -1,0 +1,1 @@
+"""A node's data: feeding the storage view, checkpoints, journal retention and verification."""

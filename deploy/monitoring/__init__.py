@@ -1,0 +1,1 @@
+"""Metrics, status reports, alerting rules and the dashboard."""

@@ -1,0 +1,1 @@
+"""The composition root, which starts and stops the parts of a node."""

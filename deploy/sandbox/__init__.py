@@ -1,0 +1,1 @@
+"""A local cluster of real processes, with injected network and disk faults."""

@@ -1,0 +1,1 @@
+"""Privileges, role memberships, ACLs and the audit log."""

@@ -1,0 +1,1 @@
+"""Tables of PostgreSQL's built-in objects, and the registry of those that Boreal implements."""

@@ -1,0 +1,1 @@
+"""What a running expression can ask of its session, and where it may be interrupted."""

@@ -1,0 +1,1 @@
+"""State that all sessions of a node share: plan caches, advisory locks, index builds and statistics."""

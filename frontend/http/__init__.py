@@ -1,0 +1,1 @@
+"""The HTTP listener: health, metrics, the change stream and webhooks."""

@@ -1,0 +1,1 @@
+"""Keeping long statements from blocking other sessions: tasks, preemption and forked workers."""

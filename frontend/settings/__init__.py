@@ -1,0 +1,1 @@
+"""Session parameters (SET and SHOW)."""

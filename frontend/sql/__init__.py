@@ -1,0 +1,1 @@
+"""The SQL engine, from text to compiled plans, and DDL."""

@@ -1,0 +1,1 @@
+"""Change data capture (CDC): decoding events, replication slots, publications and output formats."""

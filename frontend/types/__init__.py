@@ -1,0 +1,1 @@
+"""PostgreSQL's data types: their values, text and binary formats, and casts."""

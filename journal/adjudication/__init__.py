@@ -1,0 +1,1 @@
+"""The deterministic conflict check that turns proposals into events or rejects them."""

@@ -1,0 +1,1 @@
+"""Delivery of events to local subscribers and to members that must catch up."""

@@ -1,0 +1,1 @@
+"""Consensus on top of pysyncobj: transport, membership, replication and leadership transfer."""

@@ -1,0 +1,1 @@
+"""Strong reads: read barriers, closed timestamps and clock skew detection."""

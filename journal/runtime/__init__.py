@@ -1,0 +1,1 @@
+"""A running replica: the loop that drives Raft, and the parts that propose, apply, read and compact."""

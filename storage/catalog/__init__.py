@@ -1,0 +1,1 @@
+"""The records that describe tables, types, roles and databases, and their versions over time."""

@@ -1,0 +1,1 @@
+"""The byte formats of keys, rows and versions in the storage view."""

@@ -1,0 +1,1 @@
+"""Utility statements (transaction control, COPY, cursors, DO, EXPLAIN) and their dispatch."""

@@ -1,0 +1,1 @@
+"""A session's handlers for PostgreSQL protocol messages."""

@@ -1,0 +1,1 @@
+"""The data that a session supplies to system views and administrative functions."""

@@ -1,0 +1,1 @@
+"""Generation of Python source code from plans."""

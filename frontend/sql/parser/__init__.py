@@ -1,0 +1,1 @@
+"""Conversion of SQL text to syntax trees."""

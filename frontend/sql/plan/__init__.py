@@ -1,0 +1,1 @@
+"""The logical and physical plan nodes that the binder, planner and compiler share."""

@@ -1,0 +1,1 @@
+"""Query optimization: rewrites, cost estimates, access paths and join order."""

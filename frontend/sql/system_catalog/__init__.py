@@ -1,0 +1,1 @@
+"""The relations and functions of pg_catalog, information_schema and sys."""

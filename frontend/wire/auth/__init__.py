@@ -1,0 +1,1 @@
+"""Client authentication: pg_hba.conf, SCRAM, tokens and login throttling."""

@@ -1,0 +1,1 @@
+"""Encoding and decoding of protocol messages, rows and COPY data."""
