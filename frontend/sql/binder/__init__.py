@@ -131,7 +131,7 @@ def bind(
         writes=binding.writes,
         volatile=binding.volatile,
         notices=tuple(binding.notices),
-        required_privileges=tuple(binding.privileges),
+        required_privileges=binding.required_privileges(),
         functions=frozenset(binding.functions),
         depends_on_bind_time=binding.literal_context.is_time_dependent,
     )

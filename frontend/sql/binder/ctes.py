@@ -16,7 +16,7 @@ import msgspec
 from frontend.errors import SqlError
 from frontend.sql.binder.coercion import common_type, common_typmod, to_common
 from frontend.sql.binder.scopes import NamespaceItem, PlanSource, ScopeColumn, Source
-from frontend.sql.binder.statement import CommonTableEntry, Query, reference
+from frontend.sql.binder.statement import CommonTableEntry, Query, outward, reference
 from frontend.sql.parser import ast
 from frontend.sql.plan import logical
 from frontend.sql.plan.walk import free_columns
@@ -39,13 +39,10 @@ def bind_with(query: Query, node: ast.With) -> None:
                 "WITH clause containing a data-modifying statement must be at the top level",
                 position=table.position or None,
             )
-        if node.recursive:
-            entry = CommonTableEntry(id=query.binding.new_id(), name=table.name, node=table)
-            query.common_tables[table.name] = entry
-        else:
-            entry = CommonTableEntry(id=query.binding.new_id(), name=table.name, node=table)
+        entry = CommonTableEntry(query.binding.new_id(), table.name, table, enclosing=query.binding.common_table)
+        if not node.recursive:
             _bind_entry(query, entry)
-            query.common_tables[table.name] = entry
+        query.common_tables[table.name] = entry
     if node.recursive:
         for entry in list(query.common_tables.values()):
             if entry.definition is None:
@@ -54,36 +51,23 @@ def bind_with(query: Query, node: ast.With) -> None:
 
 def wrap_with(query: Query, plan: logical.Plan) -> logical.Plan:
     """Wrap `plan` in a With node if the query level has WITH queries."""
-    entries = sorted(
-        [entry for entry in query.common_tables.values() if entry.definition is not None], key=lambda item: item.order
-    )
-    if not entries:
-        return plan
-    definitions = []
-    for entry in entries:
-        assert entry.definition is not None
-        definitions.append(entry.definition)
-        if not entry.references and not entry.definition.modifies:
-            query.binding.discard_privileges(entry.privileges)  # an unreferenced query never runs
-    return logical.With(columns=plan.columns, ctes=tuple(definitions), body=plan)
+    entries = sorted(query.common_tables.values(), key=lambda entry: entry.order)
+    definitions = tuple([entry.definition for entry in entries if entry.definition is not None])
+    return logical.With(columns=plan.columns, ctes=definitions, body=plan) if definitions else plan
 
 
 def _bind_entry(query: Query, entry: CommonTableEntry) -> None:
-    """Bind a WITH query, and record which of the statement's privilege requirements belong to it."""
-    start = len(query.binding.privileges)
+    """Bind a WITH query. After a forward reference, this happens in the middle of binding another one."""
+    binding = query.binding
+    before, binding.common_table = binding.common_table, entry
     is_visible = query.common_tables.get(entry.name) is entry  # only under RECURSIVE
-    if is_visible and _mentions(entry.node.query, entry.name):
-        _bind_recursive(query, entry)
-    else:
-        _bind_plain(query, entry)
-    # A forward reference binds another WITH query meanwhile. That one may run even if this one does not, so its
-    # requirements must not be discarded with ours.
-    foreign: set[int] = set()
-    level: Query | None = query
-    while level is not None:
-        foreign.update(id(one) for other in level.common_tables.values() for one in other.privileges)
-        level = level.parent
-    entry.privileges = tuple([one for one in query.binding.privileges[start:] if id(one) not in foreign])
+    try:
+        if is_visible and _mentions(entry.node.query, entry.name):
+            _bind_recursive(query, entry)
+        else:
+            _bind_plain(query, entry)
+    finally:
+        binding.common_table = before
 
 
 def _bind_plain(query: Query, entry: CommonTableEntry) -> None:
@@ -297,21 +281,20 @@ def bind_reference(
     from frontend.sql.binder.from_items import rename
 
     position = item.relation.position or item.position
-    if entry.columns is None:
-        if entry.state == "unbound":
-            _bind_entry(owner, entry)
-        else:
-            raise SqlError(
-                "0A000", "mutual recursion between WITH items is not implemented", position=entry.node.position or None
-            )
-    assert entry.columns is not None
+    if entry.state == "unbound":
+        _bind_entry(owner, entry)
+    is_inside = any(each is entry for each in outward(query.binding.common_table))
+    if entry.columns is None or (entry.state == "binding" and not is_inside):
+        raise SqlError(
+            "0A000", "mutual recursion between WITH items is not implemented", position=entry.node.position or None
+        )
     if not entry.returning:
         raise SqlError(
             "0A000",
             f'WITH query "{entry.name}" does not have a RETURNING clause',
             position=position or None,
         )
-    if entry.state == "binding":
+    if is_inside:
         entry.self_reference = query
     else:
         entry.references += 1

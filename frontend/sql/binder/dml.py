@@ -189,8 +189,6 @@ class InsertBinding:
         if select is None:
             pass
         elif select.values is not None and not _is_general(select):
-            if select.with_ is not None:
-                bind_with(query, select.with_)
             source, values = self._from_values(select.values, select.repeated)
         else:
             source, values = self._from_query(bind_query(binding, select, query, resolve_unknowns=False))
@@ -413,7 +411,7 @@ class InsertBinding:
 
 def _is_general(select: ast.Select) -> bool:
     """Check whether VALUES has clauses that require binding it as a general query."""
-    return bool(select.order_by or select.limit is not None or select.offset is not None or select.locking)
+    return any((select.with_, select.order_by, select.limit is not None, select.offset is not None, select.locking))
 
 
 # ── UPDATE, DELETE ──────────────────────────────────────────────────────────────────────────────────────────────────

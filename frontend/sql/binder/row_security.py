@@ -109,12 +109,6 @@ def _acting(binding: StatementBinding, role: int | None) -> Iterator[None]:
         binding.acting_role = before
 
 
-def _privilege_codes(privileges: RequiredPrivileges) -> set[str]:
-    return (
-        privileges.privilege_codes if privileges.written_through is None else privileges.written_through.privilege_codes
-    )
-
-
 def bind_condition(query: Query, text: str) -> logical.Expression:
     """Bind a policy's stored condition against the row in the query's namespace."""
     return to_boolean(query.binding, bind(query, parse_stored(text)), "POLICY")
@@ -152,7 +146,7 @@ def policy_condition(source: TableSource) -> logical.Expression | None:
     if privileges is None or found is None:
         return None
     table, principal = found
-    privilege_codes = _privilege_codes(privileges)
+    privilege_codes = privileges.needed()
     columns = [
         ScopeColumn(column.name, column.type, column.typmod, source, column.number)
         for column in source.table.columns
@@ -230,7 +224,7 @@ def row_checks(
     checks = _RowChecks(query, *found, row_ids)
     with _acting(query.binding, privileges.acting_role):
         checks.add(command)
-        if "r" in _privilege_codes(privileges):
+        if "r" in privileges.needed():
             checks.add("r", using=True)
     return tuple(checks.found)
 
@@ -239,7 +233,7 @@ def conflict_checks(
     query: Query, privileges: RequiredPrivileges, existing_ids: tuple[int, ...], row_ids: tuple[int, ...]
 ) -> tuple[tuple[logical.PolicyCheck, ...], tuple[logical.PolicyCheck, ...]]:
     """Return the policy checks of ON CONFLICT DO UPDATE as (for the existing row, for the updated row)."""
-    commands = "wr" if "r" in _privilege_codes(privileges) else "w"
+    commands = "wr" if "r" in privileges.needed() else "w"
     return existing_checks(query, privileges, existing_ids, commands), row_checks(query, privileges, row_ids, "w")
 
 

@@ -10,7 +10,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Any, Literal, cast
@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any, Literal, cast
 from frontend.errors import SqlError
 from frontend.settings.settings import parse_boolean, split_identifiers
 from frontend.sql.binder.types import Types
+from frontend.sql.parser import ast
 from frontend.sql.plan import logical
 from frontend.sql.plan.required_privileges import RequiredPrivileges
 from frontend.sql.plan.virtual_relations import SystemRelations, VirtualRelation
@@ -30,7 +31,6 @@ if TYPE_CHECKING:
 
     from frontend.evaluation.context import Context
     from frontend.sql.binder.scopes import NamespaceItem, Source
-    from frontend.sql.parser import ast
     from storage.catalog.catalog import Catalog
     from storage.catalog.objects import Sequence as SequenceRecord
     from storage.catalog.objects import Table, View
@@ -49,7 +49,7 @@ class CommonTableEntry:
         self_reference: The query level whose FROM clause contains the recursive reference, if there is one.
         returning: Whether the query returns rows. An INSERT without RETURNING does not.
         order: Increases as entries finish binding, so that an entry is evaluated after those it refers to.
-        privileges: The privileges that the query requires on relations.
+        enclosing: The innermost WITH query whose text contains this one, directly or through a view or policy.
     """
 
     id: int
@@ -62,7 +62,14 @@ class CommonTableEntry:
     returning: bool = True
     order: int = 0
     definition: logical.CteDefinition | None = None
-    privileges: tuple[RequiredPrivileges, ...] = ()
+    enclosing: CommonTableEntry | None = None
+
+
+def outward(entry: CommonTableEntry | None) -> Iterator[CommonTableEntry]:
+    """Yield a WITH query and those that contain it, innermost first."""
+    while entry is not None:
+        yield entry
+        entry = entry.enclosing
 
 
 @dataclass(slots=True)
@@ -124,7 +131,7 @@ class StatementBinding:
     Attributes:
         acting_role: OID of the role whose privileges and row-level security policies apply to the relations being
             bound. None means the session's current role. It changes inside views (`inside_view`).
-        privileges: The privileges required for each relation reference, in the order of the references.
+        common_table: The innermost WITH query whose text is being bound, or None.
         functions: The pg_proc OIDs of all functions that the statement calls.
         grouped_keys: OIDs of the primary keys that the statement groups by in order to reference ungrouped columns.
             Keys used inside views are excluded.
@@ -166,7 +173,8 @@ class StatementBinding:
         self.subquery_labels: dict[int, str] = {}
         self.view_depth = 0
         self.acting_role: int | None = None
-        self.privileges: list[RequiredPrivileges] = []
+        self.common_table: CommonTableEntry | None = None
+        self._privileges: list[tuple[RequiredPrivileges, CommonTableEntry | None]] = []
         self.functions: set[int] = set()
         self.grouped_keys: set[int] = set()
         self.row_security = True
@@ -209,7 +217,7 @@ class StatementBinding:
         privileges = RequiredPrivileges(
             relation, self.acting_role, privilege_codes, self.view_depth + level.depth, written_through
         )
-        self.privileges.append(privileges)
+        self._privileges.append((privileges, self.common_table))
         return privileges
 
     def check_unrestricted(self, view: View) -> None:
@@ -221,10 +229,17 @@ class StatementBinding:
         if kinds and "view" in (split_identifiers(kinds) or ()):
             raise SqlError("55000", f'access to non-system view "{view.name}" is restricted')
 
-    def discard_privileges(self, privileges: Iterable[RequiredPrivileges]) -> None:
-        """Drop privilege requirements that belong to a part of the statement that never runs."""
-        forgotten = {id(one) for one in privileges}
-        self.privileges = [one for one in self.privileges if id(one) not in forgotten]
+    def required_privileges(self) -> tuple[RequiredPrivileges, ...]:
+        """Return the privileges required for each relation reference, in order, once the whole statement is bound.
+
+        A reference needs none if it is in the text of a SELECT in WITH that nothing refers to, because that never runs.
+        """
+        return tuple(
+            privileges
+            for privileges, within in self._privileges
+            if within is None
+            or all(entry.references or not isinstance(entry.node.query, ast.Select) for entry in outward(within))
+        )
 
     @contextmanager
     def without_select_privilege(self) -> Iterator[None]:
@@ -232,9 +247,9 @@ class StatementBinding:
 
         A partial assignment references its column, but must not require the SELECT privilege.
         """
-        before = [(set(privileges.privilege_codes), set(privileges.selected)) for privileges in self.privileges]
+        before = [(set(privileges.privilege_codes), set(privileges.selected)) for privileges, _ in self._privileges]
         yield
-        for privileges, (privilege_codes, selected) in zip(self.privileges, before, strict=True):
+        for (privileges, _), (privilege_codes, selected) in zip(self._privileges, before, strict=True):
             privileges.privilege_codes, privileges.selected = privilege_codes, selected
 
     @contextmanager

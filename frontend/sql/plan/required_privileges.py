@@ -80,16 +80,16 @@ class RequiredPrivileges:
         self.privilege_codes.add("r")
         self.selected.add(max(attribute, WHOLE_RELATION))
 
-    def _needed(self) -> set[str]:
+    def needed(self) -> set[str]:
         """Return the required privilege codes. Under nested updatable views, they are the outermost view's."""
-        return self.privilege_codes if self.written_through is None else self.written_through._needed()
+        return self.privilege_codes if self.written_through is None else self.written_through.needed()
 
     def granted_to(self, principal: Principal) -> bool:
         """Check whether a role has all required privileges, on the whole relation or on the columns used.
 
         This corresponds to PostgreSQL's ExecCheckOneRelPerms.
         """
-        needed = self._needed()
+        needed = self.needed()
         relation = self.relation
         now = principal.catalog.objects.get(relation.oid)
         if now is None and isinstance(relation, Table | View | Sequence):

@@ -37,7 +37,17 @@ WITH RECURSIVE unused AS (TABLE used), used AS (TABLE one) SELECT * FROM used;
 WITH RECURSIVE outside AS (WITH unused AS (TABLE used) SELECT 1), used AS (TABLE one) SELECT * FROM used, outside;
 WITH RECURSIVE unused AS (TABLE gone), gone AS (DELETE FROM one RETURNING x) SELECT 1;
 WITH unused AS (TABLE one) TABLE one;
+WITH unused AS (WITH used AS (TABLE one) TABLE used) SELECT 1;
+-- A reference from another WITH query is not a recursive reference, even while the recursive term is being bound.
+WITH RECURSIVE a (n) AS (TABLE one UNION SELECT n FROM a WHERE false AND EXISTS (TABLE b)), b AS (TABLE a) SELECT (TABLE b);
+WITH RECURSIVE a (n) AS (TABLE one UNION SELECT a.n FROM a, b), b AS (TABLE a) TABLE b;
 RESET ROLE;
+-- The WITH clause of an INSERT's VALUES list belongs to that list only.
+INSERT INTO one WITH w AS (SELECT 2) VALUES ((TABLE w)) RETURNING x;
+INSERT INTO one WITH w AS (SELECT 3) VALUES (3) RETURNING (TABLE w);
+WITH w AS (SELECT 4) INSERT INTO one WITH w AS (SELECT 5) VALUES ((TABLE w)) RETURNING x, (TABLE w);
+INSERT INTO one WITH w AS (DELETE FROM one) VALUES (6);
+DELETE FROM one WHERE x > 1;
 TABLE one;
 CREATE VIEW v AS WITH RECURSIVE t (n) AS (TABLE one UNION TABLE t) SELECT 1;
 DROP TABLE one;

@@ -1,0 +1,27 @@
+-- A write through a view of a view is subject to the same policies as a write to the table.
+CREATE ROLE nested_writer;
+GRANT USAGE ON SCHEMA nested_view_policies TO nested_writer;
+CREATE TABLE t (id int PRIMARY KEY, v int);
+INSERT INTO t VALUES (1, 0), (2, 0), (3, 0);
+ALTER TABLE t ENABLE ROW LEVEL SECURITY;
+CREATE POLICY reads ON t FOR SELECT USING (id < 3);
+CREATE POLICY inserts ON t FOR INSERT WITH CHECK (true);
+CREATE POLICY updates ON t FOR UPDATE USING (id = 1) WITH CHECK (true);
+CREATE POLICY deletes ON t FOR DELETE USING (id = 1);
+CREATE VIEW inner_view WITH (security_invoker) AS SELECT * FROM t;
+CREATE VIEW outer_view WITH (security_invoker) AS SELECT * FROM inner_view;
+CREATE VIEW no_columns WITH (security_invoker) AS SELECT 1 AS one FROM inner_view;
+GRANT ALL ON t, inner_view, outer_view, no_columns TO nested_writer;
+SET ROLE nested_writer;
+UPDATE outer_view SET v = 1;
+UPDATE outer_view SET v = v + 1 RETURNING *;
+INSERT INTO outer_view VALUES (4, 0);
+INSERT INTO outer_view VALUES (5, 0) RETURNING *;
+BEGIN;
+DELETE FROM no_columns;
+ROLLBACK;
+DELETE FROM outer_view RETURNING *;
+RESET ROLE;
+SELECT * FROM t ORDER BY id;
+DROP OWNED BY nested_writer;
+DROP ROLE nested_writer;
