@@ -187,3 +187,8 @@ def plain_context(catalog: Catalog) -> Context:
     It provides fixed settings and name lookup in `catalog`. Accessing anything else raises 0A000.
     """
     return cast("Context", _PlainContext(catalog))
+
+
+def is_plain(context: Context) -> bool:
+    """Check whether a context is outside any session, and therefore has no role."""
+    return isinstance(context, _PlainContext)

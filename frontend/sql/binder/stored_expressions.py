@@ -7,7 +7,7 @@ They see one row of one table, and the caller may choose the column ids.
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping, Sequence, Set
 from dataclasses import dataclass
 from functools import lru_cache
 from typing import TYPE_CHECKING, Literal
@@ -46,12 +46,14 @@ class BoundExpression:
         column_ids: The column id for each attribute number of the table.
         columns_used: The attribute numbers that the expression references, in ascending order.
         relations: OIDs of the sequences and other relations named by regclass constants.
+        functions: The pg_proc OIDs of the functions that it calls.
     """
 
     expression: logical.Expression
     column_ids: Mapping[int, int]
     columns_used: tuple[int, ...]
     relations: tuple[int, ...]
+    functions: Set[int]
 
 
 def row_namespace(
@@ -181,7 +183,7 @@ def bind_expression(
         for item in walk(expression)
         if isinstance(item, logical.Constant) and item.type == oids.REGCLASS and item.value is not None
     }
-    return BoundExpression(expression, dict(ids), tuple(sorted(used)), tuple(sorted(relations)))
+    return BoundExpression(expression, dict(ids), tuple(sorted(used)), tuple(sorted(relations)), binding.functions)
 
 
 def _check_volatility(expression: logical.Expression, kind: ExpressionKind) -> None:

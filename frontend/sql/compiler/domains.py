@@ -15,6 +15,7 @@ from frontend.evaluation.context import PLAIN_CONTEXT
 from frontend.sql.binder.stored_expressions import bind_expression, parse_stored
 from frontend.sql.binder.types import Types
 from frontend.sql.compiler.row_functions import row_values
+from frontend.sql.plan.required_privileges import check_functions
 from frontend.types.user_types import set_domain_check
 from storage.catalog.catalog import Catalog
 from storage.catalog.objects import Column, Domain, Table
@@ -31,12 +32,14 @@ class _Compiled(NamedTuple):
     Attributes:
         records: Catalog records, outermost domain first. They remain the same objects until a domain is altered.
         names: Names of the constraints whose results `test` returns, innermost domain first.
+        functions: The pg_proc OIDs of the functions that `test` calls.
     """
 
     records: tuple[Domain, ...]
     not_null: bool
     names: tuple[str, ...]
     test: Callable[..., tuple[Any, ...]] | None
+    functions: set[int]
 
 
 _latest: dict[int, _Compiled] = {}
@@ -63,6 +66,7 @@ def _compile(records: tuple[Domain, ...], context: Context) -> _Compiled:
     catalog = context.catalog
     checks = [(record, constraint) for record in reversed(records) for constraint in record.constraints]
     test = None
+    functions: set[int] = set()
     if checks:
         bound = [
             bind_expression(
@@ -72,12 +76,14 @@ def _compile(records: tuple[Domain, ...], context: Context) -> _Compiled:
                 context,
                 "CHECK",
                 table=value_row(record),
-            ).expression
+            )
             for record, constraint in checks
         ]
-        test = row_values(value_row(records[0]), bound, PLAIN_CONTEXT)  # Each call passes its own context.
+        functions = {oid for one in bound for oid in one.functions}
+        # Each call passes its own context.
+        test = row_values(value_row(records[0]), [one.expression for one in bound], PLAIN_CONTEXT)
     names = tuple([constraint.name for _, constraint in checks])
-    return _Compiled(records, any(record.not_null for record in records), names, test)
+    return _Compiled(records, any(record.not_null for record in records), names, test, functions)
 
 
 def check_domain(oid: int, value: Any, context: Context) -> Any:
@@ -86,12 +92,14 @@ def check_domain(oid: int, value: Any, context: Context) -> Any:
     This implements `frontend.types.user_types.checked_in_domain`.
 
     Raises:
-        SqlError: 23502 for a NOT NULL violation, 23514 for a CHECK violation.
+        SqlError: 23502 for a NOT NULL violation, 23514 for a CHECK violation, 42501 if the current role may not call
+            a function of a CHECK.
     """
     catalog = context.catalog
     found = _latest.get(oid)
     if found is None or any(catalog.objects.get(record.oid) is not record for record in found.records):
         found = _latest[oid] = _compile(domains_of(catalog, oid), context)
+    check_functions(context, found.functions)
     if value is None and found.not_null:
         refused = partial(SqlError, "23502", f"domain {Types(catalog).name(oid)} does not allow null values")
     elif found.test is not None and False in (results := found.test((value,), context)):

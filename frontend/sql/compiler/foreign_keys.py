@@ -23,6 +23,7 @@ from frontend.errors import SqlError
 from frontend.sql.executor import key_ranges, key_types
 from frontend.sql.executor.foreign_key_context import action_context
 from frontend.sql.plan import logical
+from frontend.sql.plan.required_privileges import check_functions
 from frontend.sql.plan.value_identity import identity
 from frontend.transaction.transaction import EXCLUSIVE, KEY_SHARE
 from frontend.types import oids
@@ -630,6 +631,10 @@ class ChildTable:
 
         return expression_function(default_value(self._binding, self.table.columns[number - 1]))
 
+    def check_functions(self, context: Context) -> None:
+        """Raise 42501 unless the table's owner may call the functions of its constraints and of the defaults in use."""
+        check_functions(context, self._binding.functions, self.table.owner)
+
     def assigned(self, number: int, value_type: int, value: Any, context: Context) -> Any:
         """Return `value` converted for column `number` by an assignment cast. Type UNKNOWN means NULL.
 
@@ -729,6 +734,7 @@ def _update_children(
         for number in columns:
             if is_user_type(table.columns[number - 1].type):
                 child.assigned(number, oids.UNKNOWN, None, context)  # A domain may reject NULL.
+    child.check_functions(context)
     changed = frozenset(columns)
     links_of = {
         flag: AffectedConstraints(child.target, child.writer, changed, was_written=flag) for flag in (False, True)

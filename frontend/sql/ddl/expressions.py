@@ -29,6 +29,7 @@ from frontend.sql.ddl.view_text import qualify_view
 from frontend.sql.deparse.statements import deparse_query
 from frontend.sql.parser import ast
 from frontend.sql.plan import logical
+from frontend.sql.plan.required_privileges import check_functions
 from frontend.sql.plan.walk import walk
 from frontend.sql.system_catalog import registry
 from frontend.types import oids
@@ -198,6 +199,7 @@ def row_function(
         bound.append(
             _bind(environment, parse_stored(text), "USING", table=table, target=target, search_path=STORED_PATH)
         )
+    check_functions(environment.context, {oid for one in bound for oid in one.functions})
     return row_values(table, [one.expression for one in bound], environment.context)
 
 

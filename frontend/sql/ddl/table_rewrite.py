@@ -24,6 +24,7 @@ from frontend.sql.compiler.row_writer import RowWriter, value_text
 from frontend.sql.ddl import expressions, names
 from frontend.sql.ddl.sorted_writes import DuplicateKey, SortedWrites
 from frontend.sql.executor.key_types import in_parent_types
+from frontend.sql.plan.required_privileges import check_functions
 from frontend.sql.system_catalog import registry
 from frontend.transaction.transaction import ENTRY_PUT, MOVED
 from frontend.types.registry import type_by_oid
@@ -50,7 +51,9 @@ _kind = itemgetter(2)
 def table_writer(environment: DdlEnvironment, table: Table) -> RowWriter:
     """Return a writer for rows of the table, as defined after this transaction's uncommitted DDL."""
     binding = StatementBinding(environment.draft.catalog, expressions.STORED_PATH, registry, environment.context)
-    return RowWriter(bind_write_target(binding, table, new_row_ids(Query(binding), table)))
+    target = bind_write_target(binding, table, new_row_ids(Query(binding), table))
+    check_functions(environment.context, binding.functions)
+    return RowWriter(target)
 
 
 class RowSink:

@@ -15,7 +15,7 @@ even when nested in a view without that option.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Set
 from typing import TYPE_CHECKING, NamedTuple
 
 from frontend.access.acl import HISTORY
@@ -30,6 +30,7 @@ from frontend.access.privileges import (
 )
 from frontend.builtin.procs import proc_by_oid
 from frontend.errors import SqlError
+from frontend.evaluation.context import Context, is_plain
 from storage.catalog.catalog import Catalog
 from storage.catalog.objects import READ_ALL_DATA_ROLE_OID, CatalogObject, Sequence, Table, View
 
@@ -135,11 +136,30 @@ def denial_message(asking: Principal, required: Iterable[RequiredPrivileges], fu
         principal = asking if one.acting_role is None else Principal(catalog, one.acting_role)
         if not principal.is_superuser and not one.granted_to(principal):
             return denied(object_kind(one.relation), one.relation.name).message
+    error = _function_denial(asking, functions)
+    return None if error is None else error.message
+
+
+def _function_denial(asking: Principal, functions: Set[int]) -> SqlError | None:
     if not asking.is_superuser and functions:
-        for oid in sorted(functions & restricted_functions(catalog)):
+        for oid in sorted(functions & restricted_functions(asking.catalog)):
             if "X" not in asking.builtin_privileges("function", oid):
-                return denied("function", proc_by_oid(oid).name).message
+                return denied("function", proc_by_oid(oid).name)
     return None
+
+
+def check_functions(context: Context, functions: Set[int], role: int | None = None) -> None:
+    """Raise 42501 unless a role may call the functions of a stored expression that is not part of a statement's plan.
+
+    Args:
+        functions: pg_proc OIDs.
+        role: OID of the role, or None for the session's current role.
+    """
+    if functions.isdisjoint(restricted_functions(context.authority)) or is_plain(context):
+        return
+    error = _function_denial(context.principal if role is None else Principal(context.authority, role), functions)
+    if error is not None:
+        raise error
 
 
 # ── reading an earlier snapshot ─────────────────────────────────────────────────────────────────────────────────────
