@@ -6,6 +6,7 @@ unit.
 
 from __future__ import annotations
 
+import difflib
 import ipaddress
 import re
 import tomllib
@@ -281,13 +282,10 @@ def load(file: Path | None, environment: Mapping[str, str], flags: Mapping[str, 
         except (OSError, ValueError) as error:  # unreadable, not UTF-8, or not TOML
             raise ConfigError(f"configuration file {file}: {error}") from error
         _check(values, f"configuration file {file}")
-    known = set(Config.__struct_fields__)
     for name, text in environment.items():
         if not name.startswith("BOREAL_"):
             continue
         key = name.removeprefix("BOREAL_").lower()
-        if key not in known:
-            raise ConfigError(f"environment variable {name}: there is no setting {key}")
         source = f"environment variable {name}"
         values[key] = _check({key: _from_text(key, text, source)}, source, strict=False)[key]
     values.update({key: value for key, value in flags.items() if value is not None})
@@ -298,6 +296,11 @@ def load(file: Path | None, environment: Mapping[str, str], flags: Mapping[str, 
 
 def _check(values: dict[str, Any], source: str, *, strict: bool = True) -> dict[str, Any]:
     """Validate some of the settings and return their converted values. Errors name `source`."""
+    for key in values:
+        if key not in Config.__struct_fields__:
+            close = difflib.get_close_matches(key, Config.__struct_fields__, n=1)
+            suggestion = f" (did you mean {close[0]}?)" if close else ""
+            raise ConfigError(f"{source}: there is no setting {key}{suggestion}")
     try:
         converted = msgspec.convert(values, Config, strict=strict)
     except msgspec.ValidationError as error:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import fcntl
 import os
+import shlex
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -28,7 +29,11 @@ class DataDirectoryInUse(BorealError):
     """Another process has locked the data directory."""
 
     sqlstate = "F0001"
-    next_step = "Stop that process with Ctrl-C or `boreal drain --data DIR`, or use another directory."
+
+    def __init__(self, directory: Path) -> None:
+        super().__init__(f"data directory {directory} is in use by process {holder(directory) or 'unknown'}")
+        drain = shlex.join(["boreal", "drain", "--data", str(directory)])
+        self.next_step = f"Stop that process with Ctrl-C or, if it is a node, `{drain}`. Or use another directory."
 
 
 class UnfinishedDirectory(BorealError):
@@ -52,9 +57,7 @@ def lock(directory: Path) -> Iterator[None]:
                 break
             except BlockingIOError:
                 if attempt == ATTEMPTS_MAX - 1:
-                    raise DataDirectoryInUse(
-                        f"data directory {directory} is in use by process {holder(directory) or 'unknown'}"
-                    ) from None
+                    raise DataDirectoryInUse(directory) from None
                 time.sleep(0.01)
         file.truncate(0)
         file.write(f"{os.getpid()}\n")

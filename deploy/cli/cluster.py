@@ -313,15 +313,21 @@ def cluster_start(
     """Start a local cluster in the foreground. Ctrl-C stops it.
 
     The first start creates certificates and configuration files. Later starts reuse the contents of DIR, with the same
-    ports and data.
+    ports and data. To start afresh, stop the cluster and delete DIR.
     """
-    from deploy.data_directory import lock
+    from deploy.data_directory import holder, lock
     from deploy.sandbox.local_cluster import LocalCluster, parse_wan
 
     pairs = [each.partition("=") for each in settings]
     if any(not separator for _, separator, _ in pairs):
         raise click.BadParameter("write KEY=VALUE", param_hint="--set")
     data.mkdir(parents=True, exist_ok=True)
+    if (data / "cluster.json").exists() and (process := holder(data)):
+        raise CommandError(
+            f"the cluster in {data} is already running, as process {process}",
+            f"`boreal cluster status{_data_argument(data)}` shows its nodes. To stop it, press Ctrl-C in its terminal "
+            f"or run `kill {process}`.",
+        )
     with lock(data):
         if (data / "cluster.json").exists():
             found = _open(data)
@@ -345,6 +351,11 @@ def cluster_start(
         found.set_wan(parse_wan(wan, regions) if wan else {})
         found.heal()
         _run(found)
+
+
+def _data_argument(directory: Path) -> str:
+    """Return the --data option for a cluster's directory, with a leading space, or "" for the default directory."""
+    return "" if directory.resolve() == CLUSTER_DIRECTORY.resolve() else data_option(directory)
 
 
 def _is_given(parameter: str) -> bool:
@@ -381,24 +392,29 @@ def _print_nodes(found: LocalCluster, missing: dict[str, str]) -> None:
     from deploy.text_tables import show, table
 
     nodes = table("node", "region", "role", "connect", "HTTP")
-    leader = found.leader()
     for node in found.nodes:
         if node.name in missing:
             continue
-        role = "witness" if node.witness else "leader" if node.name == leader else "full"
         connect = "–" if node.witness else f"psql -h {HOST} -p {node.pg_port} -U postgres"
-        nodes.add_row(node.name, node.region, role, connect, str(node.http_port))
+        nodes.add_row(node.name, node.region, _role(found, node.name), connect, str(node.http_port))
     show(nodes)
     for name, reason in missing.items():
         click.echo(f"{name} {reason}")
+    leader = found.leader()
+    click.echo(f"\nThe cluster is ready{f', and {leader} is the leader' if leader else ''}.")
     click.echo(f"Each node's configuration, data and log are in {found.directory}/NAME.")
     click.echo(_failover_steps(found.directory))
-    click.echo("`boreal cluster --help` lists the other faults. Ctrl-C stops all nodes.")
+    click.echo("`boreal cluster --help` lists the other faults.")
+    click.echo(f"Ctrl-C stops all nodes and keeps their data. To start afresh, delete {found.directory} afterward.")
+
+
+def _role(found: LocalCluster, name: str) -> str:
+    return "witness" if found.node(name).witness else "full node"
 
 
 def _failover_steps(directory: Path) -> str:
     """Return the commands with which a user can watch a failover."""
-    data = "" if directory == CLUSTER_DIRECTORY.resolve() else data_option(directory)
+    data = _data_argument(directory)
     sql, command = sql_command(directory), f"{program()} cluster"
     return f"""
 To watch a failover, run these commands in a second terminal{"" if data else f", in {Path.cwd()}"}:
@@ -580,11 +596,25 @@ def cluster_status(names: tuple[str, ...], data: Path, as_json: bool) -> None:
     found = _open(data)
     chosen = found.resolve(names) or tuple(node.name for node in found.nodes)
     statuses = {name: found.status(name) for name in chosen}
+    not_ready = [name for name, status in statuses.items() if status is None or not status.ready]
     if as_json:
         click.echo(msgspec.json.encode(statuses))
-    else:
-        show(_statuses(found, statuses))
-    sys.exit(0 if all(status is not None and status.ready for status in statuses.values()) else 1)
+        sys.exit(1 if not_ready else 0)
+    show(_statuses(found, statuses))
+    click.echo(_STATUS_LEGEND)
+    if not_ready:
+        option = _data_argument(data)
+        raise CommandError(
+            f"not ready: {', '.join(not_ready)}",
+            f"`boreal cluster revive{option}` restarts the nodes that are down."
+            if found.stopped()
+            else f"`boreal cluster heal{option}` clears faults, and `boreal cluster resume NAME{option}` ends a pause.",
+        )
+
+
+_STATUS_LEGEND = """
+closed timestamp age: time since the latest instant for which the node knows that no more commits can arrive
+read path: how a read is known to be current (local: leader lease; index: asks the leader; clock: by its clock)"""
 
 
 def _statuses(found: LocalCluster, statuses: dict[str, NodeStatus | None]) -> Table:
@@ -594,6 +624,7 @@ def _statuses(found: LocalCluster, statuses: dict[str, NodeStatus | None]) -> Ta
     nodes = table(
         "node",
         "state",
+        "role",
         "leader",
         "term",
         "position",
@@ -615,7 +646,7 @@ def _statuses(found: LocalCluster, statuses: dict[str, NodeStatus | None]) -> Ta
         cluster = status.cluster if status is not None else None
         if status is None or cluster is None:
             state = "down" if found.process(name) is None else "unresponsive"
-            nodes.add_row(name, state, *["–"] * 6, "; ".join(shown))
+            nodes.add_row(name, state, _role(found, name), *["–"] * 6, "; ".join(shown))
             continue
         values = (
             cluster.leader,
@@ -626,5 +657,6 @@ def _statuses(found: LocalCluster, statuses: dict[str, NodeStatus | None]) -> Ta
             cluster.read_path,
         )
         state = "ready" if status.ready else "draining" if status.draining else "no majority"
-        nodes.add_row(name, state, *("–" if value is None else str(value) for value in values), "; ".join(shown))
+        cells = ("–" if value is None else str(value) for value in values)
+        nodes.add_row(name, state, _role(found, name), *cells, "; ".join(shown))
     return nodes

@@ -31,8 +31,8 @@ CLUSTER_DIRECTORY = Path("./boreal-cluster")
 INSTALLED_SOCKETS = Path("/run/boreal")
 SSL_MODES = ("disable", "prefer", "require", "verify-ca", "verify-full")
 START_HINT = (
-    "Start a node with `boreal demo`, `boreal start` or `boreal cluster start`. If one is running, name it with "
-    "--data DIR or a postgresql:// URL."
+    "Start a node with `boreal demo`, `boreal start` or `boreal cluster start`. If one is running, change to the "
+    "directory in which it was started, or name it with --data DIR or a postgresql:// URL."
 )
 _URL_HINT = "Write postgresql://ROLE@HOST:PORT/DATABASE, optionally followed by ?sslmode=MODE&sslrootcert=FILE."
 

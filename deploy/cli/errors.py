@@ -224,6 +224,11 @@ def _failure(error: Exception) -> _Failure:
     )
 
 
+def print_error(error: Exception) -> None:
+    """Print an error as an `Error:` line and a `Hint:` line, for a command that chooses its own exit status."""
+    _failure(error).show()
+
+
 def _write_report(file: IO[str], error: Exception) -> None:
     # The arguments are left out because they may contain a password.
     file.write(f"{_command_path()}, version {VERSION}, Python {sys.version}\n")

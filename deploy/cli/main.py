@@ -27,7 +27,7 @@ from deploy import config as configuration
 from deploy.cli.backup import backup, restore
 from deploy.cli.cluster import cert, cluster, member, token
 from deploy.cli.debug import debug
-from deploy.cli.errors import CommandError, NumberRange, describe, explain, hint, report_errors
+from deploy.cli.errors import CommandError, NumberRange, describe, explain, hint, print_error, report_errors
 from deploy.cli.hosts import hosts
 from deploy.cli.sql import sql
 from deploy.debug import stacks
@@ -188,7 +188,11 @@ async def _run_once(config: configuration.Config, prepare: Prepare | None) -> in
         return 0
     except (BorealError, OSError) as error:
         status = exit_status(error) if isinstance(error, NodeFatal) else EXIT_ERROR
-        if status != EXIT_AGAIN:
+        if status == EXIT_AGAIN:
+            return status
+        if prepare is not None or sys.stderr.isatty():  # a person is reading, not a log collector
+            print_error(error)
+        else:
             logs.logger.critical("could not start: %s", explain(error))
         return status
     finally:

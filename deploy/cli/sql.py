@@ -10,11 +10,18 @@ from pathlib import Path
 
 import click
 
+from deploy.cli.errors import CommandError
+
+_BACKSLASH_MESSAGE = "psql's backslash commands are not supported"
+_BACKSLASH_HINT = "Use psql for them. To list the tables, run: TABLE pg_tables;"
+
 
 @click.command()
 @click.argument("arguments", nargs=-1, metavar="[URL] [SQL]")
 @click.option("-c", "--command", "commands", multiple=True, metavar="SQL", help="SQL to run; may be repeated.")
 @click.option("-d", "--database", metavar="NAME", help="Database to connect to [default: postgres].")
+@click.option("-h", "--host", metavar="ADDRESS", help="Host of the node [default with --port: 127.0.0.1].")
+@click.option("-p", "--port", type=click.IntRange(1, 65535), metavar="N", help="Port [default with --host: 5433].")
 @click.option("-U", "--user", metavar="ROLE", help="Role to connect as [default: postgres].")
 @click.option(
     "--data", type=click.Path(path_type=Path), metavar="DIR", help="Directory of a running node or local cluster."
@@ -26,6 +33,8 @@ def sql(
     arguments: tuple[str, ...],
     commands: tuple[str, ...],
     database: str | None,
+    host: str | None,
+    port: int | None,
     user: str | None,
     data: Path | None,
     node: str | None,
@@ -39,9 +48,9 @@ def sql(
       boreal sql -d shop < schema.sql
       boreal sql postgresql://mona@db.example.com:5433/shop -c "TABLE orders"
 
-    Without a URL, --data or --socket, the command uses the node that is installed on this host, or else the one that
-    runs in ./boreal-data or ./boreal-cluster, or else the one on port 5433. A password comes from the URL or from
-    PGPASSWORD.
+    Without a URL, --host, --port, --data or --socket, the command uses the node that is installed on this host, or else
+    the one that runs in ./boreal-data or ./boreal-cluster, or else the one on port 5433. A password comes from the URL
+    or from PGPASSWORD.
 
     The statements of one -c form one transaction. Without -c, statements are read from standard input and run one at a
     time. The first error ends the command, unless the input is a terminal.
@@ -55,10 +64,15 @@ def sql(
     texts = [each for each in arguments if each not in urls]
     if len(texts) > (0 if commands else 1):
         raise click.UsageError("put the SQL in quotes after -c, the database after -d, and postgresql:// before a URL")
-    if len(urls) + (socket is not None) + (data is not None or node is not None) > 1:
-        raise click.UsageError("name the node in only one way: with a URL, with --socket, or with --data and --node")
+    has_address = host is not None or port is not None
+    if len(urls) + has_address + (socket is not None) + (data is not None or node is not None) > 1:
+        raise click.UsageError(
+            "name the node in only one way: a URL, --host and --port, --socket, or --data and --node"
+        )
     if urls:
         target = discovery.from_url(urls[0])
+    elif has_address:
+        target = discovery.Target(host or discovery.Target.host, port or discovery.Target.port)
     elif socket is not None:
         target = discovery.at_socket(socket)
     else:
@@ -70,6 +84,8 @@ def sql(
     with PrintingClient(target, is_plain=plain) as client:
         lines = _typed_lines(target.database) if is_interactive else (line.decode() for line in sys.stdin.buffer)
         for text in given or statements(lines):
+            if not is_interactive and text.lstrip().startswith("\\"):
+                raise CommandError(_BACKSLASH_MESSAGE, _BACKSLASH_HINT)
             copy_data = itertools.takewhile(lambda line: line.rstrip(b"\r\n") != b"\\.", sys.stdin.buffer)
             has_failed |= not client.execute(text, sys.stdin.buffer if given else copy_data)
             if has_failed and not is_interactive:
@@ -89,6 +105,6 @@ def _typed_lines(database: str) -> Iterator[str]:
         if line.strip() == "\\q":
             return
         if line.startswith("\\"):
-            click.echo("Backslash commands need psql. To list the tables: TABLE pg_tables;", err=True)
+            click.echo(f"{_BACKSLASH_MESSAGE}. {_BACKSLASH_HINT}", err=True)
         else:
             yield f"{line}\n"

@@ -18,7 +18,7 @@ from pg8000.exceptions import DatabaseError, InterfaceError
 from pg8000.native import Connection
 from rich.cells import cell_len
 
-from deploy.cli.discovery import START_HINT, Target
+from deploy.cli.discovery import CLUSTER_DIRECTORY, NODE_DIRECTORY, START_HINT, Target
 from deploy.cli.errors import CommandError, describe
 
 CONNECT_SECONDS_MAX = 15.0
@@ -44,7 +44,10 @@ class Client(Connection):  # type: ignore[misc]  # pg8000 has no type annotation
             connected = _open_socket(target)
         except OSError as error:
             if target.is_guess:
-                raise CommandError("no local node is running", START_HINT) from None
+                raise CommandError(
+                    f"found no running node in ./{NODE_DIRECTORY}, in ./{CLUSTER_DIRECTORY} or on port {target.port}",
+                    START_HINT,
+                ) from None
             raise CommandError(f"could not connect to {place}: {error}") from error
         try:
             super().__init__(

@@ -128,12 +128,18 @@ class _Work:
 class IndexBuilds:
     """The runner of index build jobs on one node.
 
+    Jobs are replicated rows, and every node with tables polls them. A new job is *pending*: the node that submitted it
+    waits for its own open writers to end, and then starts it. From then on the leader runs the batches, as does the
+    node that wrote the last one. Any node takes over a job that has not advanced for `GONE_SECONDS`
+    (`PENDING_SECONDS_MAX` if it is pending). The leader also deletes the rows of finished jobs after `KEPT_US`.
+
     Args:
         monotonic: A monotonic clock, in seconds.
 
     Attributes:
         leads: Returns whether this node is the leader.
-        run_in_background: Schedules a callback with background pacing.
+        run_in_background: Schedules one step of a build. While clients are using the event loop, each step is followed
+            by a pause of about its own length (`journal.pacing`), so that the build does not starve them.
         later: Schedules a callback after a number of seconds.
     """
 

@@ -100,7 +100,7 @@ def _invalid(message: str, hint: str | None = None) -> HttpError:
 
 def _choice(name: str, given: str, choices: Mapping[str, Choice]) -> Choice:
     if given not in choices:
-        raise _invalid(f'{name} is "{given}"', f"Valid values are {', '.join(choices)}.")
+        raise _invalid(f'invalid value for {name}: "{given}"', f"Valid values are {', '.join(choices)}.")
     return choices[given]
 
 
@@ -124,7 +124,10 @@ def _timeline(query: Mapping[str, str]) -> int:
     if not _is_number(query.get("from", "")):
         raise _invalid("timeline applies only to a position in from", "A cursor or LSN identifies its timeline.")
     if not _is_number(text) or len(text) > 9 or not int(text):
-        raise _invalid(f'timeline is "{text}"', "Use the timeline number (1 or greater) from pg_control_checkpoint().")
+        raise _invalid(
+            f'invalid value for timeline: "{text}"',
+            "Use the timeline number (1 or greater) from pg_control_checkpoint().",
+        )
     return int(text)
 
 
@@ -137,7 +140,7 @@ def _seconds(text: str | None) -> float:
         seconds = 0.0
     if not HEARTBEAT_SECONDS_MIN <= seconds <= HEARTBEAT_SECONDS_MAX:  # also rejects NaN
         raise _invalid(
-            f'heartbeat is "{text}"',
+            f'invalid value for heartbeat: "{text}"',
             f"Use a number of seconds from {HEARTBEAT_SECONDS_MIN:g} to {HEARTBEAT_SECONDS_MAX:g}.",
         )
     return seconds
@@ -259,7 +262,7 @@ def _unix_us(text: str, now_us: int) -> int:
         parsed = datetime.fromisoformat(text)
     except ValueError:
         raise _invalid(
-            f'from is "{text}"',
+            f'invalid value for from: "{text}"',
             "Use now, beginning, a cursor, an LSN, a position or a time such as 2026-01-31T12:00:00Z.",
         ) from None
     if parsed.tzinfo is None:

@@ -23,7 +23,16 @@ _SLICE_IDS = 1000
 
 
 class CommittedIds:
-    """The ids of all events in a range after < commit_ts <= through, which moves and grows to cover lookups."""
+    """A cache that answers whether a transaction id has committed, without scanning the event log for every lookup.
+
+    It holds the ids of all transactions that committed in one contiguous range of commit timestamps. A lookup outside
+    that range extends it by reading the missing part of the log. The cache starts again empty if a lookup begins after
+    the end of the range, if it exceeds `IDS_MAX` ids, or after `FORGOTTEN_SECONDS` without a lookup.
+
+    Args:
+        read: Given (after, through), yields (commit timestamp, transaction id) for each event with
+            after < commit timestamp <= through, in commit order.
+    """
 
     def __init__(self, read: Read) -> None:
         self._read = read

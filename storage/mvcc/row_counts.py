@@ -54,7 +54,11 @@ class RowCount(NamedTuple):
 
 
 class RowWrites(NamedTuple):
-    """Row writes to one storage id or database since this process opened the storage view."""
+    """The numbers of rows that committed transactions have inserted, updated and deleted, for the statistics views.
+
+    They cover either one storage id (a table's data until it is truncated or rewritten) or a whole database. Unlike
+    `RowCount`, they are not stored, and start at zero whenever the process opens the storage view.
+    """
 
     inserted: int = 0
     updated: int = 0
@@ -120,10 +124,13 @@ class RowCounts:
         self._changed.discard(storage)
 
     def begin(self, tally: Counter[bytes] | None = None) -> None:
-        """Start counting the row writes of a large event.
+        """Reset the running count for a large transaction, whose event is applied in several parts.
 
-        `tally` holds the counts (from `tally_of`) of the writes that were stored before the transaction committed, if
-        any.
+        `note` adds each part's writes to the running count, and adds that to the row counts with the last part.
+
+        Args:
+            tally: The initial count, in the format of `tally_of`. A transaction that staged writes in the storage view
+                before its COMMIT passes their count here, because `note` does not see them. None starts at zero.
         """
         self._unfinished = Counter(tally)
 

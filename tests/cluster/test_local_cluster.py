@@ -137,6 +137,7 @@ def assert_printed_failover_works(found: LocalCluster, printed: str) -> None:
     assert killed in ("n1", "n2"), kill.stderr
     assert {"before", "after"} <= set(write_again.stdout.split()), write_again.stderr
     assert [killed, "down"] in [line.split()[:2] for line in status.stdout.splitlines()]
+    assert f"not ready: {killed}" in status.stderr
     assert f"ready: {killed}" in revive.stdout, revive.stderr
     sql = f"{sys.executable} -m deploy.cli sql --data {found.directory} --plain -c 'TABLE notes' --node"
     assert paste(f"{sql} n3").stderr.startswith("Error: n3 is a witness")
@@ -166,7 +167,11 @@ def test_cluster_subcommands_end_to_end(tmp_path: Path) -> None:
         found = LocalCluster.open(tmp_path)
         for node in found.nodes[:2]:
             assert f"psql -h 127.0.0.1 -p {node.pg_port}" in output.read_text()
-        assert "in use by process" in boreal("start", *data).stderr
+        assert "The cluster is ready, and n" in output.read_text()
+        assert f"delete {tmp_path}" in output.read_text()
+        again = boreal("start", *data).stderr
+        assert f"already running, as process {process.pid}" in again
+        assert f"`boreal cluster status --data {tmp_path}`" in again
         assert boreal("pause", "n3", *data).stdout == "n3 is paused\n"
         assert boreal("kill", "n2", *data).stdout == "n2 was killed\n"
         done = boreal("status", "--json", *data)

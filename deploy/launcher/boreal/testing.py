@@ -171,6 +171,8 @@ class Node:
         if not self._log.exists():
             return NodeError(f"{message}. The node has stopped; use it only inside its `with` block.")
         log = self._log.read_text(errors="replace")[-_LOG_CHARACTERS_MAX:]
+        # The node received the settings as environment variables, but the caller wrote them as arguments.
+        log = re.sub(r"environment variable BOREAL_(\w+)", lambda name: f"argument {name[1].lower()}", log)
         return NodeError(f"{message}. The node's log:\n{log}")
 
 

@@ -216,7 +216,11 @@ class SessionLocks:
         yield from self._session.wait_for_verdict(begin)
 
     def close(self) -> None:
-        """Release all locks at the end of the session, or after its pending COMMIT has been decided."""
+        """Release all of the session's advisory locks, because its connection has closed.
+
+        If the session has sent a COMMIT to the journal and the outcome is not known yet, the locks are released only
+        when that transaction ends. Otherwise the next holder of a lock could miss the writes that the lock protected.
+        """
         self._is_closed = True
         transaction = self._block.transaction
         if transaction is None or not transaction.proposed:

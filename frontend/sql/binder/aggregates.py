@@ -79,6 +79,15 @@ def bind_ordered_set(
     """Bind an ordered-set or hypothetical-set aggregate and return a reference to its result column.
 
     Examples are `percentile_cont(…) WITHIN GROUP (ORDER BY …)` and `rank(…) WITHIN GROUP (…)`.
+
+    Args:
+        proc: The aggregate that overload resolution chose.
+        direct: The bound arguments in the parentheses after the name, such as the fraction of `percentile_cont`.
+        sorted_arguments: The bound ORDER BY expressions of WITHIN GROUP.
+        declared: Type OIDs of the parameters of `proc`, with polymorphic types resolved: first for `direct`, then for
+            `sorted_arguments`. The arguments are cast to them. A hypothetical-set aggregate ignores them, and casts
+            each direct argument and its ORDER BY expression to their common type.
+        result: Type OID of the aggregate's result, with a polymorphic type resolved.
     """
     binding = query.binding
     facts = aggregate_by_oid(proc.oid)

@@ -117,6 +117,7 @@ class Parser(ExpressionParser):
             start = self.index
             clause = self.as_of()
             self.as_of_clauses[start] = (result, clause, self.index)
+            self.after_as_of = self.index
 
     # ---------------------------------------------------------------------------------------------------- AS OF
     #

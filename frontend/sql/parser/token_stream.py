@@ -40,6 +40,7 @@ class TokenStream:
     """The parser's current place in the token list of an SQL text. `type` is always the type of the current token."""
 
     __slots__ = (
+        "after_as_of",
         "as_of_clauses",
         "ends",
         "in_substring",
@@ -82,6 +83,7 @@ class TokenStream:
         self.noted: SqlError | None = None
         self.windowless = 0  # offset of a call that must not have OVER, FILTER or WITHIN GROUP
         self.as_of_clauses: dict[int, tuple[Select, AsOf, int]] = {}  # first token → (query, clause, next token)
+        self.after_as_of = -1  # index of the token that follows the latest AS OF clause of a query
         self.opened = range(0)  # token indexes of the last run of opening parentheses scanned by lookahead
         self.word_least = 0  # minimum precedence of the last `binary` call that saw a keyword operator
 
@@ -121,7 +123,10 @@ class TokenStream:
             return self.as_of_misplaced(index)
         if self.types[index] == "EOF":
             return syntax_error("", len(self.text) + 1)
-        return syntax_error(self.text[self.starts[index] : self.ends[index]], self.starts[index] + 1)
+        error = syntax_error(self.text[self.starts[index] : self.ends[index]], self.starts[index] + 1)
+        if index == self.after_as_of:
+            error.hint = "AS OF goes at the end of the query, after WHERE, ORDER BY and LIMIT."
+        return error
 
     def at_as_of(self, index: int | None = None) -> bool:
         """Check whether AS OF SYSTEM TIME or AS OF POSITION starts at `index` (default: the current token).

@@ -23,9 +23,11 @@ import click
 import pytest
 from click.testing import CliRunner
 
+from deploy.cli import discovery
 from deploy.cli.main import main
 from deploy.cli.reference import all_commands
 from deploy.config import ConfigError
+from deploy.data_directory import lock
 from deploy.sandbox.local_cluster import LocalCluster
 from tests.deploy.cli.terminal import paste
 
@@ -57,6 +59,8 @@ sql -c x --data cluster | is not running | `boreal cluster start`
 sql -c x --data cluster --node n1 | n1 is not running | `boreal cluster revive n1`
 sql -c x --data cluster --node n3 | n3 is a witness | n1, n2
 sql -c x --node n1 | no local cluster | `boreal cluster start`
+sql -c x -h 127.0.0.1 -p {closed} | port {closed}: connection refused | `boreal start`
+sql -c x -p 1 --data cluster | in only one way | --host and --port
 sql SELECT 1 | put the SQL in quotes | -c
 start --config missing | missing: no such file | Check the path
 start --config binary | not valid UTF-8 | convert it
@@ -147,10 +151,27 @@ def test_an_error_says_what_is_wrong_and_what_to_do(case: str, ports: dict[str, 
 
 
 def test_a_node_that_cannot_start_logs_the_next_step(ports: dict[str, int], tmp_path: Path) -> None:
-    done = paste(f"{sys.executable} -m deploy.cli demo --pg-port 0 --http-port {ports['web']}", directory=tmp_path)
+    done = paste(f"{sys.executable} -m deploy.cli start --pg-port 0 --http-port {ports['web']}", directory=tmp_path)
     assert done.returncode == 1
     assert f"http_port {ports['web']}: address already in use. Stop the program" in done.stderr
     assert not PYTHON_TEXT.search(done.stderr)
+
+
+def test_a_demo_that_cannot_start_prints_an_error_and_a_hint(tmp_path: Path) -> None:
+    with lock(tmp_path):
+        done = paste(f"{sys.executable} -m deploy.cli demo --data {tmp_path}")
+    assert done.returncode == 1
+    error, hint = done.stderr.splitlines()
+    assert error == f"Error: data directory {tmp_path} is in use by process {os.getpid()}"
+    assert hint.startswith("Hint: ")
+    assert f"`boreal drain --data {tmp_path}`" in hint
+
+
+def test_a_failed_search_says_where_it_looked(ports: dict[str, int], monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(discovery, "local", lambda _: discovery.Target(port=ports["closed"], is_guess=True))
+    output = failure("sql -c x")
+    assert f"in ./boreal-data, in ./boreal-cluster or on port {ports['closed']}" in output
+    assert "change to the directory in which it was started" in output
 
 
 @pytest.mark.parametrize(

@@ -77,6 +77,17 @@ def test_a_url_and_its_overrides(server: Server) -> None:
     assert paste(f"{ask} -U postgres -d postgres").stdout == "postgres\tpostgres\n"
 
 
+def test_the_host_and_port_options_of_psql(server: Server) -> None:
+    for options in (f"-h 127.0.0.1 -p {server.port}", f"--port {server.port}"):
+        assert paste(f"{BOREAL} sql {options} --plain -c 'SELECT 1'").stdout == "1\n"
+
+
+def test_backslash_commands_are_rejected(server: Server) -> None:
+    for done in (sql(server, "-c", r"\dt"), sql(server, given="SELECT 1;\n\\dt\n")):
+        assert done.returncode == 1
+        assert done.stderr.startswith("Error: psql's backslash commands are not supported\nHint: ")
+
+
 def test_the_command_that_boreal_hosts_runs(server: Server) -> None:
     script = f'boreal() {{ {BOREAL} "$@"; }}; {_SQL.replace("/run/boreal", str(server.data))}'
     assert paste(script, given="SET work_mem = '8MB'; SELECT 'a', NULL, 1").stdout == "a\t\t1\n"

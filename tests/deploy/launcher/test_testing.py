@@ -66,6 +66,12 @@ def test_a_node_that_requires_passwords_is_small_and_is_removed(tmp_path_factory
     assert not processes_using(data)
 
 
+def test_a_misspelled_setting_is_reported_as_an_argument() -> None:
+    message = r"Error: argument retention_hour: .*did you mean retention_hours\?"
+    with pytest.raises(NodeError, match=message), Node(retention_hour=1):
+        pass
+
+
 def test_a_failed_start_reports_the_log() -> None:
     with pytest.raises(NodeError, match=r"(?s)did not start.*no setting retention_years"), Node(retention_years=1):
         pass

@@ -348,6 +348,20 @@ def test_misplaced_as_of_is_rejected_with_a_specific_error(text: str) -> None:
 
 
 @pytest.mark.parametrize(
+    ("text", "has_hint"),
+    [
+        ("select * from t as of position 1 where a = 1", True),
+        ("select * from (select * from t as of position 1 where a = 1) s", True),
+        ("select * from t order by a where a = 1", False),
+    ],
+)
+def test_a_clause_after_as_of_gets_a_hint(text: str, has_hint: bool) -> None:
+    with pytest.raises(SqlError, match='syntax error at or near "where"') as caught:
+        parse(text)
+    assert ("AS OF goes at the end" in (caught.value.hint or "")) == has_hint
+
+
+@pytest.mark.parametrize(
     "text",
     [
         "select 1 as of position",

@@ -150,9 +150,13 @@ class RecordColumn(Node):
 
 
 class FunctionItemCall(Node):
-    """One function call of a `FunctionItem`.
+    """One function call in a FROM clause. `FROM f()` has one, and `FROM ROWS FROM (f(), g() AS (a int))` has two.
 
-    `call` is a `FunctionCall` or another call-like expression, such as `SqlValue`, `Coalesce` or `Cast`.
+    Attributes:
+        call: A `FunctionCall`, or an expression that the grammar treats as one, such as `CURRENT_DATE` (`SqlValue`),
+            `Coalesce` or `Cast`.
+        columns: The column definition list that follows the call inside ROWS FROM, such as `(a int)` above. It names
+            the columns of a function that returns `record`. A list after the whole item is in `FunctionItem.columns`.
     """
 
     call: Expression
