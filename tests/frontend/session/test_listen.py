@@ -57,7 +57,7 @@ def connection() -> Connection:
 
 @pytest.fixture
 def listening(connection: Connection) -> SessionInbox:
-    block: Any = SimpleNamespace(status="I", transaction=None, join=lambda: None)
+    block: Any = SimpleNamespace(status="I", transaction=None, enlist_participants=lambda: None)
     notifications = Notifications(SimpleNamespace(observers=()))  # type: ignore[arg-type]
     made = SessionInbox(notifications, DATABASE_OID, connection, block)  # type: ignore[arg-type]
     made.change("x", listens=True)
