@@ -101,6 +101,9 @@ class SessionInformation:
         gateway = self._client.gateway
         if txid <= 0:
             return "unknown"  # not a valid transaction ID
+        own = self._client.block.transaction
+        if own is not None and own.assigned_id == txid:
+            return "in progress"  # checked first, because the node does not know an ID that a forked worker assigned
         if (worker_side := self._client.replies.worker_side) is not None:
             answer: str = worker_side.ask("wait", "transaction_status", txid)
             return answer

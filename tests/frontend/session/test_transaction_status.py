@@ -30,6 +30,15 @@ def table(boreal: Server) -> None:
         connection.execute("create table if not exists status_of (a bigint)")
 
 
+def test_a_forked_worker_sees_its_own_transaction_in_progress(boreal: Server) -> None:
+    """The statement's text is so long that it runs in a worker, which assigns the ID without the node's knowledge."""
+    with boreal.connect(autocommit=False) as connection:
+        own = f"select sys.transaction_status(txid_current()) /* {'padding ' * 5000} */"
+        assert value(connection, own) == "in progress"
+        connection.execute("insert into status_of values (txid_current())")
+        connection.commit()
+
+
 def test_committed_in_progress_and_aborted(boreal: Server) -> None:
     with boreal.connect() as writer, boreal.connect() as asker:
         writer.execute("begin")
