@@ -64,6 +64,8 @@ class _Traced:
         self._file = cluster.directory / f"{name}.route"
         self._file.touch()
         self._lines_count = 0
+        # The node would reject BOREAL_SOAK as an unknown setting.
+        environment = {key: value for key, value in os.environ.items() if not key.startswith("BOREAL_")}
         with cluster.log(name).open("ab") as log:
             self.process = subprocess.Popen(
                 [
@@ -72,7 +74,7 @@ class _Traced:
                 ],
                 stdout=log,
                 stderr=log,
-                env=os.environ | {"TEST_ROUTE": str(self._file)},
+                env=environment | {"TEST_ROUTE": str(self._file)},
             )
 
     def toggle_tracing(self) -> list[Call]:

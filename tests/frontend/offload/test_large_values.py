@@ -168,9 +168,10 @@ def test_no_function_builds_a_large_value_without_a_size_check() -> None:
         if not choices or None in choices:
             continue
         called += 1
+        returns = "_text" if type_by_oid(proc.result_type).name == "anyarray" else None
         for arguments in itertools.islice(itertools.product(*[choice or [] for choice in choices]), _TRIES_MAX):
             try:
-                made = ours(signature, arguments)
+                made = ours(signature, arguments, returns)
             except (
                 large_values.ValueTooLarge,
                 TypeError,
