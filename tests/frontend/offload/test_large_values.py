@@ -178,6 +178,10 @@ def test_no_function_builds_a_large_value_without_a_size_check() -> None:
                 AssertionError,
             ):  # The size was checked, or the argument types do not fit a polymorphic function.
                 continue
+            except AttributeError as error:
+                if error.obj is not CONTEXT:
+                    raise
+                break  # The function needs a real session.
             given = sum(len(argument if isinstance(argument, str) else str(argument)) for argument in arguments)
             if isinstance(made, str) and len(made) > large_values.VALUE_BYTES_MAX + 2 * given:
                 unasked.add(signature)
