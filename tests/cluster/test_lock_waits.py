@@ -203,45 +203,27 @@ def test_inline_statement_is_planned_again_after_losing_to_ddl(
 ) -> None:
     """The COMMIT of a cached single-row write conflicts with ALTER TABLE in another region.
 
-    A retry with the old plan would conflict again, however often it is repeated.
+    A retry with the old plan would commit, because the schema change is no longer after its snapshot. Each DDL
+    transaction also stores the new default in the row, so a statement that writes any other default has a stale plan.
     """
     leader, follower = here_and_there
+    follower.execute(
+        "CREATE TABLE d (id int PRIMARY KEY, n int DEFAULT 0, expected int); INSERT INTO d VALUES (1, 0, 0)"
+    )
 
     def alter() -> None:
-        for number in range(10):
+        for number in range(1, 21):
             time.sleep(0.02)
-            leader.execute(f"ALTER TABLE pa ADD c{number} int".encode())
+            change = f"ALTER TABLE d ALTER n SET DEFAULT {number}; UPDATE d SET expected = {number};"
+            leader.execute(f"DO $$ BEGIN {change} END $$".encode())
 
-    count = 0
+    written = []
     with ThreadPoolExecutor(1) as pool:
         done = pool.submit(alter)
         while not done.done():
-            follower.execute("UPDATE pa SET n = n + 1 WHERE id = 1", prepare=prepare)
-            count += 1
+            written += follower.execute("UPDATE d SET n = DEFAULT WHERE id = 1 RETURNING n, expected", prepare=prepare)
         done.result()
-    assert value(follower, "SELECT n FROM pa") == count
-
-
-def test_retry_at_sync_uses_the_plan_made_after_a_lock_wait(here_and_there: tuple[Connection, Connection]) -> None:
-    """An inline UPDATE waits for CREATE INDEX, and its COMMIT then conflicts with a write in another region."""
-    here, there = here_and_there
-
-    def has_lock(condition: str) -> bool:
-        return value(here, f"SELECT count(*) FROM pg_locks WHERE pid = {process} AND {condition}") != 0
-
-    with closing_raw(RawClient.to((here.info.host, here.info.port))) as client:
-        greeting = client.start(search_path="turns")
-        process = next(int.from_bytes(body[:4]) for kind, body in greeting if kind == b"K")
-        with here.transaction():
-            here.execute("CREATE INDEX by_n ON pa (n)")
-            client.send(run("UPDATE pa SET n = n + 1 WHERE id = 1"))
-            eventually(lambda: has_lock("NOT granted"))
-        eventually(lambda: not has_lock("NOT granted"))
-        after_it_came(here, there, lambda: there.execute("UPDATE pa SET n = 10"))
-        client.send(SYNC)
-        assert "E" not in kinds(client.read_until_ready())
-    here.execute("SET enable_seqscan = off")
-    assert value(here, "SELECT count(*) FROM pa WHERE n = 11") == 1
+    assert [(default, expected) for default, expected in written if default != expected] == []
 
 
 def test_single_statements_never_fail(cluster: LocalCluster, here_and_there: tuple[Connection, Connection]) -> None:

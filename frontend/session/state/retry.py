@@ -1,6 +1,6 @@
 """What happens between two attempts of a statement: undo it, wait for locks, and advance the snapshot.
 
-`frontend.session.state.runner.Runner.execute` is the only caller, and owns the loop.
+The loop itself is `frontend.session.state.runner.Runner.execute`. COMMIT also uses `wait`, for deferred constraints.
 """
 
 from __future__ import annotations
