@@ -226,6 +226,28 @@ def test_inline_statement_is_planned_again_after_losing_to_ddl(
     assert [(default, expected) for default, expected in written if default != expected] == []
 
 
+def test_retry_at_sync_uses_the_plan_made_after_a_lock_wait(here_and_there: tuple[Connection, Connection]) -> None:
+    """An inline UPDATE waits for CREATE INDEX, and its COMMIT then conflicts with a write in another region."""
+    here, there = here_and_there
+
+    def has_lock(condition: str) -> bool:
+        return value(here, f"SELECT count(*) FROM pg_locks WHERE pid = {process} AND {condition}") != 0
+
+    with closing_raw(RawClient.to((here.info.host, here.info.port))) as client:
+        greeting = client.start(search_path="turns")
+        process = next(int.from_bytes(body[:4]) for kind, body in greeting if kind == b"K")
+        with here.transaction():
+            here.execute("CREATE INDEX by_n ON pa (n)")
+            client.send(run("UPDATE pa SET n = n + 1 WHERE id = 1"))
+            eventually(lambda: has_lock("NOT granted"))
+        eventually(lambda: not has_lock("NOT granted"))
+        after_it_came(here, there, lambda: there.execute("UPDATE pa SET n = 10"))
+        client.send(SYNC)
+        assert "E" not in kinds(client.read_until_ready())
+    here.execute("SET enable_seqscan = off")
+    assert value(here, "SELECT count(*) FROM pa WHERE n = 11") == 1
+
+
 def test_single_statements_never_fail(cluster: LocalCluster, here_and_there: tuple[Connection, Connection]) -> None:
     """Two regions concurrently update one row, upsert the same keys, and add columns to the same table."""
     count = 15
