@@ -58,6 +58,9 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
             `node_id`. It cannot be changed later.
         cluster: Cluster name, the same on all members. Connections from nodes of another cluster are rejected.
         region: Region label of the node.
+        profile: Whose behavior clients see (see docs/reference/dsql.md). `postgres` is PostgreSQL's. `dsql` has Aurora
+            DSQL's isolation level and login, with all of Boreal's SQL. `dsql-strict` also has DSQL's refusals and
+            limits. Use the same profile on every node.
         roles: Roles of the node. All three make a full node. `journal` alone makes a witness, which votes but stores no
             tables. `storage` and `frontend` make a non-voting follower.
         members: The founding members, including this node if it is one. The list must be the same on every node. Empty
@@ -164,6 +167,7 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     node_name: NodeName | Literal[""] = ""
     cluster: Annotated[str, Meta(min_length=1)] = "boreal"
     region: str = "local"
+    profile: Literal["postgres", "dsql", "dsql-strict"] = "postgres"
     roles: tuple[Role, ...] = ("journal", "storage", "frontend")
     members: Annotated[tuple[MemberSetting, ...], Meta(max_length=MEMBERS_MAX)] = ()
     joining: bool = False

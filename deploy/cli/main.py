@@ -66,6 +66,11 @@ _http_port = click.option(
 @_pg_port
 @_http_port
 @click.option(
+    "--profile",
+    type=click.Choice(["postgres", "dsql", "dsql-strict"]),
+    help="Behave like PostgreSQL, like Aurora DSQL, or like DSQL with its refusals and limits [default: postgres].",
+)
+@click.option(
     "--config", "config_file", type=click.Path(path_type=Path), metavar="FILE", help="TOML configuration file."
 )
 def start(config_file: Path | None, **flags: Any) -> None:
