@@ -238,7 +238,7 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     def is_reachable(self) -> bool:
         """Check whether the node listens for clients on a non-loopback address."""
         hosts = [self.http_host] if self.is_witness else [self.http_host, self.pg_host]
-        return not all(map(_is_loopback, hosts))
+        return not all(map(is_loopback, hosts))
 
     @property
     def is_witness(self) -> bool:
@@ -428,7 +428,7 @@ def _check_members(config: Config) -> None:
 def _check_peer_tls(config: Config) -> None:
     if config.peer_tls == "off":
         for host in (config.peer_address[0], *(member.host for member in config.members)):
-            if not _is_loopback(host):
+            if not is_loopback(host):
                 raise ConfigError(f'peer_tls = "off" is for loopback addresses only, not {host}')
         return
     for key in ("peer_ca_file", "peer_certificate_file", "peer_key_file"):
@@ -436,7 +436,8 @@ def _check_peer_tls(config: Config) -> None:
             raise ConfigError(f"{key} is required when members is set (see `boreal cert`)")
 
 
-def _is_loopback(host: str) -> bool:
+def is_loopback(host: str) -> bool:
+    """Check whether `host` is a loopback address or `localhost`."""
     try:
         return ipaddress.ip_address(host).is_loopback
     except ValueError:

@@ -1,0 +1,204 @@
+"""The durable record of each cluster of the service.
+
+    DIR/clusters/ID/cluster.json   the record, which is the only source of truth
+                    policy.json    the record's policy alone, for the cluster's process; empty if there is none
+                    data/          the node's data directory; a cluster that has never been awake has none
+
+Every change takes effect with one rename, and is durable before it is visible. Directories are built and removed under
+a name that ends in `.tmp`, so a crash leaves either a whole cluster or something that the next start can delete.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import os
+import shutil
+import weakref
+from pathlib import Path
+from typing import Any, Literal
+
+import msgspec
+
+from deploy.config import Config
+from deploy.service.settings import ServiceSettings
+from storage.base_snapshot import fsync_directory
+
+logger = logging.getLogger(__name__)
+
+RECORD_NAME = "cluster.json"
+POLICY_NAME = "policy.json"
+DATA_NAME = "data"
+DAY_SECONDS = 86_400
+_TEMPORARY = ".tmp"
+
+Status = Literal["CREATING", "ACTIVE", "FAILED", "DELETING"]
+"""Only an ACTIVE cluster may be woken. It is also ACTIVE while it sleeps, because AWS's waiters accept nothing else."""
+
+
+class Source(msgspec.Struct, frozen=True):
+    """The cluster that another one is a copy of, and the last commit timestamp that the copy includes."""
+
+    identifier: str
+    timestamp_us: int
+
+
+class Failure(msgspec.Struct, frozen=True):
+    """Why a copy is FAILED: one of DSQL's reason codes, and a sentence."""
+
+    error: Literal["SOURCE_TIME_OUT_OF_RANGE", "INTERNAL_ERROR"]
+    message: str
+
+
+class Receipt(msgspec.Struct, frozen=True):
+    """A completed API call: its client token, a hash of its other parameters, and its response."""
+
+    token: str
+    digest: str
+    response: dict[str, Any] = {}
+
+
+class Cluster(msgspec.Struct, frozen=True, kw_only=True):
+    """The record of one cluster. Times are Unix times in seconds.
+
+    Attributes:
+        recovery_days: How far back the cluster can be copied. 0 disables copies.
+        recoverable_since: No earlier time can be copied, however long the recovery period is now.
+        policy, policy_version: The policy document or "", and the number of documents that the cluster has had.
+        creation, receipts: The call that created the cluster and the latest calls that changed it, to detect retries.
+    """
+
+    identifier: str
+    account: str
+    status: Status = "ACTIVE"
+    created_at: float = 0.0
+    deletion_protection: bool = True
+    tags: dict[str, str] = {}
+    recovery_days: int = 0
+    recoverable_since: float = 0.0
+    policy: str = ""
+    policy_version: int = 0
+    source: Source | None = None
+    failure: Failure | None = None
+    creation: Receipt | None = None
+    receipts: tuple[Receipt, ...] = ()
+
+    @property
+    def journal_retention_hours(self) -> float:
+        """Return how long the journal keeps events: the recovery period, and at least the day that AS OF can read."""
+        return 24.0 * max(self.recovery_days, 1)
+
+    def earliest_recoverable(self, now: float) -> float:
+        """Return the earliest time that a copy can be made from."""
+        return max(self.recoverable_since, now - self.recovery_days * DAY_SECONDS)
+
+
+class ClusterStore:
+    """All cluster records, in memory and on disk. The caller must hold the lock on the service's directory.
+
+    The constructor reads the records and finishes interrupted writes. It logs and skips a damaged record, so that the
+    other clusters stay available. All methods that write raise OSError, and do their work in a thread.
+    """
+
+    def __init__(self, settings: ServiceSettings) -> None:
+        self._settings = settings
+        self._root = settings.directory / "clusters"
+        self._clusters: dict[str, Cluster] = {}
+        self._locks: weakref.WeakValueDictionary[str, asyncio.Lock] = weakref.WeakValueDictionary()
+        self._root.mkdir(0o700, parents=True, exist_ok=True)
+        fsync_directory(settings.directory)
+        fsync_directory(settings.directory.parent)
+        for directory in list(self._root.iterdir()):
+            try:
+                self._load(directory)
+            except (OSError, ValueError) as error:
+                logger.error("the cluster in %s is unavailable: %s", directory, error)
+
+    def get(self, identifier: str) -> Cluster | None:
+        """Return a cluster in any status, or None if it does not exist."""
+        return self._clusters.get(identifier)
+
+    def all(self) -> list[Cluster]:
+        """Return all clusters, in no particular order."""
+        return list(self._clusters.values())
+
+    def directory(self, identifier: str) -> Path:
+        """Return the directory that holds everything of a cluster."""
+        return self._root / identifier
+
+    def node_config(self, cluster: Cluster) -> Config:
+        """Return the settings of the cluster's process."""
+        settings, directory = self._settings, self.directory(cluster.identifier)
+        return Config(
+            data_directory=str(directory / DATA_NAME),
+            region=settings.region,
+            pg_port=0,
+            http_port=0,
+            profile=settings.profile,
+            access_keys_file=str(settings.access_keys_file),
+            cluster_policy_file=str(directory / POLICY_NAME),
+            cluster_arn=settings.cluster_arn(cluster.account, cluster.identifier),
+            endpoint=settings.endpoint(cluster.identifier),
+            journal_retention_hours=cluster.journal_retention_hours,
+        )
+
+    def lock(self, name: str) -> asyncio.Lock:
+        """Return the lock to hold from reading the record of the cluster `name` until its change has been saved."""
+        return self._locks.setdefault(name, asyncio.Lock())
+
+    async def save(self, cluster: Cluster) -> None:
+        """Create or replace a record durably."""
+        directory, old = self.directory(cluster.identifier), self.get(cluster.identifier)
+        if old is None:
+            await asyncio.to_thread(_create, directory, cluster)
+        else:
+            await asyncio.to_thread(_write, directory, cluster, with_policy=cluster.policy != old.policy)
+        self._clusters[cluster.identifier] = cluster
+
+    async def erase(self, identifier: str) -> None:
+        """Remove a cluster's record and files. Its process must have ended."""
+        await asyncio.to_thread(_erase, self.directory(identifier))
+        del self._clusters[identifier]
+
+    def _load(self, directory: Path) -> None:
+        if directory.suffix == _TEMPORARY:
+            shutil.rmtree(directory)
+            return
+        cluster = msgspec.json.decode((directory / RECORD_NAME).read_bytes(), type=Cluster)
+        if cluster.identifier != directory.name:
+            raise ValueError(f"{RECORD_NAME} describes cluster {cluster.identifier}")
+        policy = directory / POLICY_NAME
+        if not policy.exists() or policy.read_bytes() != cluster.policy.encode():
+            _write(directory, cluster, with_policy=True)
+        self._clusters[cluster.identifier] = cluster
+
+
+def _write(directory: Path, cluster: Cluster, *, with_policy: bool) -> None:
+    contents = {RECORD_NAME: msgspec.json.format(msgspec.json.encode(cluster))}
+    if with_policy:
+        contents[POLICY_NAME] = cluster.policy.encode()
+    # Both files are written before either is renamed, so that a full disk changes neither.
+    for name, content in contents.items():
+        with (directory / (name + _TEMPORARY)).open("wb") as file:
+            file.write(content)
+            file.flush()
+            os.fsync(file.fileno())
+    for name in contents:
+        (directory / (name + _TEMPORARY)).replace(directory / name)
+    fsync_directory(directory)
+
+
+def _create(directory: Path, cluster: Cluster) -> None:
+    temporary = directory.with_suffix(_TEMPORARY)
+    temporary.mkdir(0o700)
+    _write(temporary, cluster, with_policy=True)
+    temporary.rename(directory)
+    fsync_directory(directory.parent)
+
+
+def _erase(directory: Path) -> None:
+    temporary = directory.with_suffix(_TEMPORARY)
+    if directory.exists():  # an earlier attempt may have failed after the rename
+        directory.rename(temporary)
+    fsync_directory(directory.parent)
+    shutil.rmtree(temporary)
