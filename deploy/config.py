@@ -12,7 +12,7 @@ import re
 import tomllib
 from collections.abc import Mapping
 from pathlib import Path
-from typing import Annotated, Any, Literal
+from typing import Annotated, Any, Literal, TypeVar
 
 import msgspec
 from msgspec import Meta
@@ -28,6 +28,7 @@ Positive = Annotated[int, Meta(ge=1)]
 Duration = Annotated[float, Meta(ge=0, le=1_000_000)]
 NodeName = Annotated[str, Meta(pattern=r"^[A-Za-z0-9]([A-Za-z0-9.-]{0,61}[A-Za-z0-9])?$")]
 """A node name must be usable as a DNS name in a certificate."""
+Settings = TypeVar("Settings", bound=msgspec.Struct)
 
 
 class ConfigError(BorealError):
@@ -279,37 +280,44 @@ def load(file: Path | None, environment: Mapping[str, str], flags: Mapping[str, 
     Raises:
         ConfigError: The file is unreadable, a key is unknown, a value is invalid, or settings conflict.
     """
+    config = load_settings(Config, file, environment, flags)
+    _check_together(config)
+    return config
+
+
+def load_settings(
+    model: type[Settings], file: Path | None, environment: Mapping[str, str], flags: Mapping[str, object]
+) -> Settings:
+    """Merge the three sources, as `load` does, into an instance of `model`. Raise ConfigError for an invalid one."""
     values: dict[str, Any] = {}
     if file is not None:
         try:
             values.update(tomllib.loads(file.read_text("utf-8")))
         except (OSError, ValueError) as error:  # unreadable, not UTF-8, or not TOML
             raise ConfigError(f"configuration file {file}: {error}") from error
-        _check(values, f"configuration file {file}")
+        _check(model, values, f"configuration file {file}")
     for name, text in environment.items():
         if not name.startswith("BOREAL_"):
             continue
         key = name.removeprefix("BOREAL_").lower()
         source = f"environment variable {name}"
-        values[key] = _check({key: _from_text(key, text, source)}, source, strict=False)[key]
+        values[key] = _check(model, {key: _from_text(key, text, source)}, source, strict=False)[key]
     values.update({key: value for key, value in flags.items() if value is not None})
-    config = msgspec.convert(_check(values, "command line"), Config)
-    _check_together(config)
-    return config
+    return msgspec.convert(_check(model, values, "command line"), model)
 
 
-def _check(values: dict[str, Any], source: str, *, strict: bool = True) -> dict[str, Any]:
+def _check(model: type[Settings], values: dict[str, Any], source: str, *, strict: bool = True) -> dict[str, Any]:
     """Validate some of the settings and return their converted values. Errors name `source`."""
     for key in values:
-        if key not in Config.__struct_fields__:
-            close = difflib.get_close_matches(key, Config.__struct_fields__, n=1)
+        if key not in model.__struct_fields__:
+            close = difflib.get_close_matches(key, model.__struct_fields__, n=1)
             suggestion = f" (did you mean {close[0]}?)" if close else ""
             raise ConfigError(f"{source}: there is no setting {key}{suggestion}")
     try:
-        converted = msgspec.convert(values, Config, strict=strict)
+        converted = msgspec.convert(values, model, strict=strict)
     except msgspec.ValidationError as error:
         raise ConfigError(f"{source}: {error}") from error
-    for name in converted.optimizations_off:
+    for name in getattr(converted, "optimizations_off", ()):
         if name != "all" and name not in optimizations.NAMES:
             known = ", ".join(optimizations.NAMES)
             raise ConfigError(f"{source}: optimizations_off: unknown optimization {name!r}; use all, or any of {known}")

@@ -48,6 +48,10 @@ class JournalFormatter(logging.Formatter):
 class JsonFormatter(logging.Formatter):
     """Formats each record as one line of JSON. Entries of the record's `facts` become top-level fields."""
 
+    def __init__(self, cluster: str = "") -> None:
+        super().__init__()
+        self._common = {"cluster": cluster} if cluster else {}
+
     def format(self, record: logging.LogRecord) -> str:
         time = datetime.fromtimestamp(record.created, UTC).isoformat(timespec="milliseconds")
         found: dict[str, Any] = {
@@ -55,6 +59,7 @@ class JsonFormatter(logging.Formatter):
             "level": record.levelname.lower(),
             "logger": record.name,
             "message": record.getMessage(),
+            **self._common,
             **getattr(record, "facts", {}),
         }
         if record.exc_info:
@@ -62,16 +67,18 @@ class JsonFormatter(logging.Formatter):
         return msgspec.json.encode(found).decode()
 
 
-def configure(level: str = "info", form: LogFormat = "text", *, audits: bool = False) -> None:
-    """Configure this process to log to standard error. `audits` enables the audit log."""
+def configure(level: str = "info", form: LogFormat = "text", *, audits: bool = False, cluster: str = "") -> None:
+    """Configure this process to log to standard error.
+
+    `audits` enables the audit log. Every record names `cluster`, the identifier of a cluster in `boreal serve`, if set.
+    """
     is_journal = goes_to_journal(os.environ, sys.stderr.fileno())
     formatter: logging.Formatter
     if form == "json":
-        formatter = JsonFormatter()
+        formatter = JsonFormatter(cluster)
     else:
-        formatter = logging.Formatter(
-            "%(name)s: %(message)s" if is_journal else "%(asctime)s %(levelname)s %(name)s: %(message)s"
-        )
+        text = f"%(name)s: cluster {cluster}: %(message)s" if cluster else "%(name)s: %(message)s"
+        formatter = logging.Formatter(text if is_journal else f"%(asctime)s %(levelname)s {text}")
     handler = logging.StreamHandler(sys.stderr)
     handler.setFormatter(JournalFormatter(formatter) if is_journal else formatter)
     logging.basicConfig(level=level.upper(), handlers=[handler])

@@ -8,16 +8,20 @@ node responds with the leader's name.
 
 A checkpoint (`deploy.data.checkpoints`) exists only as long as the request for it stays open, so nothing is left behind
 however the requesting process exits.
+
+The node of a cluster in `boreal serve` takes admin requests on a Unix socket, and only while it is awake (`keep_awake`).
 """
 
 from __future__ import annotations
 
 import os
 import secrets
+import socket
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, Literal
+from urllib.parse import urlsplit
 
 import msgspec
 
@@ -30,6 +34,8 @@ if TYPE_CHECKING:
     from journal.runtime.replica import Replica
 
 FILE = "control.json"
+SOCKET_NAME = "admin.sock"
+SERVICE_SOCKET_NAME = "service.sock"
 SECONDS_MAX = 15.0
 """Timeout for an admin request. After it the outcome is unknown, and the operator must check the status."""
 
@@ -48,7 +54,7 @@ class ControlFile(msgspec.Struct):
     """The contents of control.json, through which local commands find a running node.
 
     Attributes:
-        url, token: The admin API's URL and its bearer token.
+        url, token: The admin API's URL or the path of its Unix socket, and its bearer token.
         database: The cluster name or, for a single node, a name derived from the identity of its data directory.
         pg_host, pg_port: Where `boreal sql` connects. The host is the directory of the Unix socket, if there is one.
             The port is 0 on a witness and while the node is starting.
@@ -144,11 +150,10 @@ class Control:
         self.is_closed = False
         self._file = directory / FILE
 
-    def open(self, host: str, port: int, pg_host: str = "", pg_port: int = 0) -> None:
+    def open(self, url: str, pg_host: str = "", pg_port: int = 0) -> None:
         """Write the control file, which publishes the node's addresses and the admin API's token."""
-        shown = f"[{host}]" if ":" in host else host
         database = database_name(self.cluster, self.replica.members.identities.own)
-        body = msgspec.json.encode(ControlFile(f"http://{shown}:{port}", self.token, database, pg_host, pg_port))
+        body = msgspec.json.encode(ControlFile(url, self.token, database, pg_host, pg_port))
         temporary = self._file.with_suffix(".new")
         temporary.unlink(missing_ok=True)
         descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
@@ -160,6 +165,41 @@ class Control:
         """Mark the admin API as closed and remove the control file."""
         self.is_closed = True
         self._file.unlink(missing_ok=True)
+
+
+@contextmanager
+def service_socket(service_directory: Path) -> Iterator[str]:
+    """Yield a path of the socket of `boreal serve` that fits in a socket address, however long the directory's is."""
+    descriptor = os.open(service_directory, os.O_PATH)
+    try:
+        yield f"/proc/self/fd/{descriptor}/{SERVICE_SOCKET_NAME}"
+    finally:
+        os.close(descriptor)
+
+
+@contextmanager
+def keep_awake(directory: Path) -> Iterator[None]:
+    """Wake the cluster whose data directory is SERVICE/clusters/ID/data, and keep it running until the context exits.
+
+    Do nothing for any other directory, or if the service is not running.
+
+    Raises:
+        ControlError: The service could not wake the cluster.
+    """
+    cluster = Path(os.path.realpath(directory)).parent
+    service = cluster.parent.parent
+    with socket.socket(socket.AF_UNIX) as connection:
+        if cluster.parent.name == "clusters" and (service / SERVICE_SOCKET_NAME).exists():
+            with service_socket(service) as path:
+                is_running = not connection.connect_ex(path)
+            if is_running:
+                connection.settimeout(CHECKPOINT_SECONDS_MAX)
+                connection.sendall(os.fsencode(cluster.name) + b"\n")
+                with connection.makefile() as reader:
+                    answer = reader.readline()
+                if answer != "\n":
+                    raise ControlError(f"could not wake cluster {cluster.name}: {answer.strip() or 'no answer'}")
+        yield
 
 
 def send_admin_request(directory: Path, order: MemberOrder | LeaderOrder) -> None:
@@ -220,25 +260,26 @@ def _post(
 ) -> Iterator[HTTPResponse]:
     """Send an admin request and yield the HTTP response. Raise ControlError if the request fails."""
     # Imported lazily: nodes load this module only to receive requests.
-    import urllib.error
-    import urllib.request
+    from http.client import HTTPConnection, HTTPException
 
-    request = urllib.request.Request(
-        f"{file.url}/control/{path}",
-        msgspec.json.encode(order),
-        {"Authorization": f"Bearer {file.token}", "Content-Type": "application/json"},
-    )
-    try:
-        response = urllib.request.urlopen(request, timeout=seconds_max)
-    except urllib.error.HTTPError as error:
-        with error:
-            body = error.read()
+    headers = {"Authorization": f"Bearer {file.token}", "Content-Type": "application/json"}
+    is_unix = file.url.startswith("/")
+    with ExitStack() as stack:
         try:
-            reason = msgspec.json.decode(body, type=ControlAnswer).error
-        except msgspec.MsgspecError:
-            reason = f"{error.code} {error.reason}"
-        raise ControlError(reason) from error
-    except (OSError, ValueError) as error:
-        raise ControlError(f"the node in {directory} does not respond: {error}") from error
-    with response:
+            connection = HTTPConnection("localhost" if is_unix else urlsplit(file.url).netloc, timeout=seconds_max)
+            stack.callback(connection.close)
+            if is_unix:
+                connection.sock = socket.socket(socket.AF_UNIX)
+                connection.sock.settimeout(seconds_max)
+                connection.sock.connect(file.url)
+            connection.request("POST", f"/control/{path}", msgspec.json.encode(order), headers)
+            response = stack.enter_context(connection.getresponse())
+        except (OSError, ValueError, HTTPException) as error:
+            raise ControlError(f"the node in {directory} does not respond: {error}") from error
+        if response.status != 200:
+            try:
+                reason = msgspec.json.decode(response.read(), type=ControlAnswer).error
+            except msgspec.MsgspecError:
+                reason = f"{response.status} {response.reason}"
+            raise ControlError(reason)
         yield response

@@ -8,7 +8,9 @@ from __future__ import annotations
 import asyncio
 import hmac
 import time
-from collections.abc import Callable
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
+from pathlib import Path
 from typing import TypeVar
 
 import msgspec
@@ -59,6 +61,20 @@ class AdminHandlers:
             web.post("/control/position", self._position),
             web.post("/control/picture", self._picture),
         ]
+
+    @asynccontextmanager
+    async def serve_on(self, path: str) -> AsyncIterator[None]:
+        """Serve only the admin requests on the Unix socket `path`, until the context exits."""
+        application = web.Application()
+        application.add_routes(self.routes)
+        runner = web.AppRunner(application, access_log=None)
+        await runner.setup()
+        try:
+            await web.UnixSite(runner, path).start()
+            yield
+        finally:
+            await runner.cleanup()
+            Path(path).unlink(missing_ok=True)
 
     async def _member(self, request: web.Request) -> web.Response:
         order = await self._decode_request(request, MemberOrder)

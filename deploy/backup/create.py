@@ -19,7 +19,7 @@ from pathlib import Path
 
 import msgspec
 
-from deploy.admin.api import ControlError, borrow_checkpoint, fetch_position, read_control_file
+from deploy.admin.api import ControlError, borrow_checkpoint, fetch_position, keep_awake, read_control_file
 from deploy.backup.encryption import SUFFIX, EncryptingTarget
 from deploy.backup.journal_reader import JournalReader, RecordBoundary
 from deploy.backup.listing import (
@@ -343,7 +343,7 @@ class BackupWriter:
             CorruptData: The tables are damaged.
             BackupError: The target cannot be written.
         """
-        with borrow_checkpoint(self._directory) as path:
+        with keep_awake(self._directory), borrow_checkpoint(self._directory) as path:
             view = StorageView(path, cache_bytes=CACHE_BYTES)
             try:
                 for _ in contents(view):  # read everything once, so that corruption is not backed up

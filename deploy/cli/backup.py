@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING
 import click
 
 from deploy import logs
+from deploy.admin.api import keep_awake
 from deploy.backup.status_file import DAY_SECONDS, WRITTEN_SECONDS_MIN, write_record
 from deploy.cli.errors import NumberRange, explain
 
@@ -137,11 +138,12 @@ def take(
     from deploy.backup.listing import exact_time
 
     logs.configure()
-    taker = BackupWriter(_open(address, recipients), Path(data_directory))
-    count = taker.advance_to_now()
-    if wants_base or taker.base_is_due:
-        _take_base(taker)
-        count += taker.advance_to_now()
+    with keep_awake(Path(data_directory)):  # --follow only reads files, so it lets a cluster sleep
+        taker = BackupWriter(_open(address, recipients), Path(data_directory))
+        count = taker.advance_to_now()
+        if wants_base or taker.base_is_due:
+            _take_base(taker)
+            count += taker.advance_to_now()
     _record_backup(Path(data_directory), address, seconds if follow else DAY_SECONDS)
     newest = taker.newest
     if newest is None:

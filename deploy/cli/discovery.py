@@ -20,7 +20,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from urllib.parse import parse_qsl, unquote, urlsplit
 
-from deploy.admin.api import read_control_file
+from deploy.admin.api import keep_awake, read_control_file
 from deploy.cli.errors import CommandError
 from deploy.config import Config
 from deploy.data_directory import holder
@@ -35,6 +35,7 @@ START_HINT = (
     "directory in which it was started, or name it with --data DIR or a postgresql:// URL."
 )
 _URL_HINT = "Write postgresql://ROLE@HOST:PORT/DATABASE, optionally followed by ?sslmode=MODE&sslrootcert=FILE."
+_UNTIL_EXIT = contextlib.ExitStack()
 
 
 @dataclass(frozen=True)
@@ -86,6 +87,8 @@ def at_socket(directory: Path) -> Target:
 def in_directory(directory: Path, node: str | None = None) -> Target:
     """Return the node that runs in a data directory, or a node of the local cluster in that directory.
 
+    A cluster of `boreal serve` is woken, and stays awake until this process exits.
+
     Raises:
         BorealError: No such node is running, or it does not accept SQL connections.
     """
@@ -93,6 +96,7 @@ def in_directory(directory: Path, node: str | None = None) -> Target:
         from deploy.sandbox.local_cluster import HOST, LocalCluster
 
         return Target(HOST, LocalCluster.open(directory).node_for_clients(node).pg_port)
+    _UNTIL_EXIT.enter_context(keep_awake(directory))
     if holder(directory) is None:
         raise CommandError(f"no node is running in {directory}", START_HINT)
     control = read_control_file(directory)

@@ -24,6 +24,7 @@ import dataclasses
 import gc
 import importlib
 import logging
+import math
 import os
 import shutil
 import socket
@@ -36,7 +37,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from deploy import VERSION
-from deploy.admin.api import Control
+from deploy.admin.api import SOCKET_NAME, Control
 from deploy.backup.status_file import read_record
 from deploy.certificates import certificate_expiry_times, make_self_signed, names_in, peer_contexts, renew_peer_contexts
 from deploy.config import Config, ConfigError
@@ -71,7 +72,6 @@ from frontend.session.protocol.startup import open_session
 from frontend.session.state.client import clients_of
 from frontend.session.state.clock import postgres_now
 from frontend.settings.settings import with_unit
-from frontend.stream import webhooks
 from frontend.stream.retention import SlotRetention
 from frontend.stream.slots import PROGRESS_SECONDS, SLOTS_MAX
 from frontend.stream.tail import JournalTailer
@@ -92,6 +92,7 @@ from storage.view import StorageView
 
 if TYPE_CHECKING:
     from deploy.node.http import NodeHttpServer
+    from frontend.http.webhook_delivery import WebhookSenders
 
 logger = logging.getLogger(__name__)
 
@@ -111,12 +112,28 @@ SLICE_MS_MIN = 0.5
 SOCKET_PATH_BYTES_MAX = 107  # sockaddr_un, unix(7)
 
 
+@dataclasses.dataclass(frozen=True)
+class Hosting:
+    """The place of a node in `boreal serve`, which accepts its clients for it (`Listener.adopt`).
+
+    Such a node opens no TCP port. Its PostgreSQL socket and its admin API are Unix sockets in `pg_socket_directory`.
+
+    Attributes:
+        cluster_id: The identifier of the node's cluster.
+        number: Distinguishes the node's cancel keys from those of the other running nodes (`CancelRegistry`).
+    """
+
+    cluster_id: str
+    number: int
+
+
 class Node:
     """A running node.
 
     Args:
         config: See `deploy.config`.
         environment: Sources of time, randomness, disk and network. None means those of the host.
+        hosting: None for a node that listens on its own ports.
 
     Attributes:
         stopped: Set when the node has stopped, on request or because of a fatal error (`fatal`).
@@ -125,8 +142,10 @@ class Node:
         http: None until the first HTTP connection.
     """
 
-    def __init__(self, config: Config, environment: Environment | None = None) -> None:
+    def __init__(self, config: Config, environment: Environment | None = None, hosting: Hosting | None = None) -> None:
         self.config = config
+        self._hosting = hosting
+        self._webhooks: WebhookSenders | None = None
         self._faults = Faults(Path(config.faults_file), config.peers) if config.faults_file else None
         self._environment = environment or _environment(config, self._faults)
         self.stopped = asyncio.Event()
@@ -137,7 +156,7 @@ class Node:
         self.gateway: Gateway | None = None
         self.listener: Listener | None = None
         self.http: NodeHttpServer | None = None
-        self._registry = CancelRegistry(config.node_id)
+        self._registry = CancelRegistry(hosting.number if hosting else config.node_id)
         self.retention: Retention | None = None
         self.reads: StrongReads = LocalReads()
         self.loop_waiting = LoopLagMonitor()
@@ -215,17 +234,13 @@ class Node:
         control = Control(
             self.replica, directory, config.cluster if config.members else "", checkpoints, self._diagnostic_state
         )
-        with _naming("http_port", config.http_port):
-            sockets = await lazy_listener.listen(config.http_host, config.http_port)
-        self.http_port = sockets[0].getsockname()[1]
-        self._closing.push_async_callback(self._close_http, sockets)
-        self._spawn(self._serve_http(sockets, control))
-        control.open(config.http_host, self.http_port)
+        url = await (self._listen_admin_only if self._hosting else self._listen_http)(control)
+        control.open(url)
         self._closing.callback(control.close)
         await self._join()
         if self.gateway is not None:
             pg_host = await self._listen(self.gateway, self._tls)
-            control.open(config.http_host, self.http_port, pg_host, self.pg_port)
+            control.open(url, pg_host, self.pg_port)
             if self.gateway.stream is not None:
                 self._spawn(self._send_webhooks(self.gateway, self.gateway.stream))
             self._spawn(self._collect_garbage())
@@ -402,6 +417,24 @@ class Node:
             self._closing.callback(watchdog.stop)
         return watchdog
 
+    async def _listen_http(self, control: Control) -> str:
+        """Open the HTTP port and return its URL."""
+        host = self.config.http_host
+        with _naming("http_port", self.config.http_port):
+            sockets = await lazy_listener.listen(host, self.config.http_port)
+        self.http_port = sockets[0].getsockname()[1]
+        self._closing.push_async_callback(self._close_http, sockets)
+        self._spawn(self._serve_http(sockets, control))
+        return f"http://{f'[{host}]' if ':' in host else host}:{self.http_port}"
+
+    async def _listen_admin_only(self, control: Control) -> str:
+        """Serve the admin API on a Unix socket, and return the socket's path."""
+        from deploy.admin.handlers import AdminHandlers
+
+        path = f"{self.config.pg_socket_directory}/{SOCKET_NAME}"
+        await self._closing.enter_async_context(AdminHandlers(control).serve_on(path))
+        return path
+
     async def _serve_http(self, sockets: list[socket.socket], control: Control) -> None:
         """Wait for the first HTTP connection, then load and start the HTTP server (`frontend.http.lazy_listener`)."""
         await lazy_listener.wait_for_first_connection(sockets)
@@ -419,12 +452,13 @@ class Node:
 
     async def _send_webhooks(self, gateway: Gateway, tail: JournalTailer) -> None:
         """Wait until a webhook exists, then load and run webhook delivery."""
-        while not any(slot.plugin == webhooks.PLUGIN for slot in gateway.slots.all()):  # noqa: ASYNC110 - there is no event to wait for
+        while not any(slot.is_active_webhook for slot in gateway.slots.all()):  # noqa: ASYNC110 - there is no event to wait for
             await asyncio.sleep(PROGRESS_SECONDS)
         await _load("frontend.http.webhook_delivery")
         from frontend.http.webhook_delivery import WebhookSenders
 
-        await WebhookSenders(gateway, tail, VERSION, self._is_in_charge).run()
+        self._webhooks = WebhookSenders(gateway, tail, VERSION, self._is_in_charge)
+        await self._webhooks.run()
 
     async def _listen(self, gateway: Gateway, tls: ServerTls | None) -> str:
         """Start the PostgreSQL listener. Return the directory of its Unix socket, or its host if it has none."""
@@ -440,13 +474,17 @@ class Node:
             registry=registry,
             limits=self._limits,
             busy_poll_seconds=config.busy_poll_us / 1e6,
+            cluster_id=self._hosting.cluster_id if self._hosting else "",
         )
         self.replica.applier.on_answered = self.listener.flush
         self._closing.push_async_callback(self.listener.drain, 0.0)
-        with _naming("pg_port", config.pg_port):
-            self.pg_port = await self.listener.start(
-                config.pg_host, config.pg_port, shared=config.pg_port_shared, passed=passed_socket()
-            )
+        if self._hosting:
+            self.pg_port = config.pg_port
+        else:
+            with _naming("pg_port", config.pg_port):
+                self.pg_port = await self.listener.start(
+                    config.pg_host, config.pg_port, shared=config.pg_port_shared, passed=passed_socket()
+                )
         socket_directory = await self._listen_locally(self.listener)
         if config.idle_exit_seconds:
             self._spawn(end_when_idle(config.idle_exit_seconds, self.listener, lambda: len(self._logged_in())))
@@ -524,6 +562,16 @@ class Node:
         """Check whether the node is serving clients and can commit their writes."""
         serving = self.listener is not None or self.config.is_witness
         return serving and self.has_joined and not self._draining
+
+    def work_due_seconds(self) -> float:
+        """Return the time until a job or a webhook needs this node to run: 0 if one does now, infinity if none will."""
+        gateway = self.gateway
+        assert gateway is not None
+        if any(not job.is_over for job, _ in gateway.index_builds.jobs()):
+            return 0.0
+        if self._webhooks is not None:
+            return self._webhooks.due_seconds()
+        return 0.0 if any(slot.is_active_webhook for slot in gateway.slots.all()) else math.inf
 
     def status(self) -> NodeStatus:
         """Return the status reported by `GET /status` and `boreal status`."""

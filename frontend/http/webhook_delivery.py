@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import math
 import random
 import time
 from collections.abc import Callable, Sequence
@@ -32,7 +33,6 @@ from frontend.stream.slots import PROGRESS_SECONDS, Slot
 from frontend.stream.tail import JournalTailer
 from frontend.stream.webhooks import (
     FAILURES_MAX,
-    PLUGIN,
     Failure,
     Webhook,
     decode_webhook,
@@ -78,7 +78,14 @@ class WebhookSenders:
         self._version = version
         self._is_in_charge = is_in_charge
         self._slots = gateway.slots
-        self._working: dict[tuple[str, int], asyncio.Task[None]] = {}
+        self._working: dict[tuple[str, int], tuple[WebhookSender, asyncio.Task[None]]] = {}
+
+    def due_seconds(self) -> float:
+        """Return the time until a webhook next has work: 0 if one has work now, and infinity if all are caught up."""
+        working = self._working
+        return min(
+            (working[key][0].due_seconds() if key in working else 0.0 for key in self._active()), default=math.inf
+        )
 
     async def run(self) -> None:
         """Keep the set of running senders up to date until the task is canceled."""
@@ -90,22 +97,21 @@ class WebhookSenders:
                     self._reconcile(session)
                     await asyncio.sleep(RECONCILE_SECONDS)
             finally:
-                for task in self._working.values():
+                for _, task in self._working.values():
                     task.cancel()
+
+    def _active(self) -> dict[tuple[str, int], Slot]:
+        return {(slot.name, slot.created_us): slot for slot in self._slots.all() if slot.is_active_webhook}
 
     def _reconcile(self, session: aiohttp.ClientSession) -> None:
         """Start a sender for each active webhook that lacks one, and cancel all other senders."""
-        wanted = {}
-        if self._is_in_charge() and not self._gateway.draining:
-            slots = [slot for slot in self._slots.all() if not slot.is_paused]
-            wanted = {(slot.name, slot.created_us): slot for slot in slots if slot.plugin == PLUGIN and not slot.lost}
+        wanted = self._active() if self._is_in_charge() and not self._gateway.draining else {}
         for key in self._working.keys() - wanted.keys():
-            self._working.pop(key).cancel()
+            self._working.pop(key)[1].cancel()
         for key, slot in wanted.items():
-            task = self._working.get(key)
-            if task is None or task.done():
+            if key not in self._working or self._working[key][1].done():
                 sender = WebhookSender(self._gateway, self._tail, slot, session, self._version, self._is_in_charge)
-                self._working[key] = asyncio.create_task(sender.run())
+                self._working[key] = sender, asyncio.create_task(sender.run())
 
 
 class WebhookSender:
@@ -131,6 +137,14 @@ class WebhookSender:
         self._reached = self._confirmed = slot.confirmed_lsn
         self._has_delivered = False
         self._confirm_due = self._resend_due = 0.0
+        self._done_before = 0  # no event before this journal position needs any more work
+        self._retry_at = 0.0
+
+    def due_seconds(self) -> float:
+        """Return the time until this sender next has work: 0 if it has work now, and infinity if it is caught up."""
+        if self._retry_at:
+            return max(self._retry_at - time.monotonic(), 0.0)
+        return math.inf if self._done_before > self._tail.view.frontier.position else 0.0
 
     async def run(self) -> None:
         """Deliver messages until canceled.
@@ -146,10 +160,11 @@ class WebhookSender:
             )
         except (SqlError, IndexError, HistoryRemoved) as error:
             await self._note(self._webhook.attempts, str(error))
-            await asyncio.sleep(RESTART_SECONDS)
         except Exception:
             logger.exception("the sender of webhook %s failed", self._slot.name)
-            await asyncio.sleep(RESTART_SECONDS)
+        # Such errors rarely pass by themselves, so a node that can sleep need not stay awake for the restart.
+        self._retry_at = time.monotonic() + RETRY_SECONDS_MAX
+        await asyncio.sleep(RESTART_SECONDS)
 
     async def _deliver_all(self) -> None:
         hook, tail = self._webhook, self._tail
@@ -168,7 +183,8 @@ class WebhookSender:
                 if lines:
                     await self._deliver(message_identifier(self._slot.name, self._reached), lines)
                 await self._confirm()
-                await self._resend()
+                if await self._resend() and not self._has_delivered:
+                    self._done_before = follower.position
         finally:
             follower.close()
 
@@ -177,14 +193,19 @@ class WebhookSender:
     async def _deliver(self, identifier: str, lines: Sequence[Line]) -> None:
         """Send one message, retrying with exponential backoff until it is delivered or stored as a failure."""
         body = b"[" + b",\n".join([line.body for line in lines]) + b"]"
-        attempts = 0
+        # The first message continues the backoff of the previous sender, unless that one stored it as a failure.
+        attempts, self._webhook = self._webhook.attempts, msgspec.structs.replace(self._webhook, attempts=0)
+        if attempts >= self._webhook.attempts_max and len(failures_of(self._tail.view, self._slot.name)) < FAILURES_MAX:
+            attempts = 0
         while (error := await self._post(identifier, body)) is not None:
             attempts += 1
             if attempts >= self._webhook.attempts_max and await self._store_failure(identifier, body, attempts, error):
                 return
             await self._note(attempts, error)
-            pause = min(RETRY_SECONDS * 2 ** min(attempts - 1, 20), RETRY_SECONDS_MAX)
-            await asyncio.sleep(pause * random.uniform(0.8, 1.2))
+            pause = min(RETRY_SECONDS * 2 ** min(attempts - 1, 20), RETRY_SECONDS_MAX) * random.uniform(0.8, 1.2)
+            self._retry_at = time.monotonic() + pause
+            await asyncio.sleep(pause)
+            self._retry_at = 0.0
         self._has_delivered = True
 
     async def _post(self, identifier: str, body: bytes) -> str | None:
@@ -223,11 +244,14 @@ class WebhookSender:
         write = (failure_key(failure), encode_failure(failure), int(WriteKind.INSERT))
         return await self._change(attempts, error, also=(write,))
 
-    async def _resend(self) -> None:
-        """Resend, in order, the failed messages marked for redelivery. Check at most every `PROGRESS_SECONDS`."""
+    async def _resend(self) -> bool:
+        """Resend, in order, the failed messages marked for redelivery.
+
+        Check at most every `PROGRESS_SECONDS`, and return whether this call checked.
+        """
         now = asyncio.get_running_loop().time()
         if now < self._resend_due:
-            return
+            return False
         self._resend_due = now + PROGRESS_SECONDS
         for failure in failures_of(self._tail.view, self._slot.name):
             if not failure.is_due:
@@ -238,6 +262,7 @@ class WebhookSender:
             else:
                 again = msgspec.structs.replace(failure, is_due=False, attempts=failure.attempts + 1, error=error)
                 await self._write(failure_key(failure), encode_failure(again), WriteKind.UPDATE)
+        return True
 
     # ── Persistent state ─────────────────────────────────────────────────────────────────────────────────────────────
 

@@ -82,6 +82,11 @@ class Slot(msgspec.Struct, array_like=True, frozen=True):
         """Check whether the row records a session as using the slot."""
         return bool(self.pid)
 
+    @property
+    def is_active_webhook(self) -> bool:
+        """Check whether this is a webhook that should be sending."""
+        return bool(self.definition) and not (self.is_paused or self.lost)
+
 
 encode_slot = msgspec.msgpack.Encoder().encode
 _decode = msgspec.msgpack.Decoder(Slot).decode

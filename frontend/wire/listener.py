@@ -47,6 +47,10 @@ class Listener:
         registry: The cancel keys of this node.
         limits: Buffer, timeout and connection limits.
         busy_poll_seconds: How long the event loop polls instead of sleeping after activity; 0 disables busy polling.
+        cluster_id: The identifier of the node's cluster in `boreal serve`, or "".
+
+    Attributes:
+        admitted_count: The number of clients that have authenticated so far.
     """
 
     def __init__(
@@ -59,7 +63,10 @@ class Listener:
         registry: CancelRegistry | None = None,
         limits: WireLimits | None = None,
         busy_poll_seconds: float = 0.0,
+        cluster_id: str = "",
     ) -> None:
+        self.cluster_id = cluster_id
+        self.admitted_count = 0
         self.factory = factory
         self.admission = admission or Authenticator()
         self.awaits_roles = awaits_roles
@@ -106,6 +113,16 @@ class Listener:
         Path(path).chmod(0o777)  # as in PostgreSQL, pg_hba.conf and the directory's permissions control access
         self._servers.append(server)
 
+    async def adopt(self, client: socket.socket, hello: bytes, *, is_direct: bool) -> None:
+        """Serve a TLS connection that another process has accepted. The listener must have a TLS configuration.
+
+        Args:
+            hello: Everything that the other process has read from the start of the TLS handshake.
+            is_direct: The client began with the handshake. Otherwise its SSLRequest has already been answered.
+        """
+        handler = StartupHandler(self, hello, is_direct=is_direct)
+        await asyncio.get_running_loop().connect_accepted_socket(lambda: handler, client)
+
     async def drain(self, seconds_max: float) -> int:
         """Shut down gracefully and return the number of connections that had to be interrupted.
 
@@ -145,6 +162,7 @@ class Listener:
         self, transport: asyncio.Transport, channel: TlsChannel | None, startup: Startup, already_received: bytes
     ) -> None:
         """Create the connection and session of an authenticated client, or reject it with 53300 if full."""
+        self.admitted_count += 1
         process_id, secret = self.registry.allocate()
         if self._write_batcher is None:
             self._write_batcher = WriteBatcher(asyncio.get_running_loop(), self._busy_poll_seconds)

@@ -42,6 +42,9 @@ logger = logging.getLogger(__name__)
 NAME_BYTES_MAX = 63
 """Longer user and database names are truncated, as PostgreSQL truncates identifiers."""
 
+CLUSTER_ID_OPTIONS = ("amzn-cluster-id", "amzn_cluster_id")
+"""The startup parameter with which DSQL's clients may name their cluster. In `options`, hyphens become underscores."""
+
 _LENGTH = Struct("!I").unpack_from
 _CANCEL = Struct("!II").unpack_from
 _TRUE = ("on", "true", "yes", "1", "t", "y")
@@ -59,6 +62,7 @@ class Endpoint(Protocol):
     pending_connections: PendingConnections
     handshakes: Handshakes
     draining: bool
+    cluster_id: str
 
     def admit(
         self, transport: asyncio.Transport, channel: TlsChannel | None, startup: Startup, already_received: bytes
@@ -67,14 +71,19 @@ class Endpoint(Protocol):
 
 
 class StartupHandler(asyncio.Protocol):
-    """The asyncio protocol that handles a connection until its client is authenticated."""
+    """The asyncio protocol that handles a connection until its client is authenticated.
 
-    def __init__(self, listener: Endpoint) -> None:
+    Args:
+        hello, is_direct: For a connection that another process has accepted; see `Listener.adopt`.
+    """
+
+    def __init__(self, listener: Endpoint, hello: bytes = b"", *, is_direct: bool = False) -> None:
         self._listener = listener
+        self._hello = hello
         self._loop = asyncio.get_running_loop()
         self._transport: asyncio.Transport | None = None
         self._channel: TlsChannel | None = None
-        self._direct = False
+        self._direct = is_direct
         # Each encryption request is answered once. After a refusal the other may be tried; after TLS, neither.
         self._ssl_answered = False
         self._gss_answered = False
@@ -95,6 +104,11 @@ class StartupHandler(asyncio.Protocol):
         """Register the new connection as unauthenticated."""
         self._transport = cast(asyncio.Transport, transport)  # uvloop's transports are not subclasses
         self._listener.pending_connections.enter(self._transport, self._address()[0])
+        if self._hello:
+            assert self._listener.tls is not None
+            self._ssl_answered = self._gss_answered = True
+            self._channel = TlsChannel(self._listener.tls.context)
+            self._receive(self._hello)
 
     def data_received(self, data: bytes) -> None:
         """Process input, deferring TLS handshake data to the listener's handshake queue."""
@@ -347,6 +361,13 @@ class StartupHandler(asyncio.Protocol):
         replication = _replication(parameters.pop("replication", ""))
         settings = dict(messages.parse_options(parameters.pop("options", "")))
         settings.update((name, value) for name, value in parameters.items() if name not in extensions)
+        if cluster_id := self._listener.cluster_id:
+            for name in CLUSTER_ID_OPTIONS:
+                if settings.pop(name, cluster_id) != cluster_id:
+                    raise messages.protocol_violation(
+                        "unable to accept connection, amzn-cluster-id and the host name refer to different clusters",
+                        severity="FATAL",
+                    )
 
         address, port = self._address()
         self._caller = Caller(user, database, address, self._channel is not None, replication == "true")

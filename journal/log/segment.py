@@ -139,6 +139,27 @@ def create_segment(disk: Disk, path: str, size: int, header: bytes, *, spare: st
     return file
 
 
+def release_unused_space(disk: Disk, directory: str) -> None:
+    """Shrink the newest segment of a closed log to its records, and delete its spare file.
+
+    Opening the log allocates the space again. Only zeros are removed, so a concurrent reader sees the same records.
+    """
+    names = disk.names(directory)
+    for name in names:
+        if name.endswith("-spare.tmp"):
+            disk.remove(f"{directory}/{name}")
+    file = disk.open(f"{directory}/{max(name for name in names if name.endswith('.log'))}")
+    try:
+        size = file.size()
+        for begin, end in reversed(file.written(0, size)):
+            for start in reversed(range(begin, end, _FIRST_READ_BYTES)):
+                if used := len(file.read(min(_FIRST_READ_BYTES, end - start), start).rstrip(b"\0")):
+                    file.truncate(min(start + used + _SECTOR_BYTES, size))  # zeros mark the end of the records
+                    return
+    finally:
+        file.close()
+
+
 def _parse(data: memoryview, start: int, seed: int, base: int) -> tuple[Record | None, str]:
     """Parse the record at data[start:]. Return (record, "") or (None, description of the failed check)."""
     if len(data) - start < HEADER_BYTES:
