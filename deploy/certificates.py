@@ -21,13 +21,14 @@ import os
 import ssl
 from collections.abc import Iterable, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
+from journal.durable_files import replace_file
 from journal.errors import BorealError
 
 if TYPE_CHECKING:
@@ -45,6 +46,8 @@ OWN_CERTIFICATE = "own.pem"
 OWN_KEY = "own.key"
 TOKEN_PUBLIC_KEY = "token.pem"
 TOKEN_KEY = "token.key"
+RENEWAL_DAYS = 30
+_SYSTEM_BUNDLES = ("/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt", "/etc/ssl/cert.pem")
 _CLOCK_TOLERANCE = datetime.timedelta(hours=1)
 """Certificates are backdated by this much, for nodes whose clocks are behind."""
 
@@ -63,14 +66,7 @@ def make_authority(directory: Path, *, name: str = "Boreal cluster authority", d
         OSError: The directory cannot be written.
     """
     key = ec.generate_private_key(ec.SECP256R1())
-    subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])
-    certificate = (
-        _builder(subject, subject, key.public_key(), days)
-        .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
-        .add_extension(_key_usage(signs_certificates=True), critical=True)
-        .add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False)
-        .sign(key, hashes.SHA256())
-    )
+    certificate = _authority_builder(name, key, days).sign(key, hashes.SHA256())
     _write(directory, CA_CERTIFICATE, CA_KEY, certificate.public_bytes(serialization.Encoding.PEM), key)
 
 
@@ -122,6 +118,101 @@ def make_self_signed(directory: Path, hosts: Sequence[str]) -> tuple[Path, Path]
     return files
 
 
+class LocalTls(NamedTuple):
+    """The files of a local CA, as absolute paths.
+
+    Attributes:
+        certificate_file, key_file: For the server. They are the same file, so that a renewal replaces both atomically.
+        ca_file: The CA's certificate.
+        bundle_file: The system's CAs and this one, for SSL_CERT_FILE, which replaces the system's list.
+    """
+
+    certificate_file: Path
+    key_file: Path
+    ca_file: Path
+    bundle_file: Path
+
+    @classmethod
+    def of(cls, directory: Path) -> LocalTls:
+        """Return the paths that `ensure_local_tls` uses in a directory."""
+        return cls(
+            *(directory.absolute() / name for name in ("server.key", "server.key", CA_CERTIFICATE, "bundle.pem"))
+        )
+
+
+def ensure_local_tls(directory: Path, hosts: Sequence[str]) -> LocalTls:
+    """Create or renew a local CA and a server certificate in a directory, and return their files.
+
+    The CA has name constraints: it can vouch only for `hosts` and loopback, so trusting it does not expose a client's
+    other connections. A certificate is replaced if it expires within `RENEWAL_DAYS` or does not fit `hosts`. Call this
+    function again at least that often, and from one process at a time.
+
+    Args:
+        hosts: Addresses, host names and wildcards such as `*.dsql.us-east-1.on.aws`. Loopback is always added.
+
+    Raises:
+        CertificateError: A file is damaged.
+        OSError: The directory cannot be written.
+    """
+    directory.mkdir(0o700, parents=True, exist_ok=True)
+    files = LocalTls.of(directory)
+    hosts = sorted({*hosts, "localhost", "127.0.0.1", "::1"})
+    subtrees = [
+        x509.IPAddress(ipaddress.ip_network(name.value)) if isinstance(name, x509.IPAddress) else name
+        for name in (_general_name(host.removeprefix("*.")) for host in hosts)
+    ]
+    constraints = x509.NameConstraints(subtrees, None)
+    found = _load_current(directory / CA_KEY, constraints)
+    if found is None:
+        key = ec.generate_private_key(ec.SECP256R1())
+        # Clients look a CA up by its name, and may trust those of several data directories.
+        builder = _authority_builder(f"Boreal local authority {os.urandom(4).hex()}", key, AUTHORITY_DAYS)
+        found = _store(directory / CA_KEY, builder.add_extension(constraints, critical=True), key, key), key
+    authority, authority_key = found
+    names = x509.SubjectAlternativeName(map(_general_name, hosts))
+    server = _load_current(files.key_file, names)
+    if server is None or server[0].issuer != authority.subject:
+        key = ec.generate_private_key(ec.SECP256R1())
+        usages = [ExtendedKeyUsageOID.SERVER_AUTH]
+        builder = _leaf_builder("Boreal server", key, authority, authority_key, NODE_DAYS, usages)
+        _store(files.key_file, builder.add_extension(names, critical=False), key, authority_key)
+    public = authority.public_bytes(serialization.Encoding.PEM)
+    system = next((file.read_bytes() for file in map(Path, _SYSTEM_BUNDLES) if file.is_file()), b"")
+    for file, content in ((files.ca_file, public), (files.bundle_file, system + b"\n" + public)):
+        if not file.exists() or file.read_bytes() != content:
+            replace_file(file, content, 0o644)
+    return files
+
+
+def _load_current(
+    file: Path, extension: x509.ExtensionType
+) -> tuple[x509.Certificate, ec.EllipticCurvePrivateKey] | None:
+    """Load what `_store` wrote. Return None if the certificate is missing, expires soon or lacks the extension."""
+    try:
+        content = file.read_bytes()
+        certificate, key = x509.load_pem_x509_certificate(content), serialization.load_pem_private_key(content, None)
+        if not isinstance(key, ec.EllipticCurvePrivateKey):
+            raise TypeError("the key is not an elliptic-curve key")
+    except FileNotFoundError:
+        return None
+    except (ValueError, TypeError) as error:
+        raise CertificateError(f"{file} is damaged ({error}); remove it to have a new one created") from error
+    remaining = certificate.not_valid_after_utc - datetime.datetime.now(datetime.UTC)
+    if remaining.days < RENEWAL_DAYS or extension not in [each.value for each in certificate.extensions]:
+        logger.warning("replacing %s, which expires soon or is for other host names", file)
+        return None
+    return certificate, key
+
+
+def _store(
+    file: Path, builder: x509.CertificateBuilder, key: ec.EllipticCurvePrivateKey, signer: ec.EllipticCurvePrivateKey
+) -> x509.Certificate:
+    """Sign a certificate and write it to one file together with its private key."""
+    certificate = builder.sign(signer, hashes.SHA256())
+    replace_file(file, certificate.public_bytes(serialization.Encoding.PEM) + _private_pem(key))
+    return certificate
+
+
 def make_token_key(directory: Path) -> None:
     """Write `token.key`, which signs tokens, and `token.pem`, with which nodes verify them.
 
@@ -166,14 +257,7 @@ def _make(
     if not isinstance(issuer_key, ec.EllipticCurvePrivateKey):
         raise CertificateError(f"{key_file} is not a key created by `boreal cert ca`")
     key = ec.generate_private_key(ec.SECP256R1())
-    subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])
-    builder = (
-        _builder(subject, issuer.subject, key.public_key(), days)
-        .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
-        .add_extension(_key_usage(signs_certificates=False), critical=True)
-        .add_extension(x509.ExtendedKeyUsage(usages), critical=False)
-        .add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(issuer_key.public_key()), critical=False)
-    )
+    builder = _leaf_builder(name, key, issuer, issuer_key, days, usages)
     if names is not None:
         builder = builder.add_extension(names, critical=False)
     certificate = builder.sign(issuer_key, hashes.SHA256()).public_bytes(serialization.Encoding.PEM)
@@ -249,6 +333,34 @@ def certificate_expiry_times(config: Config) -> dict[str, float]:
     return found
 
 
+def _authority_builder(name: str, key: ec.EllipticCurvePrivateKey, days: int) -> x509.CertificateBuilder:
+    subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])
+    return (
+        _builder(subject, subject, key.public_key(), days)
+        .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
+        .add_extension(_key_usage(signs_certificates=True), critical=True)
+        .add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False)
+    )
+
+
+def _leaf_builder(
+    name: str,
+    key: ec.EllipticCurvePrivateKey,
+    issuer: x509.Certificate,
+    issuer_key: ec.EllipticCurvePrivateKey,
+    days: int,
+    usages: Sequence[x509.ObjectIdentifier],
+) -> x509.CertificateBuilder:
+    subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])
+    return (
+        _builder(subject, issuer.subject, key.public_key(), days)
+        .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
+        .add_extension(_key_usage(signs_certificates=False), critical=True)
+        .add_extension(x509.ExtendedKeyUsage(usages), critical=False)
+        .add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(issuer_key.public_key()), critical=False)
+    )
+
+
 def _builder(
     subject: x509.Name, issuer: x509.Name, key: ec.EllipticCurvePublicKey, days: int
 ) -> x509.CertificateBuilder:
@@ -292,9 +404,14 @@ def _write(
     for name in (certificate_name, key_name):
         if (directory / name).exists():
             raise CertificateError(f"{directory / name} already exists; remove it first to replace it")
-    pem = key.private_bytes(serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption())
     # Create the key with mode 0600, so that it is never readable by others, as it would be before a chmod.
     descriptor = os.open(directory / key_name, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
     with os.fdopen(descriptor, "wb") as file:
-        file.write(pem)
+        file.write(_private_pem(key))
     (directory / certificate_name).write_bytes(public)
+
+
+def _private_pem(key: ec.EllipticCurvePrivateKey | ed25519.Ed25519PrivateKey) -> bytes:
+    return key.private_bytes(
+        serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
+    )

@@ -28,6 +28,8 @@ Positive = Annotated[int, Meta(ge=1)]
 Duration = Annotated[float, Meta(ge=0, le=1_000_000)]
 NodeName = Annotated[str, Meta(pattern=r"^[A-Za-z0-9]([A-Za-z0-9.-]{0,61}[A-Za-z0-9])?$")]
 """A node name must be usable as a DNS name in a certificate."""
+HostName = Annotated[str, Meta(pattern=r"^[a-z0-9-]{1,63}(\.[a-z0-9-]{1,63})*$", max_length=253)]
+ClusterArn = Annotated[str, Meta(pattern=r"^arn:aws:dsql:[a-z0-9-]{1,63}:[0-9]{12}:cluster/[a-z0-9]{1,63}$")]
 
 
 class ConfigError(BorealError):
@@ -111,6 +113,14 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
             `authentication` (see docs/guides/secure.md). Empty means no file.
         ident_file: User name maps for the rules in `hba_file`, in the format of PostgreSQL's pg_ident.conf.
         token_keys_file: PEM file with the public keys that verify login tokens, for use with `hba_file`.
+        access_keys_file: File with the access keys that verify IAM tokens (see docs/guides/iam.md). Empty means
+            `access-keys.json` in the data directory. Changes to the file take effect immediately.
+        cluster_policy_file: JSON file with the cluster policy for IAM logins. An empty file means no policy. Changes to
+            the file take effect immediately, and IAM logins are refused while it is missing or invalid.
+        cluster_arn: ARN of the cluster, `arn:aws:dsql:REGION:ACCOUNT:cluster/ID`. Empty means an ID derived from
+            `cluster`, the account 000000000000, and `region`, with us-east-1 in place of `local`.
+        endpoint: Host name that IAM tokens must be signed for. Empty means `ID.dsql.REGION.` and `endpoint_domain`.
+        endpoint_domain: Domain of the default `endpoint`. AWS's connectors find the region only in names below on.aws.
         retention_hours: How long superseded row versions remain readable. 0 keeps them forever.
         journal_retention_hours: How long the journal keeps events. Must be at least `retention_hours`; 0 keeps them
             forever. Older events are removed one file at a time, unless a replication slot or an open transaction needs
@@ -201,6 +211,11 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     hba_file: str = ""
     ident_file: str = ""
     token_keys_file: str = ""
+    access_keys_file: str = ""
+    cluster_policy_file: str = ""
+    cluster_arn: ClusterArn | Literal[""] = ""
+    endpoint: HostName | Literal[""] = ""
+    endpoint_domain: HostName = "on.aws"
     retention_hours: Duration = 24.0
     journal_retention_hours: Duration = 0.0
     journal_bytes_max: Annotated[int, Meta(ge=0)] = 0

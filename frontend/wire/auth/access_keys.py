@@ -1,0 +1,172 @@
+"""Access keys: the credentials that sign IAM-style login tokens and API requests (`sigv4.py`).
+
+Signature Version 4 is symmetric, so a node that verifies a signature must hold the secret. Keys therefore live in a
+file of mode 0600 and never in the journal, from where they would reach sys.journal, change streams and backups. The
+file is read for every lookup, so a change takes effect immediately in every process that uses it.
+"""
+
+from __future__ import annotations
+
+import base64
+import fcntl
+import os
+import re
+import secrets
+import time
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from pathlib import Path
+
+import msgspec
+
+from journal.durable_files import replace_file
+from journal.errors import BorealError
+
+FILE_NAME = "access-keys.json"
+DEFAULT_ACCOUNT = "000000000000"
+KEYS_MAX = 1000
+
+ACTION_PATTERN = r"\*|(?i:dsql):[A-Za-z*?]{1,64}"
+
+_FORMATS = {
+    "name": (r"[\w+=,.@-]{1,64}", "1 to 64 letters, digits and characters of +=,.@_-"),
+    "account": (r"\d{12}", "12 digits"),
+    "action": (ACTION_PATTERN, "a name or pattern such as dsql:DbConnect or dsql:*"),
+    "access key ID": (r"\w{3,128}", "3 to 128 letters and digits"),
+    # Signatures are not throttled as passwords are, so a secret must be too long to guess.
+    "secret": (r"[!-~]{16,128}", "16 to 128 printable ASCII characters without spaces"),
+}
+
+
+class AccessKeyError(BorealError):
+    """An access key cannot be created or revoked, or the file of keys is invalid. The message contains no secret."""
+
+    sqlstate = "F0000"
+
+
+class AccessKey(msgspec.Struct, frozen=True):
+    """An access key.
+
+    Attributes:
+        secret: Empty once the key has been revoked.
+        principal: The ARN of the key's user, `arn:aws:iam::ACCOUNT:user/NAME`. Several keys may have the same one.
+        actions: Patterns of the actions that the key may perform, such as `dsql:*` or `dsql:DbConnect`.
+        created_at, revoked_at: Seconds since the Unix epoch.
+    """
+
+    id: str
+    secret: str
+    principal: str
+    actions: tuple[str, ...]
+    created_at: float
+    revoked_at: float | None = None
+
+    def __repr__(self) -> str:
+        return f"<access key {self.id} of {self.principal}>"
+
+    @property
+    def account(self) -> str:
+        """Return the 12-digit account of the key's user."""
+        return account_of(self.principal)
+
+
+def account_of(arn: str) -> str:
+    """Return the account field of an ARN (`arn:PARTITION:SERVICE:REGION:ACCOUNT:RESOURCE`)."""
+    return arn.split(":")[4]
+
+
+class AccessKeys:
+    """The access keys in a file. A missing file holds no keys.
+
+    All methods raise AccessKeyError if the file is unreadable or invalid.
+    """
+
+    def __init__(self, path: Path) -> None:
+        self.path = path
+        self._content: bytes | None = None
+        self._keys: dict[str, AccessKey] = {}
+
+    def all(self) -> list[AccessKey]:
+        """Return all keys, including revoked ones, oldest first."""
+        return list(self._read().values())
+
+    def find(self, key_id: str) -> AccessKey | None:
+        """Return the key with this ID, or None if there is none or it has been revoked."""
+        key = self._read().get(key_id)
+        return key if key is not None and key.revoked_at is None else None
+
+    def create(
+        self,
+        name: str,
+        *,
+        account: str = DEFAULT_ACCOUNT,
+        actions: Sequence[str] = ("dsql:*",),
+        key_id: str | None = None,
+        secret: str | None = None,
+    ) -> AccessKey:
+        """Add a key durably and return it. The ID and the secret are random unless they are given.
+
+        Importing a key that is already present with the same secret, user and actions changes nothing.
+
+        Raises:
+            AccessKeyError: An argument is malformed, the ID is in use, or there are `KEYS_MAX` active keys.
+            OSError: The file cannot be written.
+        """
+        if key_id is None:
+            key_id = "BRLK" + base64.b32encode(secrets.token_bytes(10)).decode()
+        if secret is None:
+            secret = secrets.token_hex(20)
+        given = [("name", name), ("account", account), ("access key ID", key_id), ("secret", secret)]
+        for what, text in given + [("action", action) for action in actions]:
+            pattern, description = _FORMATS[what]
+            if not re.fullmatch(pattern, text, re.ASCII):
+                raise AccessKeyError(f"invalid {what}: it must be {description}")
+        key = AccessKey(key_id, secret, f"arn:aws:iam::{account}:user/{name}", tuple(actions), int(time.time()))
+        with self._changing() as keys:
+            present = keys.setdefault(key_id, key)
+            if present != msgspec.structs.replace(key, created_at=present.created_at):
+                raise AccessKeyError(f"access key {key_id} already exists, or existed and was revoked")
+            if len(keys) > KEYS_MAX:
+                revoked = next((each for each in keys.values() if each.revoked_at is not None), None)
+                if revoked is None:
+                    raise AccessKeyError(f"there are already {KEYS_MAX} access keys; revoke one first")
+                del keys[revoked.id]
+        return present
+
+    def revoke(self, key_id: str) -> AccessKey:
+        """Revoke a key durably, erase its secret, and return it.
+
+        Raises:
+            AccessKeyError: There is no such key.
+            OSError: The file cannot be written.
+        """
+        with self._changing() as keys:
+            if key_id not in keys:
+                raise AccessKeyError(f"there is no access key {key_id} in {self.path}")
+            if keys[key_id].revoked_at is None:
+                keys[key_id] = msgspec.structs.replace(keys[key_id], secret="", revoked_at=int(time.time()))
+        return keys[key_id]
+
+    def _read(self) -> dict[str, AccessKey]:
+        try:
+            content = self.path.read_bytes()
+            if content != self._content:
+                self._keys = {key.id: key for key in msgspec.json.decode(content, type=list[AccessKey])}
+                self._content = content
+        except FileNotFoundError:
+            return {}
+        except (OSError, ValueError) as error:
+            raise AccessKeyError(f"could not read the access keys in {self.path}: {error}") from error
+        return self._keys
+
+    @contextmanager
+    def _changing(self) -> Iterator[dict[str, AccessKey]]:
+        """Yield the keys by ID and write them back. The directory is locked, because the file itself is replaced."""
+        directory = os.open(self.path.parent, os.O_RDONLY | os.O_DIRECTORY)
+        try:
+            fcntl.flock(directory, fcntl.LOCK_EX)
+            keys = dict(self._read())
+            yield keys
+            replace_file(self.path, msgspec.json.format(msgspec.json.encode(list(keys.values()))) + b"\n")
+        finally:
+            os.close(directory)

@@ -1,0 +1,163 @@
+"""Cluster policies: a subset of AWS's resource-based policies, and the decision whether a key may perform an action.
+
+    {"Version": "2012-10-17",
+     "Statement": [{"Effect": "Deny", "Principal": "*", "Action": "dsql:DbConnect*", "Resource": "*",
+                    "Condition": {"NotIpAddress": {"aws:SourceIp": "10.0.0.0/8"}}}]}
+
+A policy with any other element, operator or condition key is refused, because ignoring one could allow what its author
+meant to deny.
+
+Source: "Policy evaluation logic" in the AWS Identity and Access Management User Guide.
+"""
+
+from __future__ import annotations
+
+import ipaddress
+import json
+import re
+from collections.abc import Iterable
+from fnmatch import fnmatchcase
+from functools import lru_cache
+from typing import Literal, NamedTuple
+
+import msgspec
+
+from frontend.wire.auth.access_keys import ACTION_PATTERN, AccessKey, account_of
+from frontend.wire.auth.hba import parse_address
+from journal.errors import BorealError
+
+POLICY_BYTES_MAX = 20_480
+
+_PRINCIPAL_PATTERN = r"\*|\d{12}|arn:aws:iam::\d{12}:(root|(user|role)/[\w+=,.@/-]+)"
+_RESOURCE_PATTERN = r"\*|arn:[\w*?:/-]+"
+
+Network = ipaddress.IPv4Network | ipaddress.IPv6Network
+Strings = str | list[str]
+
+
+class InvalidPolicy(BorealError):
+    """A policy is malformed or uses something that Boreal does not evaluate. The message names it."""
+
+    sqlstate = "22023"
+
+
+class _StatementDocument(msgspec.Struct, forbid_unknown_fields=True, rename="pascal"):
+    effect: Literal["Allow", "Deny"]
+    principal: Literal["*"] | dict[str, Strings]
+    action: Strings
+    resource: Strings
+    sid: str = ""
+    condition: dict[str, dict[str, Strings]] = {}
+
+
+class _PolicyDocument(msgspec.Struct, forbid_unknown_fields=True, rename="pascal"):
+    statement: _StatementDocument | list[_StatementDocument]
+    version: Literal["2012-10-17", "2008-10-17"] = "2012-10-17"
+    id: str = ""
+
+
+class Statement(NamedTuple):
+    """One statement of a policy.
+
+    Attributes:
+        principals: `*`, 12-digit accounts, and ARNs of users.
+        conditions: For each condition, whether the source address must be inside or outside the networks.
+    """
+
+    allows: bool
+    principals: frozenset[str]
+    actions: list[str]
+    resources: list[str]
+    conditions: list[tuple[bool, list[Network]]]
+
+    def applies(self, key: AccessKey, action: str, cluster_arn: str, source_address: str | None) -> bool:
+        """Check whether the statement covers a request."""
+        address = parse_address(source_address) if source_address else None
+        return (
+            not self.principals.isdisjoint(("*", key.account, key.principal))
+            and _matches_action(action, self.actions)
+            and any(fnmatchcase(cluster_arn, pattern) for pattern in self.resources)
+            and all(
+                inside == (address is not None and any(address in network for network in networks))
+                for inside, networks in self.conditions
+            )
+        )
+
+
+Policy = tuple[Statement, ...]
+
+
+@lru_cache(64)
+def parse_policy(text: str) -> Policy:
+    """Parse a policy in AWS's JSON format. Raise InvalidPolicy if it is malformed or not fully supported."""
+    try:
+        if len(text.encode()) > POLICY_BYTES_MAX:
+            raise ValueError(f"it is larger than {POLICY_BYTES_MAX} bytes")
+        found = msgspec.convert(json.loads(text, object_pairs_hook=_without_duplicates), _PolicyDocument).statement
+        return tuple(map(_statement, found if isinstance(found, list) else [found]))
+    except (ValueError, RecursionError, msgspec.ValidationError) as error:
+        raise InvalidPolicy(f"invalid or unsupported policy: {error}") from error
+
+
+def is_allowed(
+    key: AccessKey, action: str, cluster_arn: str, source_address: str | None, policy: Policy | None
+) -> bool:
+    """Check whether a key may perform an action, such as `dsql:DbConnect`, on a cluster.
+
+    A Deny always wins. A key of another account needs both the action among its own and an Allow. In the cluster's
+    account either is enough, except that an Allow for the whole account leaves the decision to each key's actions.
+
+    Args:
+        source_address: The caller's IP address, or None on a Unix socket, which is in no network.
+    """
+    statements = [each for each in policy or () if each.applies(key, action, cluster_arn, source_address)]
+    if not all(each.allows for each in statements):
+        return False
+    has_action = _matches_action(action, key.actions)
+    if key.account != account_of(cluster_arn):
+        return has_action and bool(statements)
+    return has_action or any(not each.principals.isdisjoint(("*", key.principal)) for each in statements)
+
+
+def _matches_action(action: str, patterns: Iterable[str]) -> bool:
+    return any(fnmatchcase(action.lower(), pattern.lower()) for pattern in patterns)
+
+
+def _statement(document: _StatementDocument) -> Statement:
+    principal = {"AWS": "*"} if document.principal == "*" else document.principal
+    if list(principal) != ["AWS"]:
+        raise ValueError(f'Principal must be "*" or have only the key "AWS", not {list(principal)}')
+    names = _strings("Principal", principal["AWS"], _PRINCIPAL_PATTERN)
+    conditions = []
+    for operator, values in document.condition.items():
+        if operator not in ("IpAddress", "NotIpAddress") or [name.lower() for name in values] != ["aws:sourceip"]:
+            raise ValueError(
+                f"Condition {operator} on {', '.join(values)}: use IpAddress or NotIpAddress on aws:SourceIp"
+            )
+        networks = _strings("aws:SourceIp", next(iter(values.values())), ".+")
+        conditions.append((operator == "IpAddress", [ipaddress.ip_network(each, strict=False) for each in networks]))
+    return Statement(
+        document.effect == "Allow",
+        frozenset(account_of(name) if name.endswith(":root") else name for name in names),
+        _strings("Action", document.action, ACTION_PATTERN),
+        _strings("Resource", document.resource, _RESOURCE_PATTERN),
+        conditions,
+    )
+
+
+def _strings(element: str, value: Strings, pattern: str) -> list[str]:
+    values = [value] if isinstance(value, str) else value
+    if not values:
+        raise ValueError(f"{element} is empty")
+    for each in values:
+        if not re.fullmatch(pattern, each, re.ASCII):
+            raise ValueError(f"{element} {each!r} is not supported")
+    return values
+
+
+def _without_duplicates(pairs: list[tuple[str, object]]) -> dict[str, object]:
+    """Build a JSON object. A repeated key is an error, because it would silently replace a statement or condition."""
+    found = dict(pairs)
+    if len(found) < len(pairs):
+        raise ValueError("an object has the same key twice")
+    return found
