@@ -29,9 +29,11 @@ from deploy.cli.cluster import cert, cluster, member, token
 from deploy.cli.debug import debug
 from deploy.cli.errors import CommandError, NumberRange, describe, explain, hint, print_error, report_errors
 from deploy.cli.hosts import hosts
+from deploy.cli.serve import serve
 from deploy.cli.sql import sql
 from deploy.debug import stacks
 from deploy.node.exit_status import EXIT_AGAIN, EXIT_ERROR, exit_status
+from deploy.node.process import keep_watchdog, prepare_process, tune_garbage_collection
 from journal.errors import BorealError, NodeFatal
 from storage import optimizations
 
@@ -121,23 +123,10 @@ def demo(data_directory: str | None, **flags: Any) -> None:
 
 def _serve(config: configuration.Config, prepare: Prepare | None = None) -> NoReturn:
     """Run a node in this process, and exit with its exit status."""
-    gc.disable()  # startup creates no garbage, and collecting would take a tenth of the startup time
-    from deploy.node.file_limits import raise_limit
-
-    raise_limit()
-    os.umask(0o077)
-    logs.configure(config.log_level, config.log_format, audits=config.audit_log)
-    optimizations.turn_off(config.optimizations_off)
-    if config.optimizations_off:
-        logging.getLogger(__name__).warning("optimizations are off: %s", ", ".join(config.optimizations_off))
-    optimizations.check_plans = config.check_plans
-    faulthandler.enable()  # print a traceback on a crash in C code
-    stacks.install_handler()
+    prepare_process(config)
     _check_libraries()
     import uvloop
 
-    # The parser and binder recurse on deeply nested SQL. Beyond this limit a statement fails with 54001.
-    sys.setrecursionlimit(10_000)
     sys.exit(uvloop.run(_run(config, prepare)))
 
 
@@ -149,16 +138,6 @@ def _check_libraries() -> None:
         raise CommandError(
             f"could not load RocksDB: {error}", "On Debian and Ubuntu, run: apt-get install libstdc++6"
         ) from error
-
-
-def tune_garbage_collection() -> None:
-    """Enable Python's garbage collector after startup, tuned to run rarely and scan little."""
-    # Objects loaded so far live as long as the process. Scanning them even once would delay the first client by 0.1 s
-    # to free about a megabyte.
-    gc.freeze()
-    gc.enable()
-    # Rows in flight are tuples without cycles, so frequent collections would find nothing.
-    gc.set_threshold(20_000, 20, 50)
 
 
 async def _run(config: configuration.Config, prepare: Prepare | None) -> int:
@@ -210,7 +189,7 @@ async def _run_once(config: configuration.Config, prepare: Prepare | None) -> in
     except Exception:
         await node.stop()
         raise
-    watchdog = loop.create_task(_keep_watchdog(notifier))
+    watchdog = loop.create_task(keep_watchdog(notifier))
     waits = {loop.create_task(stop.wait()), loop.create_task(node.stopped.wait())}
     await asyncio.wait(waits, return_when=asyncio.FIRST_COMPLETED)
     for task in (*waits, watchdog):
@@ -238,14 +217,6 @@ def _ready_line(config: configuration.Config, node: Node) -> str:
     if config.is_witness:
         return f"{state}: witness {config.name}   ({http})"
     return f"{state}: psql -h {config.pg_host} -p {node.pg_port} -U postgres postgres   ({http})"
-
-
-async def _keep_watchdog(notifier: sdnotify.SystemdNotifier) -> None:
-    """Ping the systemd watchdog from the event loop, at twice the required frequency."""
-    interval_us = int(os.environ.get("WATCHDOG_USEC", "0"))
-    while interval_us:
-        notifier.notify("WATCHDOG=1")
-        await asyncio.sleep(interval_us / 2_000_000)
 
 
 @contextlib.contextmanager
@@ -297,8 +268,11 @@ def verify(data_directory: str, as_json: bool) -> None:
 @click.option(
     "--ca", metavar="FILE", help="CA certificate for verifying the node, if this machine does not already trust its CA."
 )
+@click.option(
+    "--data", type=click.Path(path_type=Path), metavar="DIR", help="Data directory of a local node, instead of --url."
+)
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
-def status(url: str, ca: str | None, as_json: bool) -> None:
+def status(url: str, ca: str | None, data: Path | None, as_json: bool) -> None:
     """Show the status of a running node.
 
     Exit status: 0 if the node is ready; 1 if it is not ready or cannot be reached.
@@ -307,12 +281,21 @@ def status(url: str, ca: str | None, as_json: bool) -> None:
     from deploy.text_tables import show
 
     with _errors_as_json(as_json, {"ready": False}):
-        report = _fetch_status(url, ca)
+        report = _fetch_status(url, ca) if data is None else _local_status(data)
     if as_json:
         click.echo(msgspec.json.encode(report))
     else:
         show(render(report))
     sys.exit(0 if report.ready else EXIT_ERROR)
+
+
+def _local_status(directory: Path) -> NodeStatus:
+    """Fetch the status of the node in a data directory through its admin API. Raise ControlError on failure."""
+    from deploy.admin.api import fetch_node_state, keep_awake
+    from deploy.debug.node_state import Picture
+
+    with keep_awake(directory):
+        return msgspec.json.decode(fetch_node_state(directory), type=Picture).status
 
 
 def _fetch_status(url: str, ca: str | None) -> NodeStatus:
@@ -391,6 +374,7 @@ main.add_command(cluster)
 main.add_command(debug)
 main.add_command(hosts)
 main.add_command(member)
+main.add_command(serve)
 main.add_command(sql)
 main.add_command(token)
 report_errors(main)

@@ -52,6 +52,7 @@ from deploy.monitoring.status import NodeStatus, cluster_status, utc_text
 from deploy.node.auth_config import CatalogRoles, load_access, read_mappings, read_rules
 from deploy.node.exit_status import EXIT_AGAIN, EXIT_VIEW, exit_status
 from deploy.node.file_limits import clients_max, descriptor_limit, pending_connections_max
+from deploy.node.hosting import Hosting
 from deploy.node.journal_adapters import HistoryAdapter, JournalAdapter
 from deploy.node.readiness import Readiness
 from deploy.node.socket_activation import end_when_idle, passed_socket
@@ -110,21 +111,6 @@ SEQUENCE_SECONDS_MAX = 1.0
 """How long a draining node waits for its unused sequence values to be returned."""
 SLICE_MS_MIN = 0.5
 SOCKET_PATH_BYTES_MAX = 107  # sockaddr_un, unix(7)
-
-
-@dataclasses.dataclass(frozen=True)
-class Hosting:
-    """The place of a node in `boreal serve`, which accepts its clients for it (`Listener.adopt`).
-
-    Such a node opens no TCP port. Its PostgreSQL socket and its admin API are Unix sockets in `pg_socket_directory`.
-
-    Attributes:
-        cluster_id: The identifier of the node's cluster.
-        number: Distinguishes the node's cancel keys from those of the other running nodes (`CancelRegistry`).
-    """
-
-    cluster_id: str
-    number: int
 
 
 class Node:
@@ -437,7 +423,7 @@ class Node:
 
     async def _serve_http(self, sockets: list[socket.socket], control: Control) -> None:
         """Wait for the first HTTP connection, then load and start the HTTP server (`frontend.http.lazy_listener`)."""
-        await lazy_listener.wait_for_first_connection(sockets)
+        await lazy_listener.wait_until_readable(sockets)
         await _load("deploy.node.http")
         from deploy.node.http import NodeHttpServer
 

@@ -1,23 +1,338 @@
-"""Starts the process of a cluster on demand, and lets it end when it is idle."""
+"""Starts the process of a cluster on demand, and ends it when it is idle.
+
+    asleep ──a client, or work is due──▶ starting ──Status──▶ ready ──idle, or evicted──▶ leaving ──exit──▶ asleep
+                                                                ▲───────────a client logged in───┘
+
+Clients are handed over only in the phase `ready`. In any other phase they wait here, so a client that races a cluster's
+falling asleep is served by the next process. Every decision is made in `_schedule`, which runs after each change and
+sets one timer. With all clusters asleep and no work due, nothing runs.
+"""
 
 from __future__ import annotations
 
-from contextlib import AbstractAsyncContextManager
-from typing import Protocol
+import asyncio
+import contextlib
+import logging
+import math
+import os
+import signal
+import socket
+import time
+from collections.abc import AsyncIterator
+from dataclasses import dataclass, field
+from typing import Literal
+
+from deploy.node.hosting import Hosting
+from deploy.service.channel import Cancel, Channel, Client, Forked, Reload, Sleep, Start, Status, Stopped, Stopping
+from deploy.service.clusters import ClusterStore
+from deploy.service.fork_server import ForkServer
+from deploy.service.settings import ServiceSettings
+from deploy.service.wake_file import read_wake_time
+from frontend.errors import SqlError
+from frontend.wire.cancellation import NODE_MAX, NODE_SHIFT
+
+logger = logging.getLogger(__name__)
+
+STARTING_BYTES = 32 << 20
+"""The least memory that a process counts for, so that a new one has room to grow."""
+SILENT_SECONDS_MAX = 60.0
+"""A process that has started is killed if it sends no heartbeat, or does not stop, within this time."""
+PAUSE_SECONDS = (0.1, 30.0)
+"""The (first, longest) pause before a cluster that has failed is started again. Each failure doubles it."""
+FAILURES_HIDDEN = 2
+"""Clients wait through the pauses after this many failures in a row. During later pauses they get an error."""
+HEALTHY_SECONDS = 10.0
+"""A process that has been ready for this long ends a series of failures."""
+_FULL_RETRY_SECONDS = 0.02
 
 
-class Supervisor(Protocol):
-    """What the API needs from the runtime. The implementation replaces this class and keeps these methods."""
+@dataclass(eq=False)
+class _Process:
+    channel: Channel
+    number: int
+    following: asyncio.Task[None] = field(init=False)
+    phase: Literal["starting", "ready", "leaving", "stopping"] = "starting"
+    pid: int = 0
+    sleep_at: float | None = None
+    private_bytes: int = STARTING_BYTES
+    ready_at: float = math.inf
+    kill_at: float = math.inf
+
+
+@dataclass(eq=False)
+class _Cluster:
+    """A cluster that has a process or will need one. Times are on the monotonic clock.
+
+    Attributes:
+        holds: The number of callers that are inside `Supervisor.awake` or waiting in it.
+        due_at: When the cluster must run even if it has no client.
+        not_before: The end of the pause after a failure.
+    """
+
+    identifier: str
+    process: _Process | None = None
+    holds: int = 0
+    waiters: set[asyncio.Future[SqlError | None]] = field(default_factory=set)
+    due_at: float = math.inf
+    not_before: float = 0.0
+    failures: int = 0
+
+    def answer(self, error: SqlError | None) -> None:
+        for waiter in self.waiters:
+            if not waiter.done():
+                waiter.set_result(error)
+
+
+class Supervisor:
+    """The processes of all clusters. The constructor schedules the wake-ups that the previous service left behind."""
+
+    def __init__(self, settings: ServiceSettings, store: ClusterStore, forks: ForkServer) -> None:
+        self._settings = settings
+        self._store = store
+        self._forks = forks
+        self._loop = asyncio.get_running_loop()
+        self._clusters: dict[str, _Cluster] = {}
+        self._processes: dict[int, _Process] = {}  # by number
+        self._removed: set[str] = set()
+        self._is_closed = False
+        self._last_number = 0
+        self._next_start_at = 0.0
+        self._timer: asyncio.Handle | None = None
+        host_bytes = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")
+        self._bytes_max = settings.awake_bytes_max or host_bytes // 2
+        for record in store.all():
+            if (wake_at := read_wake_time(store.directory(record.identifier))) is not None:
+                self._clusters[record.identifier] = _Cluster(record.identifier, due_at=_monotonic(wake_at))
+        self._changed()
 
     def is_awake(self, identifier: str) -> bool:
         """Check whether the cluster has a process."""
+        return identifier in self._clusters and self._clusters[identifier].process is not None
 
-    def awake(self, identifier: str) -> AbstractAsyncContextManager[None]:
-        """Wake the cluster, wait until it is ready, and keep it running inside the block.
+    def is_ready(self, identifier: str) -> bool:
+        """Check whether a client of the cluster would be handed over without waiting for a process."""
+        process = self._clusters[identifier].process if identifier in self._clusters else None
+        return process is not None and process.phase == "ready"
+
+    @contextlib.asynccontextmanager
+    async def awake(self, identifier: str) -> AsyncIterator[None]:
+        """Wake the cluster, wait until it is ready, and keep it running inside the block, unless it crashes.
 
         Raises:
-            SqlError: The cluster cannot start (57P03), too many clusters are awake (53300), or it was removed (08004).
+            SqlError: The cluster does not exist or is not ACTIVE (08004), no room became free for it within
+                `wake_seconds_max` (53300), or it did not start in that time or the service is stopping (57P03).
         """
+        if (refusal := self._refusal(identifier)) is not None:
+            raise refusal
+        cluster = self._clusters.setdefault(identifier, _Cluster(identifier))
+        cluster.holds += 1
+        try:
+            await self._wait_until_ready(cluster, time.monotonic() + self._settings.wake_seconds_max)
+            yield
+        finally:
+            cluster.holds -= 1
+            self._changed()
+
+    async def hand_over(self, identifier: str, client: socket.socket, message: Client) -> None:
+        """Pass a client to a cluster. The caller closes its own copy of the socket. Raise SqlError like `awake`."""
+        deadline = time.monotonic() + self._settings.wake_seconds_max
+        async with self.awake(identifier):
+            cluster = self._clusters[identifier]
+            while not (await self._wait_until_ready(cluster, deadline)).channel.offer(message, client):
+                if time.monotonic() > deadline:
+                    raise _cannot_connect("the cluster does not respond", "Try again later.")
+                await asyncio.sleep(_FULL_RETRY_SECONDS)
+
+    def cancel(self, process_id: int, secret: int) -> None:
+        """Pass a CancelRequest to the cluster that issued its key, if that is awake."""
+        if (process := self._processes.get(process_id >> NODE_SHIFT)) is not None:
+            process.channel.offer(Cancel(process_id, secret))
+
+    def reload(self) -> None:
+        """Make the running clusters load the server certificate again."""
+        for process in self._processes.values():
+            process.channel.offer(Reload())
 
     async def remove(self, identifier: str) -> None:
         """Stop the cluster's process and never wake it again. Return when its files are no longer in use."""
+        self._removed = {each for each in self._removed if self._store.get(each) is not None} | {identifier}
+        if identifier in self._clusters:
+            await self._stop(self._clusters[identifier])
+
+    async def close(self) -> None:
+        """Refuse the clients that are waiting, and drain and stop all clusters."""
+        self._is_closed = True
+        await asyncio.gather(*map(self._stop, self._clusters.values()))
+
+    # ── waiting ────────────────────────────────────────────────────────────────────────────────────────────────────
+
+    def _refusal(self, identifier: str) -> SqlError | None:
+        """Return the reason why the cluster must not run, or None."""
+        record = self._store.get(identifier)
+        if self._is_closed:
+            return _cannot_connect("the service is shutting down", "Try again later.")
+        if record is None or identifier in self._removed:
+            hint = f"The host name must be the endpoint of a cluster: {self._settings.endpoint('ID')}."
+            return SqlError("08004", "unable to accept connection, the cluster does not exist", hint=hint)
+        if record.status != "ACTIVE":
+            return SqlError("08004", f"unable to accept connection, the cluster's status is {record.status}")
+        return None
+
+    async def _wait_until_ready(self, cluster: _Cluster, deadline: float) -> _Process:
+        while cluster.process is None or cluster.process.phase != "ready":
+            waiter: asyncio.Future[SqlError | None] = self._loop.create_future()
+            cluster.waiters.add(waiter)
+            self._changed()
+            try:
+                error = await asyncio.wait_for(waiter, deadline - time.monotonic())
+            except TimeoutError:
+                error = _cannot_connect("the cluster is starting up", "Try again later.")
+                if cluster.process is None:
+                    hint = "Try again later, or raise awake_max, awake_bytes_max or wakes_per_second_max."
+                    error = SqlError("53300", "unable to accept connection, too many clusters are awake", hint=hint)
+            finally:
+                cluster.waiters.remove(waiter)
+            if error is not None:
+                raise error
+        return cluster.process
+
+    # ── scheduling ─────────────────────────────────────────────────────────────────────────────────────────────────
+
+    def _changed(self) -> None:
+        if self._timer is None or isinstance(self._timer, asyncio.TimerHandle):
+            if self._timer is not None:
+                self._timer.cancel()
+            self._timer = self._loop.call_soon(self._schedule)
+
+    def _schedule(self) -> None:
+        """Start, end and kill processes as the state demands, and set the timer for the next such step."""
+        self._timer, now = None, time.monotonic()
+        times = [math.inf]
+        wanted: list[_Cluster] = []
+        idle: list[_Process] = []
+        for cluster in list(self._clusters.values()):
+            if (process := cluster.process) is not None:
+                if now >= process.kill_at:
+                    self._kill(cluster.identifier, process)
+                times.append(process.kill_at)
+                if process.phase == "ready" and process.sleep_at is not None and not cluster.holds:
+                    idle.append(process)
+            elif (refusal := self._refusal(cluster.identifier)) or not (cluster.waiters or cluster.due_at < math.inf):
+                cluster.answer(refusal)
+                if not cluster.holds:
+                    del self._clusters[cluster.identifier]
+            elif now >= (start_at := max(cluster.not_before, 0.0 if cluster.waiters else cluster.due_at)):
+                wanted.append(cluster)
+            else:
+                times.append(start_at)
+                if cluster.failures > FAILURES_HIDDEN:
+                    cluster.answer(_cannot_connect("the cluster has failed", "The service's log has the reason."))
+        if wanted and now >= self._next_start_at and not self._shortage(1):
+            first = next((each for each in wanted if each.waiters), wanted[0])  # clients go before background work
+            wanted.remove(first)
+            self._start(first)
+        if wanted and now < self._next_start_at:
+            times.append(self._next_start_at)
+        for process in sorted(idle, key=lambda each: each.sleep_at or 0.0):
+            assert process.sleep_at is not None
+            # Only the next start needs room: evicting for the whole queue would outrun the rate of wake-ups.
+            if now < process.sleep_at and not self._shortage(min(len(wanted), 1), "starting", "ready"):
+                times.append(process.sleep_at)
+                break
+            if process.channel.offer(Sleep(process.sleep_at)):
+                process.phase = "leaving"
+        if self._timer is None and min(times) < math.inf:
+            self._timer = self._loop.call_later(min(times) - now, self._schedule)
+
+    def _shortage(self, new_count: int, *phases: str) -> bool:
+        """Check whether `new_count` more processes exceed a limit, counting only those in `phases` if any are given."""
+        sizes = [each.private_bytes for each in self._processes.values() if not phases or each.phase in phases]
+        sizes += [STARTING_BYTES] * new_count
+        return len(sizes) > self._settings.awake_max or sum(sizes) > self._bytes_max
+
+    # ── processes ──────────────────────────────────────────────────────────────────────────────────────────────────
+
+    def _start(self, cluster: _Cluster) -> None:
+        record = self._store.get(cluster.identifier)
+        assert record is not None
+        self._next_start_at = time.monotonic() + 1 / self._settings.wakes_per_second_max
+        number = self._last_number % NODE_MAX + 1
+        while number in self._processes:
+            number = number % NODE_MAX + 1
+        self._last_number = number
+        start = Start(self._store.node_config(record), Hosting(record.identifier, number), self._settings.idle_seconds)
+        try:
+            process = _Process(self._forks.fork(start), number)
+        except OSError as error:
+            self._failed(cluster, f"could not start its process: {error}")
+        else:
+            cluster.process = self._processes[number] = process
+            process.following = self._loop.create_task(self._follow(cluster, process))
+        self._changed()
+
+    async def _follow(self, cluster: _Cluster, process: _Process) -> None:
+        """Apply the messages of a process until it exits."""
+        stopped = None
+        while (message := (await process.channel.receive())[0]) is not None:
+            match message:
+                case Forked():
+                    process.pid = message.pid
+                case Status() if process.phase != "stopping":
+                    process.sleep_at = message.sleep_at
+                    process.private_bytes = max(message.private_bytes, STARTING_BYTES)
+                    process.ready_at = min(process.ready_at, time.monotonic())
+                    process.kill_at = time.monotonic() + SILENT_SECONDS_MAX
+                    if process.phase == "starting" or message.is_refusal:
+                        process.phase = "ready"
+                        cluster.answer(None)
+                case Stopping():
+                    process.phase = "stopping"
+                case Stopped():
+                    stopped = message
+            self._changed()
+        process.channel.socket.close()
+        del self._processes[process.number]
+        cluster.process = None
+        if stopped is not None or time.monotonic() - process.ready_at > HEALTHY_SECONDS:
+            cluster.failures = 0
+        if stopped is None:
+            self._failed(cluster, "its process ended unexpectedly")
+        else:
+            logger.info("cluster %s: asleep", cluster.identifier, extra={"facts": {"cluster": cluster.identifier}})
+            cluster.due_at = math.inf if stopped.wake_at is None else _monotonic(stopped.wake_at)
+        # A cluster that is wanted again queues behind the others, which may have evicted it.
+        self._clusters[cluster.identifier] = self._clusters.pop(cluster.identifier)
+        self._changed()
+
+    def _failed(self, cluster: _Cluster, reason: str) -> None:
+        pause = min(PAUSE_SECONDS[0] * 2 ** min(cluster.failures, 20), PAUSE_SECONDS[1])
+        cluster.failures += 1
+        cluster.due_at = cluster.not_before = time.monotonic() + pause
+        facts = {"cluster": cluster.identifier}
+        logger.error("cluster %s: %s; pausing for %g s", cluster.identifier, reason, pause, extra={"facts": facts})
+
+    async def _stop(self, cluster: _Cluster) -> None:
+        cluster.answer(self._refusal(cluster.identifier))
+        self._changed()
+        if (process := cluster.process) is not None:
+            process.phase = "stopping"
+            process.kill_at = time.monotonic() + SILENT_SECONDS_MAX
+            process.channel.socket.shutdown(socket.SHUT_WR)
+            await asyncio.shield(process.following)
+
+    def _kill(self, identifier: str, process: _Process) -> None:
+        logger.error("cluster %s: killing a process that hangs", identifier, extra={"facts": {"cluster": identifier}})
+        process.phase, process.kill_at = "stopping", math.inf
+        if not process.pid:
+            self._forks.close()  # it is the fork server that hangs
+            return
+        with contextlib.suppress(ProcessLookupError):  # it has just exited
+            os.kill(process.pid, signal.SIGKILL)
+
+
+def _monotonic(unix_time: float) -> float:
+    return time.monotonic() + unix_time - time.time()
+
+
+def _cannot_connect(reason: str, hint: str) -> SqlError:
+    return SqlError("57P03", f"unable to accept connection, {reason}", hint=hint)

@@ -33,8 +33,8 @@ async def listen(host: str, port: int) -> list[socket.socket]:
     return opened
 
 
-async def wait_for_first_connection(sockets: Sequence[socket.socket]) -> None:
-    """Wait until a connection is pending on any of `sockets`, without accepting it."""
+async def wait_until_readable(sockets: Sequence[socket.socket]) -> None:
+    """Wait until a connection or a message is pending on any of `sockets`, without taking it."""
     loop, came = asyncio.get_running_loop(), asyncio.Event()
     for each in sockets:
         loop.add_reader(each, came.set)

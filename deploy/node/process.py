@@ -1,0 +1,53 @@
+"""The process-wide settings of a running node, and its heartbeat to systemd."""
+
+from __future__ import annotations
+
+import asyncio
+import faulthandler
+import gc
+import logging
+import os
+import sys
+
+import sdnotify
+
+from deploy import logs
+from deploy.config import Config
+from deploy.debug import stacks
+from storage import optimizations
+
+
+def prepare_process(config: Config, cluster_id: str = "") -> None:
+    """Set up this process to run a node. Log records name `cluster_id`, if it is set."""
+    gc.disable()  # startup creates no garbage, and collecting would take a tenth of the startup time
+    from deploy.node.file_limits import raise_limit
+
+    raise_limit()
+    os.umask(0o077)
+    logs.configure(config.log_level, config.log_format, audits=config.audit_log, cluster=cluster_id)
+    optimizations.turn_off(config.optimizations_off)
+    if config.optimizations_off:
+        logging.getLogger(__name__).warning("optimizations are off: %s", ", ".join(config.optimizations_off))
+    optimizations.check_plans = config.check_plans
+    faulthandler.enable()  # print a traceback on a crash in C code
+    stacks.install_handler()
+    # The parser and binder recurse on deeply nested SQL. Beyond this limit a statement fails with 54001.
+    sys.setrecursionlimit(10_000)
+
+
+def tune_garbage_collection() -> None:
+    """Enable Python's garbage collector after startup, tuned to run rarely and scan little."""
+    # Objects loaded so far live as long as the process. Scanning them even once would delay the first client by 0.1 s
+    # to free about a megabyte.
+    gc.freeze()
+    gc.enable()
+    # Rows in flight are tuples without cycles, so frequent collections would find nothing.
+    gc.set_threshold(20_000, 20, 50)
+
+
+async def keep_watchdog(notifier: sdnotify.SystemdNotifier) -> None:
+    """Ping the systemd watchdog from the event loop, at twice the required frequency."""
+    interval_us = int(os.environ.get("WATCHDOG_USEC", "0"))
+    while interval_us:
+        notifier.notify("WATCHDOG=1")
+        await asyncio.sleep(interval_us / 2_000_000)

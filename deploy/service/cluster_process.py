@@ -1,0 +1,181 @@
+"""The process of one cluster: a node that gets its clients from the service and tells it when it may sleep.
+
+A cluster is idle while it has no session and no job or webhook needs it soon. Only sessions restart its idle time, so
+unauthenticated connections cannot keep it awake. It goes to sleep when the service asks (`Sleep`). By then it has
+received every client that the service will send, so it only has to wait for those that are still logging in, for at
+most `authentication_seconds`. If one of them succeeds, the cluster stays awake.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import math
+import os
+import re
+import signal
+import socket
+import time
+from pathlib import Path
+from typing import NoReturn
+
+import msgspec
+import uvloop
+
+from deploy.data_directory import lock, wait_until_free
+from deploy.node.process import prepare_process, tune_garbage_collection
+from deploy.node.server import Node
+from deploy.service.channel import Cancel, Channel, Client, Forked, Reload, Sleep, Start, Status, Stopped, Stopping
+from deploy.service.wake_file import write_wake_time
+from frontend.wire.listener import Listener
+from journal.errors import BorealError
+from journal.log.segment import release_unused_space
+from journal.runtime.host import SystemDisk
+
+logger = logging.getLogger(__name__)
+
+HEARTBEAT_SECONDS = 2.0
+POLL_SECONDS = (0.01, 0.25)
+"""The (minimum, maximum) interval at which the process checks whether it is idle."""
+LINGER_SECONDS = 10.0
+"""A cluster that nothing logs in to sleeps after this time, and one whose work is due within it stays awake."""
+LOCK_SECONDS_MAX = 5.0
+"""How long to wait for a killed predecessor to release the data directory."""
+OOM_SCORE_ADJUSTMENT = 500
+
+
+def run_cluster(start: Start, end: socket.socket) -> NoReturn:
+    """Run a cluster in this newly forked process until it sleeps or is stopped, and exit."""
+    prepare_process(start.config, start.hosting.cluster_id)
+    end.setblocking(False)
+    channel = Channel(end)
+    channel.offer(Forked(os.getpid()))
+    with contextlib.suppress(OSError):  # a sandbox may forbid it
+        # When memory runs out, the kernel should kill one cluster and not the service with all of them.
+        Path("/proc/self/oom_score_adj").write_text(str(OOM_SCORE_ADJUSTMENT))
+    uvloop.run(_run(start, channel))
+
+
+async def _run(start: Start, channel: Channel) -> NoReturn:
+    data = Path(start.config.data_directory)
+    try:
+        write_wake_time(data.parent, 0.0)
+        data.mkdir(exist_ok=True)
+        await asyncio.to_thread(wait_until_free, data, LOCK_SECONDS_MAX)
+        # A socket's path may have 107 bytes, which the data directory's own path often exceeds.
+        os.chdir(data)
+        config = msgspec.structs.replace(start.config, pg_socket_directory=f"/proc/{os.getpid()}/cwd")
+        node = Node(config, hosting=start.hosting)
+        await node.start()
+        tune_garbage_collection()
+        due_seconds = await _ClusterProcess(node, channel, start.idle_seconds).serve()
+        wake_at = time.time() + due_seconds if due_seconds < math.inf else None
+        await node.stop()
+        with lock(data):
+            for log in ("raft", "events"):
+                release_unused_space(SystemDisk(), str(data / "journal" / log))
+        write_wake_time(data.parent, wake_at)
+    except (BorealError, OSError) as error:
+        logger.critical("the cluster has failed: %s", error)
+        os._exit(1)
+    channel.offer(Stopped(wake_at))
+    os._exit(0)
+
+
+class _ClusterProcess:
+    """Connects a started node to the service."""
+
+    def __init__(self, node: Node, channel: Channel, idle_seconds: float) -> None:
+        assert node.listener is not None
+        self._node = node
+        self._listener: Listener = node.listener
+        self._channel = channel
+        self._idle_seconds = idle_seconds
+        self._linger_seconds = min(idle_seconds, LINGER_SECONDS)
+        self._idle_until = time.monotonic() + self._linger_seconds
+        self._admitted_count = 0
+        self._asked: Sleep | None = None
+        self._must_stop = False
+        self._changed = asyncio.Event()
+        self._receiving = asyncio.create_task(self._receive())
+        self._receiving.add_done_callback(lambda _: self._stop())
+
+    async def serve(self) -> float:
+        """Serve until it is time to stop, and return the seconds after which the cluster must run again.
+
+        Raises:
+            BorealError: The node has failed.
+        """
+        node, listener, loop = self._node, self._listener, asyncio.get_running_loop()
+        loop.add_signal_handler(signal.SIGTERM, self._stop)
+        loop.add_signal_handler(signal.SIGHUP, node.reload)
+        sent: Status | None = None
+        private_bytes, heartbeat_at = 0, 0.0
+        shortest, longest = POLL_SECONDS
+        while not self._must_stop and node.fatal is None:
+            sleep_at = self._sleep_at()
+            is_refusal = self._asked is not None and self._asked.sleep_at != sleep_at
+            if self._asked is not None and not is_refusal and not listener.pending_connections:
+                break
+            if time.monotonic() >= heartbeat_at:
+                private_bytes, heartbeat_at, sent = _private_bytes(), time.monotonic() + HEARTBEAT_SECONDS, None
+            status = Status(sleep_at, private_bytes, is_refusal)
+            if (status != sent or is_refusal) and self._channel.offer(status):
+                sent = status
+                if is_refusal:
+                    self._asked = None
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(shortest if self._asked else min(shortest + self._idle_seconds, longest)):
+                    await self._changed.wait()
+            self._changed.clear()
+        self._channel.offer(Stopping())
+        if node.fatal is not None:
+            raise node.fatal
+        if self._receiving.done():
+            self._receiving.result()  # raises the error that ended the task, if there was one
+        # A transaction that commits during the drain may leave work behind.
+        return 0.0 if listener.connections else node.work_due_seconds()
+
+    def _stop(self) -> None:
+        self._must_stop = True
+        self._changed.set()
+
+    def _sleep_at(self) -> float | None:
+        listener = self._listener
+        if listener.connections or listener.admitted_count != self._admitted_count:
+            self._admitted_count = listener.admitted_count
+            self._idle_until = time.monotonic() + self._idle_seconds
+        if listener.connections or self._node.work_due_seconds() <= self._linger_seconds:
+            return None
+        return self._idle_until
+
+    async def _receive(self) -> None:
+        listener = self._listener
+        while True:
+            message, client = await self._channel.receive()
+            match message:
+                case None:
+                    return
+                case Client() if client is not None:  # the kernel drops the socket if no descriptor is free
+                    if len(listener.pending_connections) >= listener.pending_connections.count_max:
+                        # The clients that waited for the wake-up arrive together, and must not evict each other.
+                        await asyncio.sleep(POLL_SECONDS[1])
+                    try:
+                        await listener.adopt(client, message.hello, is_direct=message.is_direct)
+                    except OSError as error:
+                        logger.info("a client left before it could be served: %s", error)
+                        client.close()
+                case Cancel():
+                    listener.registry.cancel(message.process_id, message.secret)
+                case Reload():
+                    self._node.reload()
+                case Sleep():
+                    self._asked = message
+                    self._changed.set()
+
+
+def _private_bytes() -> int:
+    found = re.search(r"Private_Dirty: +(\d+) kB", Path("/proc/self/smaps_rollup").read_text())
+    assert found is not None
+    return int(found[1]) << 10

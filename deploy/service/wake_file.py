@@ -1,0 +1,31 @@
+"""The file `wake-at` in a cluster's directory, which tells a restarted service when the cluster must run again.
+
+It holds a Unix time. A process writes 0 before it starts its node. After a clean stop it writes the time at which work
+is next due, or deletes the file if none will be. A cluster that was killed is therefore woken at once.
+"""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from journal.durable_files import replace_file
+
+NAME = "wake-at"
+
+
+def write_wake_time(directory: Path, wake_at: float | None) -> None:
+    """Record when the cluster must run again; None means only for a client. Raise OSError on failure."""
+    if wake_at is None:
+        (directory / NAME).unlink(missing_ok=True)  # losing the deletion only causes a needless wake-up
+    else:
+        replace_file(directory / NAME, b"%f\n" % wake_at)
+
+
+def read_wake_time(directory: Path) -> float | None:
+    """Return the recorded time, None if there is none, or 0 if the file is unreadable."""
+    try:
+        return float((directory / NAME).read_bytes())
+    except FileNotFoundError:
+        return None
+    except (OSError, ValueError):
+        return 0.0
