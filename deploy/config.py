@@ -61,6 +61,8 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
         profile: Whose behavior clients see (see docs/reference/dsql.md). `postgres` is PostgreSQL's. `dsql` has Aurora
             DSQL's isolation level and login, with all of Boreal's SQL. `dsql-strict` also has DSQL's refusals and
             limits. Use the same profile on every node.
+        commit_failure_share: For testing retry code. The share, from 0 to 1, of writing transactions that fail at
+            COMMIT with 40001. It is the default of the parameter `boreal.commit_failure_share`.
         roles: Roles of the node. All three make a full node. `journal` alone makes a witness, which votes but stores no
             tables. `storage` and `frontend` make a non-voting follower.
         members: The founding members, including this node if it is one. The list must be the same on every node. Empty
@@ -168,6 +170,7 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     cluster: Annotated[str, Meta(min_length=1)] = "boreal"
     region: str = "local"
     profile: Literal["postgres", "dsql", "dsql-strict"] = "postgres"
+    commit_failure_share: Annotated[float, Meta(ge=0, le=1)] = 0.0
     roles: tuple[Role, ...] = ("journal", "storage", "frontend")
     members: Annotated[tuple[MemberSetting, ...], Meta(max_length=MEMBERS_MAX)] = ()
     joining: bool = False

@@ -31,6 +31,7 @@ import ssl
 import threading
 import time
 from collections.abc import Callable, Coroutine, Iterator
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -70,7 +71,9 @@ from frontend.session.protocol.dropped_databases import end_sessions_of_dropped_
 from frontend.session.protocol.startup import open_session
 from frontend.session.state.client import clients_of
 from frontend.session.state.clock import postgres_now
-from frontend.settings.settings import with_unit
+from frontend.settings.profiles import PROFILES
+from frontend.settings.settings import COMMIT_FAILURE_SHARE, with_unit
+from frontend.sql.dsql.rules import MESSAGE_BYTES
 from frontend.stream import webhooks
 from frontend.stream.retention import SlotRetention
 from frontend.stream.slots import PROGRESS_SECONDS, SLOTS_MAX
@@ -302,6 +305,11 @@ class Node:
         shutil.rmtree(
             temporary_directory, ignore_errors=True
         )  # leftovers exist only on file systems without unnamed temporary files
+        profile = PROFILES[config.profile]
+        if config.commit_failure_share:
+            logger.warning("commit_failure_share is %g: commits will fail on purpose", config.commit_failure_share)
+            defaults = {**profile.defaults, COMMIT_FAILURE_SHARE: str(config.commit_failure_share)}
+            profile = replace(profile, defaults=defaults)
         gateway = Gateway(
             view,
             JournalAdapter(self.replica, retries=bool(config.members)),
@@ -315,6 +323,8 @@ class Node:
             temporary_directory=temporary_directory,
             reads=self.reads,
             facts={
+                **profile.facts,
+                "boreal.profile": config.profile,
                 "max_connections": str(self._limits.connection_count_max),
                 "superuser_reserved_connections": str(self._limits.superuser_reserved_count),
                 "authentication_timeout": with_unit(1000 * config.authentication_seconds, "ms"),
@@ -330,6 +340,7 @@ class Node:
             stream=JournalTailer(self.replica.events, view, self.replica.applier.mark_active),
             cluster=config.cluster,
             is_alone=not config.members,
+            profile=profile,
         )
         builds, lifetime = gateway.index_builds, self.replica.lifetime
         builds.leads, builds.run_in_background, builds.later = self._leads, lifetime.in_background, lifetime.later
@@ -782,7 +793,9 @@ def _wire_limits(config: Config) -> WireLimits:
             config.connections_max,
             limit,
         )
+    is_strict = PROFILES[config.profile].is_strict
     return WireLimits(
+        message_bytes_max=MESSAGE_BYTES.maximum if is_strict else WireLimits.message_bytes_max,
         connection_count_max=min(clients, config.connections_max),
         superuser_reserved_count=config.superuser_reserved_connections,
         authentication_seconds_max=config.authentication_seconds,

@@ -158,6 +158,14 @@ SYS_PROCS = (
     ),
     Proc(15505, "sys.wait_for_job", "f", 0, True, False, "v", 1, 0, 16, (25,), None, None, ("job_id",), "", None),
     Proc(15508, "sys.resume_webhook", "f", 0, True, False, "v", 1, 0, 2278, (25,), None, None, ("name",), "", None),
+    Proc(
+        15540, "sys.dsql_refusals", "f", 0, True, True, "i", 1, 0, 2249, (25,), (25, 23, 25, 25), ("i", "o", "o", "o"),
+        ("sql", "statement", "sqlstate", "message"), "", None,
+    ),
+    Proc(
+        15541, "sys.dsql_schema_refusals", "f", 0, True, True, "s", 0, 0, 2249, (), (25, 25, 25, 25), ("o",) * 4,
+        ("schema_name", "object_name", "sqlstate", "message"), "", None,
+    ),
 )  # fmt: skip
 """Boreal's own functions, in the `sys` schema."""
 

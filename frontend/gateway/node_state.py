@@ -30,12 +30,14 @@ from frontend.gateway.plan_variants import plan_statement
 from frontend.gateway.statement_statistics import StatementStatistics
 from frontend.offload.watchdog import Watchdog
 from frontend.offload.worker_pool import WorkerPool
+from frontend.settings.profiles import PROFILES, Profile
 from frontend.sql import functions
 from frontend.sql.binder import bind
 from frontend.sql.binder.types import Types
 from frontend.sql.compiler.plan import refuse
 from frontend.sql.ddl.draft import IdentifierAllocator
 from frontend.sql.ddl.sequence_allocator import SequenceAllocator
+from frontend.sql.dsql.checks import check_syntax
 from frontend.sql.parser import ast
 from frontend.sql.parser.bulk_values import LongValues, parse_template
 from frontend.sql.parser.fingerprint import LIFTED_CHARACTERS_MAX, fingerprint
@@ -243,6 +245,7 @@ class Gateway:
         stream: The journal tail that serves change streams. None: change streams are unavailable.
         cluster: The cluster name, from which the system identifier is derived.
         is_alone: Whether no other node shares this journal, or will before this node restarts.
+        profile: The initial parameter values of sessions, and whether DSQL's rules apply.
 
     Attributes:
         commits: Histogram of the time that sessions have waited for the journal at COMMIT.
@@ -269,8 +272,10 @@ class Gateway:
         stream: JournalTailer | None = None,
         cluster: str = "",
         is_alone: bool = True,
+        profile: Profile = PROFILES["postgres"],
     ) -> None:
         functions.load()
+        self.profile = profile
         self.reads: StrongReads = reads or LocalReads()
         self.view = view
         self.journal = journal
@@ -472,6 +477,8 @@ class Gateway:
         lifted: bool,
         stored: bool = False,
     ) -> PlannedStatement:
+        if self.profile.is_strict:
+            check_syntax(node)
         catalog = context.catalog
         bound = bind(
             node,

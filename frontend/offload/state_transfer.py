@@ -158,7 +158,9 @@ class ForkBaseline:
         random = context.random.getstate()
         before, now = self._temporary, _temporary(session)
         return SessionChanges(
-            None if transaction is None else {name: getattr(transaction, name) for name in _PLAIN},
+            None
+            if transaction is None
+            else {name: getattr(transaction, name) for name in _PLAIN + transaction.TRANSFERRED},
             {} if transaction is None else _changed(self._locks, transaction.locks),
             session.block.deferred[self._deferred_count :],
             context.times,

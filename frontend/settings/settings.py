@@ -278,6 +278,16 @@ It can be set for a role, for a database or for all.
 TRACK_STATEMENTS = "pg_stat_statements.track"
 
 
+COMMIT_FAILURE_SHARE = "boreal.commit_failure_share"
+
+
+def _share(value: str, definition: Definition) -> str:
+    shown = _real(value, definition)
+    if not 0 <= float(shown) <= 1:
+        raise SqlError("22023", f'{shown} is outside the valid range for parameter "{definition.name}" (0 .. 1)')
+    return shown
+
+
 def _timestamp(value: str, definition: Definition) -> str:
     """Validate a timestamp. It must include a time zone, so that its meaning does not depend on the session."""
     try:
@@ -436,6 +446,9 @@ EFFECTIVE: tuple[Definition, ...] = (
         "application_name", "", _application_name,
         "Name of the client program, shown in pg_stat_activity and in events.", True,
     ),
+    Definition(COMMIT_FAILURE_SHARE, "0", _share, (
+        "For testing retry code: the share, from 0 to 1, of writing transactions that fail at COMMIT with 40001."
+    )),
     Definition("boreal.metadata", "", _metadata, (
         "A JSON object stored in the events of this session's transactions, e.g. the reason for a change."
     )),
@@ -610,6 +623,7 @@ _FACTS = {
     "full_page_writes": "off",
     "wal_level": "logical",
     "listen_addresses": "localhost",
+    "boreal.profile": "postgres",
     "boreal.read_path": "local",
     "boreal.snapshot": "",
 }

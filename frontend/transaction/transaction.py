@@ -174,6 +174,12 @@ class Transaction(Reader):
         "writes",
     )  # fmt: skip
 
+    is_strict = False
+    """Whether the session must call `begin_dml` and `check_commit` (see `frontend.sql.dsql.transaction`)."""
+
+    TRANSFERRED: tuple[str, ...] = ()
+    """The attributes of a subclass that a forked worker sends back to the node."""
+
     def __init__(
         self,
         store: AnyStore,
@@ -667,6 +673,9 @@ class Transaction(Reader):
                     self.lock_manager.share(oid, self)
                 dependencies[oid] = version
 
+    def begin_dml(self) -> None:
+        """Note that a statement which can write or lock rows starts. A strict transaction may raise SqlError."""
+
     def emit_message(self, message: StoredMessage) -> None:
         """Write a logical decoding message for CDC consumers. Allowed in READ ONLY transactions, as in PostgreSQL."""
         writes = self.writes
@@ -893,6 +902,9 @@ class Transaction(Reader):
     def must_propose(self) -> bool:
         """Check whether COMMIT has to submit a proposal. A transaction that only read commits locally."""
         return bool(self.writes or self.locks or self.write_only)
+
+    def check_commit(self) -> None:
+        """Raise SqlError if a strict transaction is too old or too large to commit."""
 
     def proposal(self, provenance: Provenance, metadata: bytes = b"") -> Proposal:
         """Build the proposal that COMMIT submits to the journal.

@@ -32,6 +32,7 @@ from frontend.sql.compiler import bulk_foreign_keys
 from frontend.sql.compiler.bulk_foreign_keys import ReferencedKeys
 from frontend.sql.compiler.row_writer import row_writer
 from frontend.sql.ddl.utility_options import boolean_option
+from frontend.sql.dsql.checks import check_syntax
 from frontend.sql.parser import ast
 from frontend.sql.plan.logical import (
     ApplyTypmod,
@@ -86,6 +87,8 @@ COPY_TO_BATCH_ROWS = 256  # batch size of COPY TO
 
 def run(client: Client, node: ast.Copy) -> Generator[Signal, None, bytes]:
     """Run COPY and return the CommandComplete message. Raise 0A000 for a server-side file or program."""
+    if client.gateway.profile.is_strict:
+        check_syntax(node)
     if node.filename is not None:
         what = "a program" if node.program else "a file"
         raise unsupported(
@@ -218,6 +221,7 @@ def _prepared(
     table, columns = _target(client, node)
     if client.block.current().read_only and not is_temporary(table.oid):
         raise SqlError("25006", "cannot execute COPY FROM in a read-only transaction")
+    client.block.current().begin_dml()
     names = [column.name for column in columns]
     options, recoder = _options(node, names, table, client.context.get_setting("client_encoding"))
     without_default = [column.name for column in columns if column.default is None and not column.identity]

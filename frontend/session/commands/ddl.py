@@ -44,6 +44,8 @@ from frontend.sql.ddl import (
 )
 from frontend.sql.ddl.draft import CatalogDraft
 from frontend.sql.ddl.environment import Batch, DdlEnvironment, QueryRun, Steps
+from frontend.sql.dsql import checks
+from frontend.sql.dsql.transaction import StrictTransaction
 from frontend.sql.executor.state import Sleep
 from frontend.sql.parser import ast
 
@@ -171,6 +173,19 @@ def run_statement(environment: DdlEnvironment, statement: ast.Statement) -> Step
     return (yield from _HANDLERS[type(statement)](environment, statement))
 
 
+def _run_strictly(environment: DdlEnvironment, statement: ast.Statement) -> Steps:
+    """Run one DDL statement under DSQL's rules for transactions and schemas."""
+    transaction, before = environment.transaction, environment.context.catalog
+    assert isinstance(transaction, StrictTransaction)
+    transaction.begin_ddl()
+    checks.apply_numeric_default(statement)
+    tag = yield from run_statement(environment, statement)
+    for _, error in checks.schema_refusals(environment.context.catalog, transaction.catalog_changes, before):
+        raise error
+    transaction.has_ddl = True
+    return tag
+
+
 def _require_alone(client: Client, statement: ast.Statement) -> None:
     """Raise 25001 for a statement that PostgreSQL does not allow in a transaction block.
 
@@ -203,7 +218,7 @@ def execute_ddl(
 ) -> Generator[Signal, None, str]:
     """Run a DDL statement in a session and return its command tag."""
     _require_alone(client, statement)
-    steps = run_statement(environment, statement)
+    steps = (_run_strictly if client.gateway.profile.is_strict else run_statement)(environment, statement)
     try:
         while True:
             pause = next(steps)

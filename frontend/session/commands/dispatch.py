@@ -25,6 +25,7 @@ from frontend.session.state.clock import postgres_now
 from frontend.session.state.prepared import PreparedStatement
 from frontend.settings.privileges import may_examine, require_examinable
 from frontend.sql.ddl.setting_values import written_value
+from frontend.sql.dsql.checks import check_syntax
 from frontend.sql.executor.state import ExecutionState
 from frontend.sql.executor.values import run_blocking
 from frontend.sql.parser import ast
@@ -74,6 +75,8 @@ def run(client: Client, node: ast.Statement, text: str, arguments: Arguments = N
     Raises:
         SqlError: Any error of the statement; 0A000 if it is not supported.
     """
+    if client.gateway.profile.is_strict:
+        check_syntax(node)
     result: CommandResult
     if (handler := HANDLERS.get(type(node))) is not None:
         result = yield from handler(client, node, arguments)

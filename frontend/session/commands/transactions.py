@@ -50,7 +50,7 @@ def run_fast_path(client: Client, node: ast.Transaction, prefix: bytes = b"") ->
         if block.status != "I" or block.transaction is not None:
             return None
         modes = node.modes
-        if modes is not None and modes.as_of is not None:
+        if modes is not None and (modes.as_of is not None or (modes.isolation and client.gateway.profile.is_strict)):
             return None
         block.begin(mode_settings(modes))
         client.limits.idle()

@@ -39,7 +39,7 @@ from frontend.session.protocol import extended_query, simple_query
 from frontend.session.protocol.fast_path import PreparedBatch, build_batch
 from frontend.session.protocol.read_barrier import snapshot_shown, wants_snapshot
 from frontend.session.protocol.statement_timer import LOG_MIN_DURATION_STATEMENT, StatementTimer, timer_for
-from frontend.session.state import as_of, identity, initial_settings
+from frontend.session.state import as_of, identity, initial_settings, strict
 from frontend.session.state.client import Client
 from frontend.session.state.clock import postgres_now
 from frontend.session.state.portals import Portal
@@ -100,6 +100,8 @@ class Session(Client):
         identity.show_identity(self.context)
         self.context.system = SessionInformation(self)
         initial_settings.apply(self.context, connection.startup)
+        if gateway.profile.is_strict:
+            strict.restrict(self)
         self.block.set_default_modes()
         self.block.reset_state()
         settings.on_change = self._on_change
@@ -796,8 +798,9 @@ class Session(Client):
         return self.replies.take_prefix()
 
     def cancel(self) -> None:
-        """Handle a CancelRequest by interrupting the current statement with 57014."""
-        self.tasks.interrupt(SqlError("57014", "canceling statement due to user request"))
+        """Handle a CancelRequest by interrupting the current statement with 57014. DSQL ignores the request."""
+        if not self.gateway.profile.is_strict:
+            self.tasks.interrupt(SqlError("57014", "canceling statement due to user request"))
 
     def pause_writing(self) -> None:
         """Do nothing; the task that produces rows checks `connection.write_paused` for backpressure."""

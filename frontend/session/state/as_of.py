@@ -32,6 +32,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from frontend.errors import SqlError
 from frontend.session.state.clock import POSTGRES_EPOCH_US, postgres_now
+from frontend.sql.dsql.checks import check_syntax
 from frontend.sql.executor.state import ExecutionState, Sleep
 from frontend.sql.functions.datetime_arithmetic import timestamptz_plus_interval
 from frontend.sql.parser import ast
@@ -74,6 +75,8 @@ def begin(
         SqlError: 25001 if the transaction already has a different snapshot; 55000 if events could still commit at the
             timestamp after `WAIT_SECONDS_MAX`; any error of `resolve_target` or `_snapshot`.
     """
+    if context.gateway.profile.is_strict:
+        check_syntax(clause)
     if context.block.transaction is not None and context.block.as_of is None:
         raise _has_snapshot()
     wanted = resolve_target(context, clause, parameters or {}, types or {})

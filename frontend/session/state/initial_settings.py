@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 from frontend.errors import SqlError
 from frontend.session.state.identity import NO_ROLE, find_role
 from frontend.settings.privileges import require_settable
+from frontend.sql.dsql.checks import check_parameter
 from frontend.wire.session_contract import Startup
 from storage.catalog.objects import DATABASE_OID, Database, Role
 
@@ -15,7 +16,7 @@ if TYPE_CHECKING:
 
 
 def apply(context: SessionContext, startup: Startup) -> None:
-    """Apply the initial settings: first those of the database and the role, then the client's.
+    """Apply the initial settings: first those of the profile, the database and the role, then the client's.
 
     An invalid stored setting produces a warning. An invalid or forbidden client setting raises a FATAL `SqlError`.
     """
@@ -24,6 +25,8 @@ def apply(context: SessionContext, startup: Startup) -> None:
     assert isinstance(role, Role)
     global_defaults, database = catalog.objects.get(DATABASE_OID), catalog.database
     assert isinstance(global_defaults, Database)
+    for name, value in context.gateway.profile.defaults.items():
+        settings.set_base(name, value)
     for layer in (global_defaults.default_settings, database.settings, role.settings, role.settings_in(database.oid)):
         for name, value in layer.items():
             try:
@@ -44,6 +47,8 @@ def apply(context: SessionContext, startup: Startup) -> None:
 
 
 def _begin_with(context: SessionContext, role: Role, name: str, value: str) -> None:
+    if context.gateway.profile.is_strict:
+        check_parameter(name)
     if name.lower() == "role":
         chosen = find_role(context, "role", value) if value.lower() != "none" else NO_ROLE
         context.settings.set_read_only_value("role", str(chosen))

@@ -256,8 +256,8 @@ class Runner:
             SqlError: 25006 if the plan writes or locks rows and the transaction is read-only.
         """
         transaction = self._block.current()
-        if planned.changes_shared and transaction.read_only:
-            raise read_only_violation(planned)
+        if planned.changes_shared and (transaction.read_only or transaction.is_strict):
+            _require_writable(planned, transaction)
         # Under READ COMMITTED, a relation that was only read may change.
         if planned.writes or not transaction.is_read_committed:
             transaction.depend(planned.relations)
@@ -325,8 +325,8 @@ class Runner:
         if planned.uses_sequences and not self._context.has_sequence_values(planned.nextval_sequences):
             raise MustWait
         transaction = state.transaction
-        if planned.changes_shared and transaction.read_only:
-            raise read_only_violation(planned)
+        if planned.changes_shared and (transaction.read_only or transaction.is_strict):
+            _require_writable(planned, transaction)
         self._block.begin_statement()
         transaction.depend(planned.relations)
         return planned.compiled.run_inline(state)
@@ -363,8 +363,8 @@ class Runner:
                 locks.
         """
         transaction = state.transaction
-        if planned.changes_shared and transaction.read_only:
-            raise read_only_violation(planned)
+        if planned.changes_shared and (transaction.read_only or transaction.is_strict):
+            _require_writable(planned, transaction)
         self._block.begin_statement()
         try:
             transaction.depend(planned.relations)
@@ -402,10 +402,12 @@ def _check_current(planned: PlannedStatement, catalog: Catalog) -> None:
         assert getattr(catalog.objects.get(oid), "version", None) == version, f"the plan for relation {oid} is stale"
 
 
-def read_only_violation(planned: PlannedStatement) -> SqlError:
-    """Return the 25006 error for a plan that writes or locks rows in a read-only transaction."""
-    command = _locking_command(planned.bound.plan) or planned.bound.command
-    return SqlError("25006", f"cannot execute {command} in a read-only transaction")
+def _require_writable(planned: PlannedStatement, transaction: Transaction) -> None:
+    """Admit a plan that writes or locks rows. Raise 25006 if the transaction is read-only, or as `begin_dml` does."""
+    if transaction.read_only:
+        command = _locking_command(planned.bound.plan) or planned.bound.command
+        raise SqlError("25006", f"cannot execute {command} in a read-only transaction")
+    transaction.begin_dml()
 
 
 def _locking_command(plan: Plan) -> str | None:

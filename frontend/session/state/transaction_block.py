@@ -22,6 +22,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Generator, Hashable, Iterator
 from functools import partial
+from random import random
 from time import monotonic
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
@@ -29,9 +30,11 @@ from frontend.errors import SqlError
 from frontend.evaluation.context import Context
 from frontend.session.state.clock import postgres_now
 from frontend.session.state.lock_release import LARGE_BYTES, IncrementalRelease, free_temporary_rows, release_locks
+from frontend.settings.settings import COMMIT_FAILURE_SHARE
 from frontend.sql.compiler.foreign_keys import check_deferred, check_no_longer_deferred
 from frontend.sql.ddl.draft import CatalogDraft
-from frontend.transaction.commit_errors import resolve_conflict_key, verdict_error
+from frontend.sql.dsql.transaction import StrictTransaction
+from frontend.transaction.commit_errors import OC000, resolve_conflict_key, verdict_error
 from frontend.transaction.conflict_log import Conflict
 from frontend.transaction.locks import LockConflict
 from frontend.transaction.temporary import TemporaryObjects
@@ -168,7 +171,8 @@ class TransactionBlock:
     """
 
     __slots__ = (
-        "_deferred_before", "_done", "_draft_before", "_gateway", "_metadata", "_metadata_catalog", "_metadata_version",
+        "_deferred_before", "_done", "_draft_before", "_failure_share", "_gateway", "_is_strict", "_metadata",
+        "_metadata_catalog", "_metadata_version",
         "_participants_before", "_proposed_at", "_provenance", "_reader", "_settings", "_store", "_view", "as_of",
         "compounds", "constraints_deferred", "context", "counts", "default_modes", "deferred", "draft", "ended",
         "exported", "has_ended", "has_participants", "has_unstarted_plan", "implicit_several", "is_alone",
@@ -196,7 +200,9 @@ class TransactionBlock:
         self._proposed_at = 0.0
         self._provenance: Provenance = NO_PROVENANCE
         self._metadata = b""
-        self._metadata_version = -1  # settings version that `_provenance` and `_metadata` were built from
+        self._failure_share = 0.0
+        self._is_strict = gateway.profile.is_strict
+        self._metadata_version = -1  # settings version that the three values above were read at
         self._metadata_catalog: Catalog | None = None  # catalog that the role name was read from
         self.status: TransactionStatus = "I"
         self.transaction: Transaction | None = None
@@ -289,7 +295,7 @@ class TransactionBlock:
         transaction = self.transaction
         if transaction is None:
             view = self._view
-            transaction = self.transaction = Transaction(
+            transaction = (StrictTransaction if self._is_strict else Transaction)(
                 self._store,
                 view.snapshot,  # recent enough: any read barrier that was needed has already run
                 self._gateway.next_transaction_id,
@@ -302,6 +308,11 @@ class TransactionBlock:
                 several_ids=self._gateway.several_ids,
             )
             self.snapshot_catalog = self.newest.catalog if self.temporary is None else self.newest_catalog
+            if self._is_strict:
+                assert isinstance(transaction, StrictTransaction)
+                age_us = postgres_now() - self.context.transaction_timestamp if self.in_block else 0
+                transaction.start(self.snapshot_catalog, age_us / 1e6)
+            self.transaction = transaction
             if self.savepoints:
                 transaction.mark()
         return transaction
@@ -737,9 +748,12 @@ class TransactionBlock:
 
         Raises:
             SqlError: 40001 if this transaction is optimistic (not READ COMMITTED) and a READ COMMITTED transaction on
-                this node holds a conflicting lock.
+                this node holds a conflicting lock, or by chance under `boreal.commit_failure_share`; 54000 at a limit
+                of the strict profile.
         """
         transaction = self.transaction
+        if self._is_strict and transaction is not None:
+            transaction.check_commit()
         if transaction is not None and (self.temporary is not None or self.draft is not None):
             self._take_temporary(transaction)
         if transaction is None or not transaction.must_propose:
@@ -750,14 +764,19 @@ class TransactionBlock:
             self._done = done
             asyncio.get_running_loop().call_soon(self._apply_temporary_rows)
             return False
+        if self._metadata_version != self._settings.version or self._metadata_catalog is not self.newest.catalog:
+            self.commit_metadata()
+        if self._failure_share and self.draft is None and random() < self._failure_share:
+            self.may_retry = False  # the client's retry code is under test, not the node's
+            raise SqlError(
+                "40001", OC000, detail=f"The commit failed on purpose, because {COMMIT_FAILURE_SHARE} is set."
+            )
         if not transaction.is_read_committed:
             self._lock_for_commit(transaction)
         proposing()
         if self.has_participants:
             for participant in self.participants:
                 participant.proposing()
-        if self._metadata_version != self._settings.version or self._metadata_catalog is not self.newest.catalog:
-            self.commit_metadata()
         self._done = done
         self._proposed_at = monotonic()
         self._gateway.propose(transaction, self._provenance, self._metadata, self._decided)
@@ -812,6 +831,7 @@ class TransactionBlock:
         self._metadata_version, self._metadata_catalog = self._settings.version, self.newest.catalog
         self._provenance = self.context.provenance()
         self._metadata = (self._settings.get("boreal.metadata") or "").encode()
+        self._failure_share = float(self._settings.get(COMMIT_FAILURE_SHARE) or 0)
         return self._provenance, self._metadata
 
     def _decided(self, verdict: Verdict) -> None:

@@ -14,6 +14,7 @@ import logging
 import os
 import pickle
 import tempfile
+from collections.abc import Callable
 from io import FileIO
 from pathlib import Path
 from typing import Any, Protocol
@@ -41,22 +42,26 @@ class TemporaryFiles:
 
     Attributes:
         bytes_max: Limit on the total size of the open files (temp_file_limit); None for no limit.
+        fixed_limit: A limit on the same size that no parameter changes, and its error; None for no limit.
         log_bytes_min: Files of at least this size are logged (log_temp_files); None disables logging.
         bytes: Total size of the open files.
     """
 
-    __slots__ = ("_counts", "bytes", "bytes_max", "directory", "log_bytes_min")
+    __slots__ = ("_counts", "bytes", "bytes_max", "directory", "fixed_limit", "log_bytes_min")
 
     def __init__(self, directory: Path | None = None, counts: Counts | None = None) -> None:
         self.directory = directory
         self._counts = counts
         self.bytes_max: int | None = None
+        self.fixed_limit: tuple[int, Callable[[], SqlError]] | None = None
         self.log_bytes_min: int | None = None
         self.bytes = 0
 
     def _take(self, size: int) -> None:
         if self.bytes_max is not None and self.bytes + size > self.bytes_max:
             raise SqlError("53400", f"temporary file size exceeds temp_file_limit ({self.bytes_max >> 10}kB)")
+        if self.fixed_limit is not None and self.bytes + size > self.fixed_limit[0]:
+            raise self.fixed_limit[1]()
         self.bytes += size
 
     def _closed(self, size: int) -> None:

@@ -16,8 +16,10 @@ from typing import Any
 from frontend.builtin.registry import IDENTITY_VALUE, scalar, set_returning
 from frontend.errors import SqlError
 from frontend.evaluation.context import Context
+from frontend.settings.profiles import PROFILES, Profile
 from frontend.settings.settings import split_identifiers
 from frontend.sql.binder.types import Types
+from frontend.sql.dsql.checks import check_parameter
 from frontend.sql.functions.numeric_division import EXACT
 from frontend.sql.parser.statements import parse_type
 from frontend.sql.system_catalog.object_ddl import type_text
@@ -35,7 +37,11 @@ from storage.catalog.objects import Role
 
 @scalar("version()", context=True)
 def version(context: Context) -> str:
-    return f"PostgreSQL {context.get_setting('server_version')} (Boreal)"
+    return _profile(context).version.format(context.get_setting("server_version"))
+
+
+def _profile(context: Context) -> Profile:
+    return PROFILES[context.get_setting("boreal.profile") or "postgres"]
 
 
 @scalar("current_database()", context=True)
@@ -158,6 +164,8 @@ def set_config(context: Context, name: str | None, value: str | None, is_local: 
         raise SqlError("22004", "SET requires parameter name")
     if value is None:
         raise SqlError("0A000", "set_config with a NULL value is not supported", hint="Use RESET.")
+    if _profile(context).is_strict:
+        check_parameter(name)
     return context.set_setting(name, value, bool(is_local))
 
 

@@ -18,6 +18,7 @@ class IndexElement(Node):
     opclass: list[str] = []
     opclass_options: list[Option] = []
     descending: bool = False
+    ascending: bool = False  # ASC was written, which means nothing except that DSQL refuses it
     nulls_first: bool | None = None
 
 

@@ -45,7 +45,7 @@ def parse_index_element(parser: Parser) -> ast.IndexElement:
     elif parser.type == "nulls" and parser.ahead() not in ("first", "last"):
         element.opclass = parser.qualified_name()
     if parser.type in ("asc", "desc"):
-        element.descending = parser.type == "desc"
+        element.ascending, element.descending = parser.type == "asc", parser.type == "desc"
         parser.advance()
     element.nulls_first = parser.nulls_order()
     return element
