@@ -32,7 +32,7 @@ from deploy.monitoring.alerts import rules_file
 from deploy.monitoring.dashboard import dashboard_file
 from deploy.monitoring.metrics import METRICS
 from frontend.builtin.procs import SYS_PROCS, signature_of
-from frontend.builtin.registry import SCALARS
+from frontend.builtin.registry import SCALARS, SET_RETURNING
 from frontend.settings.settings import EFFECTIVE, HARMLESS, Definition
 from frontend.sql import functions
 from frontend.sql.system_catalog import registry
@@ -346,9 +346,10 @@ def sys_page() -> str:
     functions.load()
     for proc in SYS_PROCS:
         types = [type_by_oid(oid).name for oid in proc.argument_types]
-        named = ", ".join(f"{name} {kind}" for name, kind in zip(proc.argument_names or (), types, strict=True))
-        about = inspect.getdoc(SCALARS[signature_of(proc)].call)
-        parts.append(f"## {proc.name}({named}) → {type_by_oid(proc.result_type).name}\n\n{about}\n")
+        named = ", ".join(f"{name} {kind}" for name, kind in zip(proc.argument_names or (), types, strict=False))
+        about = inspect.getdoc((SET_RETURNING if proc.returns_set else SCALARS)[signature_of(proc)].call)
+        result = "setof " * proc.returns_set + type_by_oid(proc.result_type).name
+        parts.append(f"## {proc.name}({named}) → {result}\n\n{about}\n")
     return "\n".join(parts)
 
 

@@ -158,6 +158,12 @@ SYS_PROCS = (
     ),
     Proc(15505, "sys.wait_for_job", "f", 0, True, False, "v", 1, 0, 16, (25,), None, None, ("job_id",), "", None),
     Proc(15508, "sys.resume_webhook", "f", 0, True, False, "v", 1, 0, 2278, (25,), None, None, ("name",), "", None),
+    Proc(15560, "sys.dsql_major_version", "f", 0, True, False, "i", 0, 0, 23, (), None, None, None, "", None),
+    Proc(15561, "sys.current_session_id", "f", 0, True, False, "s", 0, 0, 25, (), None, None, None, "", None),
+    Proc(
+        15562, "sys.supported_datatypes", "f", 0, True, True, "s", 0, 0, 2249, (), (25, 16, 16), ("o", "o", "o"),
+        ("name", "supported_in_index", "supported_in_pushdown"), "", None,
+    ),
 )  # fmt: skip
 """Boreal's own functions, in the `sys` schema."""
 

@@ -206,6 +206,7 @@ class JobRow(NamedTuple):
 
     Attributes:
         role, process_id: The role OID and process ID of the session that started the job.
+        index_oid, index_name: The index, or the table if the job validates a constraint.
     """
 
     job_id: str
@@ -222,6 +223,7 @@ class JobRow(NamedTuple):
     rows_done: int
     started_at: int
     updated_at: int
+    is_validation: bool
 
 
 class StatementRow(NamedTuple):
@@ -443,6 +445,12 @@ class SystemInformation(Protocol):
     def started_us(self) -> int:
         """Return this node's start time in microseconds since 2000-01-01 UTC."""
 
+    def session_id(self) -> str:
+        """Return an identifier of the session that no other session of the cluster has had."""
+
+    def system_user(self) -> str | None:
+        """Return "method:identity" for the session's authentication, or None if it was trusted."""
+
     def current_query(self) -> str:
         """Return the query text that the client sent most recently."""
 
@@ -450,7 +458,7 @@ class SystemInformation(Protocol):
         """Return the table's row count at the last ANALYZE, or -1 if it has never been analyzed."""
 
     def jobs(self) -> Iterable[JobRow]:
-        """Return the running and recently finished concurrent index builds of all nodes."""
+        """Return the running and recently finished index builds and constraint validations of all nodes."""
 
     def wait_for_job(self, job_id: str) -> Generator[float, None, None]:
         """Wait for a job to complete, yielding seconds to wait. Raise the job's error if it failed."""

@@ -18,6 +18,11 @@ support jobs), the job stalls, and any node takes it over after `GONE_SECONDS`. 
 the same job row and one of them is aborted. No batch is applied twice, and the aborted node leaves the job to the
 other.
 
+**Constraint validation** (ALTER TABLE ASYNC) is a job too. Writers enforce the constraint already, so it holds for good
+if it holds at one snapshot. The node scans the whole table at that snapshot, and its batches only record progress.
+Reading each batch at a new snapshot would be wrong: an UPDATE of the primary key can move a row behind the scan without
+checking its foreign keys. The scan starts over after a restart, on another node, and after DDL on the tables.
+
 **Pacing.** A batch is limited in rows and bytes, its steps run with background pacing (`journal.pacing`), and its
 COMMIT is small enough not to delay other commits.
 """
@@ -34,7 +39,7 @@ import msgspec
 
 from frontend.errors import SqlError
 from frontend.evaluation.context import plain_context
-from frontend.sql.ddl import table_rewrite
+from frontend.sql.ddl import constraints, table_rewrite
 from frontend.sql.ddl.draft import CatalogDraft, IdentifierAllocator
 from frontend.transaction.locks import SHARE, LockConflict
 from frontend.transaction.locks import UPDATE as EXCLUSIVE
@@ -49,6 +54,7 @@ from storage.mvcc.index_jobs import Job, StoredJob, all_jobs, encode_job, find_j
 if TYPE_CHECKING:
     from frontend.sql.ddl.environment import DdlEnvironment
     from frontend.transaction.locks import LockTable
+    from storage.catalog.catalog import Catalog
     from storage.view import StorageView
 
 ROWS_MAX = 1024
@@ -65,6 +71,9 @@ PENDING_SECONDS_MAX = 600.0
 
 Write transactions that are still open on that node then fail with 40001.
 """
+
+PROGRESS_SECONDS = 0.5
+"""How often a validation records its progress, which keeps other nodes from taking it over."""
 
 QUEUED_SECONDS = 0.05
 """How long a pending job waits for its table lock per attempt. New writers queue behind it during that time."""
@@ -109,10 +118,26 @@ class _Environment(NamedTuple):
     context: Any
 
 
+class _Validation(NamedTuple):
+    """A running scan that validates a constraint.
+
+    Attributes:
+        versions: (OID, version) of the table, and of the referenced table for a foreign key.
+        chunks: Yields the number of chunks of rows checked so far, with an empty batch.
+    """
+
+    versions: tuple[tuple[int, int], ...]
+    reader: Transaction
+    chunks: Iterator[tuple[int, object]]
+
+
 class _Work:
     """The state of a job that this node is running."""
 
-    __slots__ = ("batch_rows_max", "entries", "index", "is_cancelled", "is_parked", "made_for", "steps", "transaction")
+    __slots__ = (
+        "batch_rows_max", "entries", "index", "is_cancelled", "is_parked", "made_for", "steps", "transaction",
+        "validation",
+    )  # fmt: skip
 
     def __init__(self, index: int) -> None:
         self.index = index
@@ -123,10 +148,11 @@ class _Work:
         self.batch_rows_max = ROWS_MAX
         self.made_for: tuple[Table, Index] | None = None  # the table and index versions that `entries` was compiled for
         self.entries: Entries | None = None
+        self.validation: _Validation | None = None
 
 
 class IndexBuilds:
-    """The runner of index build jobs on one node.
+    """The runner of index builds and constraint validations on one node.
 
     Jobs are replicated rows, and every node with tables polls them. A new job is *pending*: the node that submitted it
     waits for its own open writers to end, and then starts it. From then on the leader runs the batches, as does the
@@ -155,8 +181,9 @@ class IndexBuilds:
 
     @property
     def oldest_snapshot(self) -> int | None:
-        """Return the oldest snapshot at which an index build is still reading rows, or None if none is reading."""
+        """Return the oldest snapshot at which a job is still reading rows, or None if none is reading."""
         reading = [work.transaction for work in self._works.values() if not work.is_parked]
+        reading += [work.validation.reader for work in self._works.values() if work.validation is not None]
         return min([transaction.snapshot for transaction in reading if transaction is not None], default=None)
 
     def find(self, index: int) -> StoredJob | None:
@@ -205,7 +232,7 @@ class IndexBuilds:
             return
         transaction = self._transaction()
         transaction.takes_locks = False
-        transaction.put(job_key(job.index), b"", DELETE)
+        transaction.put(job.key, b"", DELETE)
         self._seen.pop(job.index, None)
         # a conflict means that there is a newer job
         self._node.propose(transaction, self._provenance(job), b"", lambda _: None)
@@ -256,7 +283,7 @@ class IndexBuilds:
                 if job.is_pending:
                     transaction.put(job_key(work.index, is_pending=True), b"", DELETE)
                 stored = encode_job(msgspec.structs.replace(job, is_pending=False))
-                transaction.put(job_key(work.index), stored, INSERT if job.is_pending else UPDATE)
+                transaction.put(job.key, stored, INSERT if job.is_pending else UPDATE)
             except LockConflict as busy:
                 yield from (self._wait_briefly if job.is_pending else self._wait)(busy, work)
                 continue
@@ -267,7 +294,7 @@ class IndexBuilds:
                 work.batch_rows_max = max(work.batch_rows_max // 4, 1)
                 continue  # keep the locks for the retry
             else:
-                logger.info("the build of index %s is postponed: %s", job.name, verdict.reason or verdict.outcome.name)
+                logger.info("the job for %s is postponed: %s", job.name, verdict.reason or verdict.outcome.name)
             self._release_transaction(work)
             if not verdict.committed:
                 yield UNAVAILABLE_SECONDS
@@ -340,6 +367,8 @@ class IndexBuilds:
         """
         node = self._node
         catalog = node.view.catalogs.of(job.database)
+        if job.constraint:
+            return (yield from self._validate(job, catalog, transaction, work))
         index = catalog.objects.get(job.index) if catalog is not None else None
         if catalog is None or not isinstance(index, Index):
             return _failed(job, SqlError("42704", f'index "{job.name}" was dropped before it was complete'))
@@ -360,13 +389,10 @@ class IndexBuilds:
         if not is_done:
             try:
                 job, is_done = yield from self._backfill(environment, table, index, job, work)
-            except SqlError as error:
-                return _abandon_index(draft, index, _failed(job, error))
             except (LockConflict, NodeFatal):
                 raise
             except Exception as error:  # unforeseen values fail the build, but must not stop the node
-                logger.exception("could not build index %s", job.name)
-                return _abandon_index(draft, index, _failed(job, SqlError("XX000", f"{type(error).__name__}: {error}")))
+                return _abandon_index(draft, index, _failed(job, error))
         if is_done:
             draft.put(msgspec.structs.replace(index, valid=True))
         return msgspec.structs.replace(job, status="completed" if is_done else "processing", node=node.node_id)
@@ -405,12 +431,55 @@ class IndexBuilds:
             yield 0
         return _with_progress(job, last, count), scan.done
 
+    def _validate(
+        self, job: Job, catalog: Catalog | None, transaction: Transaction, work: _Work
+    ) -> Generator[float, None, Job]:
+        """Check rows for `PROGRESS_SECONDS` and return the updated job. The last batch marks the constraint valid."""
+        node = self._node
+        table = catalog.objects.get(job.table) if catalog is not None else None
+        found = [item for item in table.constraints if item.oid == job.constraint] if isinstance(table, Table) else []
+        if catalog is None or not isinstance(table, Table) or not found:
+            return _failed(job, SqlError("42704", f'a constraint of "{job.name}" was dropped before it was validated'))
+        constraint = found[0]
+        completed = msgspec.structs.replace(job, status="completed", rows_done=job.rows_total)
+        if constraint.validated:
+            return completed
+        tables = [table, catalog.table(constraint.foreign_table)] if constraint.kind == "f" else [table]
+        versions = tuple([(item.oid, item.version) for item in tables])
+        if work.validation is None or work.validation.versions != versions:
+            reader = Transaction(node.view.store, transaction.snapshot, node.next_transaction_id)
+            environment = _Environment(reader, CatalogDraft(catalog, reader, node.identifiers), plain_context(catalog))
+            chunks = table_rewrite.validate_constraint(cast("DdlEnvironment", environment), table, constraint)
+            work.validation = _Validation(versions, reader, enumerate(chunks, 1))
+        deadline = self._monotonic() + PROGRESS_SECONDS
+        try:
+            for count, _ in work.validation.chunks:
+                if self._monotonic() > deadline:
+                    rows_done = min(count * table_rewrite.CHUNK_ROWS, job.rows_total)
+                    return msgspec.structs.replace(job, status="processing", rows_done=rows_done, node=node.node_id)
+                yield 0
+        except NodeFatal:
+            raise
+        except Exception as error:  # unforeseen values fail the job, but must not stop the node
+            work.validation = None  # if this batch is retried, the ended scan must not pass for a successful one
+            return _failed(job, error)
+        transaction.depend(versions)
+        draft = CatalogDraft(catalog, transaction, node.identifiers)
+        draft.put(constraints.with_validated(table, constraint))
+        draft.rely_on(tables[-1].oid)
+        # Plans for the table stay correct, so its open writers need not fail. Other DDL conflicts on its record.
+        transaction.catalog_changes = {constraint.oid}
+        return completed
+
 
 def _with_progress(job: Job, last: bytes, count: int) -> Job:
     return msgspec.structs.replace(job, after=last, rows_done=job.rows_done + count)
 
 
-def _failed(job: Job, error: SqlError) -> Job:
+def _failed(job: Job, error: Exception) -> Job:
+    if not isinstance(error, SqlError):
+        logger.error("the job for %s failed", job.name, exc_info=error)
+        error = SqlError("XX000", f"{type(error).__name__}: {error}")
     return msgspec.structs.replace(
         job, status="failed", sqlstate=error.sqlstate, message=error.message, detail=error.detail
     )

@@ -463,6 +463,7 @@ EFFECTIVE: tuple[Definition, ...] = (
         values=ISOLATION_LEVELS,
     ),
     Definition("default_transaction_read_only", "off", _boolean, "New transactions are read-only.", True),
+    Definition("disable_sync_create_index", "off", _boolean, "CREATE INDEX requires ASYNC, as in Aurora DSQL."),
     Definition(
         "extra_float_digits", "1", _integer, "Digits of floating-point text; above 0: the shortest exact form.",
         minimum=-15, maximum=3,

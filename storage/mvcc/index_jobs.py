@@ -1,4 +1,4 @@
-"""Job records: the state of concurrent index builds, stored in the journal.
+"""Job records: the state of concurrent index builds and constraint validations, stored in the journal.
 
 A job is a row under a reserved storage id. Each batch of index entries rewrites that row in the same transaction. A
 build that resumes after a crash or on another node therefore starts where the last batch ended, and if two nodes write
@@ -25,25 +25,29 @@ _PENDING_PREFIX = keys.prefix(JOBS_STORAGE_ID, 1)
 Earlier releases do not read it. They would otherwise build the index of a pending job although writers do not maintain
 it yet.
 """
+_VALIDATION_PREFIX = keys.prefix(JOBS_STORAGE_ID, 2)
+"""Key prefix of constraint validations. Earlier releases do not read it, since they would take them for builds."""
 
 
 class Job(msgspec.Struct, array_like=True, frozen=True, kw_only=True):
-    """A running or recently finished index build.
+    """A running or recently finished index build or constraint validation.
 
     Attributes:
         job_id: The identifier shown to clients: 26 letters and digits.
-        command: The statement that started the build.
+        command: The statement that started the job.
         process_id, role: Process id and role of the session that ran the statement.
-        name: Schema-qualified name of the index at that time.
+        index: OID of the index, which identifies the job. A validation has an OID of its own.
+        name: Schema-qualified name of the index, or of the validated table, at that time.
         storage, index_id: Where the entries are written. If the table has a different storage id by now, that was
             written with all its entries.
         after: Key of the last indexed row, or b"" for none.
         rows_done, rows_total: Rows indexed so far, and rows in the table as known when the job started.
         node: The node that wrote the last batch, or 0 if no batch has been written.
         started_us: Start time in µs since 2000-01-01.
-        sqlstate, message, detail: The error, if the build failed.
+        sqlstate, message, detail: The error, if the job failed.
         is_pending: Writers do not maintain the index yet. `node` waits for its open transactions to end before they are
             required to.
+        constraint: OID of the constraint to validate, or 0 for an index build.
     """
 
     job_id: str
@@ -66,6 +70,12 @@ class Job(msgspec.Struct, array_like=True, frozen=True, kw_only=True):
     message: str = ""
     detail: str | None = None
     is_pending: bool = False
+    constraint: int = 0
+
+    @property
+    def key(self) -> bytes:
+        """Return the storage key of the job, once it is no longer pending."""
+        return (_VALIDATION_PREFIX if self.constraint else _PREFIX) + self.index.to_bytes(4, "big")
 
     @property
     def is_over(self) -> bool:
@@ -90,16 +100,17 @@ def job_key(index: int, *, is_pending: bool = False) -> bytes:
 
 
 def find_job(store: VersionedStore, snapshot: int, index: int) -> StoredJob | None:
-    """Return the latest job of the index with OID `index`, or None."""
-    version = store.get_version(job_key(index), snapshot) or store.get_version(
-        job_key(index, is_pending=True), snapshot
-    )
-    return StoredJob(_decode(version[1]), version[0]) if version is not None and version[1] else None
+    """Return the latest job whose `Job.index` is `index`, or None."""
+    for prefix in (_PREFIX, _PENDING_PREFIX, _VALIDATION_PREFIX):
+        version = store.get_version(prefix + index.to_bytes(4, "big"), snapshot)
+        if version is not None:
+            return StoredJob(_decode(version[1]), version[0]) if version[1] else None
+    return None
 
 
 def all_jobs(store: VersionedStore, snapshot: int) -> Iterator[StoredJob]:
     """Yield all running and recently finished jobs."""
-    scan = store.scan(_PREFIX, keys.successor(_PENDING_PREFIX), snapshot)
+    scan = store.scan(_PREFIX, keys.successor(_VALIDATION_PREFIX), snapshot)
     while not scan.done:
         for key, _ in scan.fetch(100):
             found = find_job(store, snapshot, int.from_bytes(key[keys.PREFIX_LENGTH :], "big"))

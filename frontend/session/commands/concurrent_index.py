@@ -19,6 +19,7 @@ from frontend.sql.ddl.index_jobs import defer
 from frontend.sql.executor.state import Sleep
 from frontend.sql.executor.values import run_blocking
 from frontend.sql.parser import ast
+from frontend.sql.system_catalog.sessions import sees_session_of
 from frontend.transaction.locks import UPDATE, LockConflict
 from storage.catalog.objects import Index, Table
 
@@ -35,6 +36,10 @@ POLL_SECONDS_MIN = 0.002
 POLL_SECONDS_MAX = 0.1
 
 Concurrent = ast.CreateIndex | ast.Reindex
+
+
+class JobFailed(SqlError):
+    """The error of a job that failed or was canceled, as opposed to an error of the statement that waits for it."""
 
 
 def run(client: Client, node: Concurrent, arguments: Arguments) -> Generator[Signal, None, str]:
@@ -153,7 +158,8 @@ def wait_for(client: Client, find: Callable[[], Job | None]) -> Generator[float,
     """Wait until the job that `find` returns has ended, yielding the seconds to sleep between polls.
 
     Raises:
-        SqlError: The job's error if it failed; 57014 if it was canceled; 42704 if the job does not exist.
+        JobFailed: The job's error if it failed; 57014 if it was canceled.
+        SqlError: 42704 if the job does not exist.
     """
     builds, pause = client.gateway.index_builds, POLL_SECONDS_MIN
     job = find()
@@ -171,12 +177,16 @@ def wait_for(client: Client, find: Callable[[], Job | None]) -> Generator[float,
 
 
 def _raise_failure(client: Client, job: Job) -> None:
+    is_visible = job.role == client.context.session_role_oid or sees_session_of(client.context, job.role)
+    if job.status != "completed" and not is_visible:
+        # The reason can contain values of rows, and every role sees job ids in sys.jobs.
+        raise JobFailed("42501", f"job {job.job_id} did not complete, and its details are hidden from this role")
     if job.status == "cancelled":
-        raise SqlError("57014", f"the job for the index {job.name} was cancelled")
+        raise JobFailed("57014", f"the job for the index {job.name} was cancelled")
     if job.status == "failed":
         objects = client.block.newest.catalog.objects
         table, index = objects.get(job.table), objects.get(job.index)
-        error = SqlError(job.sqlstate, job.message, detail=job.detail)
+        error = JobFailed(job.sqlstate, job.message, detail=job.detail)
         if error.sqlstate == "23505" and isinstance(table, Table) and isinstance(index, Index):
             error.schema, error.table, error.constraint = objects[table.schema].name, table.name, index.name
         raise error

@@ -22,7 +22,8 @@ from frontend.session.commands.ddl import DDL_STATEMENTS, SessionEnvironment, ex
 from frontend.session.commands.explain import explain_columns, explain_statement
 from frontend.session.state import as_of, identity
 from frontend.session.state.clock import postgres_now
-from frontend.session.state.prepared import PreparedStatement
+from frontend.session.state.prepared import PreparedStatement, query_of_call
+from frontend.session.state.transaction_block import NESTING_MAX
 from frontend.settings.privileges import may_examine, require_examinable
 from frontend.sql.ddl.setting_values import written_value
 from frontend.sql.executor.state import ExecutionState
@@ -63,7 +64,10 @@ def text_column(name: str) -> Column:
 
 
 _JOB_COLUMNS = (text_column("job_id"),)
-"""Result columns of CREATE INDEX ASYNC."""
+"""Result columns of CREATE INDEX ASYNC and ALTER TABLE ASYNC."""
+
+_CALL_COLUMNS = (Column(id=0, name="succeeded", type=oids.BOOL),)
+"""Result columns of CALL sys.wait_for_job."""
 
 
 def run(client: Client, node: ast.Statement, text: str, arguments: Arguments = NO_ARGUMENTS) -> Steps:
@@ -124,12 +128,14 @@ def columns_of(client: Client, node: ast.Statement | None) -> Sequence[Column]:
         return explain_columns(node)
     if isinstance(node, ast.Execute):
         prepared = client.statements.by_name.get(node.name)
-        if prepared is None:
+        if prepared is None or _is_too_deep(client, node):
             return ()  # the error is raised at execution
         planned = client.statements.plan(prepared)
         return planned.columns if planned is not None else columns_of(client, prepared.node)
-    if isinstance(node, ast.CreateIndex) and node.asynchronous:
+    if isinstance(node, ast.CreateIndex | ast.AlterTable) and node.asynchronous:
         return _JOB_COLUMNS
+    if isinstance(node, ast.Call) and query_of_call(node) is not None:
+        return _CALL_COLUMNS
     if isinstance(node, ast.Fetch) and not node.move:
         portal = client.portals.by_name.get(node.cursor)
         return portal.columns if portal is not None else ()
@@ -256,7 +262,18 @@ def _prepare(client: Client, node: ast.Prepare, arguments: Arguments) -> Command
     return CommandResult("PREPARE")
 
 
+def _is_too_deep(client: Client, node: ast.Statement | None) -> bool:
+    """Check whether EXECUTE leads to too many others. A Parse message can prepare one that executes itself."""
+    for _ in range(NESTING_MAX):
+        if not isinstance(node, ast.Execute) or node.name not in client.statements.by_name:
+            return False
+        node = client.statements.by_name[node.name].node
+    return True
+
+
 def _execute(client: Client, node: ast.Execute, arguments: Arguments) -> Steps:
+    if _is_too_deep(client, node):
+        raise SqlError("54001", "stack depth limit exceeded", hint="Check whether the statement executes itself.")
     prepared = client.statements.find(node.name)
     result: CommandResult
     if prepared.node is None or isinstance(prepared.node, (*PLANNABLE, ast.AsOfQuery)):
@@ -391,7 +408,7 @@ def _run_ddl(client: Client, node: ast.Statement, arguments: Arguments) -> Steps
         transaction.write_only = WriteOnlyBuffer()
     environment = SessionEnvironment(client, arguments)
     tag = yield from execute_ddl(client, node, environment)
-    if isinstance(node, ast.CreateIndex) and node.asynchronous:
+    if isinstance(node, ast.CreateIndex | ast.AlterTable) and node.asynchronous:
         return CommandResult(tag, _JOB_COLUMNS, [(job.job_id,) for job in environment.submitted])
     return CommandResult(tag)
 
@@ -436,14 +453,25 @@ def _refuse(feature: str) -> Callable[[Client, Any, Arguments], Steps]:
 
 
 def _call(client: Client, node: ast.Call, arguments: Arguments) -> Steps:
-    """Run CALL sys.wait_for_job(…), which is a procedure in Aurora DSQL. Any other CALL raises 0A000."""
-    if node.call.names != ["sys", "wait_for_job"]:
+    """Run CALL sys.wait_for_job(…), which is a procedure in Aurora DSQL. Any other CALL raises 0A000.
+
+    As there, the result of a failed job is false and not an error.
+    """
+    query = query_of_call(node)
+    if query is None:
         raise unsupported("CALL")
-    query = ast.Select(targets=[ast.Target(expression=node.call)])
-    yield from client.runner.execute(
-        lambda: _run_prepared(client, client.gateway.plan_inner(client.context, query, arguments), arguments.values)
-    )
-    return CommandResult("CALL")
+
+    def wait() -> Steps:
+        planned = client.gateway.plan_inner(client.context, query, arguments)
+        try:
+            rows = (yield from _run_prepared(client, planned, arguments.values)).rows
+        except concurrent_index.JobFailed as error:
+            client.context.notice(error.sqlstate, f"the job failed: {error.message}", detail=error.detail)
+            rows = [(False,)]
+        return CommandResult("CALL", _CALL_COLUMNS, rows)
+
+    result: CommandResult = yield from client.runner.execute(wait)
+    return result
 
 
 def _do(client: Client, node: ast.Do, arguments: Arguments) -> Steps:

@@ -197,6 +197,7 @@ class Session(Client):
             replies.reply = reply
             if not block.commit(self.connection.suspend, self._decided):
                 return b""
+            replies.prefix = b""
         else:
             block.counts.committed += 1  # the statement was read-only, so there is no transaction to end
             if self.limits.idle_ms:
@@ -227,11 +228,16 @@ class Session(Client):
                 raise
             yield from self._retry_statement(repeat)
         else:
-            self.connection.send(reply)
+            self._send_whole(reply)
+
+    def _send_whole(self, reply: bytes) -> None:
+        """Send a reply that includes `Replies.prefix`. Until now, a failed commit had to be preceded by the prefix."""
+        self.replies.prefix = b""
+        self.connection.send(reply)
 
     def _retry_statement(self, repeat: InlineStatement | Repeat) -> Generator[Signal, None, None]:
         run = self._as_task(repeat) if isinstance(repeat, tuple) else repeat
-        self.connection.send((yield from self.runner.until_committed(run, is_retry=True)))
+        self._send_whole((yield from self.runner.until_committed(run, is_retry=True)))
 
     def _continue_as_task(self, statement: InlineStatement, end: BaseException, *, commits: bool) -> None:
         """Start a task for an inline statement that must wait or has been offloaded. Re-raise any other `end`.
@@ -275,7 +281,8 @@ class Session(Client):
             nonlocal after
             first, after = after, None
             reply: bytes = yield from runner.execute(attempt, "anywhere", after=first)
-            self.replies.prefix = b""  # the reply includes it
+            if not reply.startswith(before):
+                self.replies.prefix = b""  # a forked worker has sent it with the rows
             return reply
 
         return run
@@ -294,10 +301,10 @@ class Session(Client):
     def _run_and_reply(self, run: Repeat, commits: bool) -> Generator[Signal, None, None]:
         """Run a statement in a task, and send its reply once any commit that it implies has succeeded."""
         if self.block.in_block:
-            self.connection.send((yield from run()))
+            self._send_whole((yield from run()))
             self.limits.idle()
         elif commits:
-            self.connection.send((yield from self.runner.until_committed(run)))
+            self._send_whole((yield from self.runner.until_committed(run)))
         else:
             self.replies.held_reply = yield from run()
             if self.replies.repeat is not None:
@@ -725,7 +732,7 @@ class Session(Client):
             replies.prefix = b""
             return None
         except BaseException as end:
-            prefix = batch.described if described else messages.BIND_COMPLETE
+            prefix = replies.prefix = batch.described if described else messages.BIND_COMPLETE
             self._continue_as_task((batch.planned, batch.formats, False, prefix, batch.prepared), end, commits=True)
             if timer is not None:
                 timer.continue_batch(began)
@@ -738,7 +745,7 @@ class Session(Client):
             if self.limits.idle_ms:
                 self.limits.watch()
         else:
-            prefix = batch.described if described else messages.BIND_COMPLETE
+            prefix = replies.prefix = batch.described if described else messages.BIND_COMPLETE
             reply = self._end_statement(reply, (batch.planned, batch.formats, False, prefix, batch.prepared))
         if timer is not None:
             if reply and len(batch.runs) < LATEST_MAX and (seconds := perf_counter() - began) < timer.seconds_min:

@@ -7,7 +7,7 @@ from collections.abc import Callable, Generator, Iterator
 from functools import partial, wraps
 from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, TypeVar
 
-from frontend.errors import SqlError
+from frontend.errors import SqlError, unsupported
 from frontend.evaluation.system_information import (
     AccessRuleRow,
     ColumnValues,
@@ -34,6 +34,7 @@ from frontend.session.system.hba_views import mapping_rows, rule_rows
 from frontend.session.system.slot_functions import SlotFunctions
 from frontend.settings.privileges import may_examine
 from frontend.settings.settings import definitions, postgresql_setting_row, without_unit
+from frontend.sql.ddl.index_jobs import dsql_identifier
 from frontend.stream.conflicts import conflict_rows
 from frontend.stream.journal_table import JournalScan
 from frontend.transaction.commit_errors import refusal
@@ -397,18 +398,18 @@ class SessionInformation:
         )
 
     def jobs(self) -> Iterator[JobRow]:
-        """Yield the index build jobs of all databases."""
+        """Yield the jobs of all databases."""
         for job, commit_ts in self._client.gateway.index_builds.jobs():
             details = ": ".join(filter(None, (job.message, job.detail)))
             yield JobRow(
                 job.job_id, job.status, details, job.command, job.role, job.process_id, job.database, job.table,
-                job.index, job.name, max(job.rows_total, job.rows_done), job.rows_done, job.started_us,
-                commit_ts + UNIX_EPOCH_MICROSECONDS,
+                job.table if job.constraint else job.index, job.name, max(job.rows_total, job.rows_done),
+                job.rows_done, job.started_us, commit_ts + UNIX_EPOCH_MICROSECONDS, bool(job.constraint),
             )  # fmt: skip
 
     @_in_node
     def wait_for_job(self, job_id: str) -> Generator[float, None, None]:
-        """Wait for an index build job to end, as CREATE INDEX CONCURRENTLY does. Raise its error, if any."""
+        """Wait for a job to end, as CREATE INDEX CONCURRENTLY does. Raise its error, if any."""
         if (worker_side := self._client.replies.worker_side) is not None:
             worker_side.ask("wait", "wait_for_job", job_id)
             return
@@ -548,6 +549,17 @@ class SessionInformation:
     def started_us(self) -> int:
         """Return the node's start time in microseconds since 2000-01-01 UTC."""
         return self._client.gateway.started_us + UNIX_EPOCH_MICROSECONDS
+
+    def session_id(self) -> str:
+        """Return the session's identifier. The process id includes the node id, and may be reused later."""
+        return dsql_identifier(self._client.connection.startup.process_id, self._client.started_us)
+
+    def system_user(self) -> str | None:
+        """Return SYSTEM_USER. Raise 0A000 if the identity is an external name, which the session does not keep."""
+        startup = self._client.connection.startup
+        if startup.authentication in ("peer", "cert"):
+            raise unsupported(f"SYSTEM_USER after {startup.authentication} authentication")
+        return None if startup.authentication == "trust" else f"{startup.authentication}:{startup.user}"
 
     def current_query(self) -> str:
         """Return the SQL text that the client sent last."""

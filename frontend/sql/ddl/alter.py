@@ -14,11 +14,32 @@ import msgspec
 from frontend.access.acl import owned_by
 from frontend.access.privileges import Principal
 from frontend.errors import SqlError, unsupported
-from frontend.sql.ddl import alter_columns, constraints, names, policies, storage_options, table_rewrite
+from frontend.sql.binder.types import Types
+from frontend.sql.ddl import (
+    alter_columns,
+    constraints,
+    expressions,
+    index_jobs,
+    names,
+    policies,
+    storage_options,
+    table_rewrite,
+)
 from frontend.sql.ddl.dependencies import DropTarget, Removal
 from frontend.sql.ddl.environment import as_generator
 from frontend.sql.ddl.options import INDEX_OPTIONS, TABLE_OPTIONS, VIEW_OPTIONS, checked_options
-from storage.catalog.objects import CatalogObject, Index, MaterializedView, Relation, Sequence, Table, View
+from frontend.types import oids
+from storage.catalog.objects import (
+    CatalogObject,
+    Constraint,
+    Index,
+    MaterializedView,
+    Relation,
+    Sequence,
+    Table,
+    View,
+    is_temporary,
+)
 
 if TYPE_CHECKING:
     from frontend.sql.ddl.environment import DdlEnvironment, Steps, Work
@@ -110,7 +131,9 @@ def alter_relation(environment: DdlEnvironment, node: ast.AlterTable) -> Steps:
         _check_applies(found, action)
     of_types = [action for action in node.actions if action.kind == "alter column type"]
     for action in sorted(node.actions, key=lambda action: _PASS.get(action.kind, 6)):
-        if action.kind != "alter column type":
+        if node.asynchronous:
+            yield from _validate_constraint(environment, found.oid, action, asynchronous=True)
+        elif action.kind != "alter column type":
             yield from _run(environment, found.oid, action, node)
         elif action is of_types[0]:
             assert isinstance(found, Table)
@@ -188,7 +211,7 @@ def _drop_constraint(environment: DdlEnvironment, oid: int, action: Action) -> W
         yield from table_rewrite.rewrite_rows(environment, msgspec.structs.replace(table, indexes=()), changed)
 
 
-def _validate_constraint(environment: DdlEnvironment, oid: int, action: Action) -> Work:
+def _validate_constraint(environment: DdlEnvironment, oid: int, action: Action, *, asynchronous: bool = False) -> Work:
     table = environment.draft.catalog.table(oid)
     constraint = names.require_constraint(table, action.name or "")
     if constraint.kind not in "cf":
@@ -196,17 +219,31 @@ def _validate_constraint(environment: DdlEnvironment, oid: int, action: Action) 
             "42809",
             f'constraint "{constraint.name}" of relation "{table.name}" is not a foreign key or check constraint',
         )
-    if constraint.validated:
-        return
-    valid = msgspec.structs.replace(constraint, validated=True)
-    changed = msgspec.structs.replace(
-        table, constraints=tuple(valid if item.oid == valid.oid else item for item in table.constraints)
-    )
-    environment.draft.put(changed)
-    if constraint.kind == "c":
-        yield from table_rewrite.validate_check(environment, changed, valid)
-    else:
-        yield from table_rewrite.validate_foreign_key(environment, changed, valid)
+    is_job = asynchronous and not is_temporary(oid)
+    if not constraint.validated and (not is_job or _needs_session(environment, table, constraint)):
+        changed = constraints.with_validated(table, constraint)
+        environment.draft.put(changed)
+        yield from table_rewrite.validate_constraint(environment, changed, constraint)
+    if is_job:  # If the constraint is valid by now, the job only reports that.
+        index_jobs.submit_validation(environment, table, constraint)
+
+
+def _needs_session(environment: DdlEnvironment, table: Table, constraint: Constraint) -> bool:
+    """Check whether a constraint depends on more than the rows, such as the time zone, which a job does not have.
+
+    Raises:
+        SqlError: 42501 if the role may not execute a function that the constraint calls.
+    """
+    if constraint.expression is not None:
+        expressions.row_function(environment, [constraint.expression], table)  # a job has no role to check
+        return not expressions.is_stored_immutable(environment, constraint.expression, table)
+    catalog = environment.draft.catalog
+    parent, types = catalog.table(constraint.foreign_table), Types(catalog)
+    pairs = [
+        {types.plain(table.columns[mine - 1].type), types.plain(parent.columns[theirs - 1].type)}
+        for mine, theirs in zip(constraint.columns, constraint.foreign_columns, strict=True)
+    ]
+    return any(len(pair) == 2 and not pair.isdisjoint((oids.TIMESTAMPTZ, oids.TIMETZ)) for pair in pairs)
 
 
 @as_generator

@@ -60,6 +60,14 @@ def with_constraint(table: Table, constraint: Constraint) -> Table:
     return msgspec.structs.replace(table, constraints=tuple(ordered))
 
 
+def with_validated(table: Table, constraint: Constraint) -> Table:
+    """Return the table with one of its constraints marked as validated."""
+    valid = msgspec.structs.replace(constraint, validated=True)
+    return msgspec.structs.replace(
+        table, constraints=tuple(valid if item.oid == valid.oid else item for item in table.constraints)
+    )
+
+
 def constraint_is_taken(environment: DdlEnvironment, table: Table, name: str) -> bool:
     """Check whether a constraint in the table's schema has this name.
 

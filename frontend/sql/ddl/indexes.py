@@ -35,6 +35,8 @@ _REFUSED_METHODS = ("gist", "brin", "spgist")
 
 def create_index(environment: DdlEnvironment, node: ast.CreateIndex) -> Steps:
     """Execute CREATE [UNIQUE] INDEX."""
+    if not node.asynchronous and environment.context.get_setting("disable_sync_create_index") == "on":
+        raise SqlError("0A000", "unsupported mode. please use CREATE INDEX ASYNC.")  # Aurora DSQL's text
     found = names.require_relation(environment, node.relation)
     names.require_owner(environment, found)
     if not isinstance(found, Table):

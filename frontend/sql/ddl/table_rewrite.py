@@ -378,6 +378,11 @@ def validate_not_null(environment: DdlEnvironment, table: Table, *columns: Colum
         yield _YIELD
 
 
+def validate_constraint(environment: DdlEnvironment, table: Table, constraint: Constraint) -> Work:
+    """Raise 23514 or 23503 if a row violates the CHECK or foreign key constraint. Yield after each chunk of rows."""
+    return (validate_check if constraint.kind == "c" else validate_foreign_key)(environment, table, constraint)
+
+
 def validate_check(environment: DdlEnvironment, table: Table, constraint: Constraint) -> Work:
     """Raise 23514 if a row violates the CHECK constraint."""
     assert constraint.expression is not None

@@ -75,6 +75,11 @@ def session_user(context: Context) -> str:
     return context.session_user
 
 
+@scalar("system_user()", context=True)
+def system_user(context: Context) -> str | None:
+    return context.system.system_user()
+
+
 @scalar("pg_backend_pid()", context=True)
 def pg_backend_pid(context: Context) -> int:
     return context.backend_pid

@@ -362,6 +362,12 @@ class TokenStream:
             return word
         return self.non_reserved_word()
 
+    def at_async(self) -> bool:
+        """Check whether the current token is Aurora DSQL's ASYNC, which is not a keyword. In quotes, it is a name."""
+        return (
+            self.type == "IDENT" and self.values[self.index] == "async" and self.text[self.starts[self.index]] in "aA"
+        )
+
     def if_exists(self) -> bool:
         if self.type == "if" and self.ahead() == "exists":
             self.advance()

@@ -320,8 +320,10 @@ def index_definition(context: Context, index: Index, *, qualified: bool = True) 
         elif part.nulls_first:
             text += " NULLS FIRST"
         keys.append(text)
+    # Without quotes, the statement would be read as CREATE INDEX ASYNC.
+    index_name = '"async"' if index.name == "async" else quote_identifier(index.name)
     text = (
-        f"CREATE {'UNIQUE ' if index.unique else ''}INDEX {quote_identifier(index.name)} ON {name} USING "
+        f"CREATE {'UNIQUE ' if index.unique else ''}INDEX {index_name} ON {name} USING "
         f"{index.method} ({', '.join(keys)})"
     )
     if index.include:

@@ -27,17 +27,19 @@ def _settings(context: Context) -> Iterator[Row]:
 
 @rows_of("sys", "jobs", from_catalog=False)
 def _jobs(context: Context) -> Iterator[Row]:
-    """Index builds started by CREATE INDEX CONCURRENTLY and ASYNC, with their outcomes in the last half hour.
+    """Jobs of CREATE INDEX CONCURRENTLY, CREATE INDEX ASYNC and ALTER TABLE ASYNC, until half an hour after they end.
 
-    Jobs of other roles are shown without details.
+    `status` is `submitted`, `processing`, `completed`, `failed` or `cancelled`. `job_type` is `INDEX_BUILD` or
+    `VALIDATE_CONSTRAINT`, and the object is the index or the table. Jobs of other roles are shown without details.
     """
     for job in context.system.jobs():
         if job.database != context.catalog.database_oid:
             continue
-        about: Row = (None, "INDEX_BUILD", None, None, None)
+        kind = "VALIDATE_CONSTRAINT" if job.is_validation else "INDEX_BUILD"
+        about: Row = (None, kind, None, None, None)
         if sees_session_of(context, job.role):
             details = job.details or f"{job.rows_done} of {job.rows_total} rows"
-            about = (details, "INDEX_BUILD", CLASS_OID, job.index_oid, job.index_name)
+            about = (details, kind, CLASS_OID, job.index_oid, job.index_name)
         yield (job.job_id, job.status, *about, job.started_at, job.updated_at)
 
 

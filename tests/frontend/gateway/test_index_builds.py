@@ -157,7 +157,7 @@ def test_cancel_leaves_an_invalid_index(node: Server) -> None:
             building.result()
         job = value(other, "select job_id from sys.jobs where object_name = 'public.big_cancelled'")
         with pytest.raises(errors.QueryCanceled):
-            other.execute(f"call sys.wait_for_job('{job}')")
+            other.execute(f"select sys.wait_for_job('{job}')")
         kept = other.execute("select indisvalid, indisready from pg_index where indexrelid = 'big_cancelled'::regclass")
         assert kept.fetchall() == [(False, False)]
 
@@ -196,7 +196,7 @@ def test_concurrent_ddl_during_a_build(node: Server, name: str, change: str, row
         job = value(connection, f"create index async {name}_a on {name} (a)")
         other.execute(change.format(name))  # type: ignore[arg-type]
         try:
-            connection.execute(f"call sys.wait_for_job('{job}')")
+            connection.execute(f"select sys.wait_for_job('{job}')")
         except errors.UndefinedObject:
             assert rows is None
             assert value(connection, f"select status from sys.jobs where job_id = '{job}'") == "failed"
@@ -225,9 +225,9 @@ def test_async_build_returns_while_a_writer_is_open(node: Server, meanwhile: str
         failure = {"duplicate": errors.UniqueViolation, "drop": errors.UndefinedObject}.get(meanwhile.split()[0])
         if failure is not None:
             with pytest.raises(failure):
-                connection.execute(f"call sys.wait_for_job('{job}')")
+                connection.execute(f"select sys.wait_for_job('{job}')")
             return
-        connection.execute(f"call sys.wait_for_job('{job}')")
+        assert value(connection, f"call sys.wait_for_job('{job}')") is True
         assert is_valid(connection, f"{name}_a") is True
         assert value(connection, f"select count(*) from sys.jobs where job_id = '{job}'") == 1
         for taken in (2, 3, 11):
@@ -244,7 +244,7 @@ def test_a_writer_that_is_not_waited_for_cannot_commit_without_its_entries(node:
         job = value(connection, "create index async fenced_a on fenced (a)")
         unseen.execute("begin isolation level repeatable read; insert into fenced values (2)")
         writer.execute("commit")
-        connection.execute(f"call sys.wait_for_job('{job}')")
+        assert value(connection, f"call sys.wait_for_job('{job}')") is True
         with pytest.raises(errors.SerializationFailure):
             unseen.execute("commit")
 
@@ -254,7 +254,7 @@ def test_job_details_are_hidden_from_other_roles(node: Server) -> None:
     with node.connect() as connection:
         connection.execute("create role outsider login")
         job = value(connection, "create index async t_seen on t (c)")
-        connection.execute(f"call sys.wait_for_job('{job}')")
+        assert value(connection, f"call sys.wait_for_job('{job}')") is True
         with psycopg.connect(node.dsn, user="outsider") as outsider:
             shown = "select status, object_name, details from sys.jobs where job_id = %s"
             assert outsider.execute(shown, (job,)).fetchone() == ("completed", None, None)

@@ -40,11 +40,7 @@ def parse_alter_relation(parser: Parser) -> ast.Statement:
         parser.expect("view")
     elif kind == "foreign table":
         parser.expect("table")
-    asynchronous = False
-    if kind == "table" and parser.type == "IDENT" and parser.values[parser.index] == "async":
-        asynchronous = parser.ahead() in ("IDENT", "if", "only")
-        if asynchronous:
-            parser.advance()
+    asynchronous = kind == "table" and _accept_async(parser)
     if parser.type == "all" and kind in ("table", "index", "materialized view"):
         parser.expect("all", "in")
         raise unsupported("ALTER … ALL IN TABLESPACE", position=position)
@@ -53,6 +49,11 @@ def parse_alter_relation(parser: Parser) -> ast.Statement:
         parser.expect("if", "exists")
     table = parser.table_item_bare() if kind in ("table", "foreign table") else ast.TableItem(parser.relation())
     relation = table.relation
+    if asynchronous:
+        action = _parse_action(parser, kind) if parser.type == "validate" else None
+        if action is None or parser.type == ",":
+            raise unsupported("ALTER TABLE ASYNC with anything but one VALIDATE CONSTRAINT", position=parser.position)
+        return ast.AlterTable(kind, relation, [action], if_exists, table.only, asynchronous, position=position)
     if parser.type == "rename":
         return _parse_rename_in(parser, position, kind, relation, if_exists)
     if parser.type == "set" and parser.ahead() == "schema":
@@ -68,7 +69,19 @@ def parse_alter_relation(parser: Parser) -> ast.Statement:
     actions = [_parse_action(parser, kind)]
     while parser.accept(","):
         actions.append(_parse_action(parser, kind))
-    return ast.AlterTable(kind, relation, actions, if_exists, table.only, asynchronous, position=position)
+    return ast.AlterTable(kind, relation, actions, if_exists, table.only, position=position)
+
+
+def _accept_async(parser: Parser) -> bool:
+    """Consume Aurora DSQL's ASYNC if a table name follows it. Otherwise "async" is the name of the table."""
+    is_async = parser.at_async() and (
+        parser.ahead() in ("IDENT", "if", "only")
+        or parser.ahead(2) == "."
+        or (parser.ahead(2), parser.ahead(3)) == ("validate", "constraint")  # the name is an unreserved keyword
+    )
+    if is_async:
+        parser.advance()
+    return is_async
 
 
 def _parse_rename_in(

@@ -588,7 +588,9 @@ def parse_create_index(parser: Parser) -> ast.CreateIndex:
     unique = parser.accept("unique")
     parser.expect("index")
     concurrently = parser.accept("concurrently")
-    asynchronous = _is_async(parser)
+    asynchronous = not concurrently and parser.at_async()
+    if asynchronous:
+        parser.advance()
     if_not_exists = parser.if_not_exists()
     name = None
     if if_not_exists or parser.type != "on":
@@ -618,21 +620,3 @@ def parse_create_index(parser: Parser) -> ast.CreateIndex:
     if parser.accept("where"):
         result.where = parser.expression()
     return result
-
-
-def _is_async(parser: Parser) -> bool:
-    """Consume Aurora DSQL's optional ASYNC and return whether it was present.
-
-    ASYNC is not a keyword, so `CREATE INDEX async ON t` creates an index named "async".
-    """
-    if parser.type == "IDENT" and parser.values[parser.index] == "async" and parser.ahead() != "on":
-        parser.advance()
-        return True
-    if (
-        parser.type == "IDENT"
-        and parser.values[parser.index] == "async"
-        and parser.ahead() == "on"
-        and parser.ahead(2) not in COLUMN_NAMES | {"only"}
-    ):
-        raise parser.error(parser.index + 2)
-    return False
