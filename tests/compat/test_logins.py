@@ -71,6 +71,7 @@ def test_password_expires_at_valid_until(tmp_path_factory: pytest.TempPathFactor
         assert attempt(stack, node.dsn, "now_bad", password="pass") == refused.format("now_bad")
         assert attempt(stack, node.dsn, "now_none", password="") != "in"
         with psycopg.connect(node.dsn, user="now_good", password="pass", autocommit=True) as own:
+            assert own.execute("SELECT SYSTEM_USER").fetchall() == [("scram-sha-256:now_good",)]
             own.execute("ALTER ROLE CURRENT_USER PASSWORD 'newer'")
         assert attempt(stack, node.dsn, "now_good", password="newer") == "in"
         assert attempt(stack, node.dsn, "now_good", password="pass") == refused.format("now_good")

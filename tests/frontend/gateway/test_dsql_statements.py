@@ -180,15 +180,13 @@ def test_validation_survives_a_kill(node: Server, connection: Connection) -> Non
         assert is_validated(again) is True
 
 
-def test_validation_starts_over_after_a_rewrite(connection: Connection) -> None:
+def test_validation_starts_over_after_ddl(connection: Connection) -> None:
+    """The scan's snapshot still has the violating row, which it would reach last."""
+    connection.execute(f"insert into t values ({SLOW_ROWS + 1}, -1)")
     job = start_slow_validation(connection)
-    try:
-        connection.execute("alter table t alter a type bigint using case id when 1 then -1 else a end")
-    except errors.CheckViolation:
-        assert is_validated(connection) is True
-    else:
-        assert succeeds(connection, job) is False
-        assert is_validated(connection) is False
+    connection.execute("truncate t")
+    ended_first = value(connection, f"select status from sys.jobs where job_id = '{job}'") == "failed"
+    assert succeeds(connection, job) is not ended_first
 
 
 def test_validation_in_a_transaction(connection: Connection) -> None:
