@@ -129,6 +129,7 @@ _FUNCTIONS = (
     "pg_replication_slot_",
 )  # fmt: skip
 _TEXT_SEARCH = ("to_tsvector", "to_tsquery", "plainto_tsquery", "phraseto_tsquery", "websearch_to_tsquery")
+_IDENTITY_TYPE = "datatype {} not supported, identity column type must be bigint"
 _CACHE_MIN = 65536
 _DEFINE_CACHE = (
     " is not supported without an explicit cache size. please define CACHE greater than or equal to 65536 or equal to 1"
@@ -357,8 +358,7 @@ SYNTAX_RULES = (
          lambda node: node.descending or node.ascending),
     Rule("Operator classes", "opclass not supported for index keys", ast.IndexElement, lambda node: node.opclass),
     # Sequences
-    Rule("Identity columns of any type but `bigint`", "datatype {} not supported, identity column type must be bigint",
-         ast.ColumnDefinition, _identity_type),
+    Rule("Identity columns of any type but `bigint`", _IDENTITY_TYPE, ast.ColumnDefinition, _identity_type),
     Rule("Identity columns without `CACHE`", "identity column" + _DEFINE_CACHE, ast.Constraint,
          lambda node: node.kind == "identity" and _lacks_cache(node.sequence)),
     Rule("Sequences without `CACHE`", "CREATE SEQUENCE" + _DEFINE_CACHE, ast.CreateSequence,
@@ -406,6 +406,12 @@ def _new_column_type(change: Change) -> str | None:
     return next(filter(None, refused), None)
 
 
+def _new_identity_type(change: Change) -> str | None:
+    known = {column.sequence for column in getattr(change.before, "columns", ())}
+    new = [column for column in change.after.columns if column.identity and column.sequence not in known]
+    return next(filter(None, (_type_outside(("int8",), change.catalog, column.type) for column in new)), None)
+
+
 def _new_key(change: Change) -> Iterator[tuple[int, int]]:
     """Yield the (type OID, typmod) of each key part of a new index."""
     columns, types = change.catalog.table(change.after.table).columns, Types(change.catalog)
@@ -429,6 +435,7 @@ def _drops_primary_key(change: Change) -> bool:
 SCHEMA_RULES = (
     Rule("Columns of an enum, composite, range or extension type, or of a domain over a refused type",
          "datatype {} not supported", Table, _new_column_type),
+    Rule("Adding an identity to a column of any type but `bigint`", _IDENTITY_TYPE, Table, _new_identity_type),
     Rule("More than 256 columns in a table (DSQL accepts one more than it says)", "tables can have at most 255 columns",
          Table, lambda change: _new_columns(change) and sum(not each.dropped for each in change.after.columns) > 256,
          "54011"),
