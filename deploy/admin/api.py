@@ -17,7 +17,7 @@ import secrets
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import TYPE_CHECKING, Literal
+from typing import TYPE_CHECKING, Annotated, Literal
 
 import msgspec
 
@@ -27,6 +27,7 @@ if TYPE_CHECKING:
     from http.client import HTTPResponse
 
     from deploy.data.checkpoints import Checkpoints
+    from deploy.data.retention import Retention
     from journal.runtime.replica import Replica
 
 FILE = "control.json"
@@ -77,12 +78,20 @@ class LeaderOrder(msgspec.Struct, forbid_unknown_fields=True):
     name: str = ""
 
 
-class CheckpointOrder(msgspec.Struct, forbid_unknown_fields=True):
+class CheckpointOrder(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True):
     """Request for a checkpoint, which is a consistent copy of the storage view's files.
 
     The first line of the response is a `LentCheckpoint` with its directory. The checkpoint is kept until the connection
-    closes.
+    closes. With `oldest`, the node lends its base snapshot instead (`deploy.data.retention.Retention.pause`).
     """
+
+    oldest: bool = False
+
+
+class RetentionOrder(msgspec.Struct, forbid_unknown_fields=True):
+    """Request to change the age at which events are removed from the journal, until the node stops."""
+
+    age_us: Annotated[int, msgspec.Meta(ge=1)]
 
 
 class LentCheckpoint(msgspec.Struct):
@@ -134,11 +143,13 @@ class Control:
         directory: Path,
         cluster: str,
         checkpoints: Checkpoints | None,
+        retention: Retention,
         picture: Callable[[], msgspec.Struct],
     ) -> None:
         self.replica = replica
         self.cluster = cluster
         self.checkpoints = checkpoints
+        self.retention = retention
         self.picture = picture
         self.token = secrets.token_urlsafe(32)
         self.is_closed = False
@@ -162,26 +173,29 @@ class Control:
         self._file.unlink(missing_ok=True)
 
 
-def send_admin_request(directory: Path, order: MemberOrder | LeaderOrder) -> None:
+def send_admin_request(directory: Path, order: MemberOrder | LeaderOrder | RetentionOrder) -> None:
     """Send an admin request to the node running in `directory` and wait for it to complete.
 
     Raises:
         ControlError: The request was rejected, or no node is running.
     """
-    file = read_control_file(directory)
-    with _post(directory, file, "member" if isinstance(order, MemberOrder) else "leader", order, SECONDS_MAX + 5):
+    path = {MemberOrder: "member", LeaderOrder: "leader", RetentionOrder: "retention"}[type(order)]
+    with _post(directory, read_control_file(directory), path, order, SECONDS_MAX + 5):
         pass
 
 
 @contextmanager
-def borrow_checkpoint(directory: Path) -> Iterator[Path]:
+def borrow_checkpoint(directory: Path, *, oldest: bool = False) -> Iterator[Path]:
     """Yield the path of a checkpoint from the node running in `directory`, valid until the context exits.
+
+    With `oldest`, yield the path of the node's base snapshot, which exists once events have been removed from the
+    journal. The node removes no further events until the context exits.
 
     Raises:
         ControlError: The request was rejected, or no node is running.
     """
     file = read_control_file(directory)
-    with _post(directory, file, "checkpoint", CheckpointOrder(), CHECKPOINT_SECONDS_MAX) as response:
+    with _post(directory, file, "checkpoint", CheckpointOrder(oldest), CHECKPOINT_SECONDS_MAX) as response:
         yield Path(msgspec.json.decode(response.readline(), type=LentCheckpoint).path)
 
 

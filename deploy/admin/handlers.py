@@ -25,6 +25,7 @@ from deploy.admin.api import (
     PictureOrder,
     Position,
     PositionOrder,
+    RetentionOrder,
 )
 from deploy.data.checkpoints import CheckpointRefused
 from journal.configuration import Change, Member
@@ -36,7 +37,7 @@ FREE_SECONDS_MAX = 3.0
 ALONE = "this node is not a member of a cluster"
 _LENT_POLL_SECONDS = 0.2
 
-Order = TypeVar("Order", MemberOrder, LeaderOrder, CheckpointOrder, PositionOrder, PictureOrder)
+Order = TypeVar("Order", MemberOrder, LeaderOrder, CheckpointOrder, PositionOrder, PictureOrder, RetentionOrder)
 
 
 class AdminHandlers:
@@ -58,6 +59,7 @@ class AdminHandlers:
             web.post("/control/checkpoint", self._checkpoint),
             web.post("/control/position", self._position),
             web.post("/control/picture", self._picture),
+            web.post("/control/retention", self._retention),
         ]
 
     async def _member(self, request: web.Request) -> web.Response:
@@ -92,12 +94,17 @@ class AdminHandlers:
         await self._decode_request(request, PictureOrder)
         return web.Response(body=msgspec.json.encode(self._control.picture()))
 
+    async def _retention(self, request: web.Request) -> web.Response:
+        self._control.retention.set_age((await self._decode_request(request, RetentionOrder)).age_us)
+        return _answer("")
+
     async def _checkpoint(self, request: web.Request) -> web.StreamResponse:
-        await self._decode_request(request, CheckpointOrder)
+        order = await self._decode_request(request, CheckpointOrder)
         if self._control.checkpoints is None:
             return _answer("a witness has no tables")
+        lend = self._control.retention.pause if order.oldest else self._control.checkpoints.lend
         try:
-            async with self._control.checkpoints.lend() as path:
+            async with lend() as path:
                 response = web.StreamResponse()
                 await response.prepare(request)
                 await response.write(msgspec.json.encode(LentCheckpoint(str(path))) + b"\n")

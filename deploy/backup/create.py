@@ -344,25 +344,29 @@ class BackupWriter:
             BackupError: The target cannot be written.
         """
         with borrow_checkpoint(self._directory) as path:
-            view = StorageView(path, cache_bytes=CACHE_BYTES)
-            try:
-                for _ in contents(view):  # read everything once, so that corruption is not backed up
-                    pass
-                position, commit_ts, _ = view.frontier
-            finally:
-                view.close()
-            folder = base_folder(position, commit_ts, time.time_ns())
-            self._require_timeline()
-            self._agree_on_recipients(())
-            files, suffix = [], self._target.suffix
-            for file in sorted(path.iterdir()):
-                with file.open("rb") as opened:
-                    self._target.put(f"{folder}/{file.name}{suffix}", iter(partial(opened.read, CHUNK_BYTES), b""))
-                    opened.seek(0)
-                    digest = hashlib.file_digest(opened, "sha256").hexdigest()
-                files.append(BaseFile(file.name, file.stat().st_size, digest))
-            manifest = f"{folder}/{MANIFEST}{suffix}"
-            put_json(self._target, manifest, manifest_of(files))
+            return self.put_base(path)
+
+    def put_base(self, path: Path) -> Base:
+        """Copy the closed storage view at `path` to the target as a base snapshot. Raise CorruptData or BackupError."""
+        view = StorageView(path, cache_bytes=CACHE_BYTES)
+        try:
+            for _ in contents(view):  # read everything once, so that corruption is not backed up
+                pass
+            position, commit_ts, _ = view.frontier
+        finally:
+            view.close()
+        folder = base_folder(position, commit_ts, time.time_ns())
+        self._require_timeline()
+        self._agree_on_recipients(())
+        files, suffix = [], self._target.suffix
+        for file in sorted(path.iterdir()):
+            with file.open("rb") as opened:
+                self._target.put(f"{folder}/{file.name}{suffix}", iter(partial(opened.read, CHUNK_BYTES), b""))
+                opened.seek(0)
+                digest = hashlib.file_digest(opened, "sha256").hexdigest()
+            files.append(BaseFile(file.name, file.stat().st_size, digest))
+        manifest = f"{folder}/{MANIFEST}{suffix}"
+        put_json(self._target, manifest, manifest_of(files))
         base = Base(position, commit_ts, folder, manifest, sum([file.byte_count for file in files]))
         self._listing.bases.append(base)
         return base

@@ -6,7 +6,7 @@ from datetime import datetime
 from typing import NamedTuple
 
 from deploy.backup.listing import Base, Listing, Segment, chain_to, exact_time
-from deploy.backup.target import BackupError
+from deploy.backup.target import BackupError, Unreachable
 
 
 class RestorePoint(NamedTuple):
@@ -89,7 +89,7 @@ def plan(listing: Listing, restore_point: RestorePoint, *, is_recent: bool, is_w
     ]
     base = max([base for base in bases if base.position >= chain[0].first - 1], default=None)
     if base is None and chain[0].first > 1:
-        raise BackupError(
+        raise Unreachable(
             f"the backup lacks the events before position {chain[0].first} and has no base snapshot between that "
             "position and the restore point"
         )

@@ -26,7 +26,7 @@ from deploy.backup.listing import Segment, read_listing, short_hash
 from deploy.backup.planning import Plan, RestorePoint, plan
 from deploy.backup.prefetch import prefetch_objects, read_base
 from deploy.backup.segments import read_segment
-from deploy.backup.target import BackupError, Missing
+from deploy.backup.target import BackupError, BeforeFirstEvent, Missing
 from deploy.config import Config
 from deploy.data.view_consumer import BASE_NAME, VIEW_NAME
 from deploy.data_directory import LOCK_NAME, RESTORING_NAME, lock, make_private
@@ -204,7 +204,7 @@ def _read_events(
     assert reader is not None  # a plan always has segments
     log = reader.finish()
     if not log.position:
-        raise BackupError("the restore point is before the start of the backup")
+        raise BeforeFirstEvent("the restore point is before the start of the backup")
     if base is not None and base.position > log.position:
         raise CorruptData(f"{target}/{base.folder} is ahead of the events, which end at position {log.position}")
     return log

@@ -42,6 +42,14 @@ class Removed(BackupError):
     """The journal no longer retains the requested events."""
 
 
+class Unreachable(BackupError):
+    """The events that lead to the restore point are no longer in the backup."""
+
+
+class BeforeFirstEvent(BackupError):
+    """The database had no transaction yet at the restore point."""
+
+
 class OtherHistory(BackupError):
     """The backup target holds events of a different database or timeline than the journal."""
 

@@ -174,6 +174,16 @@ class Retention:
                     continue
             await asyncio.sleep(RETRY_SECONDS)
 
+    def set_age(self, age_us: int) -> None:
+        """Change the age limit of a node that was started with one."""
+        self._limits = self._limits._replace(age_us=age_us)
+
+    @asynccontextmanager
+    async def pause(self) -> AsyncIterator[Path]:
+        """Keep all events and leave the base snapshot closed. Yield its directory, which may not exist."""
+        async with self._base_lock:
+            yield self._path.absolute()
+
     @asynccontextmanager
     async def lend(self) -> AsyncIterator[str]:
         """Lock the base snapshot and yield its directory, for transfer to another member.

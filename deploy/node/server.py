@@ -212,9 +212,8 @@ class Node:
         self._admission = Authenticator(access, roles, tls_required=config.tls_required, cluster=config.cluster)
         self._closing.callback(self._admission.close)
         checkpoints = Checkpoints(self.view, directory) if self.view is not None else None
-        control = Control(
-            self.replica, directory, config.cluster if config.members else "", checkpoints, self._diagnostic_state
-        )
+        cluster = config.cluster if config.members else ""
+        control = Control(self.replica, directory, cluster, checkpoints, self.retention, self._diagnostic_state)
         with _naming("http_port", config.http_port):
             sockets = await lazy_listener.listen(config.http_host, config.http_port)
         self.http_port = sockets[0].getsockname()[1]

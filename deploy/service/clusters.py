@@ -50,6 +50,15 @@ class Failure(msgspec.Struct, frozen=True):
     message: str
 
 
+class CopyOrder(msgspec.Struct, frozen=True):
+    """The input of `deploy.service.copy_process`. `config` has the settings of the new cluster."""
+
+    source_directory: str
+    timestamp_us: int
+    scratch_directory: str
+    config: Config
+
+
 class Receipt(msgspec.Struct, frozen=True):
     """A completed API call: its client token, a hash of its other parameters, and its response."""
 

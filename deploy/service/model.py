@@ -1,0 +1,237 @@
+"""The operations, requests and errors of Aurora DSQL's API, as data.
+
+Source: botocore's model `dsql/2018-05-10`. The protocol is REST with JSON. A POST has its parameters in the path and the
+body, any other request in the path and the query. Each request class has the name of its operation.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Mapping
+from typing import Annotated, Any, Literal, NamedTuple
+
+import msgspec
+from msgspec import Meta
+
+from journal.errors import BorealError
+
+TAGS_MAX = 200
+DEFAULT_KEY = "AWS_OWNED_KMS_KEY"
+_TAG_PATTERN = r"^[a-zA-Z0-9_.:/=+\-@ ]*\Z"
+
+ClusterId = Annotated[str, Meta(pattern=r"^[a-z0-9]{26}\Z")]
+Arn = Annotated[str, Meta(pattern=r"^arn:", max_length=1011)]
+ClientToken = Annotated[str, Meta(pattern=r"^[!-~]+\Z", max_length=128)]
+TagKey = Annotated[str, Meta(pattern=_TAG_PATTERN, min_length=1, max_length=128)]
+Tags = Annotated[dict[TagKey, Annotated[str, Meta(pattern=_TAG_PATTERN, max_length=256)]], Meta(max_length=TAGS_MAX)]
+PolicyDocument = Annotated[str, Meta(min_length=1, max_length=20_480)]
+PolicyVersion = Annotated[str, Meta(max_length=128)]
+RecoveryDays = Annotated[int, Meta(ge=0, le=35)]
+_SECONDS = Meta(ge=0, le=253_402_300_799)
+
+
+class ApiError(BorealError):
+    """An error of the model. `members` are the members of its body besides `message`."""
+
+    STATUSES = {
+        "ValidationException": 400,
+        "ServiceQuotaExceededException": 402,
+        "AccessDeniedException": 403,
+        "ResourceNotFoundException": 404,
+        "ConflictException": 409,
+        "ThrottlingException": 429,
+        "InternalServerException": 500,
+    }
+
+    def __init__(self, name: str, message: str, **members: str) -> None:
+        super().__init__(message)
+        self.name = name
+        self.status = self.STATUSES[name]
+        self.members = members
+
+
+Reason = Literal["unknownOperation", "cannotParse", "fieldValidationFailed", "deletionProtectionEnabled", "other"]
+
+
+def invalid(message: str, reason: Reason = "fieldValidationFailed") -> ApiError:
+    """Return a ValidationException."""
+    return ApiError("ValidationException", message, reason=reason)
+
+
+class Shape(msgspec.Struct, frozen=True, rename="camel", forbid_unknown_fields=True):
+    """A structure of the model. A member that the model gains later is refused, never ignored."""
+
+
+class Timespec(Shape, frozen=True):
+    seconds: Annotated[int, _SECONDS]
+    nanoseconds: Annotated[int, Meta(ge=0, le=999_999_999)] = 0
+
+
+class PointInTimeTarget(Shape, frozen=True):
+    timestamp: Annotated[float, _SECONDS] | None = None
+    timespec: Timespec | None = None
+
+    def __post_init__(self) -> None:
+        if (self.timestamp is None) == (self.timespec is None):
+            raise ValueError("Exactly one of timestamp and timespec is required")
+
+    @property
+    def timestamp_us(self) -> int:
+        """Return the time in microseconds, which is the precision of commit timestamps."""
+        if self.timespec is not None:
+            return self.timespec.seconds * 1_000_000 + self.timespec.nanoseconds // 1000
+        return round((self.timestamp or 0) * 1_000_000)
+
+
+class PointInTimeSource(Shape, frozen=True):
+    source_cluster_identifier: Annotated[str, Meta(min_length=1, max_length=2048)]
+    target: PointInTimeTarget
+
+
+class ClusterSource(Shape, frozen=True):
+    point_in_time: PointInTimeSource
+
+
+class CreateCluster(Shape, frozen=True):
+    deletion_protection_enabled: bool = True
+    tags: Tags = {}
+    policy: PolicyDocument | None = None
+    bypass_policy_lockout_safety_check: bool = False
+    recovery_period_in_days: RecoveryDays | None = None
+    source: ClusterSource | None = None
+    client_token: ClientToken | None = None
+
+
+class ListClusters(Shape, frozen=True):
+    max_results: Annotated[int, Meta(ge=1, le=100)] = 100
+    next_token: ClusterId | None = None
+
+
+class ById(Shape, frozen=True):
+    """A request that names its cluster by ID."""
+
+    identifier: ClusterId
+
+
+class ByArn(Shape, frozen=True):
+    """A request that names its cluster by ARN."""
+
+    resource_arn: Arn
+
+
+class GetCluster(ById, frozen=True):
+    pass
+
+
+class UpdateCluster(ById, frozen=True):
+    deletion_protection_enabled: bool | None = None
+    recovery_period_in_days: RecoveryDays | None = None
+    client_token: ClientToken | None = None
+
+
+class DeleteCluster(ById, frozen=True):
+    client_token: ClientToken | None = None
+
+
+class GetVpcEndpointServiceName(ById, frozen=True):
+    pass
+
+
+class GetClusterPolicy(ById, frozen=True):
+    pass
+
+
+class PutClusterPolicy(ById, frozen=True):
+    policy: PolicyDocument
+    bypass_policy_lockout_safety_check: bool = False
+    expected_policy_version: PolicyVersion | None = None
+    client_token: ClientToken | None = None
+
+
+class DeleteClusterPolicy(ById, frozen=True):
+    expected_policy_version: PolicyVersion | None = None
+    client_token: ClientToken | None = None
+
+
+class ListTagsForResource(ByArn, frozen=True):
+    pass
+
+
+class TagResource(ByArn, frozen=True):
+    tags: Tags
+
+
+class UntagResource(ByArn, frozen=True):
+    tag_keys: Annotated[list[TagKey], Meta(max_length=TAGS_MAX)] = []  # an empty list leaves no trace in a query
+
+
+class Operation(NamedTuple):
+    """The route of an operation, and its request class, which is None if the operation is not supported."""
+
+    method: str
+    path: str
+    request: type[Shape] | None
+
+
+OPERATIONS = {
+    "CreateCluster": Operation("POST", "/cluster", CreateCluster),
+    "ListClusters": Operation("GET", "/cluster", ListClusters),
+    "GetCluster": Operation("GET", "/cluster/{identifier}", GetCluster),
+    "UpdateCluster": Operation("POST", "/cluster/{identifier}", UpdateCluster),
+    "DeleteCluster": Operation("DELETE", "/cluster/{identifier}", DeleteCluster),
+    "GetVpcEndpointServiceName": Operation(
+        "GET", "/clusters/{identifier}/vpc-endpoint-service-name", GetVpcEndpointServiceName
+    ),
+    "GetClusterPolicy": Operation("GET", "/cluster/{identifier}/policy", GetClusterPolicy),
+    "PutClusterPolicy": Operation("POST", "/cluster/{identifier}/policy", PutClusterPolicy),
+    "DeleteClusterPolicy": Operation("DELETE", "/cluster/{identifier}/policy", DeleteClusterPolicy),
+    "ListTagsForResource": Operation("GET", "/tags/{resourceArn}", ListTagsForResource),
+    "TagResource": Operation("POST", "/tags/{resourceArn}", TagResource),
+    "UntagResource": Operation("DELETE", "/tags/{resourceArn}", UntagResource),
+    "CreateStream": Operation("POST", "/stream/{clusterIdentifier}", None),
+    "ListStreams": Operation("GET", "/stream/{clusterIdentifier}", None),
+    "GetStream": Operation("GET", "/stream/{clusterIdentifier}/{streamIdentifier}", None),
+    "DeleteStream": Operation("DELETE", "/stream/{clusterIdentifier}/{streamIdentifier}", None),
+}
+
+
+class Unsupported(NamedTuple):
+    """Why a request member is refused, and the value, if any, that is accepted because it means the default."""
+
+    reason: str
+    default: object = None
+
+
+UNSUPPORTED_MEMBERS = {
+    "multiRegionProperties": Unsupported("each cluster of the service is a single node"),
+    "kmsEncryptionKey": Unsupported("Boreal does not encrypt its files; use an encrypted file system", DEFAULT_KEY),
+    "metricGroups": Unsupported("query pg_stat_statements in the cluster instead", []),
+    "ephemeral": Unsupported("delete the cluster with DeleteCluster"),
+    "earlyAccess": Unsupported("there are no early-access features", []),
+    "versions": Unsupported("all clusters run the version of the service", []),
+    "includeDeleted": Unsupported("a deleted cluster cannot be recovered", "false"),
+}
+
+
+def decode_request(name: str, path: Mapping[str, str], query: Iterable[tuple[str, str]], body: bytes) -> Shape:
+    """Validate the parameters of the operation `name` and return its request. Raise ApiError if they are invalid."""
+    method, _, request = OPERATIONS[name]
+    if request is None:
+        raise invalid(f"{name} is not supported: use a webhook or logical replication instead", "unknownOperation")
+    members: dict[str, Any] = {}
+    for key, text in query:
+        if key == "tagKeys":
+            members.setdefault(key, []).append(text)
+        else:
+            members[re.sub(r"-(.)", lambda found: found[1].upper(), key)] = text
+    try:
+        members |= msgspec.json.decode(body or b"{}", type=dict[str, Any])
+    except (ValueError, RecursionError) as error:
+        raise invalid(f"the body is not a JSON object: {error}", "cannotParse") from error
+    for member, (reason, default) in UNSUPPORTED_MEMBERS.items():
+        if members.pop(member, None) not in (None, default):
+            raise invalid(f"{member} is not supported: {reason}")
+    try:
+        return msgspec.convert(members | dict(path), request, strict=method == "POST")
+    except msgspec.ValidationError as error:
+        raise invalid(f"{name}: {error}") from error
