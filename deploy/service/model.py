@@ -31,12 +31,15 @@ _SECONDS = Meta(ge=0, le=253_402_300_799)
 
 
 class ApiError(BorealError):
-    """An error of the model. `members` are the members of its body besides `message`."""
+    """An error of the model, or one that all AWS APIs have. `members` are the members of its body besides `message`."""
 
     STATUSES = {
         "ValidationException": 400,
         "ServiceQuotaExceededException": 402,
         "AccessDeniedException": 403,
+        "InvalidSignatureException": 403,
+        "MissingAuthenticationTokenException": 403,
+        "UnrecognizedClientException": 403,
         "ResourceNotFoundException": 404,
         "ConflictException": 409,
         "ThrottlingException": 429,

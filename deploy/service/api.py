@@ -1,0 +1,133 @@
+"""Aurora DSQL's API over HTTP.
+
+    request ─▶ signature ─▶ validation (model.py) ─▶ permission and change (operations.py) ─▶ audit log ─▶ response
+
+Every request takes this path, including one for an unknown URL, so an unauthenticated caller learns nothing and every
+refusal is audited.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import time
+import uuid
+from collections.abc import AsyncIterator
+from functools import partial
+from urllib.parse import parse_qsl
+
+import msgspec
+from aiohttp import web
+from aiohttp.http_exceptions import HttpProcessingError
+
+from deploy.service.audit import AuditLog, Entry, Identity
+from deploy.service.clusters import ClusterStore
+from deploy.service.lifecycle import Lifecycle
+from deploy.service.model import OPERATIONS, ApiError, decode_request, invalid
+from deploy.service.operations import Caller, Operations, Response
+from deploy.service.settings import ServiceSettings
+from deploy.service.supervisor import Supervisor
+from frontend.wire.auth.access_keys import AccessKeys
+from frontend.wire.auth.sigv4 import InvalidSignature, verify_request
+
+logger = logging.getLogger(__name__)
+
+BODY_BYTES_MAX = 256 << 10
+BODY_SECONDS_MAX = 30.0
+CALLS_MAX = 256
+"""How many authenticated calls may be in progress. Further ones get a ThrottlingException, which AWS's SDKs retry."""
+TEXT_LENGTH_MAX = 500
+"""Limit on text that repeats a caller's input, in error messages and in the audit log."""
+_UNKNOWN = "UnknownOperation"
+
+
+def application(settings: ServiceSettings, store: ClusterStore, supervisor: Supervisor) -> web.Application:
+    """Return the API. Its startup resumes interrupted copies and deletions; clean it up before the supervisor stops."""
+    lifecycle = Lifecycle(store, supervisor)
+    handler = _Handler(settings, Operations(settings, store, lifecycle))
+
+    async def run_background_work(_: web.Application) -> AsyncIterator[None]:
+        for cluster in store.all():
+            lifecycle.follow(None, cluster)
+        yield
+        await lifecycle.stop()
+
+    made = web.Application(client_max_size=BODY_BYTES_MAX)
+    made.cleanup_ctx.append(run_background_work)
+    for name, (method, path, _) in OPERATIONS.items():
+        made.router.add_route(method, path, partial(handler.handle, name))
+    made.router.add_route("*", "/{path:(?s:.*)}", partial(handler.handle, _UNKNOWN))
+    return made
+
+
+class _Handler:
+    def __init__(self, settings: ServiceSettings, operations: Operations) -> None:
+        self._settings = settings
+        self._operations = operations
+        self._keys = AccessKeys(settings.access_keys_file)
+        self._audit = AuditLog(settings.directory, settings.audit_bytes_max)
+        self._call_count = 0
+
+    async def handle(self, name: str, request: web.Request) -> web.Response:
+        entry = Entry(
+            event_time=time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime()),
+            event_source="dsql.amazonaws.com",
+            event_name=name,
+            aws_region=self._settings.region,
+            request_id=str(uuid.uuid4()),
+            source_address=request.remote or "",
+            user_agent=_bounded(request.headers.get("User-Agent", "")),
+            read_only=request.method == "GET",
+            request_parameters={"path": _bounded(request.path)},
+        )
+        status, headers = 200, {"x-amzn-RequestId": entry.request_id}
+        try:
+            response = await self._call(name, request, entry)
+            entry.response_elements = None if entry.read_only else response
+        except Exception as caught:
+            error = _as_api_error(caught, entry)
+            entry.error_code = headers["x-amzn-ErrorType"] = error.name
+            entry.error_message = _bounded(str(error))
+            status, response = error.status, {"message": entry.error_message, **error.members}
+        await self._audit.write(entry)
+        body = msgspec.json.encode(response)
+        return web.Response(status=status, body=body, headers=headers, content_type="application/json")
+
+    async def _call(self, name: str, request: web.Request, entry: Entry) -> Response:
+        """Carry out a call, and add its caller and its parameters to the audit entry as they become known."""
+        if self._settings.api_uses_tls and not request.secure:
+            raise ApiError("AccessDeniedException", "TLS is required: use an endpoint URL that starts with https://")
+        try:
+            body = await asyncio.wait_for(request.read(), BODY_SECONDS_MAX)
+        except web.HTTPRequestEntityTooLarge:
+            raise invalid(f"the body is larger than {BODY_BYTES_MAX} bytes", "cannotParse") from None
+        except (OSError, HttpProcessingError, web.RequestPayloadError):
+            raise invalid("the body is malformed or did not arrive in time", "cannotParse") from None
+        key = verify_request(request.method, request.raw_path, request.headers, body, self._keys, self._settings.region)
+        entry.user_identity = Identity(key.id, key.principal, key.account)
+        if name == _UNKNOWN:
+            raise invalid(f"{request.method} {request.path} is not an operation of this API", "unknownOperation")
+        # The signature takes a plus sign literally, unlike a form.
+        query = parse_qsl(request.raw_path.partition("?")[2].replace("+", "%2B"), keep_blank_values=True)
+        entry.request_parameters = decoded = decode_request(name, request.match_info, query, body)
+        if self._call_count >= CALLS_MAX:
+            raise ApiError("ThrottlingException", f"{CALLS_MAX} calls are already in progress: try again")
+        self._call_count += 1
+        try:
+            return await self._operations.call(decoded, Caller(key, entry.source_address))
+        finally:
+            self._call_count -= 1
+
+
+def _as_api_error(error: Exception, entry: Entry) -> ApiError:
+    if isinstance(error, ApiError):
+        return error
+    if isinstance(error, InvalidSignature):
+        return ApiError(error.code, str(error))
+    logger.error("%s failed (request %s)", entry.event_name, entry.request_id, exc_info=error)
+    return ApiError("InternalServerException", f"the call failed: see request {entry.request_id} in the service's log")
+
+
+def _bounded(text: str) -> str:
+    """Shorten text, and replace the surrogates that aiohttp makes of invalid UTF-8."""
+    return text[:TEXT_LENGTH_MAX].encode(errors="replace").decode()

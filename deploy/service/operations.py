@@ -1,0 +1,329 @@
+"""What each operation of the API does, and who may call it.
+
+A call on a cluster holds that cluster's lock from the permission check until its change is durable, so concurrent calls
+behave as if they ran one at a time. The functions for single operations do no I/O: they return the new record and the
+response, and `Operations.call` saves the record.
+"""
+
+from __future__ import annotations
+
+import base64
+import hashlib
+import math
+import secrets
+import time
+from collections.abc import Callable
+from datetime import UTC, datetime
+from typing import Any, NamedTuple
+
+import msgspec
+from msgspec.structs import replace
+
+from deploy.service import model
+from deploy.service.clusters import Cluster, ClusterStore, Receipt, Source
+from deploy.service.lifecycle import Lifecycle
+from deploy.service.model import ApiError, invalid
+from deploy.service.settings import ServiceSettings
+from frontend.wire.auth.access_keys import AccessKey
+from frontend.wire.auth.policies import InvalidPolicy, is_allowed, parse_policy
+
+RECEIPTS_MAX = 16
+"""How many of a cluster's latest changes can be retried with their client token."""
+_RECOVERY_ACTION = "UpdateClusterRecoveryConfiguration"
+_CREATION_LOCK = ""
+
+Response = dict[str, Any]
+Result = tuple[Cluster, Response]
+
+
+class Caller(NamedTuple):
+    """The key that signed a call, and the IP address that the call came from."""
+
+    key: AccessKey
+    address: str
+
+    def may(self, action: str, arn: str, policy: str = "") -> bool:
+        """Check whether the caller may perform `dsql:ACTION` on a resource that has this policy document."""
+        return is_allowed(self.key, f"dsql:{action}", arn, self.address, parse_policy(policy) if policy else None)
+
+    def require(self, action: str, arn: str, policy: str = "") -> None:
+        """Raise AccessDeniedException unless the caller may perform the action."""
+        if not self.may(action, arn, policy):
+            raise ApiError(
+                "AccessDeniedException",
+                f"User: {self.key.principal} is not authorized to perform: dsql:{action} on resource: {arn}",
+            )
+
+
+class Operations:
+    """Carries out validated requests."""
+
+    def __init__(self, settings: ServiceSettings, store: ClusterStore, lifecycle: Lifecycle) -> None:
+        self._settings = settings
+        self._store = store
+        self._lifecycle = lifecycle
+        self._on_cluster: dict[type[model.Shape], Callable[[Any, Cluster, Caller], Result]] = {
+            model.GetCluster: lambda _, cluster, __: (cluster, self._describe(cluster)),
+            model.UpdateCluster: self._update,
+            model.DeleteCluster: self._delete,
+            model.GetVpcEndpointServiceName: self._vpc_endpoint,
+            model.GetClusterPolicy: self._get_policy,
+            model.PutClusterPolicy: self._put_policy,
+            model.DeleteClusterPolicy: self._delete_policy,
+            model.ListTagsForResource: lambda _, cluster, __: (cluster, {"tags": cluster.tags}),
+            model.TagResource: self._tag,
+            model.UntagResource: self._untag,
+        }
+
+    async def call(self, request: model.Shape, caller: Caller) -> Response:
+        """Authorize and carry out a request, and return the response once the change is durable.
+
+        Raises:
+            ApiError: The request was refused.
+            OSError: The change could not be saved.
+        """
+        if isinstance(request, model.ListClusters):
+            return self._list(request, caller)
+        if isinstance(request, model.CreateCluster):
+            async with self._store.lock(_CREATION_LOCK):
+                return self._describe(await self._create(request, caller))
+        assert isinstance(request, model.ById | model.ByArn)
+        name = request.identifier if isinstance(request, model.ById) else request.resource_arn
+        async with self._store.lock(name.rpartition("/")[2]):
+            old = self._find(name, type(request).__name__, caller)
+            receipt = _receipt(request, caller)
+            for earlier in old.receipts:
+                if _is_retry(receipt, earlier):
+                    return earlier.response
+            new, response = self._on_cluster[type(request)](request, old, caller)
+            if new is not old:
+                if old.status == "DELETING":
+                    raise _conflict(old, "is being deleted")
+                if receipt is not None:
+                    new = replace(new, receipts=(*old.receipts, replace(receipt, response=response))[-RECEIPTS_MAX:])
+                await self._store.save(new)
+                self._lifecycle.follow(old, new)
+            return response
+
+    def _arn(self, cluster: Cluster) -> str:
+        return self._settings.cluster_arn(cluster.account, cluster.identifier)
+
+    def _find(self, name: str, action: str, caller: Caller) -> Cluster:
+        """Return the cluster with this ID or ARN, if the caller may perform the action on it."""
+        cluster = self._store.get(name.rpartition("/")[2])
+        if cluster is None or name not in (cluster.identifier, self._arn(cluster)):
+            caller.require(action, self._settings.cluster_arn(caller.key.account, name.rpartition("/")[2]))
+            raise _not_found(name, f"cluster {name} does not exist")
+        caller.require(action, self._arn(cluster), cluster.policy)
+        return cluster
+
+    # ── clusters ─────────────────────────────────────────────────────────────────────────────────────────────────────
+
+    async def _create(self, request: model.CreateCluster, caller: Caller) -> Cluster:
+        settings, now = self._settings, time.time()
+        actions = {
+            "CreateCluster": True,
+            "TagResource": bool(request.tags),
+            "PutClusterPolicy": request.policy is not None,
+            _RECOVERY_ACTION: request.recovery_period_in_days is not None,
+        }
+        for action in filter(actions.get, actions):
+            caller.require(action, settings.cluster_arn(caller.key.account, "*"))
+        receipt, clusters = _receipt(request, caller), self._store.all()
+        for earlier in clusters:
+            if _is_retry(receipt, earlier.creation):
+                return earlier
+        if len(clusters) >= settings.clusters_max:
+            message = f"the service has {len(clusters)} clusters: delete one, or raise the setting clusters_max"
+            raise _over_quota("*", "clusters_max", message)
+        cluster = Cluster(
+            identifier=base64.b32encode(secrets.token_bytes(20)).decode().lower()[:26],
+            account=caller.key.account,
+            created_at=round(now, 3),
+            deletion_protection=request.deletion_protection_enabled,
+            tags=_without_reserved_keys(request.tags),
+            # DSQL's default is 0, but the journal keeps one day in any case.
+            recovery_days=0 if settings.profile == "dsql-strict" else 1,
+            recoverable_since=math.floor(now),
+            creation=receipt,
+        )
+        if request.source is not None:
+            cluster = self._with_source(cluster, request.source.point_in_time, caller, now)
+        if request.recovery_period_in_days is not None:
+            cluster = replace(cluster, recovery_days=request.recovery_period_in_days)
+        if request.policy is not None:
+            cluster = self._with_policy(cluster, request.policy, caller, request.bypass_policy_lockout_safety_check)
+        await self._store.save(cluster)
+        self._lifecycle.follow(None, cluster)
+        return cluster
+
+    def _with_source(self, cluster: Cluster, point: model.PointInTimeSource, caller: Caller, now: float) -> Cluster:
+        source = self._find(point.source_cluster_identifier, "CreateClusterFromSource", caller)
+        if source.account != cluster.account:
+            raise invalid("the source cluster must be in the same account as the new cluster")
+        if source.status != "ACTIVE":
+            raise _conflict(source, f"is {source.status} and cannot be a source")
+        if not source.recovery_days:
+            raise invalid(f"cluster {source.identifier} cannot be a source, because its recoveryPeriodInDays is 0")
+        earliest, seconds = source.earliest_recoverable(now), point.target.timestamp_us / 1e6
+        if not earliest <= seconds <= now:
+            raise invalid(
+                f"cluster {source.identifier} can be recovered from {_time(earliest)} to {_time(now)}, but not to "
+                f"{_time(seconds)}"
+            )
+        origin = Source(source.identifier, point.target.timestamp_us)
+        return replace(cluster, status="CREATING", source=origin, recovery_days=source.recovery_days)
+
+    def _list(self, request: model.ListClusters, caller: Caller) -> Response:
+        """List in the order of IDs. The token is the last ID of a page, so changes between pages skip nothing."""
+        account, after = caller.key.account, request.next_token or ""
+        caller.require("ListClusters", self._settings.cluster_arn(account, "*"))
+        found = sorted(each.identifier for each in self._store.all() if each.account == account)
+        found = [identifier for identifier in found if identifier > after]
+        page = found[: request.max_results]
+        clusters = [{"identifier": each, "arn": self._settings.cluster_arn(account, each)} for each in page]
+        return {"clusters": clusters} | ({"nextToken": page[-1]} if len(found) > len(page) else {})
+
+    def _update(self, request: model.UpdateCluster, cluster: Cluster, caller: Caller) -> Result:
+        if request.deletion_protection_enabled is not None:
+            cluster = replace(cluster, deletion_protection=request.deletion_protection_enabled)
+        if request.recovery_period_in_days is not None:
+            caller.require(_RECOVERY_ACTION, self._arn(cluster), cluster.policy)
+            # A longer period does not bring back the events that the shorter one has let go.
+            earliest = cluster.earliest_recoverable(time.time())
+            since = math.ceil(earliest) if cluster.recovery_days else math.floor(earliest)
+            cluster = replace(cluster, recovery_days=request.recovery_period_in_days, recoverable_since=since)
+        return cluster, self._summary(cluster)
+
+    def _delete(self, request: model.DeleteCluster, cluster: Cluster, caller: Caller) -> Result:
+        if cluster.deletion_protection:
+            raise invalid(
+                f"cluster {cluster.identifier} has deletion protection enabled: turn it off first",
+                "deletionProtectionEnabled",
+            )
+        for other in self._store.all():
+            if other.status == "CREATING" and other.source and other.source.identifier == cluster.identifier:
+                raise _conflict(cluster, f"is the source of cluster {other.identifier}, which is still CREATING")
+        if cluster.status != "DELETING":
+            cluster = replace(cluster, status="DELETING", failure=None)
+        return cluster, self._summary(cluster)
+
+    def _vpc_endpoint(self, request: model.ById, cluster: Cluster, caller: Caller) -> Result:
+        """Return a well-formed name that leads nowhere. Terraform's provider fails every read without one."""
+        return cluster, {"serviceName": f"com.amazonaws.{self._settings.region}.dsql-boreal"}
+
+    def _summary(self, cluster: Cluster) -> Response:
+        return {
+            "identifier": cluster.identifier,
+            "arn": self._arn(cluster),
+            "status": cluster.status,
+            "creationTime": cluster.created_at,
+        }
+
+    def _describe(self, cluster: Cluster) -> Response:
+        recovery: Response = {"recoveryPeriodInDays": cluster.recovery_days}
+        if cluster.recovery_days and cluster.status == "ACTIVE":
+            recovery["earliestRecoverableTime"] = cluster.earliest_recoverable(time.time())
+        response = self._summary(cluster) | {
+            "deletionProtectionEnabled": cluster.deletion_protection,
+            "endpoint": self._settings.endpoint(cluster.identifier),
+            "tags": cluster.tags,
+            "recoveryDetails": recovery,
+            # The model has no value for "not encrypted", and Terraform's provider fails without this member.
+            "encryptionDetails": {"encryptionType": model.DEFAULT_KEY, "encryptionStatus": "ENABLED"},
+        }
+        if cluster.source is not None:
+            arn = self._settings.cluster_arn(cluster.account, cluster.source.identifier)
+            response["source"] = {"pointInTime": {"sourceClusterArn": arn}}
+        if cluster.failure is not None:
+            response["statusReason"] = msgspec.to_builtins(cluster.failure)
+        return response
+
+    # ── policies ─────────────────────────────────────────────────────────────────────────────────────────────────────
+
+    def _get_policy(self, request: model.ById, cluster: Cluster, caller: Caller) -> Result:
+        if not cluster.policy:
+            raise _not_found(cluster.identifier, f"cluster {cluster.identifier} has no policy", "policy")
+        return cluster, {"policy": cluster.policy, "policyVersion": str(cluster.policy_version)}
+
+    def _put_policy(self, request: model.PutClusterPolicy, cluster: Cluster, caller: Caller) -> Result:
+        _require_version(cluster, request.expected_policy_version)
+        cluster = self._with_policy(cluster, request.policy, caller, request.bypass_policy_lockout_safety_check)
+        return cluster, {"policyVersion": str(cluster.policy_version)}
+
+    def _delete_policy(self, request: model.DeleteClusterPolicy, cluster: Cluster, caller: Caller) -> Result:
+        _, current = self._get_policy(request, cluster, caller)
+        _require_version(cluster, request.expected_policy_version)
+        return replace(cluster, policy=""), {"policyVersion": current["policyVersion"]}
+
+    def _with_policy(self, cluster: Cluster, policy: str, caller: Caller, may_lock_out: bool) -> Cluster:
+        try:
+            parse_policy(policy)
+        except InvalidPolicy as error:
+            raise invalid(str(error)) from error
+        if not may_lock_out and not caller.may("PutClusterPolicy", self._arn(cluster), policy):
+            raise invalid(
+                f"the policy would prevent {caller.key.principal} from changing it again: allow dsql:PutClusterPolicy, "
+                "or set bypassPolicyLockoutSafetyCheck"
+            )
+        return replace(cluster, policy=policy, policy_version=cluster.policy_version + 1)
+
+    # ── tags ─────────────────────────────────────────────────────────────────────────────────────────────────────────
+
+    def _tag(self, request: model.TagResource, cluster: Cluster, caller: Caller) -> Result:
+        tags = cluster.tags | _without_reserved_keys(request.tags)
+        if len(tags) > model.TAGS_MAX:
+            raise _over_quota(cluster.identifier, "tags_max", f"a cluster can have at most {model.TAGS_MAX} tags")
+        return replace(cluster, tags=tags), {}
+
+    def _untag(self, request: model.UntagResource, cluster: Cluster, caller: Caller) -> Result:
+        return replace(cluster, tags={key: text for key, text in cluster.tags.items() if key not in request.tag_keys}), {}
+
+
+def _receipt(request: model.Shape, caller: Caller) -> Receipt | None:
+    """Return the receipt of a request that has a client token. Each principal has its own tokens."""
+    token = getattr(request, "client_token", None)
+    if token is None:
+        return None
+    content = msgspec.json.encode((type(request).__name__, request), order="sorted")
+    return Receipt(f"{caller.key.principal} {token}", hashlib.sha256(content).hexdigest())
+
+
+def _is_retry(receipt: Receipt | None, earlier: Receipt | None) -> bool:
+    """Check whether two calls are the same. Raise ConflictException if they only share their token."""
+    if receipt is None or earlier is None or receipt.token != earlier.token:
+        return False
+    if receipt.digest != earlier.digest:
+        raise ApiError("ConflictException", "the clientToken has already been used with other parameters")
+    return True
+
+
+def _require_version(cluster: Cluster, expected: str | None) -> None:
+    current = str(cluster.policy_version) if cluster.policy else None
+    if expected not in (None, current):
+        raise _conflict(cluster, f"has policy version {current}, not {expected}" if current else "has no policy")
+
+
+def _without_reserved_keys(tags: dict[str, str]) -> dict[str, str]:
+    for key in tags:
+        if key.lower().startswith("aws:"):
+            raise invalid(f"the tag key {key} is reserved, because it starts with aws:")
+    return tags
+
+
+def _time(seconds: float) -> str:
+    return datetime.fromtimestamp(seconds, UTC).isoformat()
+
+
+def _not_found(name: str, message: str, kind: str = "cluster") -> ApiError:
+    return ApiError("ResourceNotFoundException", message, resourceId=name, resourceType=kind)
+
+
+def _conflict(cluster: Cluster, predicate: str) -> ApiError:
+    message = f"cluster {cluster.identifier} {predicate}"
+    return ApiError("ConflictException", message, resourceId=cluster.identifier, resourceType="cluster")
+
+
+def _over_quota(name: str, quota: str, message: str) -> ApiError:
+    members = {"resourceId": name, "resourceType": "cluster", "serviceCode": "dsql", "quotaCode": quota}
+    return ApiError("ServiceQuotaExceededException", message, **members)
