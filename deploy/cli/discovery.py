@@ -44,6 +44,7 @@ class Target:
 
     Attributes:
         host: A host name or address or, if it starts with a slash, the directory of a Unix socket.
+        hostaddr: The address to connect to in place of `host`, which TLS still names and verifies.
         is_guess: True if the port is only the default, so that a PostgreSQL server may be listening there.
     """
 
@@ -54,6 +55,7 @@ class Target:
     password: str = ""
     sslmode: str = "prefer"
     sslrootcert: str = ""
+    hostaddr: str = ""
     is_guess: bool = False
 
 

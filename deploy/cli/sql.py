@@ -5,12 +5,16 @@ from __future__ import annotations
 import dataclasses
 import itertools
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from pathlib import Path
+from typing import TYPE_CHECKING, NoReturn
 
 import click
 
 from deploy.cli.errors import CommandError
+
+if TYPE_CHECKING:
+    from deploy.cli.discovery import Target
 
 _BACKSLASH_MESSAGE = "psql's backslash commands are not supported"
 _BACKSLASH_HINT = "Use psql for them. To list the tables, run: TABLE pg_tables;"
@@ -58,7 +62,6 @@ def sql(
     Exit status: 0 if all statements succeeded; 1 otherwise.
     """
     from deploy.cli import discovery
-    from deploy.cli.sql_client import PrintingClient, statements
 
     urls = [each for each in arguments if each.startswith(("postgresql://", "postgres://"))]
     texts = [each for each in arguments if each not in urls]
@@ -78,7 +81,13 @@ def sql(
     else:
         target = discovery.local(node) if data is None else discovery.in_directory(data, node)
     target = dataclasses.replace(target, user=user or target.user, database=database or target.database)
-    given = commands or texts
+    run_statements(target, commands or texts, plain)
+
+
+def run_statements(target: Target, given: Sequence[str], plain: bool) -> NoReturn:
+    """Run the given SQL, or else that on standard input, print the results, and exit with status 0 or 1."""
+    from deploy.cli.sql_client import PrintingClient, statements
+
     is_interactive = not given and sys.stdin.isatty()
     has_failed = False
     with PrintingClient(target, is_plain=plain) as client:

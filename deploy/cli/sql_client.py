@@ -93,7 +93,7 @@ class Client(Connection):  # type: ignore[misc]  # pg8000 has no type annotation
 
 def _open_socket(target: Target) -> socket.socket:
     if not target.host.startswith("/"):
-        return socket.create_connection((target.host, target.port), CONNECT_SECONDS_MAX)
+        return socket.create_connection((target.hostaddr or target.host, target.port), CONNECT_SECONDS_MAX)
     with socket.socket(socket.AF_UNIX) as connected:
         connected.settimeout(CONNECT_SECONDS_MAX)
         connected.connect(f"{target.host}/.s.PGSQL.{target.port}")

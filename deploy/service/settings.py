@@ -11,6 +11,22 @@ from msgspec import Meta
 from deploy.config import Duration, Port, Positive, is_loopback
 
 ACCESS_KEYS_NAME = "access-keys.json"
+ADDRESSES_NAME = "addresses.json"
+
+
+class Addresses(msgspec.Struct, frozen=True, kw_only=True):
+    """Where clients reach a service. A running service keeps this in the file `ADDRESSES_NAME`, for `boreal service`.
+
+    Attributes:
+        pg_address: The IP address to connect to, or "" if the endpoints of clusters can be looked up in DNS.
+        ca_file: PEM file with the CA of the server certificate, or "" for the system's CAs.
+    """
+
+    api_url: str
+    region: str
+    pg_address: str
+    pg_port: int
+    ca_file: str
 
 
 class ServiceSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):

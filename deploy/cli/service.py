@@ -1,0 +1,303 @@
+"""The `boreal service` commands: the API of `boreal serve` for users without AWS's tools."""
+
+from __future__ import annotations
+
+import functools
+import json
+import shlex
+import sys
+import time
+from collections.abc import Callable, Iterator
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, TextIO
+
+import click
+
+from deploy.cli.errors import CommandError, describe, hint
+from journal.errors import BorealError
+
+if TYPE_CHECKING:
+    from deploy.service.client import ServiceClient
+
+Response = dict[str, Any]
+POLL_SECONDS = 0.2
+_TIMES = ("creationTime", "earliestRecoverableTime")
+
+
+@click.group()
+def service() -> None:
+    """Manage the clusters of `boreal serve`, and connect to them.
+
+    The commands find the service and an access key in --data DIR. Without it, they use AWS_ENDPOINT_URL_DSQL,
+    AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_REGION if the first of these is set, or else ./boreal-service.
+    """
+
+
+_data = click.option("--data", type=click.Path(path_type=Path), metavar="DIR", help="Directory of a running service.")
+_cluster = click.argument("identifier", metavar="CLUSTER")
+_user = click.option("-U", "--user", default="admin", show_default=True, metavar="ROLE", help="Role to connect as.")
+_database = click.option("-d", "--database", default="postgres", show_default=True, metavar="NAME", help="Database.")
+_protection = click.option(
+    "--deletion-protection/--no-deletion-protection",
+    "protected",
+    default=None,
+    help="Refuse to delete the cluster. This is on for a new cluster.",
+)
+_recovery = click.option(
+    "--recovery-days", type=click.IntRange(0, 35), metavar="N", help="How far back the cluster can be copied."
+)
+_version = click.option("--expected-version", metavar="VERSION", help="Fail unless the policy has this version.")
+_bypass = click.option("--allow-lockout", is_flag=True, help="Accept a policy that keeps you from changing it again.")
+
+
+def _lines(response: Response, prefix: str = "") -> Iterator[str]:
+    """Format a response with one `name: value` line for each member."""
+    for name, value in response.items():
+        if isinstance(value, dict):
+            yield from _lines(value, f"{prefix}{name}.")
+        elif name in _TIMES and not isinstance(value, str):
+            yield f"{prefix}{name}: {datetime.fromtimestamp(value, UTC).isoformat()}"
+        else:
+            yield f"{prefix}{name}: {value if isinstance(value, str) else json.dumps(value)}"
+
+
+def _verb(
+    show: Callable[[Response], Iterator[str] | list[str]] = _lines,
+) -> Callable[[Callable[..., Response]], click.Command]:
+    """Make a command of a function that takes a client and returns a response, which is printed by `show` or as JSON."""
+
+    def decorate(function: Callable[..., Response]) -> click.Command:
+        @service.command(function.__name__.replace("_", "-"))
+        @_data
+        @click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
+        @functools.wraps(function)
+        def command(data: Path | None, as_json: bool, **parameters: object) -> None:
+            from deploy.service.client import ServiceClient
+
+            try:
+                response = function(ServiceClient.find(data), **parameters)
+            except (BorealError, OSError) as error:
+                if not as_json:
+                    raise
+                click.echo(json.dumps({"error": describe(error), "hint": hint(error)}))
+                sys.exit(1)
+            for line in [json.dumps(response)] if as_json else show(response):
+                click.echo(line)
+
+        return command
+
+    return decorate
+
+
+def _tags(pairs: tuple[str, ...]) -> dict[str, str]:
+    if not all("=" in pair for pair in pairs):
+        raise click.UsageError("write each tag as KEY=VALUE")
+    return dict(pair.split("=", 1) for pair in pairs)
+
+
+def _source(identifier: str | None, at: str | None) -> Response | None:
+    if (identifier is None) != (at is None):
+        raise click.UsageError("--from and --at must be given together")
+    if at is None:
+        return None
+    try:
+        given = datetime.now(UTC) if at == "now" else datetime.fromisoformat(at)
+    except ValueError:
+        given = None
+    if given is None or given.tzinfo is None:
+        raise click.UsageError("--at must be `now` or a time with a time zone, such as 2026-01-31T12:00:00Z")
+    return {"pointInTime": {"sourceClusterIdentifier": identifier, "target": {"timestamp": given.timestamp()}}}
+
+
+def _arn(client: ServiceClient, name: str) -> str:
+    return name if name.startswith("arn:") else str(client.call("GetCluster", identifier=name)["arn"])
+
+
+@_verb(lambda cluster: [cluster["identifier"]])
+@click.option("--tag", "tags", multiple=True, metavar="KEY=VALUE", help="Tag of the cluster; may be repeated.")
+@_protection
+@_recovery
+@click.option("--policy", type=click.File(), metavar="FILE", help="JSON file with the cluster's policy.")
+@_bypass
+@click.option("--from", "source", metavar="CLUSTER", help="Make a copy of this cluster.")
+@click.option("--at", metavar="TIME", help="With --from: the time to copy, such as 2026-01-31T12:00:00Z, or `now`.")
+@click.option("--client-token", metavar="TEXT", help="Repeating the command with this text creates no second cluster.")
+def create_cluster(
+    client: ServiceClient,
+    tags: tuple[str, ...],
+    protected: bool | None,
+    recovery_days: int | None,
+    policy: TextIO | None,
+    allow_lockout: bool,
+    source: str | None,
+    at: str | None,
+    client_token: str | None,
+) -> Response:
+    """Create a cluster, wait until it is ACTIVE, and print its ID."""
+    cluster = client.call(
+        "CreateCluster",
+        tags=_tags(tags),
+        deletionProtectionEnabled=protected,
+        recoveryPeriodInDays=recovery_days,
+        policy=policy and policy.read(),
+        bypassPolicyLockoutSafetyCheck=allow_lockout,
+        source=_source(source, at),
+        clientToken=client_token,
+    )
+    while cluster["status"] == "CREATING":
+        time.sleep(POLL_SECONDS)
+        cluster = client.call("GetCluster", identifier=cluster["identifier"])
+    if cluster["status"] != "ACTIVE":
+        reason = cluster.get("statusReason", {}).get("message", "it was deleted")
+        raise CommandError(
+            f"cluster {cluster['identifier']} is {cluster['status']}: {reason}",
+            "Delete it with `boreal service delete-cluster --force`, and try again.",
+        )
+    return cluster
+
+
+@_verb(lambda response: [cluster["identifier"] for cluster in response["clusters"]])
+def list_clusters(client: ServiceClient) -> Response:
+    """Print the IDs of your account's clusters."""
+    page = client.call("ListClusters")
+    clusters = page["clusters"]
+    while "nextToken" in page:
+        page = client.call("ListClusters", nextToken=page["nextToken"])
+        clusters += page["clusters"]
+    return {"clusters": clusters}
+
+
+@_verb()
+@_cluster
+def get_cluster(client: ServiceClient, identifier: str) -> Response:
+    """Show a cluster's status, endpoint, tags and recovery window."""
+    return client.call("GetCluster", identifier=identifier)
+
+
+@_verb()
+@_cluster
+@_protection
+@_recovery
+def update_cluster(client: ServiceClient, identifier: str, protected: bool | None, recovery_days: int | None) -> Response:
+    """Change a cluster's deletion protection or recovery period."""
+    return client.call(
+        "UpdateCluster", identifier=identifier, deletionProtectionEnabled=protected, recoveryPeriodInDays=recovery_days
+    )
+
+
+@_verb()
+@_cluster
+@click.option("--force", is_flag=True, help="Turn deletion protection off first.")
+def delete_cluster(client: ServiceClient, identifier: str, force: bool) -> Response:
+    """Delete a cluster and all its data. This cannot be undone."""
+    if force:
+        client.call("UpdateCluster", identifier=identifier, deletionProtectionEnabled=False)
+    return client.call("DeleteCluster", identifier=identifier)
+
+
+@_verb()
+@_cluster
+@click.argument("tags", nargs=-1, required=True, metavar="KEY=VALUE...")
+def tag_resource(client: ServiceClient, identifier: str, tags: tuple[str, ...]) -> Response:
+    """Add or change tags of a cluster."""
+    return client.call("TagResource", tags=_tags(tags), resourceArn=_arn(client, identifier))
+
+
+@_verb()
+@_cluster
+@click.argument("keys", nargs=-1, required=True, metavar="KEY...")
+def untag_resource(client: ServiceClient, identifier: str, keys: tuple[str, ...]) -> Response:
+    """Remove tags from a cluster."""
+    return client.call("UntagResource", tagKeys=keys, resourceArn=_arn(client, identifier))
+
+
+@_verb(lambda response: [f"{key}={text}" for key, text in response["tags"].items()])
+@_cluster
+def list_tags_for_resource(client: ServiceClient, identifier: str) -> Response:
+    """Print the tags of a cluster."""
+    return client.call("ListTagsForResource", resourceArn=_arn(client, identifier))
+
+
+@_verb()
+@_cluster
+@click.argument("file", type=click.File())
+@_version
+@_bypass
+def put_cluster_policy(
+    client: ServiceClient, identifier: str, file: TextIO, expected_version: str | None, allow_lockout: bool
+) -> Response:
+    """Replace a cluster's policy with the JSON document in FILE."""
+    return client.call(
+        "PutClusterPolicy",
+        identifier=identifier,
+        policy=file.read(),
+        expectedPolicyVersion=expected_version,
+        bypassPolicyLockoutSafetyCheck=allow_lockout,
+    )
+
+
+@_verb(lambda response: [response["policy"]])
+@_cluster
+def get_cluster_policy(client: ServiceClient, identifier: str) -> Response:
+    """Print a cluster's policy. With --json, also print its version."""
+    return client.call("GetClusterPolicy", identifier=identifier)
+
+
+@_verb()
+@_cluster
+@_version
+def delete_cluster_policy(client: ServiceClient, identifier: str, expected_version: str | None) -> Response:
+    """Remove a cluster's policy."""
+    return client.call("DeleteClusterPolicy", identifier=identifier, expectedPolicyVersion=expected_version)
+
+
+def _variables(client: ServiceClient, identifier: str, user: str, database: str) -> dict[str, str]:
+    endpoint, addresses = client.call("GetCluster", identifier=identifier)["endpoint"], client.addresses
+    return {
+        "PGHOST": endpoint,
+        "PGHOSTADDR": addresses.pg_address,
+        "PGPORT": str(addresses.pg_port),
+        "PGUSER": user,
+        "PGDATABASE": database,
+        "PGPASSWORD": client.token(endpoint, user),
+        "PGSSLMODE": "verify-full",
+        "PGSSLROOTCERT": addresses.ca_file or "system",
+    }
+
+
+@_verb(lambda variables: [f"export {name}={shlex.quote(value)}" for name, value in variables.items()])
+@_cluster
+@_user
+@_database
+def env(client: ServiceClient, identifier: str, user: str, database: str) -> Response:
+    """Print the variables with which psql and other libpq programs connect to a cluster.
+
+    \b
+      eval "$(boreal service env CLUSTER)"; psql
+
+    The password is a token that is valid for 15 minutes.
+    """
+    return _variables(client, identifier, user, database)
+
+
+@service.command()
+@_cluster
+@click.option("-c", "--command", "commands", multiple=True, metavar="SQL", help="SQL to run; may be repeated.")
+@_user
+@_database
+@click.option("--plain", is_flag=True, help="Print only rows, with tab-separated values.")
+@_data
+def sql(identifier: str, commands: tuple[str, ...], user: str, database: str, plain: bool, data: Path | None) -> None:
+    """Run SQL on a cluster, as `boreal sql` does on a node."""
+    from deploy.cli.discovery import Target
+    from deploy.cli.sql import run_statements
+    from deploy.service.client import ServiceClient
+
+    client = ServiceClient.find(data)
+    endpoint, addresses = client.call("GetCluster", identifier=identifier)["endpoint"], client.addresses
+    token = client.token(endpoint, user)
+    target = Target(
+        endpoint, addresses.pg_port, user, database, token, "verify-full", addresses.ca_file, addresses.pg_address
+    )
+    run_statements(target, commands, plain)

@@ -1,0 +1,134 @@
+"""A client of the service's API, for the command line. It signs requests as AWS's SDKs do."""
+
+from __future__ import annotations
+
+import http.client
+import os
+import re
+import ssl
+from contextlib import closing
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any
+from urllib.parse import quote, urlencode, urlsplit
+
+import msgspec
+
+from deploy.data_directory import holder
+from deploy.service.model import OPERATIONS
+from deploy.service.settings import ACCESS_KEYS_NAME, ADDRESSES_NAME, Addresses, ServiceSettings
+from frontend.wire.auth.access_keys import AccessKeys
+from frontend.wire.auth.sigv4 import create_token, sign_request
+from journal.errors import BorealError
+
+SECONDS_MAX = 60.0
+_START_HINT = (
+    "Start the service with `boreal serve`. If it is running, name its directory with --data DIR, or export the "
+    "variables that it printed."
+)
+_KEY_HINT = "Check AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_REGION. `boreal access-key list` shows the keys."
+_HINTS = {
+    403: _KEY_HINT,
+    404: "`boreal service list-clusters` shows the clusters of your account.",
+    409: "Look at the cluster with `boreal service get-cluster`, and try again.",
+    500: "Check the log of `boreal serve`.",
+}
+
+
+class ServiceError(BorealError):
+    """The service cannot be reached, or has refused a call. `code` is the API's name for the error, or ""."""
+
+    sqlstate = "08000"
+
+    def __init__(self, message: str, hint: str, code: str = "") -> None:
+        super().__init__(message)
+        self.next_step = hint
+        self.code = code
+
+
+@dataclass(frozen=True)
+class ServiceClient:
+    """The addresses of a service, and the access key to call it with."""
+
+    addresses: Addresses
+    key_id: str
+    secret: str = field(repr=False)
+
+    @classmethod
+    def find(cls, directory: Path | None) -> ServiceClient:
+        """Find the service in `directory`, else in AWS's environment variables, else in the default directory.
+
+        Raises:
+            ServiceError: No service is running there, or there is no key.
+        """
+        url = _variable("AWS_ENDPOINT_URL_DSQL")
+        if directory is not None or not url:
+            return cls._in_directory(directory or Path(ServiceSettings().data_directory))
+        key_id, secret, port = _variable("AWS_ACCESS_KEY_ID"), _variable("AWS_SECRET_ACCESS_KEY"), _variable("PGPORT")
+        if not key_id or not secret:
+            raise ServiceError("AWS_ENDPOINT_URL_DSQL is set, but there is no access key", _KEY_HINT)
+        addresses = Addresses(
+            api_url=url,
+            region=_variable("AWS_REGION", "AWS_DEFAULT_REGION") or ServiceSettings().region,
+            pg_address=_variable("PGHOSTADDR"),
+            pg_port=int(port) if port.isdecimal() else ServiceSettings().pg_port,
+            ca_file=_variable("AWS_CA_BUNDLE", "SSL_CERT_FILE"),
+        )
+        return cls(addresses, key_id, secret)
+
+    @classmethod
+    def _in_directory(cls, directory: Path) -> ServiceClient:
+        """Use the key that AWS_ACCESS_KEY_ID names if it is the service's, or else its oldest unrestricted key."""
+        if not directory.is_dir() or holder(directory) is None or not (directory / ADDRESSES_NAME).exists():
+            raise ServiceError(f"no service is running in {directory}", _START_HINT)
+        addresses = msgspec.json.decode((directory / ADDRESSES_NAME).read_bytes(), type=Addresses)
+        keys = AccessKeys(directory / ACCESS_KEYS_NAME).all()
+        named = [key for key in keys if key.id == _variable("AWS_ACCESS_KEY_ID")]
+        for key in named or [key for key in keys if key.revoked_at is None and {"*", "dsql:*"} & set(key.actions)]:
+            return cls(addresses, key.id, key.secret)
+        raise ServiceError(f"{directory} has no access key for dsql:*", "Create one with `boreal access-key create`.")
+
+    def call(self, name: str, **members: object) -> dict[str, Any]:
+        """Call an operation with the members that are not None, and return the response. Raise ServiceError."""
+        method, template, _ = OPERATIONS[name]
+        given = {member: value for member, value in members.items() if value is not None}
+        path = re.sub(r"\{(\w+)\}", lambda found: quote(str(given.pop(found[1])), safe=""), template)
+        body = msgspec.json.encode(given) if method == "POST" else b""
+        if given and not body:
+            query = {
+                member if member == "tagKeys" else re.sub("([A-Z])", r"-\1", member).lower(): value
+                for member, value in given.items()
+            }
+            path += "?" + urlencode(query, doseq=True, quote_via=quote)
+        url = self.addresses.api_url.rstrip("/")
+        try:
+            headers = sign_request(self.key_id, self.secret, self.addresses.region, method, url + path, body)
+            with closing(self._connect()) as connection:
+                connection.request(method, urlsplit(url).path + path, body, headers)
+                response = connection.getresponse()
+                content = msgspec.json.decode(response.read(), type=dict[str, Any])
+        except (OSError, ValueError, http.client.HTTPException) as error:
+            raise ServiceError(f"no valid response from the API at {url}: {error}", _START_HINT) from error
+        if response.status != 200:
+            code = response.getheader("x-amzn-ErrorType", "")
+            hint = _HINTS.get(response.status, "docs/reference/api.md describes each operation and its limits.")
+            raise ServiceError(f"{code}: {content.get('message')}", hint, code)
+        return content
+
+    def token(self, endpoint: str, role: str, seconds: int = 900) -> str:
+        """Create the password for a role of the cluster at `endpoint`."""
+        action = "DbConnectAdmin" if role == "admin" else "DbConnect"
+        return create_token(self.key_id, self.secret, self.addresses.region, endpoint, action, seconds)
+
+    def _connect(self) -> http.client.HTTPConnection:
+        parts = urlsplit(self.addresses.api_url)
+        if parts.scheme == "http":
+            return http.client.HTTPConnection(parts.netloc, timeout=SECONDS_MAX)
+        if parts.scheme != "https":
+            raise ValueError("the URL must start with http:// or https://")
+        context = ssl.create_default_context(cafile=self.addresses.ca_file or None)
+        return http.client.HTTPSConnection(parts.netloc, timeout=SECONDS_MAX, context=context)
+
+
+def _variable(*names: str) -> str:
+    return next(filter(None, map(os.environ.get, names)), "")
