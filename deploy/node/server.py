@@ -220,9 +220,8 @@ class Node:
         self._admission = Authenticator(access, roles, tls_required=config.tls_required, cluster=config.cluster)
         self._closing.callback(self._admission.close)
         checkpoints = Checkpoints(self.view, directory) if self.view is not None else None
-        control = Control(
-            self.replica, directory, config.cluster if config.members else "", checkpoints, self._diagnostic_state
-        )
+        cluster = config.cluster if config.members else ""
+        control = Control(self.replica, directory, cluster, checkpoints, self.retention, self._diagnostic_state)
         url = await (self._listen_admin_only if self._hosting else self._listen_http)(control)
         control.open(url)
         self._closing.callback(control.close)
