@@ -6,7 +6,9 @@ unit.
 
 from __future__ import annotations
 
+import base64
 import difflib
+import hashlib
 import ipaddress
 import re
 import tomllib
@@ -102,13 +104,14 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
             stream.
         tls_certificate_file, tls_key_file: PEM files for TLS on the PostgreSQL and HTTP ports. Set both or neither. If
             they are empty, a node that listens on a non-loopback address creates a self-signed certificate, which
-            clients cannot verify.
+            clients cannot verify, and a node of a dsql profile creates a local CA.
         tls_required: Require TLS for clients on other machines.
         tls_client_ca_file: PEM file with the CAs that sign client certificates, for use with `hba_file`. Do not use the
             members' CA.
         authentication: `trust-loopback` trusts all connections from this machine and requires a password from others.
             `scram` requires a password from all clients, except on the Unix socket. There, root and the user that runs
-            the node can log in as any role, and other users as the role with their user name.
+            the node can log in as any role, and other users as the role with their user name. The dsql
+            profiles are like `scram`, but require TLS and an IAM token in place of a password.
         hba_file: Client authentication rules in the format of PostgreSQL's pg_hba.conf, used instead of
             `authentication` (see docs/guides/secure.md). Empty means no file.
         ident_file: User name maps for the rules in `hba_file`, in the format of PostgreSQL's pg_ident.conf.
@@ -260,6 +263,39 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
         return not all(map(_is_loopback, hosts))
 
     @property
+    def arn(self) -> str:
+        """Return the cluster's ARN. The default follows from the settings, so it survives a restore or a new CI job."""
+        identifier = base64.b32encode(hashlib.sha256(self.cluster.encode()).digest()).decode().lower()[:26]
+        region = "us-east-1" if self.region == "local" else self.region.lower()
+        return self.cluster_arn or f"arn:aws:dsql:{region}:000000000000:cluster/{identifier}"
+
+    @property
+    def aws_region(self) -> str:
+        """Return the region that IAM tokens must be signed for."""
+        return self.arn.split(":")[3]
+
+    @property
+    def cluster_id(self) -> str:
+        """Return the identifier in the cluster's ARN."""
+        return self.arn.rpartition("/")[2]
+
+    @property
+    def endpoint_name(self) -> str:
+        """Return the host name that IAM tokens must be signed for."""
+        return self.endpoint or f"{self.cluster_id}.dsql.{self.aws_region}.{self.endpoint_domain}"
+
+    @property
+    def access_keys_path(self) -> Path:
+        """Return the file of access keys."""
+        return Path(self.access_keys_file or f"{self.data_directory}/access-keys.json")
+
+    @property
+    def local_ca_directory(self) -> Path | None:
+        """Return the directory of the CA that the node creates for itself, or None if it has none."""
+        has_local_ca = self.profile != "postgres" and not self.tls_certificate_file
+        return Path(self.data_directory) / "tls" if has_local_ca else None
+
+    @property
     def is_witness(self) -> bool:
         """Check whether the node has only the journal role."""
         return set(self.roles) == {"journal"}
@@ -367,6 +403,8 @@ def _check_together(config: Config) -> None:
             raise ConfigError(f"{key} requires hba_file")
     if config.tls_client_ca_file and not config.tls_certificate_file:
         raise ConfigError("tls_client_ca_file requires tls_certificate_file")
+    if config.profile != "postgres" and not re.fullmatch(r"[a-z0-9-]{1,63}", config.aws_region):
+        raise ConfigError("region: a dsql profile makes it part of a host name; use letters, digits and hyphens")
     if config.superuser_reserved_connections >= config.connections_max:
         raise ConfigError(
             f"superuser_reserved_connections {config.superuser_reserved_connections} must be less than connections_max "

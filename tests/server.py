@@ -73,7 +73,9 @@ class Server:
 
     @property
     def dsn(self) -> str:
-        return f"host=127.0.0.1 port={self.port} user=postgres dbname=postgres"
+        # The dsql profiles require a token over TCP, and let the owner in through the Unix socket.
+        host = self.data if self.settings.get("profile", "postgres") != "postgres" else "127.0.0.1"
+        return f"host={host} port={self.port} user=postgres dbname=postgres"
 
     @property
     def data(self) -> Path:

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING
 import click
 from click.core import ParameterSource
 
+from deploy.cli.access_keys import key_from_environment
 from deploy.cli.discovery import CLUSTER_DIRECTORY, data_option, program, sql_command
 from deploy.cli.errors import CommandError, NumberRange
 
@@ -156,10 +157,26 @@ def _parse_lifetime_seconds(text: str) -> int:
     metavar="NAME",
     help="Cluster in which the token is valid (the nodes' `cluster` setting).",
 )
-def token(role: str, seconds: int, key: Path, cluster: str) -> None:
+@click.option(
+    "--iam",
+    is_flag=True,
+    help="Make an IAM token, signed with AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY instead of --key.",
+)
+@click.option(
+    "--endpoint", envvar="PGHOST", metavar="HOST", help="With --iam: the cluster's host name [default: $PGHOST]."
+)
+@click.option(
+    "--region",
+    envvar=["AWS_REGION", "AWS_DEFAULT_REGION"],
+    default="us-east-1",
+    metavar="NAME",
+    help="With --iam: the cluster's region [default: $AWS_REGION, or us-east-1].",
+)
+def token(role: str, seconds: int, key: Path, cluster: str, iam: bool, endpoint: str | None, region: str) -> None:
     """Print a short-lived login token for a role.
 
-    Use the token as the password on connections for which hba_file specifies the `token` method.
+    Use the token as the password on connections for which hba_file specifies the `token` method. With --iam, it is
+    a token for the `iam` method and the dsql profiles, like that of `aws dsql generate-db-connect-auth-token`.
     """
     from deploy.certificates import load_token_key
     from frontend.wire.auth.tokens import LIFE_SECONDS_MAX, sign
@@ -168,7 +185,18 @@ def token(role: str, seconds: int, key: Path, cluster: str) -> None:
         raise click.BadParameter(
             f"a token is valid for at most {LIFE_SECONDS_MAX // 86_400} days", param_hint="--expires"
         )
-    click.echo(sign(load_token_key(key), role, cluster, seconds))
+    for name in ("key", "cluster") if iam else ("endpoint", "region"):
+        if click.get_current_context().get_parameter_source(name) is ParameterSource.COMMANDLINE:
+            raise click.UsageError(f"--{name} {'cannot be combined with' if iam else 'requires'} --iam")
+    if not iam:
+        click.echo(sign(load_token_key(key), role, cluster, seconds))
+        return
+    from frontend.wire.auth.iam import action_for
+    from frontend.wire.auth.sigv4 import create_token
+
+    if not endpoint:
+        raise click.UsageError("--iam requires --endpoint or PGHOST")
+    click.echo(create_token(*key_from_environment(), region, endpoint, action_for(role), seconds))
 
 
 # ── members ───────────────────────────────────────────────────────────────────────────────────────────────────────────

@@ -24,6 +24,7 @@ import sdnotify
 
 from deploy import VERSION, logs
 from deploy import config as configuration
+from deploy.cli.access_keys import access_key
 from deploy.cli.backup import backup, restore
 from deploy.cli.cluster import cert, cluster, member, token
 from deploy.cli.debug import debug
@@ -204,9 +205,10 @@ async def _run_once(config: configuration.Config, prepare: Prepare | None) -> in
         asked.cancel()
     tune_garbage_collection()
     notifier = sdnotify.SystemdNotifier()
-    notifier.notify("READY=1")
     try:
-        click.echo(_ready_line(config, node) + (await prepare(node) if prepare else ""))
+        message = _ready_message(config, node)
+        notifier.notify("READY=1")
+        click.echo(message + (await prepare(node) if prepare else ""))
     except Exception:
         await node.stop()
         raise
@@ -231,12 +233,17 @@ async def _run_once(config: configuration.Config, prepare: Prepare | None) -> in
     return 0
 
 
-def _ready_line(config: configuration.Config, node: Node) -> str:
-    """Return the line that a node prints once it has started."""
+def _ready_message(config: configuration.Config, node: Node) -> str:
+    """Return what a node prints once it has started. For a dsql profile, also write its clients' variables."""
     state = "Boreal is ready" if node.has_joined else "Boreal is waiting for a majority of its members"
     http = f"HTTP on {config.http_host}:{node.http_port}, data in {config.data_directory}"
     if config.is_witness:
         return f"{state}: witness {config.name}   ({http})"
+    if config.profile != "postgres":
+        from deploy.client_environment import publish_for_node
+
+        variables = publish_for_node(config, node.pg_port, shows_secret=sys.stdout.isatty())
+        return f"{state}: {config.endpoint_name} on {config.pg_host}:{node.pg_port}   ({http})\n\n{variables}"
     return f"{state}: psql -h {config.pg_host} -p {node.pg_port} -U postgres postgres   ({http})"
 
 
@@ -384,6 +391,7 @@ def drain(data_directory: str, seconds_max: float, as_json: bool) -> None:
     click.echo(json.dumps({**fields, "stopped": True}) if as_json else f"process {process} has drained and stopped")
 
 
+main.add_command(access_key)
 main.add_command(backup)
 main.add_command(restore)
 main.add_command(cert)

@@ -20,7 +20,7 @@ from frontend.access.memberships import roles_of
 from frontend.session.state.clock import postgres_now
 from frontend.session.state.identity import password_expired
 from frontend.settings.settings import TOKENS_VALID_FROM
-from frontend.wire.auth.admission import ALWAYS_SCRAM, LOOPBACK_TRUST, AuthConfig
+from frontend.wire.auth.admission import ALWAYS_IAM, ALWAYS_SCRAM, LOOPBACK_TRUST, AuthConfig, IamVerifier
 from frontend.wire.auth.hba import FILE_BYTES_MAX, AccessRule, FaultyLine, NameMapping, parse_mappings, parse_rules
 from storage.view import StorageView
 
@@ -54,6 +54,11 @@ class CatalogRoles:
         member, group = catalog.role(role), catalog.role(other)
         return member is not None and group is not None and group.oid in roles_of(catalog, member.oid)
 
+    def is_granted_to(self, role: str, principal: str) -> bool:
+        """Check whether AWS IAM GRANT has mapped the principal with this ARN to the role."""
+        found = self._view.catalogs.first.role(role)
+        return found is not None and principal in found.iam_principals
+
     def tokens_revoked_until(self, role: str, database: str) -> float:
         """Return the time up to which the role's tokens are revoked, in seconds since the Unix epoch.
 
@@ -80,8 +85,6 @@ def load_access(config: Config) -> AuthConfig:
     Raises:
         ConfigError: A file is unreadable or invalid, or a rule requires a file that is not configured.
     """
-    if not config.hba_file:
-        return AuthConfig(_require_valid("", read_rules(config)))
     rules = _require_valid(f"hba_file {config.hba_file}", read_rules(config))
     for rule in rules:
         needs = (
@@ -96,13 +99,16 @@ def load_access(config: Config) -> AuthConfig:
     mappings: Sequence[NameMapping] = ()
     if config.ident_file:
         mappings = _require_valid(f"ident_file {config.ident_file}", read_mappings(config))
-    return AuthConfig(rules, mappings, _token_keys(config))
+    has_iam = any(rule.method == "iam" for rule in rules)
+    return AuthConfig(rules, mappings, _token_keys(config), _iam(config) if has_iam else None)
 
 
 def read_rules(config: Config) -> list[AccessRule | FaultyLine]:
     """Parse the current contents of `hba_file`, or return the built-in rules if it is not set."""
     if config.hba_file:
         return _read(config.hba_file, parse_rules)
+    if config.profile != "postgres":
+        return parse_rules(ALWAYS_IAM)
     return parse_rules(ALWAYS_SCRAM if config.authentication == "scram" else LOOPBACK_TRUST)
 
 
@@ -120,6 +126,22 @@ def _token_keys(config: Config) -> Sequence[Ed25519PublicKey]:
         return load_public_keys(Path(config.token_keys_file))
     except (OSError, ValueError) as error:
         raise ConfigError(f"token_keys_file: {error}") from error
+
+
+def _iam(config: Config) -> IamVerifier:
+    from frontend.wire.auth.access_keys import AccessKeyError, AccessKeys  # imported lazily, like `tokens`
+    from frontend.wire.auth.iam import IamLogin
+    from frontend.wire.auth.policies import InvalidPolicy, read_policy
+
+    keys = AccessKeys(config.access_keys_path)
+    policy_file = Path(config.cluster_policy_file) if config.cluster_policy_file else None
+    try:
+        keys.all()
+        if policy_file is not None:
+            read_policy(policy_file)
+    except (AccessKeyError, InvalidPolicy) as error:
+        raise ConfigError(str(error)) from error
+    return IamLogin(keys, policy_file, config.arn, config.aws_region, config.endpoint_name)
 
 
 def _read(file: str, parse: Callable[[str], list[Entry | FaultyLine]]) -> list[Entry | FaultyLine]:

@@ -38,7 +38,14 @@ from typing import TYPE_CHECKING, Any
 from deploy import VERSION
 from deploy.admin.api import Control
 from deploy.backup.status_file import read_record
-from deploy.certificates import certificate_expiry_times, make_self_signed, names_in, peer_contexts, renew_peer_contexts
+from deploy.certificates import (
+    certificate_expiry_times,
+    ensure_local_tls,
+    make_self_signed,
+    names_in,
+    peer_contexts,
+    renew_peer_contexts,
+)
 from deploy.config import Config, ConfigError
 from deploy.data.checkpoints import Checkpoints
 from deploy.data.retention import Limits, Retention
@@ -107,6 +114,7 @@ READ_SECONDS_MAX = 0.9
 """Timeout for a quorum to confirm a strong read, chosen so that the client gets its error within a second."""
 SEQUENCE_SECONDS_MAX = 1.0
 """How long a draining node waits for its unused sequence values to be returned."""
+RENEWAL_CHECK_SECONDS = 86_400.0
 SLICE_MS_MIN = 0.5
 SOCKET_PATH_BYTES_MAX = 107  # sockaddr_un, unix(7)
 
@@ -167,7 +175,7 @@ class Node:
     async def _start(self) -> None:
         config = self.config
         began = time.perf_counter()
-        self._tls, access = _load_tls(config), load_access(config)
+        access = load_access(config)
         self._limits = _wire_limits(config)
         memory_bytes = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")
         if config.cache_bytes > memory_bytes:  # RocksDB allocates the cache's hash table up front
@@ -179,6 +187,7 @@ class Node:
         self._closing.enter_context(lock(directory))
         refuse_unfinished(directory)
         make_private(directory)
+        self._tls = _load_tls(config)  # under the lock, because it may create or renew certificates
         install_received_base(self._environment.disk, directory)
         following: ViewConsumer | None = None
         if not config.is_witness:
@@ -234,6 +243,8 @@ class Node:
             self._spawn(self._periodic_cleanup(self.gateway))
             self._spawn(self._analyze(self.gateway))
         self._spawn(self.retention.run())
+        if config.local_ca_directory is not None:
+            self._spawn(self._renew_certificates())
         self.loop_waiting.start()
         self._closing.callback(self.loop_waiting.stop)
         logger.info(
@@ -280,12 +291,25 @@ class Node:
         except BorealError as error:
             logger.error("could not reload certificates and access rules: %s", error)
             return
-        self._admission.access, self._tls = access, tls
+        self._admission.access = access
+        self._use_tls(tls)
+        logger.info("reloaded certificates and access rules; changes to other settings require a restart")
+
+    def _use_tls(self, tls: ServerTls | None) -> None:
+        self._tls = tls
         if self.listener is not None:
             self.listener.tls = tls
         if self.http is not None:
             self.http.set_tls(tls)
-        logger.info("reloaded certificates and access rules; changes to other settings require a restart")
+
+    async def _renew_certificates(self) -> None:
+        """Renew the certificates of the local CA before they expire."""
+        while True:
+            await asyncio.sleep(RENEWAL_CHECK_SECONDS)
+            try:
+                self._use_tls(_load_tls(self.config))
+            except BorealError as error:
+                logger.error("could not renew the certificates of the local CA: %s", error)
 
     async def abandon(self) -> None:
         """Release all resources without draining. Used after a fatal error and in crash tests."""
@@ -323,7 +347,7 @@ class Node:
                 "log_lock_waits": "on" if config.log_lock_waits else "off",
                 "hba_file": config.hba_file,
                 "ident_file": config.ident_file,
-                "ssl": "on" if config.tls_certificate_file or config.is_reachable else "off",
+                "ssl": "on" if self._tls is not None else "off",
                 "ssl_ca_file": config.tls_client_ca_file,
             },
             workers=self._worker_pool(),
@@ -440,6 +464,7 @@ class Node:
             registry=registry,
             limits=self._limits,
             busy_poll_seconds=config.busy_poll_us / 1e6,
+            cluster_id=config.cluster_id,
         )
         self.replica.applier.on_answered = self.listener.flush
         self._closing.push_async_callback(self.listener.drain, 0.0)
@@ -803,7 +828,11 @@ def _reads(config: Config, replica: Replica, environment: Environment) -> Strong
 
 def _load_tls(config: Config) -> ServerTls | None:
     certificate, key = config.tls_certificate_file, config.tls_key_file
-    if not certificate:
+    if config.local_ca_directory is not None:
+        with _naming("data_directory", config.data_directory):
+            local = ensure_local_tls(config.local_ca_directory, [config.endpoint_name])
+        certificate, key = str(local.certificate_file), str(local.key_file)
+    elif not certificate:
         if not config.is_reachable:
             return None
         own = make_self_signed(Path(config.data_directory), [config.pg_host, config.http_host])

@@ -2,7 +2,7 @@
 
     access rule ──trust──────────────────▶ the user name is enough; the default is `postgres`
                 ├─cert───────────────────▶ a client certificate verified by TLS; it supplies the default user name
-                └─scram, password, token─▶ user name and password, or user name and token
+                └─any other method───────▶ user name and password, or user name and token
 
 HTTP Basic sends the password in clear text, so remote clients must use TLS.
 
@@ -26,13 +26,12 @@ from urllib.parse import urlsplit
 
 from aiohttp import web
 
-from frontend.access.audit import note
 from frontend.access.memberships import LoggedIn, has_privileges_of
 from frontend.errors import SqlError
 from frontend.http.errors import HttpError
 from frontend.http.tls import CLIENT_CERTIFICATE
 from frontend.session.state.identity import require_login
-from frontend.wire.auth.admission import Authenticator, common_name
+from frontend.wire.auth.admission import Authenticator, common_name, note_refusal
 from frontend.wire.auth.hba import Caller, parse_address
 from frontend.wire.session_contract import Startup
 from journal.pending_connections import network_of
@@ -40,6 +39,8 @@ from storage.catalog.objects import READ_ALL_STATS_ROLE_OID
 from storage.view import StorageView
 
 USER = "postgres"
+_LOGIN_SQLSTATES = {"08006": "28P01", "08P01": "28000"}
+"""DSQL refuses logins with the SQLSTATEs of connection failures, which would look like server errors over HTTP."""
 
 
 class Login:
@@ -118,16 +119,15 @@ class Login:
             raise HttpError("28P01", "authentication required: send a role name and password with HTTP Basic")
         if not request.secure and not parse_address(address).is_loopback:
             raise HttpError("28000", "password authentication from another machine requires TLS", "Use https://")
-        return replace(
-            startup, is_revoked=await self._admission.verify_secret(rule, caller, network_of(address), password)
-        )
+        credential = await self._admission.verify_secret(rule, caller, network_of(address), password)
+        return replace(startup, is_revoked=credential.is_revoked, principal=credential.principal)
 
 
 def _refused(request: web.Request, error: SqlError) -> HttpError:
     """Write a failed login to the audit log and return the error for the client."""
     role = _credentials(request)[0] or None
-    note("login refused", refused=True, role=role, address=_address(request), method="http", reason=error.message)
-    return HttpError.of(error)
+    note_refusal(error, role=role, address=_address(request), method="http")
+    return HttpError(_LOGIN_SQLSTATES.get(error.sqlstate, error.sqlstate), error.message, error.hint)
 
 
 def _credentials(request: web.Request) -> tuple[str, str | None]:

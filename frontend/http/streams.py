@@ -223,6 +223,7 @@ class Stream:
             address=startup.client_address,
             process=startup.process_id,
             method=startup.authentication,
+            principal=startup.principal,
             reason=reason,
             statement=self._query,
         )

@@ -47,6 +47,7 @@ class Listener:
         registry: The cancel keys of this node.
         limits: Buffer, timeout and connection limits.
         busy_poll_seconds: How long the event loop polls instead of sleeping after activity; 0 disables busy polling.
+        cluster_id: The identifier that clients may give as `amzn-cluster-id`, or "".
     """
 
     def __init__(
@@ -59,7 +60,9 @@ class Listener:
         registry: CancelRegistry | None = None,
         limits: WireLimits | None = None,
         busy_poll_seconds: float = 0.0,
+        cluster_id: str = "",
     ) -> None:
+        self.cluster_id = cluster_id
         self.factory = factory
         self.admission = admission or Authenticator()
         self.awaits_roles = awaits_roles

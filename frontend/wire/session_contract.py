@@ -70,6 +70,7 @@ class Startup:
         client_certificate: The verified, DER-encoded client certificate, or None if there is none.
         authentication: The method that authenticated the client; see `frontend.wire.auth.hba.Method`.
         is_revoked: Returns whether the client's password or token has been changed or revoked since login.
+        principal: The ARN of the IAM principal whose token the client sent, or None for another method.
     """
 
     user: str
@@ -85,6 +86,7 @@ class Startup:
     client_certificate: bytes | None = None
     authentication: str = "trust"
     is_revoked: Callable[[], bool] = field(default=lambda: False, compare=False, repr=False)
+    principal: str | None = None
 
 
 class Connection(Protocol):

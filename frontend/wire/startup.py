@@ -5,7 +5,7 @@
        │ └─CancelRequest─▶ registry, close
        ▼
     StartupMessage ─▶ access rule ─▶ roles up to date ─▶ authentication ─▶ PostgresConnection takes over
-                                                         (trust | peer | cert | SASL exchange | password, token)
+                                                         (trust | peer | cert | SASL exchange | password, token, iam)
 
 All work that an unauthenticated client can trigger happens here, so all of it is limited: the packet length, the
 authentication messages, the time, and the number of such connections (`journal.pending_connections`). As in PostgreSQL,
@@ -24,11 +24,10 @@ from functools import partial
 from struct import Struct
 from typing import Protocol, cast
 
-from frontend.access.audit import note
 from frontend.errors import SqlError
 from frontend.wire.auth import scram
-from frontend.wire.auth.admission import Authenticator, user_of
-from frontend.wire.auth.hba import AccessRule, Caller
+from frontend.wire.auth.admission import Authenticator, note_refusal, user_of
+from frontend.wire.auth.hba import SECRET_METHODS, AccessRule, Caller
 from frontend.wire.cancellation import CancelRegistry
 from frontend.wire.codec import messages
 from frontend.wire.codec.limits import WireLimits
@@ -41,6 +40,9 @@ logger = logging.getLogger(__name__)
 
 NAME_BYTES_MAX = 63
 """Longer user and database names are truncated, as PostgreSQL truncates identifiers."""
+
+CLUSTER_ID_OPTIONS = ("amzn-cluster-id", "amzn_cluster_id")
+"""The startup parameter with which DSQL's clients may name their cluster. In `options`, hyphens become underscores."""
 
 _LENGTH = Struct("!I").unpack_from
 _CANCEL = Struct("!II").unpack_from
@@ -59,6 +61,7 @@ class Endpoint(Protocol):
     pending_connections: PendingConnections
     handshakes: Handshakes
     draining: bool
+    cluster_id: str
 
     def admit(
         self, transport: asyncio.Transport, channel: TlsChannel | None, startup: Startup, already_received: bytes
@@ -155,14 +158,12 @@ class StartupHandler(asyncio.Protocol):
     def _refuse(self, error: SqlError) -> None:
         caller = self._caller
         if caller is not None:
-            note(
-                "login refused",
-                refused=True,
+            note_refusal(
+                error,
                 role=caller.user,
                 database=caller.database,
                 address=caller.address or "[local]",
                 method=self._rule.method if self._rule is not None else None,
-                reason=error.message,
             )
         if self._channel is None or self._channel.established:
             self._write(messages.error_response(error, severity="FATAL"))
@@ -347,6 +348,13 @@ class StartupHandler(asyncio.Protocol):
         replication = _replication(parameters.pop("replication", ""))
         settings = dict(messages.parse_options(parameters.pop("options", "")))
         settings.update((name, value) for name, value in parameters.items() if name not in extensions)
+        if cluster_id := self._listener.cluster_id:
+            for name in CLUSTER_ID_OPTIONS:
+                if settings.pop(name, cluster_id) != cluster_id:
+                    raise messages.protocol_violation(
+                        "unable to accept connection, amzn-cluster-id and the host name refer to different clusters",
+                        severity="FATAL",
+                    )
 
         address, port = self._address()
         self._caller = Caller(user, database, address, self._channel is not None, replication == "true")
@@ -414,7 +422,7 @@ class StartupHandler(asyncio.Protocol):
 
     @property
     def _sends_secret(self) -> bool:
-        return self._rule is not None and self._rule.method in ("password", "token")
+        return self._rule is not None and self._rule.method in SECRET_METHODS
 
     def _offer_scram(self) -> None:
         offered = [scram.SCRAM]
@@ -459,13 +467,13 @@ class StartupHandler(asyncio.Protocol):
         assert self._rule is not None
         assert self._caller is not None
         try:
-            is_revoked = await self._listener.admission.verify_secret(self._rule, self._caller, self._origin(), secret)
+            credential = await self._listener.admission.verify_secret(self._rule, self._caller, self._origin(), secret)
         except SqlError as error:
             if not self._done:
                 self._refuse(error)
         else:
             assert self._startup is not None
-            self._startup = replace(self._startup, is_revoked=is_revoked)
+            self._startup = replace(self._startup, is_revoked=credential.is_revoked, principal=credential.principal)
             self._resume(self._authenticated)
 
     def _origin(self) -> str:

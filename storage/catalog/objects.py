@@ -415,6 +415,7 @@ class Role(Record, frozen=True, kw_only=True, tag="role"):
     settings: dict[str, str] = {}  # session defaults
     database_settings: dict[str, str] = {}  # ALTER ROLE … IN DATABASE postgres; overrides `settings`
     other_settings: dict[int, dict[str, str]] = {}  # the same for other databases, by OID
+    iam_principals: dict[str, int] = {}  # AWS IAM GRANT: the OID of the grantor, by the principal's ARN
 
     def settings_in(self, database: int) -> dict[str, str]:
         """Return the role's session defaults for `database`, which override `settings`."""

@@ -17,6 +17,7 @@ from tests.server import Server
 
 PUBLICLY_READABLE = {
     "sys.conflicts": "those about tables that the role may read",
+    "sys.iam_pg_role_mappings": "who may be which role, which pg_auth_members shows every role, too",
     "sys.journal": "changes of tables that the role may read",
     "sys.jobs": "what others have asked for without its details",
     "sys.settings": "a role's own settings, without those that pg_settings hides",

@@ -12,6 +12,10 @@ unique name, or start a separate `Node`.
 
 A node is a separate process. By default it listens on loopback and trusts every connection from this machine. The
 process and its data are removed when the `with` block ends, and also when the test process is killed.
+
+**Aurora DSQL.** `Node(profile="dsql")` and `Node(profile="dsql-strict")` require TLS and IAM tokens. Their DSNs contain
+a token for `admin`, and `environment` has the variables with which AWS's connectors log in by themselves. The fixture
+`boreal_dsql` sets those variables.
 """
 
 from __future__ import annotations
@@ -20,14 +24,16 @@ import os
 import re
 import secrets
 import select
+import shlex
 import subprocess
 import sys
 import tempfile
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Self
+from urllib.parse import quote
 
 from pg8000.exceptions import DatabaseError, InterfaceError
 from pg8000.native import Connection
@@ -40,7 +46,8 @@ _TIMEOUT_SECONDS = 120.0
 """Time limit for starting, stopping and each statement. A first start may have to compile the server to bytecode."""
 _LOG_CHARACTERS_MAX = 8000
 _SUPERUSER = "postgres"
-_READY = re.compile(r"psql -h (?P<host>\S+) -p (?P<port>\d+) .*HTTP on (?P<http>[^\s,]+)")
+_COMMAND = (sys.executable, "-P", str(Path(__file__).with_name("__main__.py")))
+_READY = re.compile(r"(psql -h|on) (?P<host>\S+)( -p |:)(?P<port>\d+) .*?HTTP on (?P<http>[^\s,]+)")
 
 # The node runs under this shell script, whose arguments are the temporary directory and the node's command. `read`
 # returns when the test process writes a line or dies, so the cleanup does not depend on the test process. The script
@@ -62,18 +69,28 @@ class NodeError(RuntimeError):
 
 @dataclass(frozen=True)
 class Database:
-    """The connection parameters of a database. `user` is a superuser and needs no password."""
+    """The connection parameters of a database. `user` is a superuser.
+
+    Attributes:
+        password: Empty, or under a dsql profile an IAM token that is valid for a week.
+        environment: Under a dsql profile, the environment variables for AWS's clients and libpq. Otherwise empty.
+    """
 
     host: str
     port: int
     user: str
     name: str
+    password: str = field(default="", repr=False)
+    environment: Mapping[str, str] = field(default_factory=dict, repr=False, compare=False)
 
     @property
     def dsn(self) -> str:
-        """Return the URL `postgresql://user@host:port/name`."""
+        """Return the URL `postgresql://user@host:port/name`, with the password and the local CA if there are any."""
         host = f"[{self.host}]" if ":" in self.host else self.host
-        return f"postgresql://{self.user}@{host}:{self.port}/{self.name}"
+        password = f":{quote(self.password, safe='')}" if self.password else ""
+        authority = self.environment.get("PGSSLROOTCERT")
+        options = f"?sslmode=verify-full&sslrootcert={quote(authority)}" if authority else ""
+        return f"postgresql://{self.user}{password}@{host}:{self.port}/{self.name}{options}"
 
 
 class Node:
@@ -84,14 +101,19 @@ class Node:
             variables are ignored, so that settings meant for another node cannot affect tests.
 
     Attributes:
-        dsn: URL of the node's initial database, `postgres`.
+        initial_database: The database `postgres`.
+        dsn, environment: Those of `initial_database`.
+        endpoint: Under a dsql profile, the cluster's host name. Otherwise the node's address.
         http_url: Base URL of the HTTP listener, such as `http://127.0.0.1:41234`.
 
     Raises:
         NodeError: On entering the block, if the node does not start, for example because a setting is invalid.
     """
 
+    initial_database: Database
     dsn: str
+    environment: Mapping[str, str]
+    endpoint: str
     http_url: str
 
     def __init__(self, **settings: Setting) -> None:
@@ -102,10 +124,9 @@ class Node:
             directory = cleanup.enter_context(tempfile.TemporaryDirectory(prefix="boreal-"))
             self._log = Path(directory, "log")
             settings = {"data_directory": f"{directory}/data", "pg_port": 0, "http_port": 0, **self._settings}
-            command = [sys.executable, "-P", str(Path(__file__).with_name("__main__.py")), "start"]
             with self._log.open("wb") as log:
                 supervisor = subprocess.Popen(
-                    ["/bin/sh", "-c", _SUPERVISOR, "boreal.testing", directory, *command],
+                    ["/bin/sh", "-c", _SUPERVISOR, "boreal.testing", directory, *_COMMAND, "start"],
                     bufsize=0,
                     stdin=subprocess.PIPE,
                     stdout=subprocess.PIPE,
@@ -119,7 +140,11 @@ class Node:
             self._socket = Path(
                 str(settings.get("pg_socket_directory") or settings["data_directory"]), f".s.PGSQL.{self._port}"
             )
-            self.dsn = Database(self._host, self._port, _SUPERUSER, "postgres").dsn
+            initial = Database(self._host, self._port, _SUPERUSER, "postgres")
+            if settings.get("profile", "postgres") != "postgres":
+                initial = self._with_token(initial, Path(str(settings["data_directory"]), "dsql.env"))
+            self.initial_database, self.dsn, self.environment = initial, initial.dsn, initial.environment
+            self.endpoint = initial.environment.get("CLUSTER_ENDPOINT", self._host)
             self.http_url = f"http://{ready['http']}"
             self._cleanup = cleanup.pop_all()
         return self
@@ -131,15 +156,31 @@ class Node:
     def database(self) -> Iterator[Database]:
         """Create an empty database with a unique name. Drop it after the block, ending any sessions still using it.
 
+        The profile dsql-strict allows only one database, as DSQL does. It therefore starts another node for the block.
+
         Raises:
             NodeError: The database cannot be created or dropped, for example because the node has stopped.
         """
+        if self._settings.get("profile") == "dsql-strict":
+            with Node(**self._settings) as node:
+                yield node.initial_database
+            return
         name = f"test_{secrets.token_hex(6)}"
         self._execute(f"CREATE DATABASE {name}")
         try:
-            yield Database(self._host, self._port, _SUPERUSER, name)
+            environment = {**self.environment, "PGDATABASE": name} if self.environment else {}
+            yield replace(self.initial_database, name=name, environment=environment)
         finally:
             self._execute(f"DROP DATABASE IF EXISTS {name} WITH (FORCE)")
+
+    def _with_token(self, database: Database, file: Path) -> Database:
+        """Add the variables that the node has written to `file`, and a token for admin if they include a key."""
+        environment = dict(word.split("=", 1) for word in shlex.split(file.read_text()) if word != "export")
+        token = ""
+        if "AWS_ACCESS_KEY_ID" in environment:
+            command = [*_COMMAND, "token", "--iam", "--role", "admin", "--expires", "7d"]
+            token = subprocess.check_output(command, env={**_environment({}), **environment}, text=True).strip()
+        return replace(database, user="admin", password=token, environment=environment)
 
     def _wait_until_ready(self, supervisor: subprocess.Popen[bytes]) -> re.Match[str]:
         """Wait for the line that the node prints when it accepts connections, and return the addresses in it."""
@@ -179,8 +220,12 @@ class Node:
 @contextmanager
 def database(**settings: Setting) -> Iterator[Database]:
     """Start a `Node` with `settings` and yield an empty database on it. Remove both after the block."""
-    with Node(**settings) as node, node.database() as created:
-        yield created
+    with Node(**settings) as node:
+        if settings.get("profile") == "dsql-strict":
+            yield node.initial_database
+        else:
+            with node.database() as created:
+                yield created
 
 
 def _environment(settings: dict[str, Setting]) -> dict[str, str]:

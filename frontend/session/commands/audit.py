@@ -28,6 +28,7 @@ def note_login(startup: Startup, refusal: SqlError | None = None) -> None:
         address=startup.client_address or "[local]",
         process=startup.process_id,
         method=startup.authentication,
+        principal=startup.principal,
         reason=refusal.message if refusal is not None else None,
     )
 

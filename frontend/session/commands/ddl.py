@@ -154,6 +154,7 @@ _HANDLERS: dict[type[ast.Statement], Callable[[DdlEnvironment, Any], Steps]] = {
     ast.AlterDatabase: databases.alter_database,
     ast.DropDatabase: databases.drop_database,
     ast.GrantRole: role_grants.grant_role,
+    ast.IamGrant: roles.iam_grant,
     ast.Grant: privileges.grant,
     ast.AlterDefaultPrivileges: default_privileges.alter_default_privileges,
     ast.Vacuum: vacuum_analyze.vacuum,

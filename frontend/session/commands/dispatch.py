@@ -104,6 +104,8 @@ def command_name(node: ast.Statement) -> str:
         return "CREATE TABLE AS"
     if isinstance(node, ast.Grant | ast.GrantRole):
         return ("GRANT" if node.grant else "REVOKE") + (" ROLE" if isinstance(node, ast.GrantRole) else "")
+    if isinstance(node, ast.IamGrant):
+        return "AWS IAM GRANT" if node.grant else "AWS IAM REVOKE"
     if isinstance(node, ast.Truncate):
         return "TRUNCATE TABLE"
     return _spelled(type(node).__name__)

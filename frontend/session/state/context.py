@@ -236,6 +236,7 @@ class SessionContext:
             acting_as=self.role_name(self.role_oid) if self.role_oid != self.session_role_oid else None,
             database=self.database_name,
             process=self.backend_pid,
+            principal=self.connection.startup.principal,
             reason=reason,
             **facts,
         )

@@ -20,6 +20,9 @@ def apply(context: SessionContext, startup: Startup) -> None:
     An invalid stored setting produces a warning. An invalid or forbidden client setting raises a FATAL `SqlError`.
     """
     settings, catalog = context.settings, context.catalog
+    if startup.principal is not None:
+        # A program that sends an IAM token was written for DSQL. It would lose updates under READ COMMITTED.
+        settings.set_base("default_transaction_isolation", "repeatable read")
     role = catalog.objects[context.login_role_oid]
     assert isinstance(role, Role)
     global_defaults, database = catalog.objects.get(DATABASE_OID), catalog.database

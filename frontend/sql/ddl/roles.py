@@ -7,6 +7,7 @@ role. The DETAIL of a permission error says what is missing, in PostgreSQL's wor
 
 from __future__ import annotations
 
+import re
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, TypedDict
 
@@ -41,6 +42,8 @@ ITERATIONS_MAX = 100_000
 
 Checking a password at this count takes 50 ms, during which the node serves no other session.
 """
+IAM_PRINCIPALS_MAX = 1000
+"""Maximum number of IAM principals that are mapped to one role."""
 
 _RESERVED = frozenset({"public", "none", "current_role", "current_user", "session_user"})
 _OWN_ATTRIBUTES = {
@@ -197,6 +200,34 @@ def alter_role(environment: DdlEnvironment, node: ast.AlterRole) -> str:
         )
     environment.draft.put(msgspec.structs.replace(role, **fields))
     return "ALTER ROLE"
+
+
+@as_generator
+def iam_grant(environment: DdlEnvironment, node: ast.IamGrant) -> str:
+    """Execute AWS IAM GRANT or REVOKE, which allows or forbids an IAM principal to log in as a role.
+
+    A mapping gives the same access as the role's password, so it requires the same privileges as setting that.
+    """
+    context, arn = environment.context, node.arn
+    _refuse_reserved(node.role)
+    role = names.resolve_role(environment, node.role)
+    if role.oid != context.role_oid:
+        require_administrator(environment, role, "alter")
+    if not re.fullmatch(r"arn:aws:iam::\d{12}:(user|role)/[\w+=,.@/-]{1,576}", arn, re.ASCII):
+        hint = "Write arn:aws:iam::ACCOUNT:user/NAME or arn:aws:iam::ACCOUNT:role/NAME, with an account of 12 digits."
+        raise SqlError("22023", "invalid ARN of an IAM user or role", hint=hint)
+    principals = dict(role.iam_principals)
+    if not node.grant:
+        if principals.pop(arn, None) is None:
+            context.notice("00000", f'role "{role.name}" has not been granted to "{arn}", skipping')
+    elif role.name == "admin":
+        raise unsupported('AWS IAM GRANT of role "admin"', hint="Allow the principal the action dsql:DbConnectAdmin.")
+    else:
+        principals.setdefault(arn, context.role_oid)
+        if len(principals) > IAM_PRINCIPALS_MAX:
+            raise SqlError("54000", f"a role can be granted to at most {IAM_PRINCIPALS_MAX} IAM principals")
+    environment.draft.put(msgspec.structs.replace(role, iam_principals=principals))
+    return "AWS IAM GRANT" if node.grant else "AWS IAM REVOKE"
 
 
 def _refuse_reserved(node: ast.RoleName) -> None:

@@ -102,6 +102,7 @@ STATEMENTS: dict[str, Callable[[Parser], Statement]] = {
     "reassign": roles.parse_reassign,
     "grant": roles.parse_grant,
     "revoke": roles.parse_revoke,
+    "IDENT IDENT grant, IDENT IDENT revoke": roles.parse_iam_grant,
     # Transactions and sessions
     "begin, start, commit, end, rollback, abort": transactions.parse_transaction,
     "savepoint, release, prepare transaction STRING": transactions.parse_transaction,

@@ -433,6 +433,14 @@ _SYS_COLUMNS: dict[str, tuple[tuple[str, int], ...]] = {
         ("is_due", 16),
         ("body", 25),
     ),
+    "iam_pg_role_mappings": (
+        ("iam_oid", 26),
+        ("arn", 25),
+        ("pg_role_oid", 26),
+        ("pg_role_name", 19),
+        ("grantor_pg_role_oid", 26),
+        ("grantor_pg_role_name", 19),
+    ),
 }
 
 

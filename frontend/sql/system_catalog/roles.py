@@ -6,6 +6,7 @@ both.
 
 from __future__ import annotations
 
+import zlib
 from collections.abc import Iterator
 
 from frontend.evaluation.context import Context
@@ -48,6 +49,18 @@ def _pg_roles(context: Context) -> Iterator[Row]:
             role.replication, role.connection_limit, HIDDEN_PASSWORD, _valid_until(role), role.bypass_rls,
             _setting_texts(role.settings), role.oid,
         )  # fmt: skip
+
+
+@rows_of("sys", "iam_pg_role_mappings", from_catalog=False)
+def _iam_pg_role_mappings(context: Context) -> Iterator[Row]:
+    """The IAM principals that AWS IAM GRANT has allowed to log in as a role.
+
+    `iam_oid` is a checksum of the ARN. `grantor_pg_role_name` is NULL if the grantor has been dropped.
+    """
+    names = {role.oid: role.name for role in _roles(context)}
+    for role in _roles(context):
+        for arn, grantor in role.iam_principals.items():
+            yield (zlib.crc32(arn.encode()), arn, role.oid, role.name, grantor, names.get(grantor))
 
 
 def _user(role: Role, password: str | None) -> Row:

@@ -29,7 +29,7 @@ KEYS_MAX = 1000
 ACTION_PATTERN = r"\*|(?i:dsql):[A-Za-z*?]{1,64}"
 
 _FORMATS = {
-    "name": (r"[\w+=,.@-]{1,64}", "1 to 64 letters, digits and characters of +=,.@_-"),
+    "name": (r"(role/)?[\w+=,.@-]{1,64}", "1 to 64 letters, digits and characters of +=,.@_-, optionally after role/"),
     "account": (r"\d{12}", "12 digits"),
     "action": (ACTION_PATTERN, "a name or pattern such as dsql:DbConnect or dsql:*"),
     "access key ID": (r"\w{3,128}", "3 to 128 letters and digits"),
@@ -49,7 +49,7 @@ class AccessKey(msgspec.Struct, frozen=True):
 
     Attributes:
         secret: Empty once the key has been revoked.
-        principal: The ARN of the key's user, `arn:aws:iam::ACCOUNT:user/NAME`. Several keys may have the same one.
+        principal: The ARN of the key's user, `arn:aws:iam::ACCOUNT:user/NAME`, or of a role. Keys may share one.
         actions: Patterns of the actions that the key may perform, such as `dsql:*` or `dsql:DbConnect`.
         created_at, revoked_at: Seconds since the Unix epoch.
     """
@@ -108,6 +108,9 @@ class AccessKeys:
 
         Importing a key that is already present with the same secret, user and actions changes nothing.
 
+        Args:
+            name: The name of an IAM user, or `role/NAME` for an IAM role.
+
         Raises:
             AccessKeyError: An argument is malformed, the ID is in use, or there are `KEYS_MAX` active keys.
             OSError: The file cannot be written.
@@ -121,7 +124,8 @@ class AccessKeys:
             pattern, description = _FORMATS[what]
             if not re.fullmatch(pattern, text, re.ASCII):
                 raise AccessKeyError(f"invalid {what}: it must be {description}")
-        key = AccessKey(key_id, secret, f"arn:aws:iam::{account}:user/{name}", tuple(actions), int(time.time()))
+        principal = f"arn:aws:iam::{account}:{name if '/' in name else f'user/{name}'}"
+        key = AccessKey(key_id, secret, principal, tuple(actions), int(time.time()))
         with self._changing() as keys:
             present = keys.setdefault(key_id, key)
             if present != msgspec.structs.replace(key, created_at=present.created_at):
@@ -155,7 +159,7 @@ class AccessKeys:
                 self._content = content
         except FileNotFoundError:
             return {}
-        except (OSError, ValueError) as error:
+        except (OSError, ValueError, msgspec.DecodeError) as error:
             raise AccessKeyError(f"could not read the access keys in {self.path}: {error}") from error
         return self._keys
 

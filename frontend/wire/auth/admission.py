@@ -2,10 +2,11 @@
 
     Caller ──rule_for──▶ first matching rule ──method──┬─▶ trust, peer, cert: no further messages
                                                        ├─▶ scram-sha-256: SASL exchange (scram.py)
-                                                       └─▶ password, token: cleartext inside TLS ──▶ `verify_secret`
+                                                       └─▶ password, token, iam: cleartext in TLS ──▶ `verify_secret`
 
 Connections from other machines must be encrypted regardless of the rules, unless `tls_required` is off. The reason why
 a secret was rejected appears only in the log, except that a client with a validly signed token is given the reason too.
+`iam` tells what Aurora DSQL tells (`iam.py`).
 
 `peer` uses the credentials that the kernel reports for the other end of a Unix socket. Root and the user that runs the
 node can access the data files anyway, so they may log in as any role; this is how the first administrator of a new node
@@ -28,6 +29,7 @@ from typing import NamedTuple, Protocol
 from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 
+from frontend.access.audit import note
 from frontend.errors import SqlError
 from frontend.wire.auth.hba import AccessRule, Caller, NameMapping, parse_address, parse_rules
 from frontend.wire.auth.scram import password_failure, password_proves
@@ -50,6 +52,9 @@ class Roles(Protocol):
     def is_member(self, role: str, other: str) -> bool:
         """Check whether `role` is `other` or a member of it."""
 
+    def is_granted_to(self, role: str, principal: str) -> bool:
+        """Check whether AWS IAM GRANT has mapped the principal with this ARN to the role."""
+
     def tokens_revoked_until(self, role: str, database: str) -> float:
         """Return the time, in seconds since the Unix epoch, up to which issued tokens are revoked.
 
@@ -68,6 +73,9 @@ class NoRoles:
 
     def is_member(self, role: str, other: str) -> bool:
         return role == other
+
+    def is_granted_to(self, role: str, principal: str) -> bool:
+        return False
 
     def tokens_revoked_until(self, role: str, database: str) -> float:
         return 0.0
@@ -92,6 +100,44 @@ host     all          all  all           scram-sha-256
 host     replication  all  all           scram-sha-256
 """
 
+ALWAYS_IAM = """
+local    all          all                peer
+local    replication  all                peer
+hostssl  all          all  all           iam
+hostssl  replication  all  all           iam
+"""
+"""The rules of the dsql profiles."""
+
+
+class Credential(NamedTuple):
+    """A verified password or token.
+
+    Attributes:
+        is_revoked: Checks whether the credential has been revoked since. Expiry of a token does not count.
+        principal: The ARN of the signer of an IAM token.
+    """
+
+    is_revoked: Callable[[], bool]
+    principal: str | None = None
+
+
+class AccessDenied(SqlError):
+    """A refused IAM login, in DSQL's words. `reason` and `principal` are for the audit log and are not sent."""
+
+    def __init__(
+        self, reason: str, principal: str | None = None, *, hint: str | None = None, sqlstate: str = "08006"
+    ) -> None:
+        super().__init__(sqlstate, "unable to accept connection, access denied", hint=hint, severity="FATAL")
+        self.reason = reason
+        self.principal = principal
+
+
+class IamVerifier(Protocol):
+    """The method `iam`. Its implementation, `iam.IamLogin`, is imported only by nodes that use it."""
+
+    def verify(self, caller: Caller, text: str, roles: Roles) -> Credential:
+        """Check that a token lets the client log in. Raise AccessDenied if it does not."""
+
 
 class AuthConfig(NamedTuple):
     """The contents of the authentication configuration files.
@@ -99,11 +145,13 @@ class AuthConfig(NamedTuple):
     Attributes:
         mappings: The user name maps that rules refer to.
         token_keys: The public keys that are accepted for token signatures.
+        iam: The verifier of IAM tokens, if a rule has the method `iam`.
     """
 
     rules: Sequence[AccessRule]
     mappings: Sequence[NameMapping] = ()
     token_keys: Sequence[Ed25519PublicKey] = ()
+    iam: IamVerifier | None = None
 
     @classmethod
     def of(cls, text: str) -> AuthConfig:
@@ -148,16 +196,18 @@ class Authenticator:
 
         Raises:
             SqlError: FATAL 28000 if no rule matches, the rule's method is reject, or the connection lacks required TLS.
+                FATAL 08P01, as in DSQL, if only TLS is missing for an `iam` rule.
         """
         address, is_encrypted = caller.address, caller.is_encrypted
         is_open = (
             self._tls_required and not is_encrypted and address is not None and not parse_address(address).is_loopback
         )
-        rule = None
-        if not is_open:
-            rule = next((each for each in self.access.rules if each.matches(caller, self.roles.is_member)), None)
+        rule = None if is_open else self._first_rule(caller)
         if rule is not None and rule.method != "reject":
             return rule
+        if (encrypted := self._first_rule(caller._replace(is_encrypted=True))) and encrypted.method == "iam":
+            message = "unable to accept connection, SSL is mandatory. AWS Authentication is required."
+            raise SqlError("08P01", message, severity="FATAL")
         encryption = "SSL encryption" if is_encrypted else "no encryption"
         kind = "replication connection from " if caller.is_sender else ""
         database = "" if caller.is_sender else f', database "{caller.database}"'
@@ -170,6 +220,9 @@ class Authenticator:
                 "in the node's configuration."
             )
         raise SqlError("28000", f"{what} {client}", hint=hint, severity="FATAL")
+
+    def _first_rule(self, caller: Caller) -> AccessRule | None:
+        return next((each for each in self.access.rules if each.matches(caller, self.roles.is_member)), None)
 
     def is_mapped(self, rule: AccessRule, name: str, user: str) -> bool:
         """Check whether the rule's user name map lets the external user `name` log in as `user`.
@@ -223,18 +276,20 @@ class Authenticator:
 
     # ── with a secret ──────────────────────────────────────────────────────────────────────────────────────────────
 
-    async def verify_secret(self, rule: AccessRule, caller: Caller, origin: str, secret: str) -> Callable[[], bool]:
+    async def verify_secret(self, rule: AccessRule, caller: Caller, origin: str, secret: str) -> Credential:
         """Verify a password or token that the client sent in cleartext.
-
-        Return a function that checks whether the credential has been revoked since. Expiry of a token does not count as
-        revocation.
 
         Args:
             origin: The client's network or local user, for login throttling (see `frontend.wire.auth.throttling`).
 
         Raises:
-            SqlError: FATAL 28P01 if the secret is wrong; FATAL 53300 after too many failed attempts.
+            SqlError: FATAL 28P01 if the secret is wrong; FATAL 53300 after too many failed attempts. For `iam`,
+                an AccessDenied.
         """
+        if rule.method == "iam":
+            # Not throttled: a signature is cheap to check and cannot be guessed, and test suites send many bad ones.
+            assert self.access.iam is not None
+            return self.access.iam.verify(caller, secret, self.roles)
         user = caller.user
         delay = self.throttle.begin_attempt(origin, user)
         if delay is not None:
@@ -248,7 +303,7 @@ class Authenticator:
             if not await loop.run_in_executor(self._passwords, password_proves, user, stored, secret):
                 raise password_failure(user)
         self.throttle.record_success(origin, user)
-        return is_revoked
+        return Credential(is_revoked)
 
     def watch_password(self, user: str) -> Callable[[], bool]:
         """Return a function that checks whether the role's current password has since changed or expired."""
@@ -278,6 +333,12 @@ class Authenticator:
             token.key not in self.access.token_keys
             or token.issued_at <= self.roles.tokens_revoked_until(user, caller.database)
         )
+
+
+def note_refusal(error: SqlError, **facts: str | None) -> None:
+    """Write a failed login to the audit log."""
+    principal, reason = (error.principal, error.reason) if isinstance(error, AccessDenied) else (None, error.message)
+    note("login refused", refused=True, **facts, principal=principal, reason=reason)
 
 
 def credential_revoked() -> SqlError:

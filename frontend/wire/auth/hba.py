@@ -12,8 +12,8 @@ PostgreSQL 16 (`hba.c`). An invalid line produces a `FaultyLine` instead of a ru
 it: a node refuses to start, or keeps its current rules on a reload.
 
 Unsupported features make a line invalid: other methods, host names, samehost and samenet, and references to other
-files. `token` is a Boreal extension. With `token` and `password` the client sends its secret in cleartext, so they are
-allowed only on TLS and Unix socket connections.
+files. `token` and `iam` are Boreal's own. With them and with `password` the client sends its secret in cleartext, so
+they are allowed only on TLS and Unix socket connections.
 """
 
 from __future__ import annotations
@@ -25,17 +25,18 @@ from typing import Literal, NamedTuple, TypeVar, cast, get_args
 
 import re2
 
-Method = Literal["trust", "reject", "scram-sha-256", "md5", "password", "peer", "cert", "token"]
+Method = Literal["trust", "reject", "scram-sha-256", "md5", "password", "peer", "cert", "token", "iam"]
 ConnectionType = Literal["local", "host", "hostssl", "hostnossl", "hostgssenc", "hostnogssenc"]
 Interface = ipaddress.IPv4Interface | ipaddress.IPv6Interface
 
 FILE_BYTES_MAX = 1 << 20
+SECRET_METHODS = {"password": "password", "token": "token", "iam": "token"}
+"""The methods with which a client sends a secret in cleartext, and what that secret is called."""
 
 IsMember = Callable[[str, str], bool]
 """A function that checks whether the first role is the second or a member of it. Superusers are not special."""
 
 _LOCAL_METHODS = {"peer"}
-_SECRET_METHODS = {"password", "token"}
 _FOREIGN_METHODS = {"ident", "gss", "sspi", "pam", "bsd", "ldap", "radius"}
 _WITH_MAP = {"peer", "cert"}
 
@@ -297,10 +298,10 @@ def _method(method: str, connection: str) -> Method:
         raise Fault(f"{method} authentication is only supported on local sockets")
     if method == "cert" and connection != "hostssl":
         raise Fault("cert authentication is only supported on hostssl connections")
-    if method in _SECRET_METHODS and connection not in ("local", "hostssl"):
+    if method in SECRET_METHODS and connection not in ("local", "hostssl"):
         raise Fault(
-            f"{method} authentication is only supported on hostssl and local connections: it sends the {method} in "
-            "cleartext"
+            f"{method} authentication is only supported on hostssl and local connections: it sends the "
+            f"{SECRET_METHODS[method]} in cleartext"
         )
     return cast(Method, method)
 

@@ -18,6 +18,7 @@ import re
 from collections.abc import Iterable
 from fnmatch import fnmatchcase
 from functools import lru_cache
+from pathlib import Path
 from typing import Literal, NamedTuple
 
 import msgspec
@@ -97,6 +98,15 @@ def parse_policy(text: str) -> Policy:
         return tuple(map(_statement, found if isinstance(found, list) else [found]))
     except (ValueError, RecursionError, msgspec.ValidationError) as error:
         raise InvalidPolicy(f"invalid or unsupported policy: {error}") from error
+
+
+def read_policy(file: Path) -> Policy | None:
+    """Parse the policy in a file, or return None if the file is blank. Raise InvalidPolicy, also if it is unreadable."""
+    try:
+        text = file.read_text("utf-8")
+        return parse_policy(text) if text.strip() else None
+    except (OSError, ValueError, InvalidPolicy) as error:
+        raise InvalidPolicy(f"cluster_policy_file {file}: {error}") from error
 
 
 def is_allowed(

@@ -138,6 +138,7 @@ from frontend.sql.parser.ast.roles import (
     DropRole,
     Grant,
     GrantRole,
+    IamGrant,
     Privilege,
     ReassignOwned,
 )
@@ -214,7 +215,8 @@ __all__ = [
     "Deallocate", "DeclareCursor", "Delete", "Discard", "Do", "Drop", "DropDatabase", "DropOwned", "DropRole",
     "EmptyStatement", "Execute", "Explain", "Expression", "Fetch", "FieldSelection", "ForeignKey", "Frame",
     "FrameBound", "FrameBoundKind", "FromItem", "FunctionCall", "FunctionItem", "FunctionItemCall", "FunctionSignature",
-    "Grant", "GrantRole", "Grouping", "GroupingSet", "In", "Index", "IndexElement", "Insert", "InsertColumn",
+    "Grant", "GrantRole", "Grouping", "GroupingSet", "IamGrant", "In", "Index", "IndexElement", "Insert",
+    "InsertColumn",
     "IntoTable", "IsTest", "JoinItem", "JsonConstructor", "JsonFormat", "JsonTest", "LiftedKind", "Like", "Listen",
     "Lock", "Locking", "Merge", "MergeWhen", "MinMax", "NamedArgument", "Node", "Notify", "NullIf", "OnConflict",
     "Operator", "OperatorName", "Option", "Parameter", "PartitionBound", "PartitionBy", "PartitionElement",

@@ -78,6 +78,14 @@ class AlterRole(Statement):
     add_members: bool | None = None  # ALTER GROUP ... ADD or DROP USER; the members are in the option "role"
 
 
+class IamGrant(Statement):
+    """`AWS IAM GRANT role TO 'arn'`, or `AWS IAM REVOKE role FROM 'arn'` if `grant` is False."""
+
+    grant: bool
+    role: RoleName
+    arn: str
+
+
 class AlterRoleSetting(Statement):
     """`ALTER ROLE {role | ALL} [IN DATABASE database] {SET | RESET} ...`. `role` is None for ALL."""
 

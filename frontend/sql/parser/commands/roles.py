@@ -178,6 +178,18 @@ def parse_reassign(parser: Parser) -> ast.ReassignOwned:
     return ast.ReassignOwned(roles, parse_role(parser), position=position)
 
 
+def parse_iam_grant(parser: Parser) -> ast.IamGrant:
+    """Parse AWS IAM GRANT or AWS IAM REVOKE. AWS and IAM are not keywords."""
+    position = parser.position
+    if (parser.values[parser.index], parser.values[parser.index + 1]) != ("aws", "iam"):
+        raise parser.error()
+    parser.expect("IDENT", "IDENT")
+    grant = parser.one_of("grant", "revoke") == "grant"
+    role = parse_role(parser)
+    parser.expect("to" if grant else "from")
+    return ast.IamGrant(grant, role, parser.string(), position=position)
+
+
 def parse_grant(parser: Parser) -> ast.Statement:
     """Parse GRANT."""
     position = parser.position

@@ -1,0 +1,157 @@
+"""The `boreal access-key` commands. They change the file of keys directly, so they need no running node or service."""
+
+from __future__ import annotations
+
+import json
+import os
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import click
+
+from deploy.cli.errors import CommandError
+
+if TYPE_CHECKING:
+    from frontend.wire.auth.access_keys import AccessKey, AccessKeys
+
+_data = click.option(
+    "--data",
+    type=click.Path(path_type=Path, file_okay=False),
+    default="./boreal-data",
+    show_default=True,
+    metavar="DIR",
+    help="Data directory of a node or of `boreal serve`.",
+)
+_file = click.option(
+    "--file",
+    type=click.Path(path_type=Path, dir_okay=False),
+    metavar="FILE",
+    help="The node's access_keys_file, if that is set. Overrides --data.",
+)
+_json = click.option("--json", "as_json", is_flag=True, help="Print JSON.")
+
+
+@click.group("access-key")
+def access_key() -> None:
+    """Manage the access keys that sign IAM tokens and API requests.
+
+    Changes take effect immediately. The node or service need not be running.
+    """
+
+
+@access_key.command()
+@click.argument("name")
+@_data
+@_file
+@click.option("--account", default="000000000000", show_default=True, metavar="DIGITS", help="The user's account.")
+@click.option(
+    "--action",
+    "actions",
+    multiple=True,
+    default=["dsql:*"],
+    show_default=True,
+    metavar="PATTERN",
+    help="An action that the key may perform, such as dsql:DbConnect. Can be repeated.",
+)
+@click.option(
+    "--import",
+    "imports",
+    is_flag=True,
+    help="Take the ID and the secret from AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY instead of generating them.",
+)
+@click.option("--env", "as_exports", is_flag=True, help="Print `export` commands for a shell.")
+@_json
+def create(
+    name: str,
+    data: Path,
+    file: Path | None,
+    account: str,
+    actions: tuple[str, ...],
+    imports: bool,
+    as_exports: bool,
+    as_json: bool,
+) -> None:
+    """Create an access key and print its secret, which no other command shows.
+
+    The key's principal is arn:aws:iam::ACCOUNT:user/NAME, or arn:aws:iam::ACCOUNT:role/ROLE if NAME is role/ROLE.
+    """
+    from deploy.client_environment import exports, key_variables
+
+    if as_exports and as_json:
+        raise click.UsageError("--env and --json cannot be combined")
+    key_id, secret = key_from_environment() if imports else (None, None)
+    if file is None:
+        data.mkdir(0o700, parents=True, exist_ok=True)
+    key = _open(data, file).create(name, account=account, actions=actions, key_id=key_id, secret=secret)
+    # The caller already has an imported secret, and the output may be the log of a CI job.
+    fields = _fields(key) if imports else {**_fields(key), "secret": key.secret}
+    if as_exports:
+        click.echo(exports(key_variables(key)), nl=False)
+    elif as_json:
+        click.echo(json.dumps(fields))
+    else:
+        click.echo(
+            "\n".join(f"{field:10} {fields[field]}" for field in ("principal", "id", "secret") if field in fields)
+        )
+
+
+@access_key.command("list")
+@_data
+@_file
+@_json
+def list_keys(data: Path, file: Path | None, as_json: bool) -> None:
+    """List the access keys, without their secrets."""
+    from deploy.text_tables import show, table
+
+    keys = _open(data, file).all()
+    if as_json:
+        click.echo(json.dumps([_fields(key) for key in keys]))
+        return
+    listing = table("ID", "principal", "actions", "created", "revoked")
+    for key in keys:
+        listing.add_row(key.id, key.principal, ", ".join(key.actions), _time(key.created_at), _time(key.revoked_at))
+    show(listing)
+
+
+@access_key.command()
+@click.argument("key_id", metavar="ID")
+@_data
+@_file
+@_json
+def revoke(key_id: str, data: Path, file: Path | None, as_json: bool) -> None:
+    """Revoke an access key.
+
+    Its tokens and requests are refused from now on, and change streams that it opened end. Other sessions stay open.
+    """
+    key = _open(data, file).revoke(key_id)
+    click.echo(json.dumps(_fields(key)) if as_json else f"revoked {key.id} of {key.principal}")
+
+
+def key_from_environment() -> tuple[str, str]:
+    """Return the access key ID and the secret in AWS's environment variables. Raise CommandError if one is not set."""
+    key_id, secret = os.environ.get("AWS_ACCESS_KEY_ID"), os.environ.get("AWS_SECRET_ACCESS_KEY")
+    if not (key_id and secret):
+        raise CommandError(
+            "AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY are not both set",
+            "Export them, for example by sourcing dsql.env from the data directory.",
+        )
+    return key_id, secret
+
+
+def _open(data: Path, file: Path | None) -> AccessKeys:
+    from frontend.wire.auth.access_keys import FILE_NAME, AccessKeys
+
+    path = file or data / FILE_NAME
+    if not path.parent.is_dir():
+        raise CommandError(f"there is no directory {path.parent}", "Name the data directory with --data.")
+    return AccessKeys(path)
+
+
+def _fields(key: AccessKey) -> dict[str, object]:
+    times = {"created_at": _time(key.created_at), "revoked_at": _time(key.revoked_at)}
+    return {"id": key.id, "principal": key.principal, "actions": key.actions, **times}
+
+
+def _time(seconds: float | None) -> str | None:
+    return None if seconds is None else datetime.fromtimestamp(seconds, UTC).isoformat()

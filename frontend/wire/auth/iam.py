@@ -1,0 +1,96 @@
+"""The authentication method `iam`: login with a token as Aurora DSQL's connectors make it.
+
+    token ──▶ signature, region, expiry ──▶ host ──▶ action ──▶ key's actions, cluster policy ──▶ role mapping
+              └──────────────────────────── FATAL 08006 ───────────────────────────────────┘     FATAL 28000
+
+The token names a key, not a role. The role `admin` needs the action DbConnectAdmin. Every other role needs DbConnect
+and an AWS IAM GRANT to the key's principal. The errors are DSQL's. Nothing about roles or the policy is examined before
+the signature has been verified, and an unknown role gets the same error as an unmapped one.
+"""
+
+from __future__ import annotations
+
+import logging
+from dataclasses import dataclass
+from pathlib import Path
+
+from frontend.wire.auth.access_keys import AccessKeyError, AccessKeys
+from frontend.wire.auth.admission import AccessDenied, Credential, Roles
+from frontend.wire.auth.hba import Caller
+from frontend.wire.auth.policies import InvalidPolicy, is_allowed, read_policy
+from frontend.wire.auth.sigv4 import InvalidSignature, NotSigned, SignedToken, verify_token
+
+logger = logging.getLogger(__name__)
+
+ADMIN_ROLE = "admin"
+
+
+def action_for(role: str) -> str:
+    """Return the action that a token for the role must have."""
+    return "DbConnectAdmin" if role == ADMIN_ROLE else "DbConnect"
+
+
+@dataclass(frozen=True)
+class IamLogin:
+    """The verifier of one cluster's IAM tokens.
+
+    Attributes:
+        policy_file: The cluster policy, which is read for each check, or None if there is none.
+        region, endpoint: The region and the host name that tokens must be signed for.
+    """
+
+    keys: AccessKeys
+    policy_file: Path | None
+    arn: str
+    region: str
+    endpoint: str
+
+    def verify(self, caller: Caller, text: str, roles: Roles) -> Credential:
+        """Check that a token lets the client log in. Raise AccessDenied if it does not.
+
+        The credential counts as revoked as soon as the same login would be refused for any reason but expiry.
+        """
+        try:
+            token = verify_token(text, self.keys, self.region)
+        except NotSigned:
+            raise AccessDenied("the password is not an IAM token") from None
+        except InvalidSignature as error:
+            raise AccessDenied(str(error), hint=str(error)) from None
+        except AccessKeyError as error:
+            raise _misconfigured(error, None) from None
+        self._authorize(caller, token, roles)
+
+        def is_revoked() -> bool:
+            try:
+                self._authorize(caller, token, roles)
+            except AccessDenied:
+                return True
+            return False
+
+        return Credential(is_revoked, token.key.principal)
+
+    def _authorize(self, caller: Caller, token: SignedToken, roles: Roles) -> None:
+        role, principal = caller.user, token.key.principal
+        try:
+            key = self.keys.find(token.key.id)
+            policy = read_policy(self.policy_file) if self.policy_file else None
+        except (AccessKeyError, InvalidPolicy) as error:
+            raise _misconfigured(error, principal) from None
+        hint = None
+        if token.host != self.endpoint:
+            hint = f"The token is for another host. This cluster's endpoint is {self.endpoint}"
+        elif token.action != action_for(role):
+            hint = f"Wrong user to action mapping. user: {role}, action: {token.action[:64]}"
+        elif key != token.key or not is_allowed(token.key, f"dsql:{token.action}", self.arn, caller.address, policy):
+            hint = f"User: {principal} is not authorized to access this resource"
+        if hint is not None:
+            raise AccessDenied(hint, principal, hint=hint)
+        if role != ADMIN_ROLE and not roles.is_granted_to(role, principal):
+            raise AccessDenied("no AWS IAM GRANT maps the principal to the role", principal, sqlstate="28000")
+        if token.issued_at <= roles.tokens_revoked_until(role, caller.database):
+            raise AccessDenied("the role may not log in, or its tokens were revoked", principal, sqlstate="28000")
+
+
+def _misconfigured(error: Exception, principal: str | None) -> AccessDenied:
+    logger.error("IAM logins are refused: %s", error)
+    return AccessDenied(str(error), principal)
