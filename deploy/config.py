@@ -30,9 +30,10 @@ Positive = Annotated[int, Meta(ge=1)]
 Duration = Annotated[float, Meta(ge=0, le=1_000_000)]
 NodeName = Annotated[str, Meta(pattern=r"^[A-Za-z0-9]([A-Za-z0-9.-]{0,61}[A-Za-z0-9])?$")]
 """A node name must be usable as a DNS name in a certificate."""
-Settings = TypeVar("Settings", bound=msgspec.Struct)
 HostName = Annotated[str, Meta(pattern=r"^[a-z0-9-]{1,63}(\.[a-z0-9-]{1,63})*$", max_length=253)]
 ClusterArn = Annotated[str, Meta(pattern=r"^arn:aws:dsql:[a-z0-9-]{1,63}:[0-9]{12}:cluster/[a-z0-9]{1,63}$")]
+Settings = TypeVar("Settings", bound=msgspec.Struct)
+_COMMAND_LINE = "command line"
 
 
 class ConfigError(BorealError):
@@ -322,7 +323,9 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
         return [Peer(each.name, each.host, each.port, each.witness) for each in self.members if each.name != self.name]
 
 
-def load(file: Path | None, environment: Mapping[str, str], flags: Mapping[str, object]) -> Config:
+def load(
+    file: Path | None, environment: Mapping[str, str], flags: Mapping[str, object], *, source: str = _COMMAND_LINE
+) -> Config:
     """Merge the file, environment and flags into a validated configuration. Later sources take precedence.
 
     Args:
@@ -330,17 +333,22 @@ def load(file: Path | None, environment: Mapping[str, str], flags: Mapping[str, 
         environment: The process environment. For example, `BOREAL_PG_PORT` sets pg_port. Lists are comma-separated, and
             a member is written as `name=host:port`, or `name=host:port/witness` for a witness.
         flags: Command line values by setting name. None means not given.
+        source: What errors call the origin of `flags`.
 
     Raises:
         ConfigError: The file is unreadable, a key is unknown, a value is invalid, or settings conflict.
     """
-    config = load_settings(Config, file, environment, flags)
+    config = load_settings(Config, file, environment, flags, source)
     _check_together(config)
     return config
 
 
 def load_settings(
-    model: type[Settings], file: Path | None, environment: Mapping[str, str], flags: Mapping[str, object]
+    model: type[Settings],
+    file: Path | None,
+    environment: Mapping[str, str],
+    flags: Mapping[str, object],
+    flags_source: str = _COMMAND_LINE,
 ) -> Settings:
     """Merge the three sources, as `load` does, into an instance of `model`. Raise ConfigError for an invalid one."""
     values: dict[str, Any] = {}
@@ -357,7 +365,7 @@ def load_settings(
         source = f"environment variable {name}"
         values[key] = _check(model, {key: _from_text(key, text, source)}, source, strict=False)[key]
     values.update({key: value for key, value in flags.items() if value is not None})
-    return msgspec.convert(_check(model, values, "command line"), model)
+    return msgspec.convert(_check(model, values, flags_source), model)
 
 
 def _check(model: type[Settings], values: dict[str, Any], source: str, *, strict: bool = True) -> dict[str, Any]:

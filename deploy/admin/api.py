@@ -9,7 +9,7 @@ node responds with the leader's name.
 A checkpoint (`deploy.data.checkpoints`) exists only as long as the request for it stays open, so nothing is left behind
 however the requesting process exits.
 
-The node of a cluster in `boreal serve` takes admin requests on a Unix socket, and only while it is awake (`keep_awake`).
+A cluster of `boreal serve` takes admin requests on a Unix socket, and only while it is awake (`keep_awake`).
 """
 
 from __future__ import annotations
@@ -209,7 +209,9 @@ def keep_awake(directory: Path) -> Iterator[None]:
                 with connection.makefile() as reader:
                     answer = reader.readline()
                 if answer != "\n":
-                    raise ControlError(f"could not wake cluster {cluster.name}: {answer.strip() or 'no answer'}")
+                    error = ControlError(f"could not wake cluster {cluster.name}: {answer.strip() or 'no answer'}")
+                    error.next_step = "Check the log of `boreal serve`."
+                    raise error
         yield
 
 

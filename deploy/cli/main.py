@@ -4,11 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import faulthandler
-import gc
 import importlib
 import json
-import logging
 import os
 import re
 import signal
@@ -33,11 +30,9 @@ from deploy.cli.hosts import hosts
 from deploy.cli.serve import serve
 from deploy.cli.service import service
 from deploy.cli.sql import sql
-from deploy.debug import stacks
 from deploy.node.exit_status import EXIT_AGAIN, EXIT_ERROR, exit_status
 from deploy.node.process import keep_watchdog, prepare_process, tune_garbage_collection
 from journal.errors import BorealError, NodeFatal
-from storage import optimizations
 
 if TYPE_CHECKING:
     from deploy.monitoring.status import NodeStatus

@@ -27,10 +27,12 @@ import click
 import msgspec
 
 from deploy.cli import main as cli
+from deploy.cli.serve import serve
 from deploy.config import Config
 from deploy.monitoring.alerts import rules_file
 from deploy.monitoring.dashboard import dashboard_file
 from deploy.monitoring.metrics import METRICS
+from deploy.service.settings import CLUSTER_DEFAULTS, CLUSTER_TUNABLE, ServiceSettings
 from frontend.builtin.procs import SYS_PROCS, signature_of
 from frontend.builtin.registry import SCALARS, SET_RETURNING
 from frontend.settings.settings import EFFECTIVE, HARMLESS, Definition
@@ -215,6 +217,8 @@ def _kind(hint: object) -> str:
         return " ".join([_kind(inner), *bounds])
     if origin is typing.Literal:
         return "one of " + ", ".join(_code(value) for value in typing.get_args(hint))
+    if origin is dict:
+        return "table"
     if origin is tuple:
         return "list; each " + _kind(typing.get_args(hint)[0])
     if origin in (typing.Union, types.UnionType):
@@ -237,16 +241,24 @@ The names that the setting `optimizations_off` accepts. See [how they are tested
 """
 
 
-def settings_page() -> str:
-    """Generate docs/reference/settings.md."""
-    meanings = setting_meanings()
-    hints = typing.get_type_hints(Config, include_extras=True)
-    flags = {parameter.name: parameter.opts[0] for parameter in cli.start.params}
+def _settings_table(model: type[msgspec.Struct], command: click.Command) -> str:
+    meanings = setting_meanings(model)
+    hints = typing.get_type_hints(model, include_extras=True)
+    flags = {parameter.name: parameter.opts[0] for parameter in command.params}
     rows = []
-    for name, default in zip(Config.__struct_fields__, Config.__struct_defaults__, strict=True):
-        shown = ", ".join(default) if isinstance(default, tuple) else default
+    for name, default in msgspec.structs.asdict(model()).items():
+        shown = ", ".join(default) if isinstance(default, tuple | dict) else default
         flag = _code(flags[name]) if name in flags else ""
         rows.append((_code(name), _kind(hints[name]), _code(shown), flag, meanings[name]))
+    return _table(("setting", "value", "default", "flag", "meaning"), rows)
+
+
+def settings_page() -> str:
+    """Generate docs/reference/settings.md."""
+    tunable = [
+        (_code(name), _code(CLUSTER_DEFAULTS[name]) if name in CLUSTER_DEFAULTS else "as for a node")
+        for name in sorted(CLUSTER_TUNABLE)
+    ]
     return f"""# Settings
 
 ## Node settings
@@ -255,7 +267,17 @@ Settings are read from a TOML file (`boreal start --config FILE`), then environm
 name in upper case; lists are comma-separated), then flags. Later sources take precedence. An unknown name or an
 invalid value prevents startup, with an error that names the setting.
 
-{_table(("setting", "value", "default", "flag", "meaning"), rows)}
+{_settings_table(Config, cli.start)}
+
+## Service settings
+
+[`boreal serve`](../guides/serve.md) reads its own settings from the same three sources.
+
+{_settings_table(ServiceSettings, serve)}
+
+The table `[cluster_settings]` accepts these node settings:
+
+{_table(("setting", "default"), tunable)}
 
 ## Session parameters
 

@@ -68,11 +68,11 @@ for unit in /opt/boreal/current/systemd/*.service /opt/boreal/current/systemd/*.
 /opt/boreal/current/systemd/*.timer; do
     ln -sf "$unit" /etc/systemd/system/
 done
-for unit in boreal.service boreal@.service boreal-backup.service boreal-backup-expire.service; do
+for unit in boreal.service boreal@.service boreal-serve.service boreal-backup.service boreal-backup-expire.service; do
     mkdir -p "/etc/systemd/system/$unit.d"
     ln -sf /opt/boreal/current/systemd/sandbox.conf "/etc/systemd/system/$unit.d/"
 done
-for unit in boreal.service boreal@.service; do
+for unit in boreal.service boreal@.service boreal-serve.service; do
     ln -sf /opt/boreal/current/systemd/node.conf "/etc/systemd/system/$unit.d/"
 done
 systemd-sysusers boreal.conf

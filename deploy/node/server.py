@@ -60,7 +60,6 @@ from deploy.monitoring.status import NodeStatus, cluster_status, utc_text
 from deploy.node.auth_config import CatalogRoles, load_access, read_mappings, read_rules
 from deploy.node.exit_status import EXIT_AGAIN, EXIT_VIEW, exit_status
 from deploy.node.file_limits import clients_max, descriptor_limit, pending_connections_max
-from deploy.node.hosting import Hosting
 from deploy.node.journal_adapters import HistoryAdapter, JournalAdapter
 from deploy.node.readiness import Readiness
 from deploy.node.socket_activation import end_when_idle, passed_socket
@@ -130,7 +129,9 @@ class Node:
     Args:
         config: See `deploy.config`.
         environment: Sources of time, randomness, disk and network. None means those of the host.
-        hosting: None for a node that listens on its own ports.
+        hosted_as: For a cluster of `boreal serve`, a number from 1 that distinguishes its cancel keys from those of the
+            others. Such a node opens no TCP port: the service passes it its clients (`Listener.adopt`), and its admin
+            API is a Unix socket in `pg_socket_directory`.
 
     Attributes:
         stopped: Set when the node has stopped, on request or because of a fatal error (`fatal`).
@@ -139,9 +140,9 @@ class Node:
         http: None until the first HTTP connection.
     """
 
-    def __init__(self, config: Config, environment: Environment | None = None, hosting: Hosting | None = None) -> None:
+    def __init__(self, config: Config, environment: Environment | None = None, *, hosted_as: int = 0) -> None:
         self.config = config
-        self._hosting = hosting
+        self._is_hosted = bool(hosted_as)
         self._webhooks: WebhookSenders | None = None
         self._faults = Faults(Path(config.faults_file), config.peers) if config.faults_file else None
         self._environment = environment or _environment(config, self._faults)
@@ -153,7 +154,7 @@ class Node:
         self.gateway: Gateway | None = None
         self.listener: Listener | None = None
         self.http: NodeHttpServer | None = None
-        self._registry = CancelRegistry(hosting.number if hosting else config.node_id)
+        self._registry = CancelRegistry(hosted_as or config.node_id)
         self.retention: Retention | None = None
         self.reads: StrongReads = LocalReads()
         self.loop_waiting = LoopLagMonitor()
@@ -231,7 +232,7 @@ class Node:
         checkpoints = Checkpoints(self.view, directory) if self.view is not None else None
         cluster = config.cluster if config.members else ""
         control = Control(self.replica, directory, cluster, checkpoints, self.retention, self._diagnostic_state)
-        url = await (self._listen_admin_only if self._hosting else self._listen_http)(control)
+        url = await (self._listen_admin_only if self._is_hosted else self._listen_http)(control)
         control.open(url)
         self._closing.callback(control.close)
         await self._join()
@@ -498,7 +499,7 @@ class Node:
         )
         self.replica.applier.on_answered = self.listener.flush
         self._closing.push_async_callback(self.listener.drain, 0.0)
-        if self._hosting:
+        if self._is_hosted:
             self.pg_port = config.pg_port
         else:
             with _naming("pg_port", config.pg_port):

@@ -9,60 +9,56 @@ tells the service that the process has exited.
 
 from __future__ import annotations
 
+import pickle
 import socket
 
 import msgspec
 
 from deploy.config import Config
-from deploy.node.hosting import Hosting
 from frontend.http.lazy_listener import wait_until_readable
 
 MESSAGE_BYTES_MAX = 64 << 10
 
 
-class _Message(msgspec.Struct, tag=True, frozen=True):
-    pass
-
-
-class Start(_Message, frozen=True):
+class Start(msgspec.Struct, frozen=True):
     """Fork the process of a cluster. The attached socket is its end of a new channel."""
 
     config: Config
-    hosting: Hosting
+    number: int
     idle_seconds: float
 
 
-class Client(_Message, frozen=True):
+class Client(msgspec.Struct, frozen=True):
     """Serve the attached client socket; see `Listener.adopt`."""
 
     hello: bytes
     is_direct: bool
 
 
-class Cancel(_Message, frozen=True):
+class Cancel(msgspec.Struct, frozen=True):
     """A client's CancelRequest."""
 
     process_id: int
     secret: int
 
 
-class Reload(_Message, frozen=True):
+class Reload(msgspec.Struct, frozen=True):
     """Load the server certificate again."""
 
 
-class Sleep(_Message, frozen=True):
+class Sleep(msgspec.Struct, frozen=True):
     """Stop, unless `Status.sleep_at` has changed from this value. The service sends no client until it knows which."""
 
     sleep_at: float
 
 
-class Forked(_Message, frozen=True):
+class Forked(msgspec.Struct, frozen=True):
     """The first message of a process."""
 
     pid: int
 
 
-class Status(_Message, frozen=True):
+class Status(msgspec.Struct, frozen=True):
     """The cluster is ready. Sent after every change, and regularly as a heartbeat.
 
     Attributes:
@@ -76,18 +72,17 @@ class Status(_Message, frozen=True):
     is_refusal: bool = False
 
 
-class Stopping(_Message, frozen=True):
+class Stopping(msgspec.Struct, frozen=True):
     """The cluster takes no more clients."""
 
 
-class Stopped(_Message, frozen=True):
+class Stopped(msgspec.Struct, frozen=True):
     """The cluster has stopped cleanly. It must be woken at the Unix time `wake_at`, unless that is None."""
 
     wake_at: float | None
 
 
 Message = Start | Client | Cancel | Reload | Sleep | Forked | Status | Stopping | Stopped
-_decode = msgspec.msgpack.Decoder(Message).decode
 
 
 class Channel:
@@ -106,7 +101,7 @@ class Channel:
     def offer(self, message: Message, attached: socket.socket | None = None) -> bool:
         """Send a message without waiting. Return False if the channel is full or closed."""
         try:
-            socket.send_fds(self.socket, [msgspec.msgpack.encode(message)], [attached.fileno()] if attached else [])
+            socket.send_fds(self.socket, [pickle.dumps(message)], [attached.fileno()] if attached else [])
         except OSError:
             return False
         return True
@@ -117,7 +112,7 @@ class Channel:
             data, descriptors, _, _ = socket.recv_fds(self.socket, MESSAGE_BYTES_MAX, 1)
         except ConnectionResetError:  # the other process left messages unread; its own ones are still queued
             return self.read()
-        return _decode(data) if data else None, socket.socket(fileno=descriptors[0]) if descriptors else None
+        return pickle.loads(data) if data else None, socket.socket(fileno=descriptors[0]) if descriptors else None
 
     async def receive(self) -> tuple[Message | None, socket.socket | None]:
         """Wait for the next message, and return it like `read`."""

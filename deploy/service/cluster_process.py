@@ -47,7 +47,7 @@ OOM_SCORE_ADJUSTMENT = 500
 
 def run_cluster(start: Start, end: socket.socket) -> NoReturn:
     """Run a cluster in this newly forked process until it sleeps or is stopped, and exit."""
-    prepare_process(start.config, start.hosting.cluster_id)
+    prepare_process(start.config, start.config.cluster_id)
     end.setblocking(False)
     channel = Channel(end)
     channel.offer(Forked(os.getpid()))
@@ -66,7 +66,7 @@ async def _run(start: Start, channel: Channel) -> NoReturn:
         # A socket's path may have 107 bytes, which the data directory's own path often exceeds.
         os.chdir(data)
         config = msgspec.structs.replace(start.config, pg_socket_directory=f"/proc/{os.getpid()}/cwd")
-        node = Node(config, hosting=start.hosting)
+        node = Node(config, hosted_as=start.number)
         await node.start()
         tune_garbage_collection()
         due_seconds = await _ClusterProcess(node, channel, start.idle_seconds).serve()

@@ -2,6 +2,7 @@
 
     DIR/clusters/ID/cluster.json   the record, which is the only source of truth
                     policy.json    the record's policy alone, for the cluster's process; empty if there is none
+                    wake-at        when the cluster must run again (`wake_file.py`)
                     data/          the node's data directory; a cluster that has never been awake has none
 
 Every change takes effect with one rename, and is durable before it is visible. Directories are built and removed under
@@ -138,13 +139,9 @@ class ClusterStore:
     def node_config(self, cluster: Cluster) -> Config:
         """Return the settings of the cluster's process."""
         settings, directory = self._settings, self.directory(cluster.identifier)
-        return Config(
+        return msgspec.structs.replace(
+            settings.cluster_config(),
             data_directory=str(directory / DATA_NAME),
-            region=settings.region,
-            pg_port=0,
-            http_port=0,
-            profile=settings.profile,
-            access_keys_file=str(settings.access_keys_file),
             cluster_policy_file=str(directory / POLICY_NAME),
             cluster_arn=settings.cluster_arn(cluster.account, cluster.identifier),
             endpoint=settings.endpoint(cluster.identifier),

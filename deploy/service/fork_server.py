@@ -107,7 +107,7 @@ def main(descriptor: int, service: int) -> None:
                 if not os.fork():
                     child(start, end)
             except OSError as error:
-                print(f"could not fork cluster {start.hosting.cluster_id}: {error}", file=sys.stderr)
+                print(f"could not fork cluster {start.config.cluster_id}: {error}", file=sys.stderr)
 
 
 def _preload() -> None:

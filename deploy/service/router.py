@@ -152,7 +152,9 @@ class Router:
                 await connection.send(b"N")
                 packet = await connection.packet()
             if messages.startup_code(packet) != messages.SSL_REQUEST:
-                refusal = SqlError("08P01", "unable to accept connection, SSL is mandatory", hint="Use sslmode=require.")
+                refusal = SqlError(
+                    "08P01", "unable to accept connection, SSL is mandatory", hint="Use sslmode=require."
+                )
                 await self._finish(connection, packet, refusal)
                 return
             if connection.buffer:  # it may have been injected before the handshake (CVE-2021-23214)

@@ -3,15 +3,45 @@
 from __future__ import annotations
 
 from pathlib import Path
-from typing import Annotated, Literal
+from typing import Annotated, Any, Literal
 
 import msgspec
 from msgspec import Meta
 
-from deploy.config import Duration, Port, Positive, is_loopback
+from deploy.certificates import LocalTls
+from deploy.config import Config, ConfigError, Duration, Port, Positive, is_loopback, load
+from deploy.logs import LogFormat
 
 ACCESS_KEYS_NAME = "access-keys.json"
 ADDRESSES_NAME = "addresses.json"
+
+CLUSTER_DEFAULTS: dict[str, Any] = {
+    "cache_bytes": 32 << 20,
+    "transaction_memory_bytes": 16 << 20,
+    "temporary_bytes_max": 64 << 20,
+    "copies_max": 2,
+    "copy_bytes_max": 512 << 20,
+    "journal_segment_bytes": 4 << 20,
+    "busy_poll_us": 0,
+    "authentication_seconds": 10,
+}
+"""The node settings that differ for clusters, because they share a host."""
+
+CLUSTER_TUNABLE = (
+    *CLUSTER_DEFAULTS,
+    "audit_log",
+    "check_plans",
+    "commit_failure_share",
+    "conflict_window_seconds",
+    "connections_max",
+    "log_lock_waits",
+    "optimizations_off",
+    "slice_ms_max",
+    "slot_bytes_max",
+    "superuser_reserved_connections",
+    "transaction_bytes_max",
+)
+"""The node settings that `cluster_settings` may contain. The service decides the others."""
 
 
 class Addresses(msgspec.Struct, frozen=True, kw_only=True):
@@ -39,7 +69,15 @@ class ServiceSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_
         region: The region in ARNs and endpoints, for which requests and tokens must be signed.
         domain: The endpoint of a cluster is `ID.dsql.REGION.DOMAIN`.
         profile: The profile of all clusters.
-        idle_seconds: A cluster goes to sleep after it has had no client for this long.
+        idle_seconds: A cluster goes to sleep after it has had no session for this long.
+        awake_max: Maximum number of clusters that are awake. At the limit, the cluster that has been idle longest goes
+            to sleep early. If none is idle, the clients of other clusters wait.
+        awake_bytes_max: Limit on the private memory of the clusters that are awake, with the same effects as
+            `awake_max`. 0 means half of this host's memory.
+        wakes_per_second_max: Maximum rate at which clusters are woken. The others wait in order of arrival.
+        wake_seconds_max: How long a client waits for its cluster to wake before it gets an error.
+        cluster_settings: Node settings for all clusters, such as `cache_bytes`. Only the TOML file can set them.
+        log_level, log_format: As for a node. They also apply to the clusters, whose records name the cluster.
         clusters_max: Maximum number of clusters, of all accounts together.
         audit_bytes_max: Maximum size of the audit log's files together. The oldest entries are removed first.
     """
@@ -53,6 +91,13 @@ class ServiceSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_
     domain: Annotated[str, Meta(pattern=r"^[a-z0-9-]+(\.[a-z0-9-]+)*\Z", max_length=150)] = "on.aws"
     profile: Literal["dsql", "dsql-strict"] = "dsql"
     idle_seconds: Duration = 300.0
+    awake_max: Annotated[int, Meta(ge=1, le=2000)] = 100
+    awake_bytes_max: Annotated[int, Meta(ge=0)] = 0
+    wakes_per_second_max: Annotated[float, Meta(ge=0.1, le=1000)] = 20.0
+    wake_seconds_max: Annotated[float, Meta(ge=0.1, le=600)] = 30.0
+    cluster_settings: dict[str, Any] = {}
+    log_level: Literal["debug", "info", "warning", "error"] = "info"
+    log_format: LogFormat = "text"
     clusters_max: Positive = 10_000
     audit_bytes_max: Annotated[int, Meta(ge=64 << 10)] = 256 << 20
 
@@ -80,6 +125,21 @@ class ServiceSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_
     def api_uses_tls(self) -> bool:
         """Check whether the API is reachable from other machines, and so must use TLS."""
         return not is_loopback(self.api_host)
+
+    def cluster_config(self) -> Config:
+        """Return the node settings that all clusters share. Raise ConfigError if `cluster_settings` is invalid."""
+        for name in self.cluster_settings.keys() - CLUSTER_TUNABLE:
+            raise ConfigError(f"cluster_settings: {name} is not one of {', '.join(sorted(CLUSTER_TUNABLE))}")
+        tls = LocalTls.of(self.tls_directory)
+        shared = {
+            **CLUSTER_DEFAULTS,
+            **self.cluster_settings,
+            **{name: getattr(self, name) for name in ("region", "pg_port", "profile", "log_level", "log_format")},
+            "access_keys_file": str(self.access_keys_file),
+            "tls_certificate_file": str(tls.certificate_file),
+            "tls_key_file": str(tls.key_file),
+        }
+        return load(None, {}, shared, source="cluster_settings")
 
     def endpoint(self, identifier: str) -> str:
         """Return the host name of a cluster."""

@@ -22,7 +22,6 @@ from collections.abc import AsyncIterator
 from dataclasses import dataclass, field
 from typing import Literal
 
-from deploy.node.hosting import Hosting
 from deploy.service.channel import Cancel, Channel, Client, Forked, Reload, Sleep, Start, Status, Stopped, Stopping
 from deploy.service.clusters import ClusterStore
 from deploy.service.fork_server import ForkServer
@@ -99,7 +98,7 @@ class Supervisor:
         self._next_start_at = 0.0
         self._timer: asyncio.Handle | None = None
         host_bytes = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")
-        self._bytes_max = settings.awake_bytes_max or host_bytes // 2
+        self._bytes_max = max(settings.awake_bytes_max or host_bytes // 2, STARTING_BYTES)
         for record in store.all():
             if (wake_at := read_wake_time(store.directory(record.identifier))) is not None:
                 self._clusters[record.identifier] = _Cluster(record.identifier, due_at=_monotonic(wake_at))
@@ -235,8 +234,8 @@ class Supervisor:
             times.append(self._next_start_at)
         for process in sorted(idle, key=lambda each: each.sleep_at or 0.0):
             assert process.sleep_at is not None
-            # Only the next start needs room: evicting for the whole queue would outrun the rate of wake-ups.
-            if now < process.sleep_at and not self._shortage(min(len(wanted), 1), "starting", "ready"):
+            # Processes that are leaving will make room, so they do not count.
+            if now < process.sleep_at and not self._shortage(len(wanted), "starting", "ready"):
                 times.append(process.sleep_at)
                 break
             if process.channel.offer(Sleep(process.sleep_at)):
@@ -260,7 +259,7 @@ class Supervisor:
         while number in self._processes:
             number = number % NODE_MAX + 1
         self._last_number = number
-        start = Start(self._store.node_config(record), Hosting(record.identifier, number), self._settings.idle_seconds)
+        start = Start(self._store.node_config(record), number, self._settings.idle_seconds)
         try:
             process = _Process(self._forks.fork(start), number)
         except OSError as error:

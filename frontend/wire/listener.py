@@ -47,7 +47,7 @@ class Listener:
         registry: The cancel keys of this node.
         limits: Buffer, timeout and connection limits.
         busy_poll_seconds: How long the event loop polls instead of sleeping after activity; 0 disables busy polling.
-        cluster_id: The identifier of the node's cluster in `boreal serve`, or "".
+        cluster_id: The identifier that clients may give as `amzn-cluster-id`, or "".
 
     Attributes:
         admitted_count: The number of clients that have authenticated so far.

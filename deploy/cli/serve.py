@@ -1,0 +1,46 @@
+"""The `boreal serve` command."""
+
+from __future__ import annotations
+
+import os
+import sys
+from pathlib import Path
+from typing import Any
+
+import click
+
+from deploy.config import load_settings
+
+
+@click.command()
+@click.option("--data", "data_directory", metavar="DIR", help="Directory of the service [default: ./boreal-service].")
+@click.option("--pg-host", metavar="ADDRESS", help="Address of the PostgreSQL listener [default: 127.0.0.1].")
+@click.option("--pg-port", type=int, metavar="N", help="Port of all clusters; 0 picks a free port [default: 5432].")
+@click.option("--api-host", metavar="ADDRESS", help="Address of the API [default: 127.0.0.1].")
+@click.option("--api-port", type=int, metavar="N", help="Port of the API; 0 picks a free port [default: 8400].")
+@click.option("--region", metavar="NAME", help="Region in ARNs and endpoints [default: us-east-1].")
+@click.option("--domain", metavar="NAME", help="Endpoints are ID.dsql.REGION.DOMAIN [default: on.aws].")
+@click.option("--profile", type=click.Choice(["dsql", "dsql-strict"]), help="Profile of all clusters [default: dsql].")
+@click.option(
+    "--idle-seconds",
+    type=float,
+    metavar="SECONDS",
+    help="Idle time until a cluster sleeps [default: 300].",
+)
+@click.option(
+    "--config", "config_file", type=click.Path(path_type=Path), metavar="FILE", help="TOML configuration file."
+)
+def serve(config_file: Path | None, **flags: Any) -> None:
+    """Run many clusters behind Aurora DSQL's API, in the foreground.
+
+    Each cluster is a single node that runs only while it is in use. SIGTERM or Ctrl-C stops the service after open
+    transactions have finished. SIGHUP renews and reloads the certificates.
+
+    Exit status: 0 if stopped on request; 1 if the service could not start.
+    """
+    from deploy.service.settings import ServiceSettings
+
+    settings = load_settings(ServiceSettings, config_file, os.environ, flags)
+    from deploy.service.server import run_service
+
+    run_service(settings, click.echo, shows_secret=sys.stdout.isatty())

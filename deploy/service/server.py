@@ -1,0 +1,208 @@
+"""The composition root of `boreal serve`.
+
+    API port ────────▶ API ──▶ cluster records
+    PostgreSQL port ─▶ router ─┬─▶ supervisor ──▶ fork server ──fork──▶ one process for each cluster that is awake
+    service.sock ─▶ commands ──┘
+
+The service holds the lock on its directory. It keeps no state that is not on disk, so it can be killed at any time.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import os
+import signal
+import socket
+import ssl
+from collections.abc import Callable, Coroutine
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import msgspec
+import sdnotify
+from aiohttp import web
+
+from deploy import logs
+from deploy.admin.api import service_socket
+from deploy.certificates import LocalTls, ensure_local_tls
+from deploy.client_environment import admin_key, client_variables, publish
+from deploy.config import ConfigError
+from deploy.data_directory import lock
+from deploy.node.file_limits import raise_limit
+from deploy.node.process import keep_watchdog
+from deploy.service.api import application
+from deploy.service.clusters import ClusterStore
+from deploy.service.fork_server import ForkServer
+from deploy.service.router import Router
+from deploy.service.settings import ADDRESSES_NAME, Addresses, ServiceSettings
+from deploy.service.supervisor import Supervisor
+from frontend.errors import SqlError
+from frontend.http.lazy_listener import listen
+from frontend.wire.auth.access_keys import DEFAULT_ACCOUNT, AccessKeys
+from frontend.wire.tls import load_server_tls
+from journal.durable_files import replace_file
+from journal.errors import BorealError
+
+logger = logging.getLogger(__name__)
+
+RENEWAL_CHECK_SECONDS = 86_400.0
+API_DRAIN_SECONDS = 10.0
+
+
+def run_service(settings: ServiceSettings, announce: Callable[[str], None], *, shows_secret: bool) -> None:
+    """Run the service in this process until SIGTERM or SIGINT, and then drain it.
+
+    Args:
+        announce: Receives the start-up message once clients can connect.
+        shows_secret: Include the secret of the access key in that message.
+
+    Raises:
+        BorealError, OSError: The service cannot start; for example, its directory or a port is in use.
+    """
+    settings.cluster_config()  # reports invalid settings before anything is changed
+    raise_limit()
+    os.umask(0o077)
+    logs.configure(settings.log_level, settings.log_format)
+    settings.directory.mkdir(0o700, parents=True, exist_ok=True)
+    if (settings.directory / "journal").exists():
+        raise ConfigError(f"data_directory {settings.directory} belongs to a single node; the service needs its own")
+    with lock(settings.directory), contextlib.closing(ForkServer()) as forks:
+        asyncio.run(_serve(settings, forks, announce, shows_secret=shows_secret))
+
+
+async def _serve(
+    settings: ServiceSettings, forks: ForkServer, announce: Callable[[str], None], *, shows_secret: bool
+) -> None:
+    loop, notifier = asyncio.get_running_loop(), sdnotify.SystemdNotifier()
+    stop, reload = asyncio.Event(), asyncio.Event()
+    for number, event in ((signal.SIGTERM, stop), (signal.SIGINT, stop), (signal.SIGHUP, reload)):
+        loop.add_signal_handler(number, event.set)
+    async with contextlib.AsyncExitStack() as closing:
+
+        def spawn(work: Coroutine[Any, Any, object]) -> asyncio.Task[object]:
+            task = loop.create_task(work)
+            closing.callback(task.cancel)
+            return task
+
+        pg_sockets = await _listen("pg_port", settings.pg_host, settings.pg_port, closing)
+        api_sockets = await _listen("api_port", settings.api_host, settings.api_port, closing)
+        settings = msgspec.structs.replace(
+            settings, pg_port=pg_sockets[0].getsockname()[1], api_port=api_sockets[0].getsockname()[1]
+        )
+        files = _certificates(settings)
+        api_tls = None
+        if settings.api_uses_tls:
+            api_tls = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
+            api_tls.load_cert_chain(files.certificate_file, files.key_file)
+        store = ClusterStore(settings)
+        await forks.loaded()
+        supervisor = Supervisor(settings, store, forks)
+        router = Router(settings, supervisor, load_server_tls(files.certificate_file, files.key_file))
+        # The router outlives the clusters, because it passes on cancel requests and explains refusals while they drain.
+        tasks = [spawn(router.run(pg_sockets)), spawn(_renew(settings, reload, router, supervisor, api_tls))]
+        spawn(keep_watchdog(notifier))
+        closing.push_async_callback(supervisor.close)
+        path = closing.enter_context(service_socket(settings.directory))
+        closing.callback((await asyncio.start_unix_server(partial(_hold, supervisor), path)).close)
+        closing.callback(Path(path).unlink, missing_ok=True)
+        api = web.AppRunner(
+            application(settings, store, supervisor), access_log=None, shutdown_timeout=API_DRAIN_SECONDS
+        )
+        await api.setup()
+        closing.push_async_callback(api.cleanup)
+        for each in api_sockets:
+            await web.SockSite(api, each, ssl_context=api_tls).start()
+        message = _publish(settings, files, shows_secret=shows_secret)
+        closing.callback((settings.directory / ADDRESSES_NAME).unlink, missing_ok=True)
+        notifier.notify("READY=1")
+        announce(message)
+        ended, _ = await asyncio.wait([*tasks, spawn(stop.wait())], return_when=asyncio.FIRST_COMPLETED)
+        notifier.notify("STOPPING=1")
+        ended.pop().result()  # raises the error of a task that has failed
+
+
+async def _listen(setting: str, host: str, port: int, closing: contextlib.AsyncExitStack) -> list[socket.socket]:
+    try:
+        return [closing.enter_context(each) for each in await listen(host, port)]
+    except (OSError, UnicodeError) as error:
+        refusal = ConfigError(f"{setting} {port} on {host}: {error}")
+        refusal.next_step = "Stop the program that uses the port, or choose others with --pg-port and --api-port."
+        raise refusal from error
+
+
+def _api_name(settings: ServiceSettings) -> str:
+    """Return the host in the API's URL. A wildcard address has no name of its own, so it gets one in the zone."""
+    return f"api.{settings.zone}" if settings.api_host in ("", "0.0.0.0", "::") else settings.api_host
+
+
+def _certificates(settings: ServiceSettings) -> LocalTls:
+    """Create or renew the server certificate. A change of its names replaces the CA, so it has as few as possible."""
+    name = _api_name(settings)
+    has_own_name = settings.api_uses_tls and name.partition(".")[2] != settings.zone
+    return ensure_local_tls(settings.tls_directory, [f"*.{settings.zone}", *([name] if has_own_name else [])])
+
+
+async def _renew(
+    settings: ServiceSettings,
+    reload: asyncio.Event,
+    router: Router,
+    supervisor: Supervisor,
+    api_tls: ssl.SSLContext | None,
+) -> None:
+    """Renew the certificate if it expires soon, and put it to use: daily, and whenever `reload` is set."""
+    while True:
+        with contextlib.suppress(TimeoutError):
+            await asyncio.wait_for(reload.wait(), RENEWAL_CHECK_SECONDS)
+        reload.clear()
+        try:
+            files = _certificates(settings)
+            router.tls = load_server_tls(files.certificate_file, files.key_file)
+            if api_tls is not None:
+                api_tls.load_cert_chain(files.certificate_file, files.key_file)
+        except (BorealError, OSError) as error:
+            logger.error("could not renew the certificates: %s", error)
+        else:
+            supervisor.reload()
+
+
+async def _hold(supervisor: Supervisor, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    """Keep a cluster awake for a local command until it disconnects (`deploy.admin.api.keep_awake`)."""
+    try:
+        async with supervisor.awake((await reader.readline()).decode(errors="replace").strip()):
+            writer.write(b"\n")
+            await reader.read(1)
+    except SqlError as error:
+        writer.write(f"{error}\n".encode())
+    except (ConnectionError, ValueError) as error:
+        logger.debug("dropped a local command: %r", error)
+    finally:
+        writer.close()
+
+
+def _publish(settings: ServiceSettings, files: LocalTls, *, shows_secret: bool) -> str:
+    """Create the first access key, write the files through which clients find the service, and return the message."""
+    key = admin_key(AccessKeys(settings.access_keys_file), settings.cluster_arn(DEFAULT_ACCOUNT, "*"))
+    variables = client_variables(
+        key=key, region=settings.region, host=settings.pg_host, port=settings.pg_port, tls=files
+    )
+    name = _api_name(settings)
+    url = f"{'https' if settings.api_uses_tls else 'http'}://{f'[{name}]' if ':' in name else name}:{settings.api_port}"
+    variables["AWS_ENDPOINT_URL_DSQL"] = url
+    if settings.api_uses_tls:
+        variables["AWS_CA_BUNDLE"] = str(files.bundle_file)
+    addresses = Addresses(
+        api_url=url,
+        region=settings.region,
+        pg_address=variables["PGHOSTADDR"],
+        pg_port=settings.pg_port,
+        ca_file=str(files.ca_file),
+    )
+    replace_file(settings.directory / ADDRESSES_NAME, msgspec.json.encode(addresses))
+    return (
+        f"Boreal is ready: API at {url}, clusters {settings.endpoint('ID')} on {settings.pg_host}:{settings.pg_port}"
+        f"   (data in {settings.data_directory})\n\n{publish(variables, settings.directory, shows_secret=shows_secret)}"
+        "\nThen `boreal service create-cluster` or `aws dsql create-cluster` creates a cluster."
+    )
