@@ -43,6 +43,7 @@ nav:
   - Reference:
       - docs/reference/compatibility.md
       - docs/reference/commands.md
+      - docs/reference/api.md
       - docs/reference/settings.md
       - docs/reference/metrics.md
       - docs/reference/errors.md

@@ -96,6 +96,8 @@ class Lifecycle:
                 await asyncio.to_thread((directory / SCRATCH_NAME).mkdir)
                 failure = await self._run_copy_process(cluster, cluster.source)
             except (BorealError, OSError) as error:
+                if isinstance(error, BorealError) and error.sqlstate == "53300":
+                    raise  # there is no room to wake the source now, so try again later
                 failure = Failure("INTERNAL_ERROR", str(error))
             await _remove(directory / SCRATCH_NAME)
         if failure is not None:

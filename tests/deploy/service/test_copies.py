@@ -1,0 +1,122 @@
+"""A cluster made from a past time of another one holds exactly the transactions up to that time.
+
+Method: boto3 and psycopg against a real service. Retention of a day cannot be waited for, so the copy of a journal whose
+start has been removed is tested on a node in this process.
+"""
+
+from __future__ import annotations
+
+import time
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from deploy.admin.api import RetentionOrder, send_admin_request
+from deploy.backup.target import Unreachable
+from deploy.config import Config
+from deploy.data import retention
+from deploy.service.clusters import CopyOrder
+from deploy.service.copy_process import copy
+from tests.deploy.data.test_retention import Written, connect, running
+from tests.deploy.service.aws import QUICKLY, Dsql, Service, refused
+from tests.frontend.http.webhook_receiver import Receiver
+
+
+def source(cluster: dict[str, Any], at: datetime) -> dict[str, Any]:
+    timespec = {"seconds": int(at.timestamp()), "nanoseconds": at.microsecond * 1000}
+    return {"pointInTime": {"sourceClusterIdentifier": cluster["identifier"], "target": {"timespec": timespec}}}
+
+
+def wait(dsql: Dsql, cluster: dict[str, Any]) -> dict[str, Any]:
+    """Return the description of a cluster once it is no longer CREATING."""
+    while (cluster := dsql.get_cluster(identifier=cluster["identifier"]))["status"] == "CREATING":
+        time.sleep(0.1)
+    return cluster
+
+
+@pytest.mark.timeout(600)
+def test_a_dropped_table_is_recovered(tmp_path: Path) -> None:
+    """The service is killed while it makes the copy."""
+    receiver = Receiver()
+    with Service(tmp_path) as service:
+        dsql = service.client()
+        original = dsql.create_cluster(recoveryPeriodInDays=7, deletionProtectionEnabled=False)
+        with service.connect(original) as connection:
+            connection.execute("CREATE TABLE t (i int PRIMARY KEY)")
+            connection.execute("INSERT INTO t VALUES (1), (2)")
+            connection.execute("SELECT sys.create_webhook('billing', %s, 't')", [receiver.url])
+            connection.execute("SELECT pg_create_logical_replication_slot('old', 'pgoutput')")
+            before = datetime.now(UTC)
+            connection.execute("UPDATE t SET i = i + 10")
+            connection.execute("DROP TABLE t")
+        recovered = dsql.create_cluster(source=source(original, before))
+        assert recovered["status"] == "CREATING"
+        assert recovered["recoveryDetails"] == {"recoveryPeriodInDays": 7}
+        while not list(service.directory.glob(f"clusters/{recovered['identifier']}/scratch/backup")):
+            if dsql.get_cluster(identifier=recovered["identifier"])["status"] != "CREATING":
+                break  # this process was too slow to see the copy in progress
+            time.sleep(0.01)
+        service.kill()
+    with Service(tmp_path) as service:
+        dsql = service.client()
+        dsql.get_waiter("cluster_active").wait(identifier=recovered["identifier"], WaiterConfig=QUICKLY)
+        assert wait(dsql, recovered)["source"] == {"pointInTime": {"sourceClusterArn": original["arn"]}}
+        assert not list(service.directory.glob("clusters/*/scratch"))
+        with service.connect(recovered) as connection:
+            assert connection.execute("SELECT i FROM t ORDER BY i").fetchall() == [(1,), (2,)]
+            slot = connection.execute("SELECT wal_status FROM pg_replication_slots WHERE slot_name = 'old'")
+            assert slot.fetchall() == [("lost",)]
+            control = Receiver()
+            connection.execute("SELECT sys.create_webhook('control', %s, 't')", [control.url])
+            connection.execute("INSERT INTO t VALUES (3)")
+            while not control.rows():
+                time.sleep(0.02)
+            assert 3 not in [number for _, number in receiver.rows()]
+            paused = connection.execute("SELECT name FROM sys.webhooks WHERE error LIKE 'paused%'")
+            assert paused.fetchall() == [("billing",)]
+        with service.connect(original) as connection:
+            assert connection.execute("SELECT to_regclass('t')").fetchall() == [(None,)]
+
+        window = dsql.get_cluster(identifier=original["identifier"])["recoveryDetails"]
+        earliest = window["earliestRecoverableTime"]
+        for at in (earliest - timedelta(microseconds=1), datetime.now(UTC) + timedelta(hours=1)):
+            refused("ValidationException", "can be recovered from", dsql.create_cluster, source=source(original, at))
+        empty = wait(dsql, dsql.create_cluster(source=source(original, earliest)))
+        with service.connect(empty) as connection:
+            assert connection.execute("SELECT to_regclass('t')").fetchall() == [(None,)]
+
+        (service.directory / "clusters" / original["identifier"] / "data/journal/events/timelines").write_text("bad")
+        failed = wait(dsql, dsql.create_cluster(source=source(original, before), deletionProtectionEnabled=False))
+        assert (failed["status"], failed["statusReason"]) == ("FAILED", {"error": "INTERNAL_ERROR"})
+        refused("ConflictException", "FAILED", dsql.create_cluster, source=source(failed, before))
+        dsql.delete_cluster(identifier=failed["identifier"])
+        dsql.update_cluster(identifier=empty["identifier"], recoveryPeriodInDays=0)
+        refused("ValidationException", "is 0", dsql.create_cluster, source=source(empty, datetime.now(UTC)))
+    receiver.close()
+    control.close()
+
+
+def test_a_copy_reaches_back_to_the_start_of_the_journal(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(retention, "CHECK_SECONDS", 0.2)
+    written, directory = Written(), tmp_path / "source"
+
+    def copy_at(name: str, seconds: float) -> None:
+        config = Config(data_directory=str(tmp_path / name))
+        copy(CopyOrder(str(directory), round(seconds * 1e6), str(tmp_path / f"{name}-scratch"), config))
+
+    with running(directory) as node:
+        too_early = time.time()
+        written.write_until_removed(node)
+        send_admin_request(directory, RetentionOrder(86_400_000_000))
+        at = time.time()
+        with connect(node) as connection:
+            connection.execute("drop table t")
+        copy_at("copy", at)
+        with pytest.raises(Unreachable):
+            copy_at("early", too_early)
+        assert node.retention is not None
+        assert node.retention._limits.age_us == 86_400_000_000
+    with running(tmp_path / "copy") as node:
+        written.check(node)
