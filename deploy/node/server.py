@@ -40,7 +40,14 @@ from typing import TYPE_CHECKING, Any
 from deploy import VERSION
 from deploy.admin.api import SOCKET_NAME, Control
 from deploy.backup.status_file import read_record
-from deploy.certificates import certificate_expiry_times, make_self_signed, names_in, peer_contexts, renew_peer_contexts
+from deploy.certificates import (
+    certificate_expiry_times,
+    ensure_local_tls,
+    make_self_signed,
+    names_in,
+    peer_contexts,
+    renew_peer_contexts,
+)
 from deploy.config import Config, ConfigError
 from deploy.data.checkpoints import Checkpoints
 from deploy.data.retention import Limits, Retention
@@ -111,23 +118,9 @@ READ_SECONDS_MAX = 0.9
 """Timeout for a quorum to confirm a strong read, chosen so that the client gets its error within a second."""
 SEQUENCE_SECONDS_MAX = 1.0
 """How long a draining node waits for its unused sequence values to be returned."""
+RENEWAL_CHECK_SECONDS = 86_400.0
 SLICE_MS_MIN = 0.5
 SOCKET_PATH_BYTES_MAX = 107  # sockaddr_un, unix(7)
-
-
-@dataclasses.dataclass(frozen=True)
-class Hosting:
-    """The place of a node in `boreal serve`, which accepts its clients for it (`Listener.adopt`).
-
-    Such a node opens no TCP port. Its PostgreSQL socket and its admin API are Unix sockets in `pg_socket_directory`.
-
-    Attributes:
-        cluster_id: The identifier of the node's cluster.
-        number: Distinguishes the node's cancel keys from those of the other running nodes (`CancelRegistry`).
-    """
-
-    cluster_id: str
-    number: int
 
 
 class Node:
@@ -136,7 +129,9 @@ class Node:
     Args:
         config: See `deploy.config`.
         environment: Sources of time, randomness, disk and network. None means those of the host.
-        hosting: None for a node that listens on its own ports.
+        hosted_as: For a cluster of `boreal serve`, a number from 1 that distinguishes its cancel keys from those of the
+            others. Such a node opens no TCP port: the service passes it its clients (`Listener.adopt`), and its admin
+            API is a Unix socket in `pg_socket_directory`.
 
     Attributes:
         stopped: Set when the node has stopped, on request or because of a fatal error (`fatal`).
@@ -145,9 +140,9 @@ class Node:
         http: None until the first HTTP connection.
     """
 
-    def __init__(self, config: Config, environment: Environment | None = None, hosting: Hosting | None = None) -> None:
+    def __init__(self, config: Config, environment: Environment | None = None, *, hosted_as: int = 0) -> None:
         self.config = config
-        self._hosting = hosting
+        self._is_hosted = bool(hosted_as)
         self._webhooks: WebhookSenders | None = None
         self._faults = Faults(Path(config.faults_file), config.peers) if config.faults_file else None
         self._environment = environment or _environment(config, self._faults)
@@ -159,7 +154,7 @@ class Node:
         self.gateway: Gateway | None = None
         self.listener: Listener | None = None
         self.http: NodeHttpServer | None = None
-        self._registry = CancelRegistry(hosting.number if hosting else config.node_id)
+        self._registry = CancelRegistry(hosted_as or config.node_id)
         self.retention: Retention | None = None
         self.reads: StrongReads = LocalReads()
         self.loop_waiting = LoopLagMonitor()
@@ -189,7 +184,7 @@ class Node:
     async def _start(self) -> None:
         config = self.config
         began = time.perf_counter()
-        self._tls, access = _load_tls(config), load_access(config)
+        access = load_access(config)
         self._limits = _wire_limits(config)
         memory_bytes = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")
         if config.cache_bytes > memory_bytes:  # RocksDB allocates the cache's hash table up front
@@ -201,6 +196,7 @@ class Node:
         self._closing.enter_context(lock(directory))
         refuse_unfinished(directory)
         make_private(directory)
+        self._tls = _load_tls(config)  # under the lock, because it may create or renew certificates
         install_received_base(self._environment.disk, directory)
         following: ViewConsumer | None = None
         if not config.is_witness:
@@ -236,7 +232,7 @@ class Node:
         checkpoints = Checkpoints(self.view, directory) if self.view is not None else None
         cluster = config.cluster if config.members else ""
         control = Control(self.replica, directory, cluster, checkpoints, self.retention, self._diagnostic_state)
-        url = await (self._listen_admin_only if self._hosting else self._listen_http)(control)
+        url = await (self._listen_admin_only if self._is_hosted else self._listen_http)(control)
         control.open(url)
         self._closing.callback(control.close)
         await self._join()
@@ -251,6 +247,8 @@ class Node:
             self._spawn(self._periodic_cleanup(self.gateway))
             self._spawn(self._analyze(self.gateway))
         self._spawn(self.retention.run())
+        if config.local_ca_directory is not None:
+            self._spawn(self._renew_certificates())
         self.loop_waiting.start()
         self._closing.callback(self.loop_waiting.stop)
         logger.info(
@@ -297,12 +295,25 @@ class Node:
         except BorealError as error:
             logger.error("could not reload certificates and access rules: %s", error)
             return
-        self._admission.access, self._tls = access, tls
+        self._admission.access = access
+        self._use_tls(tls)
+        logger.info("reloaded certificates and access rules; changes to other settings require a restart")
+
+    def _use_tls(self, tls: ServerTls | None) -> None:
+        self._tls = tls
         if self.listener is not None:
             self.listener.tls = tls
         if self.http is not None:
             self.http.set_tls(tls)
-        logger.info("reloaded certificates and access rules; changes to other settings require a restart")
+
+    async def _renew_certificates(self) -> None:
+        """Renew the certificates of the local CA before they expire."""
+        while True:
+            await asyncio.sleep(RENEWAL_CHECK_SECONDS)
+            try:
+                self._use_tls(_load_tls(self.config))
+            except BorealError as error:
+                logger.error("could not renew the certificates of the local CA: %s", error)
 
     async def abandon(self) -> None:
         """Release all resources without draining. Used after a fatal error and in crash tests."""
@@ -347,7 +358,7 @@ class Node:
                 "log_lock_waits": "on" if config.log_lock_waits else "off",
                 "hba_file": config.hba_file,
                 "ident_file": config.ident_file,
-                "ssl": "on" if config.tls_certificate_file or config.is_reachable else "off",
+                "ssl": "on" if self._tls is not None else "off",
                 "ssl_ca_file": config.tls_client_ca_file,
             },
             workers=self._worker_pool(),
@@ -447,7 +458,7 @@ class Node:
 
     async def _serve_http(self, sockets: list[socket.socket], control: Control) -> None:
         """Wait for the first HTTP connection, then load and start the HTTP server (`frontend.http.lazy_listener`)."""
-        await lazy_listener.wait_for_first_connection(sockets)
+        await lazy_listener.wait_until_readable(sockets)
         await _load("deploy.node.http")
         from deploy.node.http import NodeHttpServer
 
@@ -484,11 +495,11 @@ class Node:
             registry=registry,
             limits=self._limits,
             busy_poll_seconds=config.busy_poll_us / 1e6,
-            cluster_id=self._hosting.cluster_id if self._hosting else "",
+            cluster_id=config.cluster_id,
         )
         self.replica.applier.on_answered = self.listener.flush
         self._closing.push_async_callback(self.listener.drain, 0.0)
-        if self._hosting:
+        if self._is_hosted:
             self.pg_port = config.pg_port
         else:
             with _naming("pg_port", config.pg_port):
@@ -863,7 +874,11 @@ def _reads(config: Config, replica: Replica, environment: Environment) -> Strong
 
 def _load_tls(config: Config) -> ServerTls | None:
     certificate, key = config.tls_certificate_file, config.tls_key_file
-    if not certificate:
+    if config.local_ca_directory is not None:
+        with _naming("data_directory", config.data_directory):
+            local = ensure_local_tls(config.local_ca_directory, [config.endpoint_name])
+        certificate, key = str(local.certificate_file), str(local.key_file)
+    elif not certificate:
         if not config.is_reachable:
             return None
         own = make_self_signed(Path(config.data_directory), [config.pg_host, config.http_host])

@@ -24,7 +24,7 @@ from time import perf_counter, thread_time
 
 import uvloop
 
-from deploy.cli.main import tune_garbage_collection
+from deploy.node.process import tune_garbage_collection
 from deploy.config import Config
 from deploy.node.server import Node
 from frontend.session.protocol.startup import open_session
