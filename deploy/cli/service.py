@@ -179,7 +179,9 @@ def get_cluster(client: ServiceClient, identifier: str) -> Response:
 @_cluster
 @_protection
 @_recovery
-def update_cluster(client: ServiceClient, identifier: str, protected: bool | None, recovery_days: int | None) -> Response:
+def update_cluster(
+    client: ServiceClient, identifier: str, protected: bool | None, recovery_days: int | None
+) -> Response:
     """Change a cluster's deletion protection or recovery period."""
     return client.call(
         "UpdateCluster", identifier=identifier, deletionProtectionEnabled=protected, recoveryPeriodInDays=recovery_days

@@ -10,9 +10,11 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import socket
 import time
 import uuid
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Sequence
+from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial
 from urllib.parse import parse_qsl
 
@@ -27,13 +29,20 @@ from deploy.service.model import OPERATIONS, ApiError, decode_request, invalid
 from deploy.service.operations import Caller, Operations, Response
 from deploy.service.settings import ServiceSettings
 from deploy.service.supervisor import Supervisor
+from frontend.http.app import request_logger
+from frontend.http.connections import HttpConnections
+from frontend.http.lazy_listener import BACKLOG
 from frontend.wire.auth.access_keys import AccessKeys
 from frontend.wire.auth.sigv4 import InvalidSignature, verify_request
+from frontend.wire.tls import ServerTls
 
 logger = logging.getLogger(__name__)
 
 BODY_BYTES_MAX = 256 << 10
 BODY_SECONDS_MAX = 30.0
+DRAIN_SECONDS = 10.0
+CONNECTIONS_MAX = 512
+"""Beyond this, the longest-idle connection is closed, so that the router never runs out of file descriptors."""
 CALLS_MAX = 256
 """How many authenticated calls may be in progress. Further ones get a ThrottlingException, which AWS's SDKs retry."""
 TEXT_LENGTH_MAX = 500
@@ -41,23 +50,39 @@ TEXT_LENGTH_MAX = 500
 _UNKNOWN = "UnknownOperation"
 
 
-def application(settings: ServiceSettings, store: ClusterStore, supervisor: Supervisor) -> web.Application:
-    """Return the API. Its startup resumes interrupted copies and deletions; clean it up before the supervisor stops."""
-    lifecycle = Lifecycle(store, supervisor)
-    handler = _Handler(settings, Operations(settings, store, lifecycle))
+@asynccontextmanager
+async def serve_api(
+    settings: ServiceSettings,
+    store: ClusterStore,
+    supervisor: Supervisor,
+    sockets: Sequence[socket.socket],
+    tls: ServerTls,
+) -> AsyncIterator[HttpConnections]:
+    """Serve the API on listening sockets, and resume interrupted copies and deletions.
 
-    async def run_background_work(_: web.Application) -> AsyncIterator[None]:
+    Yield the connections, whose `tls` can be replaced. Leave the context before the supervisor stops.
+    """
+    lifecycle, connections = Lifecycle(store, supervisor), HttpConnections(tls, CONNECTIONS_MAX)
+    handler = _Handler(settings, Operations(settings, store, lifecycle))
+    application = web.Application(client_max_size=BODY_BYTES_MAX, middlewares=[connections.track_request])
+    for name, (method, path, _) in OPERATIONS.items():
+        application.router.add_route(method, path, partial(handler.handle, name))
+    application.router.add_route("*", "/{path:(?s:.*)}", partial(handler.handle, _UNKNOWN))
+    runner = web.AppRunner(application, access_log=None, logger=request_logger(), shutdown_timeout=DRAIN_SECONDS)
+    await runner.setup()
+    protocols = runner.server
+    assert protocols is not None  # created by setup()
+    async with AsyncExitStack() as closing:
+        closing.push_async_callback(lifecycle.stop)
+        closing.push_async_callback(runner.cleanup)
         for cluster in store.all():
             lifecycle.follow(None, cluster)
-        yield
-        await lifecycle.stop()
-
-    made = web.Application(client_max_size=BODY_BYTES_MAX)
-    made.cleanup_ctx.append(run_background_work)
-    for name, (method, path, _) in OPERATIONS.items():
-        made.router.add_route(method, path, partial(handler.handle, name))
-    made.router.add_route("*", "/{path:(?s:.*)}", partial(handler.handle, _UNKNOWN))
-    return made
+        for each in sockets:
+            listener = await asyncio.get_running_loop().create_server(
+                lambda: connections.admit(protocols()), sock=each, backlog=BACKLOG
+            )
+            closing.callback(listener.close)
+        yield connections
 
 
 class _Handler:

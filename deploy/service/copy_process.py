@@ -68,7 +68,9 @@ def main() -> None:
     try:
         copy(order)
     except (BorealError, OSError) as error:
-        failure = Failure("SOURCE_TIME_OUT_OF_RANGE" if isinstance(error, Unreachable) else "INTERNAL_ERROR", str(error))
+        failure = Failure(
+            "SOURCE_TIME_OUT_OF_RANGE" if isinstance(error, Unreachable) else "INTERNAL_ERROR", str(error)
+        )
         sys.stdout.buffer.write(msgspec.json.encode(failure))
 
 

@@ -277,7 +277,9 @@ class Operations:
         return replace(cluster, tags=tags), {}
 
     def _untag(self, request: model.UntagResource, cluster: Cluster, caller: Caller) -> Result:
-        return replace(cluster, tags={key: text for key, text in cluster.tags.items() if key not in request.tag_keys}), {}
+        return replace(
+            cluster, tags={key: text for key, text in cluster.tags.items() if key not in request.tag_keys}
+        ), {}
 
 
 def _receipt(request: model.Shape, caller: Caller) -> Receipt | None:

@@ -15,7 +15,6 @@ import logging
 import os
 import signal
 import socket
-import ssl
 from collections.abc import Callable, Coroutine
 from functools import partial
 from pathlib import Path
@@ -23,7 +22,6 @@ from typing import Any
 
 import msgspec
 import sdnotify
-from aiohttp import web
 
 from deploy import logs
 from deploy.admin.api import service_socket
@@ -33,13 +31,14 @@ from deploy.config import ConfigError
 from deploy.data_directory import lock
 from deploy.node.file_limits import raise_limit
 from deploy.node.process import keep_watchdog
-from deploy.service.api import application
+from deploy.service.api import serve_api
 from deploy.service.clusters import ClusterStore
 from deploy.service.fork_server import ForkServer
 from deploy.service.router import Router
 from deploy.service.settings import ADDRESSES_NAME, Addresses, ServiceSettings
 from deploy.service.supervisor import Supervisor
 from frontend.errors import SqlError
+from frontend.http.connections import HttpConnections
 from frontend.http.lazy_listener import listen
 from frontend.wire.auth.access_keys import DEFAULT_ACCOUNT, AccessKeys
 from frontend.wire.tls import load_server_tls
@@ -49,7 +48,6 @@ from journal.errors import BorealError
 logger = logging.getLogger(__name__)
 
 RENEWAL_CHECK_SECONDS = 86_400.0
-API_DRAIN_SECONDS = 10.0
 
 
 def run_service(settings: ServiceSettings, announce: Callable[[str], None], *, shows_secret: bool) -> None:
@@ -93,28 +91,19 @@ async def _serve(
             settings, pg_port=pg_sockets[0].getsockname()[1], api_port=api_sockets[0].getsockname()[1]
         )
         files = _certificates(settings)
-        api_tls = None
-        if settings.api_uses_tls:
-            api_tls = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
-            api_tls.load_cert_chain(files.certificate_file, files.key_file)
         store = ClusterStore(settings)
         await forks.loaded()
         supervisor = Supervisor(settings, store, forks)
         router = Router(settings, supervisor, load_server_tls(files.certificate_file, files.key_file))
         # The router outlives the clusters, because it passes on cancel requests and explains refusals while they drain.
-        tasks = [spawn(router.run(pg_sockets)), spawn(_renew(settings, reload, router, supervisor, api_tls))]
+        tasks = [spawn(router.run(pg_sockets))]
         spawn(keep_watchdog(notifier))
         closing.push_async_callback(supervisor.close)
         path = closing.enter_context(service_socket(settings.directory))
         closing.callback((await asyncio.start_unix_server(partial(_hold, supervisor), path)).close)
         closing.callback(Path(path).unlink, missing_ok=True)
-        api = web.AppRunner(
-            application(settings, store, supervisor), access_log=None, shutdown_timeout=API_DRAIN_SECONDS
-        )
-        await api.setup()
-        closing.push_async_callback(api.cleanup)
-        for each in api_sockets:
-            await web.SockSite(api, each, ssl_context=api_tls).start()
+        api = await closing.enter_async_context(serve_api(settings, store, supervisor, api_sockets, router.tls))
+        tasks.append(spawn(_renew(settings, reload, router, supervisor, api)))
         message = _publish(settings, files, shows_secret=shows_secret)
         closing.callback((settings.directory / ADDRESSES_NAME).unlink, missing_ok=True)
         notifier.notify("READY=1")
@@ -150,7 +139,7 @@ async def _renew(
     reload: asyncio.Event,
     router: Router,
     supervisor: Supervisor,
-    api_tls: ssl.SSLContext | None,
+    api: HttpConnections,
 ) -> None:
     """Renew the certificate if it expires soon, and put it to use: daily, and whenever `reload` is set."""
     while True:
@@ -159,9 +148,7 @@ async def _renew(
         reload.clear()
         try:
             files = _certificates(settings)
-            router.tls = load_server_tls(files.certificate_file, files.key_file)
-            if api_tls is not None:
-                api_tls.load_cert_chain(files.certificate_file, files.key_file)
+            router.tls = api.tls = load_server_tls(files.certificate_file, files.key_file)
         except (BorealError, OSError) as error:
             logger.error("could not renew the certificates: %s", error)
         else:

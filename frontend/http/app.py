@@ -59,7 +59,8 @@ class _MalformedRequestFilter(logging.Filter):
         return not (record.exc_info and isinstance(record.exc_info[1], HttpProcessingError))
 
 
-def _request_logger() -> logging.Logger:
+def request_logger() -> logging.Logger:
+    """Return a logger for aiohttp that omits malformed requests."""
     requests = logging.getLogger(f"{__name__}.requests")
     requests.addFilter(_MalformedRequestFilter())
     return requests
@@ -141,7 +142,7 @@ class HttpServer:
         application.router.add_get("/status", self._status)
         application.router.add_get("/metrics", self._metrics)
         application.router.add_routes(self._routes)
-        self._runner = web.AppRunner(application, access_log=None, logger=_request_logger())
+        self._runner = web.AppRunner(application, access_log=None, logger=request_logger())
         await self._runner.setup()
         handlers = self._runner.server
         assert handlers is not None  # created by setup()

@@ -41,9 +41,9 @@ class HttpConnections:
             always served.
     """
 
-    def __init__(self, tls: ServerTls | None = None) -> None:
+    def __init__(self, tls: ServerTls | None = None, count_max: int = COUNT_MAX) -> None:
         self.tls = tls
-        self.pending = PendingConnections(COUNT_MAX, ADDRESS_COUNT_MAX, SILENT_SECONDS_MAX)
+        self.pending = PendingConnections(count_max, ADDRESS_COUNT_MAX, SILENT_SECONDS_MAX)
         self.handshakes = Handshakes()
         self.present: dict[asyncio.Protocol, HttpConnection] = {}
 

@@ -175,7 +175,9 @@ def test_policy_versions_and_the_lockout_check(dsql: Dsql) -> None:
     refused("ConflictException", "version", dsql.delete_cluster_policy, **on, expectedPolicyVersion=first)
     second = dsql.get_cluster_policy(**on)["policyVersion"]
     for _ in range(2):  # the second call is a retry
-        assert dsql.delete_cluster_policy(**on, expectedPolicyVersion=second, clientToken="t")["policyVersion"] == second
+        assert (
+            dsql.delete_cluster_policy(**on, expectedPolicyVersion=second, clientToken="t")["policyVersion"] == second
+        )
     assert dsql.put_cluster_policy(**on, policy=harmless)["policyVersion"] not in (first, second)
     unsupported = policy("Deny", "*", "dsql:DbConnect", Condition={"Null": {"aws:SourceVpc": "true"}})
     refused("ValidationException", "aws:SourceVpc", dsql.put_cluster_policy, **on, policy=unsupported)
@@ -188,7 +190,9 @@ def test_policy_versions_and_the_lockout_check(dsql: Dsql) -> None:
 def test_keys_and_policies_decide_who_may_call(service: Service, dsql: Dsql) -> None:
     cluster = dsql.create_cluster()
     on = {"identifier": cluster["identifier"]}
-    source = {"pointInTime": {"sourceClusterIdentifier": cluster["arn"], "target": {"timestamp": cluster["creationTime"]}}}
+    source = {
+        "pointInTime": {"sourceClusterIdentifier": cluster["arn"], "target": {"timestamp": cluster["creationTime"]}}
+    }
     limited = service.client(service.new_key(actions=["dsql:Get*", "dsql:CreateCluster", "dsql:UpdateCluster"]))
     limited.get_cluster(**on)
     for action, call, parameters in [
@@ -239,7 +243,9 @@ def test_every_call_is_authenticated_and_audited(service: Service, dsql: Dsql) -
     responses.append(refused("UnrecognizedClientException", "invalid", client.list_clusters))
     by_id = {entry["requestID"]: entry for entry in audit_entries(service)}
     entries = [by_id[response["ResponseMetadata"]["RequestId"]] for response in responses]
-    assert [(each["eventName"], each.get("errorCode"), each.get("userIdentity", {}).get("arn")) for each in entries] == [
+    assert [
+        (each["eventName"], each.get("errorCode"), each.get("userIdentity", {}).get("arn")) for each in entries
+    ] == [
         ("CreateCluster", None, key.principal),
         ("GetCluster", "ResourceNotFoundException", key.principal),
         ("ListClusters", "InvalidSignatureException", None),
@@ -353,3 +359,13 @@ def test_the_command_line(service: Service, tmp_path: Path) -> None:
     variables |= {"AWS_SECRET_ACCESS_KEY": key.secret}
     assert "protection" in json.loads(run("delete-cluster", cluster, "--json", status=1, data=False))["error"]
     assert "status: DELETING" in run("delete-cluster", cluster, "--force", data=False)
+
+
+def test_a_public_address_requires_tls(tmp_path: Path) -> None:
+    with Service(tmp_path, api_host="0.0.0.0") as service:
+        port = urlsplit(service.addresses.api_url).port
+        plain = service.client(endpoint_url=f"http://127.0.0.1:{port}")
+        refused("AccessDeniedException", "TLS is required", plain.list_clusters)
+        service.client(endpoint_url=f"https://127.0.0.1:{port}", verify=service.addresses.ca_file).list_clusters()
+        result = CliRunner().invoke(main, ["service", "list-clusters", "--data", str(service.directory)])
+        assert result.exit_code == 0, result.output
