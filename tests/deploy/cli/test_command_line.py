@@ -334,15 +334,16 @@ def test_systemd_is_notified(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) ->
 
 
 @pytest.mark.skipif(not shutil.which("systemd-analyze"), reason="systemd is not here")
-def test_systemd_unit(tmp_path: Path) -> None:
-    text = (ROOT / "deploy/systemd/boreal.service").read_text()
+@pytest.mark.parametrize("name", ["boreal.service", "boreal-serve.service"])
+def test_systemd_unit(name: str, tmp_path: Path) -> None:
+    text = "".join((ROOT / "deploy/systemd" / file).read_text() for file in (name, "node.conf", "sandbox.conf"))
     program = tmp_path / "boreal"
     program.write_text("#!/bin/sh\n")
     program.chmod(0o755)
-    unit = tmp_path / "boreal.service"
+    unit = tmp_path / name
     unit.write_text(
         text.replace("/opt/boreal/current/bin/boreal", str(program)).replace("User=boreal\nGroup=boreal\n", "")
     )
     done = subprocess.run(["systemd-analyze", "verify", str(unit)], capture_output=True, text=True, check=False)
-    assert "boreal.service" not in done.stderr, done.stderr
+    assert name not in done.stderr, done.stderr
     assert done.returncode == 0, done.stderr
