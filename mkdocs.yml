@@ -27,6 +27,7 @@ nav:
       - docs/guides/install.md
       - docs/guides/deploy.md
       - docs/guides/secure.md
+      - docs/guides/iam.md
       - docs/guides/monitor.md
       - docs/guides/backups.md
       - docs/guides/upgrade.md

@@ -13,6 +13,7 @@ from pathlib import Path
 
 import pytest
 
+from deploy import certificates
 from deploy.certificates import (
     CertificateError,
     make_authority,
@@ -21,6 +22,7 @@ from deploy.certificates import (
     peer_contexts,
     renew_peer_contexts,
 )
+from frontend.wire.tls import TlsChannel, load_server_tls
 
 ROOT = Path(__file__).parent.parent.parent
 
@@ -151,3 +153,42 @@ def test_the_commands(tmp_path: Path) -> None:
     assert again.returncode == 1
     assert "already exists" in again.stderr
     assert "Traceback" not in again.stderr
+
+
+def test_the_local_ca_cannot_vouch_for_other_hosts(tmp_path: Path) -> None:
+    files = certificates.ensure_local_tls(tmp_path / "local", ["*.dsql.test"])
+    _shake_hands(files.certificate_file, files.key_file, files.bundle_file, "abc.dsql.test")
+    certificates.make_node("bank.test", ["10.0.0.1"], tmp_path / "local", tmp_path)
+    for host in ("bank.test", "10.0.0.1"):
+        with pytest.raises(ssl.SSLCertVerificationError, match="permitted subtree violation"):
+            _shake_hands(tmp_path / "bank.test.pem", tmp_path / "bank.test.key", files.ca_file, host)
+
+
+def test_local_certificates_are_renewed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    def ensure(host: str = "a.test") -> tuple[bytes, bytes]:
+        files = certificates.ensure_local_tls(tmp_path, [host])
+        _shake_hands(files.certificate_file, files.key_file, files.ca_file, host)
+        return files.ca_file.read_bytes(), files.certificate_file.read_bytes()
+
+    with monkeypatch.context() as patch:
+        patch.setattr(certificates, "NODE_DAYS", certificates.RENEWAL_DAYS - 1)
+        authority, expiring = ensure()
+    renewed = ensure()
+    assert renewed[0] == authority
+    assert renewed[1] != expiring
+    assert ensure() == renewed
+    with monkeypatch.context() as patch:
+        patch.setattr(certificates, "AUTHORITY_DAYS", certificates.RENEWAL_DAYS - 1)
+        expiring, _ = ensure("b.test")
+    assert ensure("b.test")[0] != expiring
+
+
+def _shake_hands(certificate: Path, key: Path, trusted: Path, host: str) -> None:
+    """Run a TLS handshake in memory. Raise ssl.SSLError if the client does not accept the server as `host`."""
+    server, incoming, outgoing = TlsChannel(load_server_tls(certificate, key).context), ssl.MemoryBIO(), ssl.MemoryBIO()
+    client = ssl.create_default_context(cafile=trusted).wrap_bio(incoming, outgoing, server_hostname=host)
+    with pytest.raises(ssl.SSLWantReadError):
+        client.do_handshake()
+    server.receive(outgoing.read())
+    incoming.write(server.outgoing())
+    client.do_handshake()

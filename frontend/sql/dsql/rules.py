@@ -69,7 +69,7 @@ STATEMENTS = frozenset({
     "SetConstraints", "Set", "Reset", "Show", "Deallocate", "CreateTable", "CreateIndex", "CreateView", "CreateSchema",
     "CreateSequence", "CreateDomain", "AlterTable", "AlterSequence", "AlterDomain", "Rename", "SetSchema", "SetOwner",
     "Drop", "Comment", "Vacuum", "CreateRole", "AlterRole", "AlterRoleSetting", "DropRole", "Grant", "GrantRole",
-    "AlterDefaultPrivileges",
+    "AlterDefaultPrivileges", "IamGrant",
     "AsOfQuery", "UnsupportedStatement",  # refused by rules of their own
 })  # fmt: skip
 """The classes of the statements that DSQL runs in some form. A statement that Boreal gains is refused until listed."""

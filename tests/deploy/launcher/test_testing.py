@@ -13,6 +13,7 @@ import time
 import urllib.request
 from pathlib import Path
 
+import boto3
 import psycopg
 import pytest
 
@@ -95,3 +96,14 @@ def test_nothing_outlives_a_killed_test_process(tmp_path: Path) -> None:
         time.sleep(0.02)
     assert not processes_using(tmp_path)
     assert not list(tmp_path.iterdir())
+
+
+def test_the_dsql_fixture_connects_a_program_that_signs_its_own_tokens(boreal_dsql: Node) -> None:
+    token = boto3.Session().client("dsql").generate_db_connect_admin_auth_token(os.environ["CLUSTER_ENDPOINT"])
+    with psycopg.connect(host=boreal_dsql.endpoint, password=token, autocommit=True) as connection:
+        connection.execute("CREATE ROLE app WITH LOGIN")
+        connection.execute("AWS IAM GRANT app TO 'arn:aws:iam::000000000000:user/admin'")
+        with pytest.raises(psycopg.errors.FeatureNotSupported):
+            connection.execute("CREATE DATABASE other")
+    with boreal_dsql.database() as empty, psycopg.connect(empty.dsn) as connection:
+        assert connection.execute("SELECT count(*) FROM sys.iam_pg_role_mappings").fetchall() == [(0,)]
