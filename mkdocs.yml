@@ -42,6 +42,8 @@ nav:
       - docs/concepts/glossary.md
   - Reference:
       - docs/reference/compatibility.md
+      - docs/reference/dsql.md
+      - docs/reference/dsql-rules.md
       - docs/reference/commands.md
       - docs/reference/settings.md
       - docs/reference/metrics.md

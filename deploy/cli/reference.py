@@ -20,7 +20,7 @@ import sys
 import types
 import typing
 from collections import defaultdict
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from pathlib import Path
 
 import click
@@ -35,6 +35,7 @@ from frontend.builtin.procs import SYS_PROCS, signature_of
 from frontend.builtin.registry import SCALARS, SET_RETURNING
 from frontend.settings.settings import EFFECTIVE, HARMLESS, Definition
 from frontend.sql import functions
+from frontend.sql.dsql import rules as dsql
 from frontend.sql.system_catalog import registry
 from frontend.types.registry import type_by_oid
 from journal.errors import BorealError
@@ -353,6 +354,63 @@ def sys_page() -> str:
     return "\n".join(parts)
 
 
+# ── DSQL's rules ──────────────────────────────────────────────────────────────────────────────────────────────────────
+
+
+def dsql_rules_page() -> str:
+    """Generate docs/reference/dsql-rules.md."""
+
+    def table(rules: Sequence[dsql.Rule]) -> str:
+        rows = [
+            (
+                rule.subject + (f": at most {rule.maximum:,}" if rule.maximum else ""),
+                _code(rule.sqlstate),
+                _code(rule.message.format("…")) + ("" if rule.is_verbatim else " †"),
+            )
+            for rule in rules
+        ]
+        return _table(("rule", "SQLSTATE", "message"), rows)
+
+    def listed(names: Iterable[str]) -> str:
+        return ", ".join(map(_code, sorted(names)))
+
+    accepted = [
+        ("Statements, by the parser's names", listed(dsql.STATEMENTS)),
+        ("`ALTER TABLE` actions", listed(map(str.upper, dsql.TABLE_ACTIONS))),
+        ("Kinds of objects", listed(dsql.OBJECT_KINDS)),
+        ("Column types", listed(dsql.COLUMN_TYPES)),
+        ("Key types", listed(dsql.KEY_TYPES)),
+        ("Parameters", listed([*dsql.PARAMETERS, *[f"{prefix}*" for prefix in dsql.PARAMETER_PREFIXES]])),
+    ]
+    return f"""# The rules of dsql-strict
+
+The [profile `dsql-strict`](dsql.md) applies these rules, which describe Aurora DSQL in October 2026. A † marks a
+message that DSQL's documentation and published probes do not give, so match only its SQLSTATE.
+
+## Syntax
+
+These rules are checked before a statement runs, also in nested statements.
+
+{table(dsql.SYNTAX_RULES)}
+
+## Schema
+
+These rules are checked when DDL creates or changes an object.
+
+{table((*dsql.SCHEMA_RULES, *dsql.OBJECT_COUNTS))}
+
+## Transactions, values and connections
+
+{table(dsql.RUNTIME_RULES)}
+
+## What is accepted
+
+{_table(("what", "accepted"), accepted)}
+
+A column that is declared as `numeric` gets precision {dsql.NUMERIC_DEFAULT[0]} and scale {dsql.NUMERIC_DEFAULT[1]}.
+"""
+
+
 # ── errors ────────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
@@ -434,6 +492,7 @@ PAGES: dict[str, Callable[[], str]] = {
     "commands.md": commands_page,
     "metrics.md": metrics_page,
     "sys.md": sys_page,
+    "dsql-rules.md": dsql_rules_page,
     "errors.md": errors_page,
 }
 

@@ -9,6 +9,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
+from frontend.evaluation.context import Context
+
 
 @dataclass(frozen=True, slots=True)
 class Profile:
@@ -36,3 +38,8 @@ PROFILES = {
         _OPTIMISTIC, {"server_version": "16.15", "server_version_num": "160015"}, "PostgreSQL 16", is_strict=True
     ),
 }
+
+
+def profile_of(context: Context) -> Profile:
+    """Return the profile of the node on which an expression is evaluated."""
+    return PROFILES[context.get_setting("boreal.profile") or "postgres"]

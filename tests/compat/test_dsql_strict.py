@@ -13,11 +13,18 @@ from contextlib import ExitStack, contextmanager
 from decimal import Decimal
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import psycopg
 import pytest
 
+from frontend.offload.offloadable import TEXT_HERE_MAX
 from frontend.sql.dsql import rules
+from frontend.sql.dsql.transaction import StrictTransaction
+from frontend.transaction.transaction import INSERT
+from storage.catalog.bootstrap import bootstrap_catalog
+from storage.catalog.objects import FIRST_USER_STORAGE_ID
+from storage.encoding.keys import prefix
 from tests.compat.dsql_cases import ACCEPTED, FIXTURE, REFUSED, Refused
 from tests.compat.dsql_node import OBJECTS_MAX
 from tests.server import Server
@@ -191,6 +198,8 @@ def test_versions_and_profile(strict: Connection, dsql: Connection) -> None:
     names = ("boreal.profile", "server_version", "server_version_num", "transaction_isolation")
     assert [one(strict, f"SHOW {name}") for name in names] == ["dsql-strict", "16.15", "160015", "repeatable read"]
     assert (one(strict, "SELECT version()"), strict.info.server_version) == ("PostgreSQL 16", 160015)
+    types = "SELECT count(*), count(*) FILTER (WHERE supported_in_index) FROM sys.supported_datatypes()"
+    assert strict.execute(types).fetchall() == [(20, 15)]
     dsql.execute("DISCARD ALL")
     assert (one(dsql, "SHOW boreal.profile"), one(dsql, "SHOW transaction_isolation")) == ("dsql", "repeatable read")
 
@@ -267,7 +276,7 @@ def in_workers(connection: Connection, count: int) -> None:
     """Write the rows in two statements that are too long for the node's main process."""
     with connection.transaction():
         for low, high in ((1, 1500), (1501, count)):
-            connection.execute(f"INSERT INTO w SELECT generate_series({low}, {high}), 1 /* {'x' * (2 * MIB)} */")
+            connection.execute(f"INSERT INTO w SELECT generate_series({low}, {high}), 1 /* {'x' * TEXT_HERE_MAX} */")
 
 
 def update_and_delete(connection: Connection, count: int) -> None:
@@ -300,6 +309,18 @@ def test_row_limit(strict: Connection, dsql: Connection, columns: str, writer: s
         WRITERS[writer](strict, 3000)
     with table(dsql, columns):
         WRITERS[writer](dsql, 3001)
+
+
+def test_an_undone_statement_does_not_count() -> None:
+    """A statement on the fast path is undone only if it is slow, which a client cannot arrange."""
+    transaction = StrictTransaction(Mock(), 1, int)
+    transaction.start(bootstrap_catalog(), 0)
+    transaction.begin_dml()
+    for _ in range(2):
+        transaction.begin_statement()
+        transaction.put(prefix(FIRST_USER_STORAGE_ID, 0) + b"key", b"row", INSERT)
+    transaction.undo_statement()
+    assert transaction.row_count == 1
 
 
 def test_row_limit_counts_cascades_and_fails_at_the_statement(strict: Connection) -> None:
@@ -530,9 +551,13 @@ def test_failure_share_of_the_node_and_a_schema_from_another_profile(tmp_path: P
         assert one(connection, "SHOW boreal.profile") == "postgres"
         connection.execute("CREATE TABLE w (id serial PRIMARY KEY, tags text[])")
         connection.execute("ALTER ROLE admin SET default_transaction_isolation = 'read committed'")
+        connection.execute("CREATE ROLE r; ALTER DATABASE postgres OWNER TO admin; ALTER ROLE admin NOSUPERUSER")
     with running(tmp_path, profile="dsql-strict", commit_failure_share="0.5") as server, connect(server) as connection:
         assert one(connection, "SHOW transaction_isolation") == "repeatable read"
         connection.execute("ALTER TABLE w ADD n int")
+        with pytest.raises(psycopg.errors.InsufficientPrivilege):  # the recipe in docs/reference/dsql.md
+            connection.execute("CREATE SCHEMA s AUTHORIZATION r")
+        connection.execute("CREATE SCHEMA s CREATE TABLE x (a int)")
         failures = 0
         for _ in range(100):
             try:

@@ -6,7 +6,7 @@
     RUNTIME_RULES   limit transactions, values and sessions    checked by `transaction` and `session.state.strict`
 
 The rules describe DSQL in October 2026. Their sources are DSQL's user guide ("Cluster quotas and database limits"),
-the grammar of AWS's dsql-lint, and published probes of live clusters. Where they disagree, the probe counts.
+AWS's dsql-lint and its grammar, and published probes of live clusters. Where they disagree, the probe counts.
 
 docs/reference/dsql-rules.md is generated from this file, and tests/compat/test_dsql_strict.py needs a case for each
 rule.
@@ -70,7 +70,6 @@ STATEMENTS = frozenset({
     "CreateSequence", "CreateDomain", "AlterTable", "AlterSequence", "AlterDomain", "Rename", "SetSchema", "SetOwner",
     "Drop", "Comment", "Vacuum", "CreateRole", "AlterRole", "AlterRoleSetting", "DropRole", "Grant", "GrantRole",
     "AlterDefaultPrivileges",
-    "AsOfQuery", "UnsupportedStatement",  # refused by rules of their own
 })  # fmt: skip
 """The classes of the statements that DSQL runs in some form. A statement that Boreal gains is refused until listed."""
 
@@ -142,7 +141,7 @@ def is_settable(name: str) -> bool:
 
 
 def _statement_name(node: ast.Statement) -> str | None:
-    name = type(node).__name__
+    name = type(node.query if isinstance(node, ast.AsOfQuery) else node).__name__
     if isinstance(node, ast.UnsupportedStatement):
         return _STATEMENT_NAMES.get(node.name)  # Boreal's own refusal serves for the others
     return None if name in STATEMENTS else _STATEMENT_NAMES.get(name, name)
@@ -265,7 +264,6 @@ PARAMETER = Rule(
     "Setting any other parameter than those listed below, also with `set_config` or when connecting",
     'setting configuration parameter "{}" not supported', (ast.Set, ast.Reset), _parameter,
 )  # fmt: skip
-AS_OF = _inferred("`AS OF`", 'syntax error at or near "OF"', ast.AsOf, sqlstate="42601")
 
 SYNTAX_RULES = (
     # Statements
@@ -279,6 +277,8 @@ SYNTAX_RULES = (
          lambda node: node.name == "CREATE PROCEDURE"),
     Rule("Any statement that is not listed below, such as `TRUNCATE`, `LISTEN`, `LOCK`, `DECLARE` or `CREATE EXTENSION`",
          "unsupported statement: {}", ast.Statement, _statement_name),
+    _inferred("`DEALLOCATE` of a single statement", "DEALLOCATE with a name not supported", ast.Deallocate,
+              lambda node: node.name is not None),
     Rule("`VACUUM`", "unsupported VACUUM statement", ast.Vacuum, lambda node: not node.analyze_only),
     _inferred("`ANALYZE` of anything but one whole table", "unsupported ANALYZE statement", ast.Vacuum,
               lambda node: node.options or len(node.targets) != 1 or node.targets[0].columns),
@@ -300,10 +300,13 @@ SYNTAX_RULES = (
     Rule("Any isolation level but `REPEATABLE READ`", "Unsupported isolation level: {}", ast.TransactionModes,
          lambda node: node.isolation not in (None, "repeatable read") and node.isolation.upper()),
     PARAMETER,
+    _inferred("`ALTER ROLE … SET`, except for `boreal.` parameters", PARAMETER.message, ast.AlterRoleSetting,
+              lambda node: isinstance(node.setting, ast.Set) and not node.setting.name.startswith("boreal.")
+              and node.setting.name),
     Rule("`SHOW lc_collate` and `SHOW lc_ctype`", 'unrecognized configuration parameter "{}"', ast.Show,
          lambda node: node.name in ("lc_collate", "lc_ctype") and node.name, "42704"),
     # Queries
-    AS_OF,
+    _inferred("`AS OF`", 'syntax error at or near "OF"', ast.AsOf, sqlstate="42601"),
     Rule("`FOR SHARE` and `FOR NO KEY UPDATE`", "locking clauses other than FOR UPDATE/FOR KEY SHARE are not supported",
          ast.Locking, lambda node: node.strength not in ("update", "key share")),
     Rule("`TABLESAMPLE`", "TABLESAMPLE clause not supported", ast.TableSample),

@@ -16,7 +16,7 @@ from typing import Any
 from frontend.builtin.registry import IDENTITY_VALUE, scalar, set_returning
 from frontend.errors import SqlError
 from frontend.evaluation.context import Context
-from frontend.settings.profiles import PROFILES, Profile
+from frontend.settings.profiles import profile_of
 from frontend.settings.settings import split_identifiers
 from frontend.sql.binder.types import Types
 from frontend.sql.dsql.checks import check_parameter
@@ -37,11 +37,7 @@ from storage.catalog.objects import Role
 
 @scalar("version()", context=True)
 def version(context: Context) -> str:
-    return _profile(context).version.format(context.get_setting("server_version"))
-
-
-def _profile(context: Context) -> Profile:
-    return PROFILES[context.get_setting("boreal.profile") or "postgres"]
+    return profile_of(context).version.format(context.get_setting("server_version"))
 
 
 @scalar("current_database()", context=True)
@@ -169,7 +165,7 @@ def set_config(context: Context, name: str | None, value: str | None, is_local: 
         raise SqlError("22004", "SET requires parameter name")
     if value is None:
         raise SqlError("0A000", "set_config with a NULL value is not supported", hint="Use RESET.")
-    if _profile(context).is_strict:
+    if profile_of(context).is_strict:
         check_parameter(name)
     return context.set_setting(name, value, bool(is_local))
 

@@ -32,14 +32,12 @@ from frontend.sql.system_catalog.relations import (
     REWRITE_OID,
     TYPE_OID,
     default_oid,
-    default_operator_class,
     rule_oid,
 )
 from frontend.sql.system_catalog.statistics import analyze_count, postgres_time
 from frontend.sql.system_catalog.updatability import writable_columns
 from frontend.types.arrays import flatten
-from frontend.types.pg_type import pg_type_rows
-from frontend.types.registry import format_type, is_array, is_known_type, is_supported
+from frontend.types.registry import format_type, is_known_type
 from storage.catalog.objects import (
     READ_ALL_STATS_ROLE_OID,
     AnyView,
@@ -56,7 +54,6 @@ from storage.catalog.objects import (
     View,
 )
 from storage.catalog.type_oids import array_of
-from storage.encoding import keys
 from storage.encoding.records import Record, record_class
 
 # ── definitions ─────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -802,18 +799,6 @@ def dsql_major_version() -> int:
 def current_session_id(context: Context) -> str:
     """Return the session's identifier: 26 letters and digits. Unlike `pg_backend_pid()`, it is never reused."""
     return context.system.session_id()
-
-
-@set_returning("sys.supported_datatypes()")
-def supported_datatypes() -> Iterator[tuple[str, bool, bool]]:
-    """List Boreal's built-in data types, without arrays, as (`name`, `supported_in_index`, `supported_in_pushdown`).
-
-    The last column is always false, because Boreal has no separate storage nodes to push filters down to. Only its name
-    is known to be the same in Aurora DSQL.
-    """
-    for oid, row in pg_type_rows().items():
-        if row.kind in "brm" and not is_array(oid) and is_supported(oid):
-            yield format_type(oid), bool(default_operator_class(oid)) and keys.is_indexable(oid), False
 
 
 @scalar("txid_status(int8)", "pg_xact_status(xid8)", context=True, blocking=True)

@@ -1,4 +1,4 @@
-"""SQL functions that report what Aurora DSQL would refuse. They work under every profile and change nothing."""
+"""SQL functions that report what Aurora DSQL accepts and refuses. They work under every profile."""
 
 from __future__ import annotations
 
@@ -7,8 +7,28 @@ from collections.abc import Iterator
 from frontend.builtin.registry import set_returning
 from frontend.errors import SqlError
 from frontend.evaluation.context import Context
-from frontend.sql.dsql import checks
+from frontend.settings.profiles import profile_of
+from frontend.sql.dsql import checks, rules
 from frontend.sql.parser.statements import parse
+from frontend.sql.system_catalog.relations import default_operator_class
+from frontend.types.pg_type import pg_type_rows
+from frontend.types.registry import format_type, is_array, is_supported
+from storage.encoding import keys
+
+
+@set_returning("sys.supported_datatypes()", context=True)
+def supported_datatypes(context: Context) -> Iterator[tuple[str, bool, bool]]:
+    """List Boreal's built-in data types, without arrays, as (`name`, `supported_in_index`, `supported_in_pushdown`).
+
+    The last column is always false, because Boreal has no separate storage nodes to push filters down to. Only its name
+    is known to be the same in Aurora DSQL. Under the profile `dsql-strict`, the list has DSQL's types.
+    """
+    is_strict = profile_of(context).is_strict
+    for oid, row in pg_type_rows().items():
+        if is_strict and row.name in rules.COLUMN_TYPES:
+            yield format_type(oid), row.name in rules.KEY_TYPES, False
+        elif not is_strict and row.kind in "brm" and not is_array(oid) and is_supported(oid):
+            yield format_type(oid), bool(default_operator_class(oid)) and keys.is_indexable(oid), False
 
 
 @set_returning("sys.dsql_refusals(text)")
