@@ -32,6 +32,7 @@ from tests.server import Server
 Connection = psycopg.Connection[Any]
 MIB = 1 << 20
 OC000 = "change conflicts with another transaction, please retry: (OC000)"
+OC001 = "schema has been updated by another transaction, please retry: (OC001)"
 ROW_LIMIT = "transaction row limit exceeded"
 TWO_DDL = "multiple ddl statements not supported in a transaction"
 MIXED = "ddl and dml are not supported in the same transaction"
@@ -469,7 +470,8 @@ def test_a_cancel_request_is_ignored(strict_node: Server, strict: Connection) ->
         other.execute("SELECT 1")
     strict.cancel()
     result = strict.pgconn.get_result()
-    assert result is not None and result.status == psycopg.pq.ExecStatus.TUPLES_OK
+    assert result is not None
+    assert result.status == psycopg.pq.ExecStatus.TUPLES_OK
     assert strict.pgconn.get_result() is None
 
 
@@ -483,7 +485,7 @@ def test_a_cancel_request_is_ignored(strict_node: Server, strict: Connection) ->
         ("SELECT * FROM w FOR UPDATE", "UPDATE w SET n = 5 WHERE id = 1", OC000),
         ("SELECT * FROM w FOR UPDATE", "SELECT * FROM w FOR UPDATE", OC000),
         ("INSERT INTO w VALUES (2, 0)", "INSERT INTO w VALUES (2, 1)", OC000),
-        ("DELETE FROM w", "ALTER TABLE w ADD a int", "schema has been updated by another transaction, please retry: (OC001)"),
+        ("DELETE FROM w", "ALTER TABLE w ADD a int", OC001),
         ("ALTER TABLE w ADD a int", "UPDATE w SET n = 5", None),
     ],
 )  # fmt: skip

@@ -1,1 +1,1 @@
-"""Aurora DSQL's refusals and limits, for the profile `dsql-strict`: the table of rules, and the code that applies it."""
+"""Aurora DSQL's refusals and limits, for the profile `dsql-strict`: the rules and the code that applies them."""

@@ -275,7 +275,7 @@ SYNTAX_RULES = (
          lambda node: node.name in ("CREATE TRIGGER", "CREATE CONSTRAINT TRIGGER")),
     Rule("`CREATE PROCEDURE`", "PROCEDURE is not supported", ast.UnsupportedStatement,
          lambda node: node.name == "CREATE PROCEDURE"),
-    Rule("Any statement that is not listed below, such as `TRUNCATE`, `LISTEN`, `LOCK`, `DECLARE` or `CREATE EXTENSION`",
+    Rule("Any statement that is not listed below, such as `TRUNCATE`, `LISTEN`, `DECLARE` or `CREATE EXTENSION`",
          "unsupported statement: {}", ast.Statement, _statement_name),
     _inferred("`DEALLOCATE` of a single statement", "DEALLOCATE with a name not supported", ast.Deallocate,
               lambda node: node.name is not None),
@@ -497,7 +497,8 @@ TEMPORARY_BYTES = Rule(
     sqlstate="54000", maximum=128 * MIB,
 )  # fmt: skip
 MESSAGE_BYTES = _inferred(
-    "Bytes in a protocol message; the connection ends", "message of {} bytes is longer than the limit of 10485760 bytes",
+    "Bytes in a protocol message; the connection ends",
+    "message of {} bytes is longer than the limit of 10485760 bytes",
     sqlstate="08P01", maximum=10 * MIB,
 )  # fmt: skip
 CONNECTION_SECONDS = _inferred(
