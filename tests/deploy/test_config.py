@@ -48,6 +48,8 @@ WRONG_VALUES = {
     "data_directory": 7,
     "node_id": "x",
     "region": 7,
+    "profile": "mysql",
+    "commit_failure_share": 1.5,
     "roles": ["cook"],
     "pg_host": 7,
     "pg_port": 65536,

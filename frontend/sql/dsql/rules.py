@@ -69,7 +69,7 @@ STATEMENTS = frozenset({
     "SetConstraints", "Set", "Reset", "Show", "Deallocate", "CreateTable", "CreateIndex", "CreateView", "CreateSchema",
     "CreateSequence", "CreateDomain", "AlterTable", "AlterSequence", "AlterDomain", "Rename", "SetSchema", "SetOwner",
     "Drop", "Comment", "Vacuum", "CreateRole", "AlterRole", "AlterRoleSetting", "DropRole", "Grant", "GrantRole",
-    "AlterDefaultPrivileges",
+    "AlterDefaultPrivileges", "IamGrant",
 })  # fmt: skip
 """The classes of the statements that DSQL runs in some form. A statement that Boreal gains is refused until listed."""
 
@@ -96,7 +96,7 @@ NUMERIC_DEFAULT = (18, 6)
 
 PARAMETERS = (
     "application_name", "client_encoding", "datestyle", "extra_float_digits", "intervalstyle", "timezone",
-    "search_path", "role", "disable_sync_create_index", "amzn-cluster-id",
+    "search_path", "role", "disable_sync_create_index",
 )  # fmt: skip
 PARAMETER_PREFIXES = ("enable_", "dsql.", "boreal.")
 """With `PARAMETERS`, what a client may set. DSQL has no `boreal.` parameters, but tests need them."""

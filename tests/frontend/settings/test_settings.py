@@ -132,6 +132,7 @@ DIFFERENT = {
     "boreal.metadata": "PostgreSQL has none",
     "boreal.tokens_valid_from": "PostgreSQL has none",
     "client_encoding": "compared by the conversions of all characters",
+    "disable_sync_create_index": "PostgreSQL has none",
     "default_tablespace": "there are none",
     "default_text_search_config": "there is no text search",
     "escape_string_warning": "no warning either way",
