@@ -26,6 +26,7 @@ nav:
   - Guides:
       - docs/guides/install.md
       - docs/guides/deploy.md
+      - docs/guides/serve.md
       - docs/guides/secure.md
       - docs/guides/iam.md
       - docs/guides/monitor.md

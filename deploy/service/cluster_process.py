@@ -76,8 +76,8 @@ async def _run(start: Start, channel: Channel) -> NoReturn:
             for log in ("raft", "events"):
                 release_unused_space(SystemDisk(), str(data / "journal" / log))
         write_wake_time(data.parent, wake_at)
-    except (BorealError, OSError) as error:
-        logger.critical("the cluster has failed: %s", error)
+    except Exception as error:
+        logger.critical("the cluster has failed: %s", error, exc_info=not isinstance(error, BorealError | OSError))
         os._exit(1)
     channel.offer(Stopped(wake_at))
     os._exit(0)

@@ -95,7 +95,7 @@ async def _serve(
         await forks.loaded()
         supervisor = Supervisor(settings, store, forks)
         router = Router(settings, supervisor, load_server_tls(files.certificate_file, files.key_file))
-        # The router outlives the clusters, because it passes on cancel requests and explains refusals while they drain.
+        # The router outlives the clusters, so that clients are told why they are refused during the drain.
         tasks = [spawn(router.run(pg_sockets))]
         spawn(keep_watchdog(notifier))
         closing.push_async_callback(supervisor.close)

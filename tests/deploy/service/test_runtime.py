@@ -14,21 +14,19 @@ import socket
 import ssl
 import struct
 import subprocess
+import sys
 import threading
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-import psutil
 import psycopg
 import psycopg2
 import pytest
-from click.testing import CliRunner
 
 from deploy.admin.api import keep_awake
-from deploy.cli import discovery
-from deploy.cli.main import main
+from deploy.config import ConfigError, load_settings
 from deploy.data.verify import verify_directory
 from deploy.service import supervisor as supervision
 from deploy.service.clusters import Cluster, ClusterStore
@@ -40,6 +38,7 @@ from deploy.service.wake_file import read_wake_time
 from frontend.errors import SqlError
 from loadtest import service as load
 from loadtest.service import ZONE, Service, wait_until
+from loadtest.target import foreign_environment
 from tests.frontend.http.webhook_receiver import Receiver
 from tests.soak import soak
 
@@ -70,11 +69,11 @@ def wait_until_asleep(service: Service, cluster: str) -> None:
     wait_until(lambda: cluster not in service.awake())
 
 
-def run_command(*arguments: object) -> str:
-    result = CliRunner().invoke(main, list(map(str, arguments)))
-    discovery._UNTIL_EXIT.close()
-    assert result.exit_code == 0, result.output
-    return result.output
+def run_command(*arguments: object, status: int = 0) -> str:
+    command = [sys.executable, "-m", "deploy.cli", *map(str, arguments)]
+    done = subprocess.run(command, capture_output=True, text=True, check=False, env=foreign_environment())
+    assert done.returncode == status, done.stderr
+    return done.stdout + done.stderr
 
 
 def raw(service: Service) -> socket.socket:
@@ -169,9 +168,10 @@ def test_clusters_are_separate_and_open_no_tcp_port(service: Service, cluster: s
     with service.connect(cluster, options=f"-c amzn-cluster-id={cluster}") as first, service.connect(other) as second:
         first.execute("CREATE ROLE app")
         second.execute("CREATE ROLE app")
-        process = psutil.Process(service.awake()[other])
-        assert [each.status for each in process.net_connections("inet")] == ["ESTABLISHED"]
-        assert psutil.Process(service.fork_servers()[0]).num_threads() == 1
+        files = {str(link.readlink()) for link in Path(f"/proc/{service.awake()[other]}/fd").iterdir() if link.exists()}
+        sockets = [line.split() for line in Path("/proc/net/tcp").read_text().splitlines()]
+        assert {each[3] for each in sockets if f"socket:[{each[9]}]" in files} == {"01"}  # ESTABLISHED
+        assert len(os.listdir(f"/proc/{service.fork_servers()[0]}/task")) == 1
         with pytest.raises(psycopg.OperationalError, match="different clusters"):
             service.connect(cluster, options=f"-c amzn-cluster-id={other}")
         service.api.delete_cluster(identifier=other)
@@ -278,7 +278,7 @@ def test_webhooks_are_delivered_across_sleep_and_a_killed_service(service: Servi
         count = service.sleep_count(cluster)
         wait_until(lambda: service.sleep_count(cluster) >= count + 2 and read_wake_time(folder))
         with service.connect(cluster) as connection:
-            assert connection.execute("SELECT attempts FROM sys.webhooks").fetchall()[0][0] >= 2
+            assert connection.execute("SELECT failed_attempts FROM sys.webhooks").fetchall()[0][0] >= 2
             assert service.stop(signal.SIGKILL) == -signal.SIGKILL
         receiver.status = 200
         service.start()
@@ -319,19 +319,22 @@ def test_a_cluster_that_cannot_start_refuses_its_clients_and_is_retried(service:
     assert service.query(cluster, "SELECT 1") == [(1,)]
 
 
-def test_a_second_service_and_bad_settings_are_refused(service: Service, tmp_path: Path) -> None:
-    file = tmp_path / "service.toml"
-    for text, message in [
-        (f"data_directory = '{service.data}'", f"is in use by process {service.process.pid}"),
-        ("awake_mx = 1", "did you mean awake_max?"),
+def test_a_second_service_is_refused(service: Service) -> None:
+    assert f"is in use by process {service.process.pid}" in run_command("serve", "--data", service.data, status=1)
+
+
+@pytest.mark.parametrize(
+    ("text", "message"),
+    [
+        ("awake_mx = 1", "did you mean awake_max"),
         ("cluster_settings = {pg_port = 1}", "cluster_settings: pg_port is not one of"),
-        ("cluster_settings = {cache_bytes = 1}", "cluster_settings: cache_bytes: must be"),
-    ]:
-        file.write_text(text)
-        done = subprocess.run(
-            [*service.process.args[:4], "--config", file], capture_output=True, text=True, check=False
-        )
-        assert (done.returncode, message in done.stderr) == (1, True), done.stderr
+        ("cluster_settings = {cache_bytes = 1}", "cluster_settings: .*cache_bytes"),
+    ],
+)
+def test_bad_settings_are_named(text: str, message: str, tmp_path: Path) -> None:
+    (tmp_path / "service.toml").write_text(text)
+    with pytest.raises(ConfigError, match=message):
+        load_settings(ServiceSettings, tmp_path / "service.toml", {}, {}).cluster_config()
 
 
 def test_kills_lose_nothing_acknowledged(service: Service) -> None:
