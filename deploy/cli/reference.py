@@ -52,6 +52,8 @@ CONDITIONS = {
     "01000": "warning",
     "01006": "privilege_not_revoked",
     "01007": "privilege_not_granted",
+    "08000": "connection_exception",
+    "08004": "sqlserver_rejected_establishment_of_sqlconnection",
     "08006": "connection_failure",
     "08P01": "protocol_violation",
     "0A000": "feature_not_supported",

@@ -40,6 +40,8 @@ POLL_SECONDS = (0.01, 0.25)
 """The (minimum, maximum) interval at which the process checks whether it is idle."""
 LINGER_SECONDS = 10.0
 """A cluster that nothing logs in to sleeps after this time, and one whose work is due within it stays awake."""
+LOGIN_SECONDS = 4.0
+"""How long after the start or the last login new clients wait for a slot instead of evicting another one."""
 LOCK_SECONDS_MAX = 5.0
 """How long to wait for a killed predecessor to release the data directory."""
 OOM_SCORE_ADJUSTMENT = 500
@@ -95,6 +97,7 @@ class _ClusterProcess:
         self._linger_seconds = min(idle_seconds, LINGER_SECONDS)
         self._idle_until = time.monotonic() + self._linger_seconds
         self._admitted_count = 0
+        self._login_at = time.monotonic()
         self._asked: Sleep | None = None
         self._must_stop = False
         self._changed = asyncio.Event()
@@ -143,12 +146,23 @@ class _ClusterProcess:
 
     def _sleep_at(self) -> float | None:
         listener = self._listener
-        if listener.connections or listener.admitted_count != self._admitted_count:
-            self._admitted_count = listener.admitted_count
+        if has_logins := listener.admitted_count != self._admitted_count:
+            self._admitted_count, self._login_at = listener.admitted_count, time.monotonic()
+        if listener.connections or has_logins:
             self._idle_until = time.monotonic() + self._idle_seconds
         if listener.connections or self._node.work_due_seconds() <= self._linger_seconds:
             return None
         return self._idle_until
+
+    async def _wait_for_login_slot(self) -> None:
+        """Wait while all slots for unauthenticated connections are taken, but only as long as logins succeed.
+
+        The clients that have waited for a wake-up arrive together, and must not evict each other. A flood of
+        connections that never log in must, or it would block the channel.
+        """
+        pending = self._listener.pending_connections
+        while len(pending) >= pending.count_max and time.monotonic() < self._login_at + LOGIN_SECONDS:  # noqa: ASYNC110 - there is no event to wait for
+            await asyncio.sleep(POLL_SECONDS[0])
 
     async def _receive(self) -> None:
         listener = self._listener
@@ -158,9 +172,7 @@ class _ClusterProcess:
                 case None:
                     return
                 case Client() if client is not None:  # the kernel drops the socket if no descriptor is free
-                    if len(listener.pending_connections) >= listener.pending_connections.count_max:
-                        # The clients that waited for the wake-up arrive together, and must not evict each other.
-                        await asyncio.sleep(POLL_SECONDS[1])
+                    await self._wait_for_login_slot()
                     try:
                         await listener.adopt(client, message.hello, is_direct=message.is_direct)
                     except OSError as error:
