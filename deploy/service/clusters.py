@@ -52,12 +52,13 @@ class Failure(msgspec.Struct, frozen=True):
 
 
 class CopyOrder(msgspec.Struct, frozen=True):
-    """The input of `deploy.service.copy_process`. `config` has the settings of the new cluster."""
+    """The input of `deploy.service.copy_process`. The last two fields are settings of the new cluster."""
 
     source_directory: str
     timestamp_us: int
     scratch_directory: str
-    config: Config
+    data_directory: str
+    journal_segment_bytes: int
 
 
 class Receipt(msgspec.Struct, frozen=True):

@@ -22,6 +22,7 @@ from deploy.backup.encryption import EncryptingTarget
 from deploy.backup.planning import RestorePoint
 from deploy.backup.restore import restore
 from deploy.backup.target import BeforeFirstEvent, DirectoryTarget, Unreachable
+from deploy.config import Config
 from deploy.service.clusters import CopyOrder, Failure
 from journal.errors import BorealError
 from storage.base_snapshot import fsync_directory
@@ -47,11 +48,12 @@ def copy(order: CopyOrder) -> None:
             raise Unreachable("the source's journal holds no events")
         return
     point = RestorePoint(commit_ts=min(order.timestamp_us, writer.newest.commit_ts))
+    config = Config(data_directory=order.data_directory, journal_segment_bytes=order.journal_segment_bytes)
     try:
-        restore(target, order.config, point, is_recent=False, progress=lambda *_: None)
+        restore(target, config, point, is_recent=False, progress=lambda *_: None)
     except BeforeFirstEvent:
-        shutil.rmtree(order.config.data_directory)
-        fsync_directory(Path(order.config.data_directory).parent)
+        shutil.rmtree(order.data_directory)
+        fsync_directory(Path(order.data_directory).parent)
 
 
 def _exit_with_service() -> None:

@@ -109,11 +109,13 @@ class Lifecycle:
                 await self._store.save(replace(cluster, status="FAILED" if failure else "ACTIVE", failure=failure))
 
     async def _run_copy_process(self, cluster: Cluster, source: Source) -> Failure | None:
+        config = self._store.node_config(cluster)
         order = CopyOrder(
             str(self._store.directory(source.identifier) / DATA_NAME),
             source.timestamp_us,
             str(self._store.directory(cluster.identifier) / SCRATCH_NAME),
-            self._store.node_config(cluster),
+            config.data_directory,
+            config.journal_segment_bytes,
         )
         path = os.pathsep.join(filter(None, [str(_ROOT), os.environ.get("PYTHONPATH")]))
         # After a crash, the source's event log lacks acknowledged commits until the source has run again.

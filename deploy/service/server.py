@@ -181,7 +181,7 @@ def _publish(settings: ServiceSettings, files: LocalTls, *, shows_secret: bool) 
     if settings.api_uses_tls:
         variables["AWS_CA_BUNDLE"] = str(files.bundle_file)
     addresses = Addresses(
-        api_url=url,
+        api_url=url.replace(f"api.{settings.zone}", "localhost"),  # that name may have no DNS entry yet
         region=settings.region,
         pg_address=variables["PGHOSTADDR"],
         pg_port=settings.pg_port,

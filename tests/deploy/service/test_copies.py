@@ -11,11 +11,11 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
 
+import psycopg
 import pytest
 
-from deploy.admin.api import RetentionOrder, send_admin_request
+from deploy.admin.api import RetentionOrder, borrow_checkpoint, keep_awake, send_admin_request
 from deploy.backup.target import Unreachable
-from deploy.config import Config
 from deploy.data import retention
 from deploy.service.clusters import CopyOrder
 from deploy.service.copy_process import copy
@@ -51,18 +51,24 @@ def test_a_dropped_table_is_recovered(tmp_path: Path) -> None:
             before = datetime.now(UTC)
             connection.execute("UPDATE t SET i = i + 10")
             connection.execute("DROP TABLE t")
-        recovered = dsql.create_cluster(source=source(original, before))
-        assert recovered["status"] == "CREATING"
-        assert recovered["recoveryDetails"] == {"recoveryPeriodInDays": 7}
-        while not list(service.directory.glob(f"clusters/{recovered['identifier']}/scratch/backup")):
-            if dsql.get_cluster(identifier=recovered["identifier"])["status"] != "CREATING":
-                break  # this process was too slow to see the copy in progress
-            time.sleep(0.01)
-        service.kill()
+        data = service.directory / "clusters" / original["identifier"] / "data"
+        with keep_awake(data), borrow_checkpoint(data, oldest=True):  # no copy can proceed while this is lent
+            recovered, unwanted = (
+                dsql.create_cluster(source=source(original, before), deletionProtectionEnabled=False) for _ in range(2)
+            )
+            assert (recovered["status"], recovered["recoveryDetails"]) == ("CREATING", {"recoveryPeriodInDays": 7})
+            refused("ConflictException", "still CREATING", dsql.delete_cluster, identifier=original["identifier"])
+            with pytest.raises(psycopg.OperationalError, match="CREATING"):
+                service.connect(recovered)
+            dsql.delete_cluster(identifier=unwanted["identifier"])
+            dsql.get_waiter("cluster_not_exists").wait(identifier=unwanted["identifier"], WaiterConfig=QUICKLY)
+            service.kill()
+    (service.directory / "clusters" / recovered["identifier"] / "data/half-restored").mkdir(parents=True)
     with Service(tmp_path) as service:
         dsql = service.client()
-        dsql.get_waiter("cluster_active").wait(identifier=recovered["identifier"], WaiterConfig=QUICKLY)
-        assert wait(dsql, recovered)["source"] == {"pointInTime": {"sourceClusterArn": original["arn"]}}
+        recovered = wait(dsql, recovered)
+        assert recovered["status"] == "ACTIVE"
+        assert recovered["source"] == {"pointInTime": {"sourceClusterArn": original["arn"]}}
         assert not list(service.directory.glob("clusters/*/scratch"))
         with service.connect(recovered) as connection:
             assert connection.execute("SELECT i FROM t ORDER BY i").fetchall() == [(1,), (2,)]
@@ -87,7 +93,7 @@ def test_a_dropped_table_is_recovered(tmp_path: Path) -> None:
         with service.connect(empty) as connection:
             assert connection.execute("SELECT to_regclass('t')").fetchall() == [(None,)]
 
-        (service.directory / "clusters" / original["identifier"] / "data/journal/events/timelines").write_text("bad")
+        (data / "journal/events/timelines").write_text("bad")
         failed = wait(dsql, dsql.create_cluster(source=source(original, before), deletionProtectionEnabled=False))
         assert (failed["status"], failed["statusReason"]) == ("FAILED", {"error": "INTERNAL_ERROR"})
         refused("ConflictException", "FAILED", dsql.create_cluster, source=source(failed, before))
@@ -103,8 +109,7 @@ def test_a_copy_reaches_back_to_the_start_of_the_journal(tmp_path: Path, monkeyp
     written, directory = Written(), tmp_path / "source"
 
     def copy_at(name: str, seconds: float) -> None:
-        config = Config(data_directory=str(tmp_path / name))
-        copy(CopyOrder(str(directory), round(seconds * 1e6), str(tmp_path / f"{name}-scratch"), config))
+        copy(CopyOrder(str(directory), round(seconds * 1e6), f"{tmp_path}/{name}-scratch", f"{tmp_path}/{name}", 1 << 20))
 
     with running(directory) as node:
         too_early = time.time()
