@@ -434,7 +434,7 @@ def _is_sqlstate(text: str) -> bool:
 def error_classes() -> list[type[BorealError]]:
     """Return BorealError and all its subclasses, after importing the modules that define them."""
     for path in sorted(path for package in PACKAGES for path in (ROOT / package).rglob("*.py")):
-        if "(BorealError)" in (text := path.read_text("utf-8")) or "(NodeFatal)" in text or "(CorruptData)" in text:
+        if re.search(r"\((BorealError|NodeFatal|CorruptData|SqlError)\)", path.read_text("utf-8")):
             importlib.import_module(".".join(path.relative_to(ROOT).with_suffix("").parts))
     return list(_tree(BorealError))
 

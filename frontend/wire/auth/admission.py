@@ -122,7 +122,11 @@ class Credential(NamedTuple):
 
 
 class AccessDenied(SqlError):
-    """A refused IAM login, in DSQL's words. `reason` and `principal` are for the audit log and are not sent."""
+    """An IAM login was refused. The message is Aurora DSQL's.
+
+    Attributes:
+        reason, principal: For the audit log. They are not sent to the client.
+    """
 
     def __init__(
         self, reason: str, principal: str | None = None, *, hint: str | None = None, sqlstate: str = "08006"
