@@ -24,8 +24,8 @@ from time import perf_counter, thread_time
 
 import uvloop
 
-from deploy.node.process import tune_garbage_collection
 from deploy.config import Config
+from deploy.node.process import tune_garbage_collection
 from deploy.node.server import Node
 from frontend.session.protocol.startup import open_session
 from frontend.wire.codec.limits import WireLimits
