@@ -44,12 +44,12 @@ def test_a_dropped_table_is_recovered(tmp_path: Path) -> None:
         dsql = service.client()
         original = dsql.create_cluster(recoveryPeriodInDays=7, deletionProtectionEnabled=False)
         with service.connect(original) as connection:
-            connection.execute("CREATE TABLE t (i int PRIMARY KEY)")
+            connection.execute("CREATE TABLE t (id int PRIMARY KEY)")
             connection.execute("INSERT INTO t VALUES (1), (2)")
             connection.execute("SELECT sys.create_webhook('billing', %s, 't')", [receiver.url])
             connection.execute("SELECT pg_create_logical_replication_slot('old', 'pgoutput')")
             before = datetime.now(UTC)
-            connection.execute("UPDATE t SET i = i + 10")
+            connection.execute("INSERT INTO t VALUES (10)")
             connection.execute("DROP TABLE t")
         data = service.directory / "clusters" / original["identifier"] / "data"
         with keep_awake(data), borrow_checkpoint(data, oldest=True):  # no copy can proceed while this is lent
@@ -71,7 +71,7 @@ def test_a_dropped_table_is_recovered(tmp_path: Path) -> None:
         assert recovered["source"] == {"pointInTime": {"sourceClusterArn": original["arn"]}}
         assert not list(service.directory.glob("clusters/*/scratch"))
         with service.connect(recovered) as connection:
-            assert connection.execute("SELECT i FROM t ORDER BY i").fetchall() == [(1,), (2,)]
+            assert connection.execute("SELECT id FROM t ORDER BY id").fetchall() == [(1,), (2,)]
             slot = connection.execute("SELECT wal_status FROM pg_replication_slots WHERE slot_name = 'old'")
             assert slot.fetchall() == [("lost",)]
             control = Receiver()
