@@ -132,7 +132,7 @@ class Service:
             "sslrootcert": self.variables["PGSSLROOTCERT"],
         }
 
-    def connect(self, cluster: str, **options: object) -> psycopg.Connection[tuple[Any, ...]]:
+    def connect(self, cluster: str, **options: Any) -> psycopg.Connection[tuple[Any, ...]]:
         """Return a new connection to a cluster, in autocommit mode."""
         return psycopg.connect(**self.login(cluster) | options, autocommit=True)
 
@@ -262,7 +262,7 @@ def kill(service: Service, count: int) -> Figures:
                     service.start()
                 else:
                     os.kill(process if victim == "cluster" else service.fork_servers()[0], signal.SIGKILL)
-                wait_until(lambda: not _is_running(process))  # noqa: B023 - the lambda is called at once
+                wait_until(lambda: not _is_running(process))  # noqa: B023 - the lambda is called immediately
             progress()
         finally:
             done.set()
@@ -297,9 +297,11 @@ def main() -> None:
     parser.add_argument("--count", type=int, default=100, help="number of clusters, connections or kills")
     arguments = parser.parse_args()
     run, idle_seconds = RUNS[arguments.run]
-    with tempfile.TemporaryDirectory(prefix="boreal-service-") as directory:
-        with Service(Path(directory), idle_seconds=idle_seconds) as service:
-            print(json.dumps({name: round(value, 3) for name, value in run(service, arguments.count).items()}))
+    with (
+        tempfile.TemporaryDirectory(prefix="boreal-service-") as directory,
+        Service(Path(directory), idle_seconds=idle_seconds) as service,
+    ):
+        print(json.dumps({name: round(value, 3) for name, value in run(service, arguments.count).items()}))
 
 
 if __name__ == "__main__":

@@ -3,7 +3,7 @@
     service ──Start──▶ fork server
     service ──Client, Cancel, Reload, Sleep, end of file──▶ cluster ──Forked, Status, Stopping, Stopped──▶ service
 
-Messages arrive whole and in order, and each may carry one socket (SCM_RIGHTS). End of file asks a cluster to stop, and
+Messages arrive whole and in order, and each may carry one socket (unix(7)). End of file asks a cluster to stop, and
 tells the service that the process has exited.
 """
 

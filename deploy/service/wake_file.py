@@ -1,7 +1,7 @@
 """The file `wake-at` in a cluster's directory, which tells a restarted service when the cluster must run again.
 
 It holds a Unix time. A process writes 0 before it starts its node. After a clean stop it writes the time at which work
-is next due, or deletes the file if none will be. A cluster that was killed is therefore woken at once.
+is next due, or deletes the file if none will be. A cluster that was killed is therefore woken immediately.
 """
 
 from __future__ import annotations
