@@ -65,7 +65,7 @@ def _lines(response: Response, prefix: str = "") -> Iterator[str]:
 def _verb(
     show: Callable[[Response], Iterator[str] | list[str]] = _lines,
 ) -> Callable[[Callable[..., Response]], click.Command]:
-    """Make a command of a function that takes a client and returns a response, which is printed by `show` or as JSON."""
+    """Make a command of a function that takes a client. Its response is printed by `show`, or as JSON."""
 
     def decorate(function: Callable[..., Response]) -> click.Command:
         @service.command(function.__name__.replace("_", "-"))

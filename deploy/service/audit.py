@@ -1,7 +1,8 @@
 """The audit log of the API: one JSON object per call, with the field names of CloudTrail.
 
-The log is `audit.log` and its predecessor `audit.log.1`, each at most half of the size limit. Entries of unauthenticated
-calls are limited in rate, because anyone can make such calls and could otherwise push all other entries out.
+The log is `audit.log` and its predecessor `audit.log.1`, each at most half of the size limit. Entries of
+unauthenticated calls are limited in rate, because anyone can make such calls and could otherwise push all other entries
+out.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """Copies a running cluster as it was at a past time: a backup into a scratch directory, and a restore from there.
 
 This module runs as a process of its own, because replaying a journal would stall the event loop that routes
-connections. It reads a `CopyOrder` from standard input, and prints a `Failure` if the copy fails. It exits when standard
-input closes, so it never outlives the service.
+connections. It reads a `CopyOrder` from standard input, and prints a `Failure` if the copy fails. It exits when
+standard input closes, so it never outlives the service.
 """
 
 from __future__ import annotations

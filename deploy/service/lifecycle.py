@@ -2,8 +2,8 @@
 
     CREATING ──copy──▶ ACTIVE or FAILED          DELETING ──stop the process, remove the files──▶ gone
 
-The status in the record is the only memory of this work. Each step can be repeated from its beginning, so the next start
-of the service finishes what a crash has interrupted.
+The status in the record is the only memory of this work. Each step can be repeated from its beginning, so the next
+start of the service finishes what a crash has interrupted.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """The operations, requests and errors of Aurora DSQL's API, as data.
 
-Source: botocore's model `dsql/2018-05-10`. The protocol is REST with JSON. A POST has its parameters in the path and the
-body, any other request in the path and the query. Each request class has the name of its operation.
+Source: botocore's model `dsql/2018-05-10`. The protocol is REST with JSON. A POST has its parameters in the path and
+the body, any other request in the path and the query. Each request class has the name of its operation.
 """
 
 from __future__ import annotations
@@ -237,4 +237,6 @@ def decode_request(name: str, path: Mapping[str, str], query: Iterable[tuple[str
     try:
         return msgspec.convert(members | dict(path), request, strict=method == "POST")
     except msgspec.ValidationError as error:
-        raise invalid(f"{name}: {error}") from error
+        problem, _, place = str(error).partition(" - at ")
+        problem = problem.replace("`str` matching regex", "a string that matches").replace("\\\\Z", "$")
+        raise invalid(f"invalid {place.replace('$.', '') or name}: {problem}".replace("`", "")) from error

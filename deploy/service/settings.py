@@ -99,7 +99,7 @@ class ServiceSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_
     log_level: Literal["debug", "info", "warning", "error"] = "info"
     log_format: LogFormat = "text"
     clusters_max: Positive = 10_000
-    audit_bytes_max: Annotated[int, Meta(ge=64 << 10)] = 256 << 20
+    audit_bytes_max: Annotated[int, Meta(ge=1 << 20)] = 256 << 20
 
     @property
     def directory(self) -> Path:

@@ -62,6 +62,7 @@ sql -c x --node n1 | no local cluster | `boreal cluster start`
 sql -c x -h 127.0.0.1 -p {closed} | port {closed}: connection refused | `boreal start`
 sql -c x -p 1 --data cluster | in only one way | --host and --port
 sql SELECT 1 | put the SQL in quotes | -c
+service list-clusters --data missing | no service is running in missing | `boreal serve`
 start --config missing | missing: no such file | Check the path
 start --config binary | not valid UTF-8 | convert it
 start --config text | line 1 | must be TOML

@@ -1,7 +1,7 @@
 """The `dsql` API of `boreal serve` behaves as botocore's model says, and refuses by name what it does not support.
 
-Method: unmodified boto3 calls a real service. Expected values come from the model. Each test that lists clusters uses an
-account of its own.
+Method: unmodified boto3 calls a real service. Expected values come from the model. Each test that lists clusters uses
+an account of its own.
 """
 
 from __future__ import annotations

@@ -1,11 +1,12 @@
 """A cluster made from a past time of another one holds exactly the transactions up to that time.
 
-Method: boto3 and psycopg against a real service. Retention of a day cannot be waited for, so the copy of a journal whose
-start has been removed is tested on a node in this process.
+Method: boto3 and psycopg against a real service. Retention of a day cannot be waited for, so the copy of a journal
+whose start has been removed is tested on a node in this process.
 """
 
 from __future__ import annotations
 
+import asyncio
 import time
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
@@ -17,8 +18,9 @@ import pytest
 from deploy.admin.api import RetentionOrder, borrow_checkpoint, keep_awake, send_admin_request
 from deploy.backup.target import Unreachable
 from deploy.data import retention
-from deploy.service.clusters import CopyOrder
+from deploy.service.clusters import Cluster, ClusterStore, CopyOrder
 from deploy.service.copy_process import copy
+from deploy.service.settings import ServiceSettings
 from tests.deploy.data.test_retention import Written, connect, running
 from tests.deploy.service.aws import QUICKLY, Dsql, Service, refused
 from tests.frontend.http.webhook_receiver import Receiver
@@ -40,6 +42,10 @@ def wait(dsql: Dsql, cluster: dict[str, Any]) -> dict[str, Any]:
 def test_a_dropped_table_is_recovered(tmp_path: Path) -> None:
     """The service is killed while it makes the copy."""
     receiver = Receiver()
+    store, old = ClusterStore(ServiceSettings(data_directory=str(tmp_path / "service"))), {"identifier": "o" * 26}
+    month_old = Cluster(**old, account="0" * 12, recovery_days=3, recoverable_since=time.time() - 30 * 86_400)
+    asyncio.run(store.save(month_old))
+    assert store.node_config(month_old).journal_retention_hours == 72
     with Service(tmp_path) as service:
         dsql = service.client()
         original = dsql.create_cluster(recoveryPeriodInDays=7, deletionProtectionEnabled=False)
@@ -98,6 +104,10 @@ def test_a_dropped_table_is_recovered(tmp_path: Path) -> None:
         assert (failed["status"], failed["statusReason"]) == ("FAILED", {"error": "INTERNAL_ERROR"})
         refused("ConflictException", "FAILED", dsql.create_cluster, source=source(failed, before))
         dsql.delete_cluster(identifier=failed["identifier"])
+        three_days_ago = datetime.now(UTC) - timedelta(days=3)
+        dsql.update_cluster(**old, recoveryPeriodInDays=35)  # this cannot bring events back
+        earliest = dsql.get_cluster(**old)["recoveryDetails"]["earliestRecoverableTime"]
+        assert three_days_ago <= earliest <= datetime.now(UTC) - timedelta(days=3, seconds=-1)
         dsql.update_cluster(identifier=empty["identifier"], recoveryPeriodInDays=0)
         refused("ValidationException", "is 0", dsql.create_cluster, source=source(empty, datetime.now(UTC)))
     receiver.close()
@@ -109,7 +119,9 @@ def test_a_copy_reaches_back_to_the_start_of_the_journal(tmp_path: Path, monkeyp
     written, directory = Written(), tmp_path / "source"
 
     def copy_at(name: str, seconds: float) -> None:
-        copy(CopyOrder(str(directory), round(seconds * 1e6), f"{tmp_path}/{name}-scratch", f"{tmp_path}/{name}", 1 << 20))
+        copy(
+            CopyOrder(str(directory), round(seconds * 1e6), f"{tmp_path}/{name}-scratch", f"{tmp_path}/{name}", 1 << 20)
+        )
 
     with running(directory) as node:
         too_early = time.time()
