@@ -172,7 +172,8 @@ def sleeping(service: Service, count: int, rest_seconds: float = 10.0) -> Figure
             connection.execute("CREATE TABLE t (id int PRIMARY KEY, name text)")
             connection.execute("INSERT INTO t SELECT i, md5(i::text) FROM generate_series(1, 1000) i")
     wait_until(lambda: not service.awake())
-    time.sleep(0.5)  # the service handles the last exit
+    service.api.close()  # the service checks open connections once a second, and once more after the last one
+    time.sleep(min(rest_seconds, 2.0))
     before = cpu_time_seconds(service.process.pid)
     time.sleep(rest_seconds)
     rest_cpu_seconds = cpu_time_seconds(service.process.pid) - before
