@@ -15,6 +15,8 @@ class ReplicaSettings:
     node: int = 0
     name: str = "node-0"
     cluster: str = "boreal"
+    region: str = ""
+    """The region whose gateways exchange messages with this node's gateway. Empty if the node has no gateway."""
     directory: str = "journal"
     base_directory: str = ""
     """Directory for a base snapshot received from another member (`journal.feeds.base_transfer`). If empty, this member

@@ -307,13 +307,20 @@ def cluster() -> None:
 
 @cluster.command("start")
 @click.option(
-    "--regions", type=click.IntRange(3, 9), default=3, show_default=True, help="Number of regions, with one node each."
+    "--regions", type=click.IntRange(3, 9), default=3, show_default=True, help="Number of regions, with one voter each."
+)
+@click.option(
+    "--nodes-per-region",
+    type=click.IntRange(1, 3),
+    default=1,
+    show_default=True,
+    help="SQL nodes in each region but the witness's. They share their row locks, and only the first one votes.",
 )
 @click.option(
     "--witness/--no-witness",
     default=True,
     show_default=True,
-    help="Make the last node a witness, which votes but stores no tables.",
+    help="Make the last voter a witness, which votes but stores no tables.",
 )
 @_data
 @click.option(
@@ -328,7 +335,7 @@ def cluster() -> None:
     "--wan",
     metavar="T,T,T",
     help=(
-        "Simulated round-trip times between nodes 1-2, 1-3, 2-3 and so on, such as 12ms,62ms,60ms. Each direction "
+        "Simulated round-trip times between regions 1-2, 1-3, 2-3 and so on, such as 12ms,62ms,60ms. Each direction "
         "takes half."
     ),
 )
@@ -336,7 +343,13 @@ def cluster() -> None:
     "--set", "settings", multiple=True, metavar="KEY=VALUE", help="A setting for every new node; may be repeated."
 )
 def cluster_start(
-    regions: int, witness: bool, data: Path, base_port: int, wan: str | None, settings: tuple[str, ...]
+    regions: int,
+    nodes_per_region: int,
+    witness: bool,
+    data: Path,
+    base_port: int,
+    wan: str | None,
+    settings: tuple[str, ...],
 ) -> None:
     """Start a local cluster in the foreground. Ctrl-C stops it.
 
@@ -360,8 +373,10 @@ def cluster_start(
         if (data / "cluster.json").exists():
             found = _open(data)
             founders = [node for node in found.nodes if node.founder]
-            present = {"regions": len(founders), "witness": founders[-1].witness}
-            asked = {name: value for name, value in (("regions", regions), ("witness", witness)) if _is_given(name)}
+            in_first = sum(node.region == founders[0].region for node in found.nodes)
+            present = {"regions": len(founders), "nodes_per_region": in_first, "witness": founders[-1].witness}
+            options = {"regions": regions, "nodes_per_region": nodes_per_region, "witness": witness}
+            asked = {name: value for name, value in options.items() if _is_given(name)}
             if settings or any(present[name] != value for name, value in asked.items()):
                 raise CommandError(
                     f"{data} holds a cluster made with other options",
@@ -372,6 +387,7 @@ def cluster_start(
             found = LocalCluster.make(
                 data,
                 regions=regions,
+                nodes_per_region=nodes_per_region,
                 witness=witness,
                 base_port=base_port,
                 settings={key: text for key, _, text in pairs},
@@ -400,6 +416,7 @@ def _run(found: LocalCluster) -> None:
         for node in found.nodes:
             if found.process(node.name) is None:
                 found.start(node.name)
+        found.add_followers()
         _print_nodes(found, found.wait_for_remaining_nodes())
         while not asked.wait(0.5):
             for name, status in found.ended().items():
@@ -437,7 +454,8 @@ def _print_nodes(found: LocalCluster, missing: dict[str, str]) -> None:
 
 
 def _role(found: LocalCluster, name: str) -> str:
-    return "witness" if found.node(name).witness else "full node"
+    node = found.node(name)
+    return "witness" if node.witness else "full node" if "journal" in node.roles else "follower"
 
 
 def _failover_steps(directory: Path) -> str:

@@ -71,6 +71,7 @@ from frontend.evaluation import large_values
 from frontend.evaluation.strong_reads import LocalReads, StrongReads
 from frontend.gateway.auto_analyze import AutoAnalyze
 from frontend.gateway.node_state import Gateway
+from frontend.gateway.region import Region
 from frontend.http import lazy_listener
 from frontend.offload.watchdog import Watchdog
 from frontend.offload.worker_pool import WorkerPool
@@ -335,6 +336,9 @@ class Node:
             logger.warning("commit_failure_share is %g: commits will fail on purpose", config.commit_failure_share)
             defaults = {**profile.defaults, COMMIT_FAILURE_SHARE: str(config.commit_failure_share)}
             profile = replace(profile, defaults=defaults)
+        clock = self._environment.clock
+        region = Region(config.name, self.replica.post_in_region, clock.monotonic, clock.wall_us)
+        self.replica.join_region(region.on_connection, region.on_message)
         gateway = Gateway(
             view,
             JournalAdapter(self.replica, retries=bool(config.members)),
@@ -366,6 +370,7 @@ class Node:
             cluster=config.cluster,
             is_alone=not config.members,
             profile=profile,
+            region=region,
         )
         builds, lifetime = gateway.index_builds, self.replica.lifetime
         builds.leads, builds.run_in_background, builds.later = self._leads, lifetime.in_background, lifetime.later
@@ -743,6 +748,7 @@ class Node:
         while True:
             self.replica.machine.adjudicator.kept_since = gateway.oldest_changing_snapshot()
             gateway.slots.clean_up()
+            gateway.region.maintain(has_quorum=self.has_joined)
             gateway.locks.maintain()
             gateway.index_builds.poll()
             gateway.presence.update({client.login.database for client in clients_of(gateway)})
@@ -808,6 +814,7 @@ def _replica(
         node=config.node_id,
         name=config.name,
         cluster=config.cluster,
+        region="" if config.is_witness else config.region,
         directory=str(Path(config.data_directory) / "journal"),
         base_directory=config.data_directory,
         joining=config.joins,

@@ -49,6 +49,7 @@ LEADER = "leader"
 """Stands for the current leader in a list of node names."""
 _ROOT = Path(__file__).resolve().parents[2]
 _STATE = "cluster.json"
+_FOLLOWER_ROLES = ("storage", "frontend")
 _NO_LEADER = (
     "the cluster currently has no leader, which needs a majority of the nodes; check `boreal cluster status`, then run "
     "`boreal cluster revive`, `resume` or `heal`"
@@ -79,6 +80,8 @@ class NodePlace(msgspec.Struct, frozen=True):
     roles: tuple[str, ...] = ("journal", "storage", "frontend")
     founder: bool = True
     """True for a founding member, False for a node that was added later."""
+    is_new: bool = False
+    """True for a follower that `LocalCluster.add_followers` has yet to add to the cluster."""
 
     @property
     def dsn(self) -> str:
@@ -154,6 +157,7 @@ class LocalCluster:
         directory: Path,
         *,
         regions: int = 3,
+        nodes_per_region: int = 1,
         witness: bool = True,
         base_port: int = 0,
         settings: Mapping[str, str] | None = None,
@@ -161,6 +165,8 @@ class LocalCluster:
         """Create a cluster's certificates and configuration files without starting any node.
 
         Args:
+            nodes_per_region: The number of SQL nodes in each region, except that of the witness. Nodes 1 to `regions`
+                are the voters. The others are non-voting followers, which `add_followers` adds to the cluster.
             witness: Whether the last region has only a witness.
             base_port: Node i uses ports base + i, base + 100 + i (HTTP) and base + 200 + i (peers). 0 picks free ports.
             settings: Additional settings for every node. Values are TOML or plain text.
@@ -171,7 +177,8 @@ class LocalCluster:
         """
         if (directory / _STATE).exists():
             raise ClusterError(f"a local cluster already exists in {directory}")
-        ports = _ports(regions, base_port)
+        follower_regions = [*range(1, regions + 1 - witness)] * (nodes_per_region - 1)
+        ports = _ports(regions + len(follower_regions), base_port)
         nodes = tuple(
             NodePlace(
                 f"n{number}",
@@ -181,6 +188,9 @@ class LocalCluster:
                 ("journal",) if witness and number == regions else NodePlace.__struct_defaults__[0],
             )
             for number in range(1, regions + 1)
+        ) + tuple(
+            NodePlace(f"n{number}", f"region-{region}", False, *ports[number - 1], _FOLLOWER_ROLES, False, True)
+            for number, region in enumerate(follower_regions, regions + 1)
         )
         cluster = cls(directory, ClusterState(nodes))
         cluster._write(settings or {})
@@ -423,6 +433,27 @@ class LocalCluster:
     # ---- membership
     # ---------------------------------------------------------------------------------------------------
 
+    def add_followers(self) -> None:
+        """Add the followers of a new cluster to its members. The voters must have been started.
+
+        Raises:
+            ClusterError, ControlError: A voter is not ready in time, or the leader rejects the change.
+        """
+        new = [node for node in self.nodes if node.is_new]
+        if new:
+            self.wait_until_ready(node.name for node in self.nodes if node.founder)
+        deadline = time.monotonic() + READY_SECONDS_MAX
+        for node in new:
+            while self.leader() is None or node.name in self._removed():
+                try:
+                    self.send_admin_request(MemberOrder("add", node.name, HOST, node.peer_port))
+                except (ClusterError, ControlError):  # for example, the leadership is moving away from the witness
+                    if time.monotonic() > deadline:
+                        raise
+                    time.sleep(0.1)
+            self.nodes = tuple(msgspec.structs.replace(n, is_new=False) if n is node else n for n in self.nodes)
+            self._write({})
+
     def join(self, name: str, *, vote: bool, seconds_max: float = READY_SECONDS_MAX) -> None:
         """Add a node with default settings to the running cluster and wait for it to catch up.
 
@@ -435,7 +466,7 @@ class LocalCluster:
         if any(each.name == name for each in self.nodes):
             raise ClusterError(f"node {name} already exists; choose another name")
         self._elected()  # without a leader, the node would be recorded but never added
-        roles = NodePlace.__struct_defaults__[0] if vote else ("storage", "frontend")
+        roles = NodePlace.__struct_defaults__[0] if vote else _FOLLOWER_ROLES
         ports = _ports(1, 0)[0]
         place = NodePlace(name, f"region-{len(self.nodes) + 1}", False, *ports, roles, False)
         self.nodes = (*self.nodes, place)
@@ -488,12 +519,11 @@ class LocalCluster:
             raise _not_running(name)
 
     def set_wan(self, round_trips_us: Mapping[tuple[int, int], int]) -> None:
-        """Set the round-trip times between pairs of nodes (indexes into `nodes`). Each direction gets half."""
-        for place, node in enumerate(self.nodes):
-            delays = {}
-            for pair, round_trip_us in round_trips_us.items():
-                if place in pair and round_trip_us:
-                    delays[self.nodes[pair[0] + pair[1] - place].name] = round_trip_us / 2000
+        """Set the round-trip times between regions, given as pairs of indexes into `nodes`. Each way takes half."""
+        between = {frozenset(self.nodes[place].region for place in pair): us for pair, us in round_trips_us.items()}
+        for node in self.nodes:
+            times_us = {other.name: between.get(frozenset((node.region, other.region))) for other in self.nodes}
+            delays = {name: round_trip_us / 2000 for name, round_trip_us in times_us.items() if round_trip_us}
             self._change_faults(node.name, delays_ms=delays)
 
     def partition(self, names: Sequence[str], *, one_way: bool = False) -> None:

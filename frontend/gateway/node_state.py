@@ -27,6 +27,7 @@ from frontend.gateway.index_builds import IndexBuilds
 from frontend.gateway.notifications import Notifications
 from frontend.gateway.plan_cache import NO_ARGUMENTS, PLANS_MAX, Arguments, BoundedCache, LiftedPlan, PlannedStatement
 from frontend.gateway.plan_variants import plan_statement
+from frontend.gateway.region import Region
 from frontend.gateway.statement_statistics import StatementStatistics
 from frontend.offload.watchdog import Watchdog
 from frontend.offload.worker_pool import WorkerPool
@@ -246,6 +247,7 @@ class Gateway:
         cluster: The cluster name, from which the system identifier is derived.
         is_alone: Whether no other node shares this journal, or will before this node restarts.
         profile: The initial parameter values of sessions, and whether DSQL's rules apply.
+        region: The other SQL nodes of this node's region. None: there are none.
 
     Attributes:
         commits: Histogram of the time that sessions have waited for the journal at COMMIT.
@@ -273,6 +275,7 @@ class Gateway:
         cluster: str = "",
         is_alone: bool = True,
         profile: Profile = PROFILES["postgres"],
+        region: Region | None = None,
     ) -> None:
         functions.load()
         self.profile = profile
@@ -289,6 +292,7 @@ class Gateway:
         self.temporary = TemporaryStore(view.store, temporary_bytes_max)
         self.sessions: set[OpenSession] = set()
         self.http_streams: dict[int, HttpStream] = {}  # by process id
+        self.region = region or Region()
         self.row_locks = LockTable()
         self.conflicts = ConflictLog()
         self.commits = Histogram()

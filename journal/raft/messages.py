@@ -106,7 +106,15 @@ class Note(msgspec.Struct, array_like=True, tag=9):
     data: bytes
 
 
-SideMessage = Forward | Refusal | ReadRequest | ReadAnswer | Closed | Behind | ClockQuestion | ClockAnswer | Note
+class RegionMessage(msgspec.Struct, array_like=True, tag=10):
+    """A message between the gateways of one region. It is sent only to peers whose hello names that region."""
+
+    data: bytes
+
+
+SideMessage = (
+    Forward | Refusal | ReadRequest | ReadAnswer | Closed | Behind | ClockQuestion | ClockAnswer | Note | RegionMessage
+)
 
 encode_message = msgspec.msgpack.Encoder().encode
 decode_message = msgspec.msgpack.Decoder(SideMessage).decode

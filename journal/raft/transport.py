@@ -84,6 +84,7 @@ class Hello(msgspec.Struct, array_like=True):
         identity: Identity of the sender's data directory; 0 for feeds, which any member may request.
         added: When the sender was added to the cluster, according to its own log (`journal.raft.identity`).
         host, port, witness: The sender's address and role, for peers that do not know it yet.
+        region: The region of the sender's gateway. Empty if it has none, or is too old to accept a `RegionMessage`.
     """
 
     version: int
@@ -95,6 +96,7 @@ class Hello(msgspec.Struct, array_like=True):
     host: str = ""
     port: int = 0
     witness: bool = False
+    region: str = ""
 
 
 class OwnMembership(NamedTuple):
@@ -172,11 +174,12 @@ async def dial(
     tls: ssl.SSLContext | None,
     identity: int = 0,
     own_membership: OwnMembership | None = None,
+    region: str = "",
 ) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
     """Connect to a peer and send the hello. Raises OSError, which includes TimeoutError."""
     async with asyncio.timeout(_CONNECT_SECONDS_MAX):
         reader, writer = await environment.network.connect(peer.host, peer.port, tls)
-    hello = Hello(PROTOCOL_VERSION, cluster, name, purpose, identity)
+    hello = Hello(PROTOCOL_VERSION, cluster, name, purpose, identity, region=region)
     if own_membership is not None:
         own = own_membership.peer
         hello.added, hello.host, hello.port, hello.witness = own_membership.added, own.host, own.port, own.witness
@@ -207,6 +210,8 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
         identity_refusal: Takes (name, identity, added) and returns the reason to reject that directory, or "".
         applied: Returns the index of the last Raft entry applied on this node.
         on_turned_away: Called with (peer name, reply) when a peer rejects this node.
+        region: The region of this node's gateway, or "".
+        on_connection: Called with the peer's name whenever a connection to or from it is opened or closed.
     """
 
     ready = True
@@ -261,6 +266,8 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
         self.identity_refusal: Callable[[str, int, Added], str] = lambda name, identity, added: ""
         self.applied: Callable[[], int] = int
         self.on_turned_away: Callable[[str, TurnedAway], None] = lambda name, answer: None
+        self.region = ""
+        self.on_connection: Callable[[str], None] = lambda name: None
         self._last_refusal = ""
         self.acknowledged: dict[str, float] = {}
         """Per peer, the monotonic send time in seconds of the newest heartbeat that it has acknowledged."""
@@ -350,6 +357,7 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
                 del self._inbound_of[name]
                 writer.close()
                 self._forget(name)
+                self.on_connection(name)
 
     def _forget(self, name: str) -> None:
         self.acknowledged.pop(name, None)
@@ -445,6 +453,15 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
         """Check whether this node has an outbound connection to the peer."""
         return name in self._writers
 
+    def is_in_region(self, name: str) -> bool:
+        """Check whether the peer has a gateway in this node's region, and is connected in both directions."""
+        return name in self._writers and name in self._inbound_of and "" != self._hellos[name].region == self.region
+
+    def disconnect(self, name: str) -> None:
+        """Close the outbound connection to the peer, if there is one. It is opened again shortly."""
+        if (writer := self._writers.get(name)) is not None:
+            writer.close()
+
     def identity_of(self, name: str) -> int:
         """Return the directory identity from the peer's inbound connection, or 0 if there is no such connection."""
         return self._hellos[name].identity if name in self._inbound_of else 0
@@ -467,6 +484,7 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
                     self._client_tls,
                     self.identity,
                     self.own_membership(),
+                    self.region,
                 )
             except OSError:
                 await asyncio.sleep(_RETRY_SECONDS)
@@ -497,6 +515,7 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
             if node is not None:
                 (self._onNodeConnected if connected else self._onNodeDisconnected)(node)
 
+        self.on_connection(name)
         self._changes.append(notify)
         self._wake()
 
@@ -531,6 +550,7 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
             self._hellos[name] = hello
             if older is not None:
                 older.close()
+            self.on_connection(name)
             await reader.frames(lambda frame: self._take(name, writer, frame), self._taken)
         except (asyncio.IncompleteReadError, OSError):
             return
@@ -540,6 +560,7 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
             self._inbound.discard(writer)
             if name and self._inbound_of.get(name) is writer:
                 del self._inbound_of[name]
+                self.on_connection(name)
                 self._changes.append(lambda: self._lost(name))
                 self._wake()
             writer.close()
