@@ -52,6 +52,7 @@ class Server:
         python: The interpreter to run.
         descriptors_max: The limit on open files; 0 inherits the limit of this process.
         ready_seconds: The time from the last start until the node reported that it was ready.
+        log_offset: The size of `log` at the last start.
     """
 
     def __init__(self, directory: Path | None = None, **settings: str) -> None:
@@ -70,6 +71,7 @@ class Server:
         self.process: subprocess.Popen[bytes] | None = None
         self.ready_seconds = 0.0
         self.log = self.directory / "log"
+        self.log_offset = 0
 
     @property
     def dsn(self) -> str:
@@ -94,6 +96,7 @@ class Server:
             settings.setdefault("BOREAL_CHECK_PLANS", "true")
         self.directory.mkdir(parents=True, exist_ok=True)
         with self.log.open("ab") as log:
+            self.log_offset = log.tell()
             self.process = subprocess.Popen(
                 [self.python, "-m", self.module, "start", "--data", str(self.data)]
                 + ["--pg-port", str(self.port), "--http-port", str(self.http_port)],

@@ -75,11 +75,12 @@ from frontend.gateway.region import Region
 from frontend.http import lazy_listener
 from frontend.offload.watchdog import Watchdog
 from frontend.offload.worker_pool import WorkerPool
-from frontend.session.protocol.deadlocks import end_deadlocks
+from frontend.session.protocol.deadlocks import end_deadlocks, serve_lock_waits
 from frontend.session.protocol.dropped_databases import end_sessions_of_dropped_databases
 from frontend.session.protocol.startup import open_session
 from frontend.session.state.client import clients_of
 from frontend.session.state.clock import postgres_now
+from frontend.session.system.pg_locks import serve_lock_views
 from frontend.settings.profiles import PROFILES
 from frontend.settings.settings import COMMIT_FAILURE_SHARE, with_unit
 from frontend.sql.dsql.rules import MESSAGE_BYTES
@@ -372,6 +373,9 @@ class Node:
             profile=profile,
             region=region,
         )
+        gateway.region_locks.frontier.hurry = partial(self.replica.reads.barrier, lambda _: None)
+        serve_lock_views(gateway)
+        serve_lock_waits(gateway)
         builds, lifetime = gateway.index_builds, self.replica.lifetime
         builds.leads, builds.run_in_background, builds.later = self._leads, lifetime.in_background, lifetime.later
         gateway.access_rules = partial(read_rules, config)
@@ -749,6 +753,7 @@ class Node:
             self.replica.machine.adjudicator.kept_since = gateway.oldest_changing_snapshot()
             gateway.slots.clean_up()
             gateway.region.maintain(has_quorum=self.has_joined)
+            gateway.region_locks.frontier.check()
             gateway.locks.maintain()
             gateway.index_builds.poll()
             gateway.presence.update({client.login.database for client in clients_of(gateway)})

@@ -43,6 +43,7 @@ from frontend.sql.ddl import constraints, table_rewrite
 from frontend.sql.ddl.draft import CatalogDraft, IdentifierAllocator
 from frontend.transaction.locks import SHARE, LockConflict
 from frontend.transaction.locks import UPDATE as EXCLUSIVE
+from frontend.transaction.remote_locks import Requester
 from frontend.transaction.transaction import DELETE, ENTRY_PUT, INSERT, UNIQUE_PUT, UPDATE, Transaction
 from journal.errors import NodeFatal
 from journal.event import Outcome, Provenance, Verdict
@@ -53,6 +54,7 @@ from storage.mvcc.index_jobs import Job, StoredJob, all_jobs, encode_job, find_j
 
 if TYPE_CHECKING:
     from frontend.sql.ddl.environment import DdlEnvironment
+    from frontend.gateway.region_locks import RegionLocks
     from frontend.transaction.locks import LockTable
     from storage.catalog.catalog import Catalog
     from storage.view import StorageView
@@ -69,7 +71,7 @@ GONE_SECONDS = 10.0
 PENDING_SECONDS_MAX = 600.0
 """Time after which any node starts a pending job, because the node that submitted it may be down.
 
-Write transactions that are still open on that node then fail with 40001.
+Write transactions that are still open in its region then fail with 40001.
 """
 
 PROGRESS_SECONDS = 0.5
@@ -99,7 +101,7 @@ class Node(Protocol):
     """The part of the gateway that index builds use."""
 
     view: StorageView
-    row_locks: LockTable
+    region_locks: RegionLocks
     identifiers: IdentifierAllocator
     node_id: int
     next_transaction_id: Callable[[], int]
@@ -284,6 +286,7 @@ class IndexBuilds:
                     transaction.put(job_key(work.index, is_pending=True), b"", DELETE)
                 stored = encode_job(msgspec.structs.replace(job, is_pending=False))
                 transaction.put(job.key, stored, INSERT if job.is_pending else UPDATE)
+                yield from _locks_of(transaction).confirming(transaction, partial(self._wake, work))
             except LockConflict as busy:
                 yield from (self._wait_briefly if job.is_pending else self._wait)(busy, work)
                 continue
@@ -302,23 +305,24 @@ class IndexBuilds:
 
     def _transaction(self) -> Transaction:
         node = self._node
-        view = node.view
+        view, row_locks = node.view, node.region_locks.table_for(Requester())
         return Transaction(
-            view.store, view.snapshot, node.next_transaction_id, is_read_committed=True, lock_manager=node.row_locks
+            view.store, view.snapshot, node.next_transaction_id, is_read_committed=True, lock_manager=row_locks
         )
 
     def _release_transaction(self, work: _Work) -> None:
         if work.transaction is not None:
-            self._node.row_locks.release(work.transaction)
+            _locks_of(work.transaction).release(work.transaction)
             work.transaction = None
 
     def _wait(self, busy: LockConflict, work: _Work) -> Steps:
-        """Wait for a lock that another transaction of this node holds.
+        """Wait for a lock that another transaction of this region holds.
 
         The batch releases its own locks first, so that it blocks no other transaction while it waits.
         """
-        row_locks, transaction = self._node.row_locks, work.transaction
+        transaction = work.transaction
         assert transaction is not None
+        row_locks = _locks_of(transaction)
         row_locks.release(transaction)
         waiter = row_locks.wait(busy, transaction, partial(self._wake, work))
         while not (waiter.is_granted or work.is_cancelled):
@@ -331,8 +335,9 @@ class IndexBuilds:
 
         Otherwise new writers would queue behind the job for as long as an open transaction lasts.
         """
-        row_locks, transaction = self._node.row_locks, work.transaction
+        transaction = work.transaction
         assert transaction is not None
+        row_locks = _locks_of(transaction)
         row_locks.release(transaction)
         waiter = row_locks.wait(busy, transaction, lambda: None)
         yield QUEUED_SECONDS
@@ -363,7 +368,7 @@ class IndexBuilds:
         The last batch also marks the index as valid.
 
         Raises:
-            KeyIsBusy: Another transaction of this node holds a required lock, and the batch has nothing to commit yet.
+            LockConflict: Another transaction holds a required lock, and the batch has nothing to commit yet.
         """
         node = self._node
         catalog = node.view.catalogs.of(job.database)
@@ -380,7 +385,7 @@ class IndexBuilds:
         if work.is_cancelled:
             return _abandon_index(draft, index, msgspec.structs.replace(job, status="cancelled"))
         if job.is_pending:  # from this commit on every writer maintains the index
-            node.row_locks.require(table.oid, transaction, EXCLUSIVE)
+            _locks_of(transaction).require(table.oid, transaction, EXCLUSIVE)
             draft.hold(table)
             draft.put(msgspec.structs.replace(index, immediate=True))
             return msgspec.structs.replace(job, storage=table.storage, index_id=index.index_id, node=0)
@@ -401,7 +406,7 @@ class IndexBuilds:
         self, environment: DdlEnvironment, table: Table, index: Index, job: Job, work: _Work
     ) -> Generator[float, None, tuple[Job, bool]]:
         """Write the index entries of the next rows and return (updated job, whether the scan is complete)."""
-        transaction, row_locks = environment.transaction, self._node.row_locks
+        transaction, row_locks = environment.transaction, _locks_of(environment.transaction)
         entries_of = _entries_of(environment, table, index, work)
         decode = table_decoder(table.columns)
         low = keys.prefix(table.storage, 0)
@@ -506,3 +511,8 @@ def _soon(step: Callable[[], None]) -> None:
 
 def _later(seconds: float, step: Callable[[], None]) -> None:
     asyncio.get_running_loop().call_later(seconds, step)
+
+
+def _locks_of(transaction: Transaction) -> LockTable:
+    assert transaction.lock_manager is not None
+    return transaction.lock_manager

@@ -28,6 +28,7 @@ from frontend.gateway.notifications import Notifications
 from frontend.gateway.plan_cache import NO_ARGUMENTS, PLANS_MAX, Arguments, BoundedCache, LiftedPlan, PlannedStatement
 from frontend.gateway.plan_variants import plan_statement
 from frontend.gateway.region import Region
+from frontend.gateway.region_locks import RegionLocks
 from frontend.gateway.statement_statistics import StatementStatistics
 from frontend.offload.watchdog import Watchdog
 from frontend.offload.worker_pool import WorkerPool
@@ -294,6 +295,7 @@ class Gateway:
         self.http_streams: dict[int, HttpStream] = {}  # by process id
         self.region = region or Region()
         self.row_locks = LockTable()
+        self.region_locks = RegionLocks(self.region, self.row_locks, view, monotonic)
         self.conflicts = ConflictLog()
         self.commits = Histogram()
         self.counts: dict[int, DatabaseCounts] = {}

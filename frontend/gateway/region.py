@@ -95,12 +95,12 @@ class Link:
         Args:
             done: Called once from the event loop, with the reply, or with None if the link is lost first.
         """
-        if self.is_lost:
-            asyncio.get_running_loop().call_soon(done, None)
-            return 0
         self._last_number = number = self._last_number + 1
         self._open[number] = reply_type, done
-        self._post(_encode((kind, number, body)))
+        if self.is_lost:
+            asyncio.get_running_loop().call_soon(self._lose)
+        else:
+            self._post(_encode((kind, number, body)))
         return number
 
     def forget(self, number: int) -> None:
@@ -146,12 +146,12 @@ class Region:
         wall_us: Callable[[], int] = lambda: time.time_ns() // 1000,
     ) -> None:
         self.name = name
+        self.wall_us = wall_us
         self.links: dict[str, Link] = {}
         self.coordinator: Link | None = None
         self.on_lost: list[Callable[[Link], None]] = []
         self._post = post
         self._monotonic = monotonic
-        self._wall_us = wall_us
         self._connected: list[str] = []
         self._handlers: dict[str, tuple[Any, Callable[[Link, Any, Reply], None]]] = {}
         self._since_us = wall_us()
@@ -227,7 +227,7 @@ class Region:
         """
         now = self._monotonic()
         if now - self._quorum_at > SILENT_SECONDS:  # also true after this process was paused
-            self._since_us = self._wall_us() if has_quorum else _NEVER_US
+            self._since_us = self.wall_us() if has_quorum else _NEVER_US
         if has_quorum:
             self._quorum_at = now
         for name in [name for name, link in self.links.items() if now - link.heard_at > SILENT_SECONDS]:

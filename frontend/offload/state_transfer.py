@@ -3,7 +3,7 @@
     worker  before = ForkBaseline(session)   right after the fork, so that both sides agree on the baseline
             …the statement runs…
             before.reads()                   new reads; also sent on failure, because an error reveals what was read
-            before.acquired_locks()          new node-local locks, in batches
+            before.acquired_locks()          new locks, in batches
             before.writes()                  new writes, in batches
             before.rest(session)             all other changes, which are small
     node    LockTable.take_from_worker, Transaction.take_writes, and SessionChanges.apply update the session
@@ -42,7 +42,7 @@ _PLAIN = ("snapshot", "bytes", "_txid", "dependencies", "catalog_changes", "resu
 
 
 class SessionChanges(NamedTuple):
-    """The changes that a worker made to its session, other than reads, writes, and node-local locks.
+    """The changes that a worker made to its session, other than reads, writes, and lock table entries.
 
     Attributes:
         plain: The transaction's small attributes by name, or None if there is no transaction.
@@ -129,9 +129,7 @@ class ForkBaseline:
         transaction = self._transaction
         if transaction is None or transaction.lock_manager is None:
             return
-        claimed = transaction.locked_keys
-        for start in range(self._locked_count, len(claimed), PACKET_WRITES):
-            yield transaction.lock_manager.strengths(claimed[start : start + PACKET_WRITES], transaction)
+        yield from transaction.lock_manager.taken_since(self._locked_count, transaction, PACKET_WRITES)
 
     def writes(self) -> Iterator[Writes]:
         """Yield batches of the writes made since the fork. A write may be sent redundantly, but is never omitted."""
@@ -153,7 +151,7 @@ class ForkBaseline:
             removed = []
 
     def rest(self, session: OffloadSessionState) -> SessionChanges:
-        """Return the session's changes since the fork, other than reads, writes, and node-local locks."""
+        """Return the session's changes since the fork, other than reads, writes, and lock table entries."""
         transaction, context = self._transaction, session.context
         random = context.random.getstate()
         before, now = self._temporary, _temporary(session)

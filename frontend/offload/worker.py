@@ -271,6 +271,9 @@ class WorkerSide:
             return
         if isinstance(end, DamagedView) and end.is_proven:
             self.ask("damage", str(end))
+        transaction = self._session.block.transaction
+        if transaction is not None and transaction.has_remote_locks and isinstance(end, SqlError):
+            self._send_locks()  # The error is not final if the statement should have waited for one of them.
         ipc.send(self._node, ipc.FAILURE, ipc.describe_error(_error(end)))
 
     def _send_locks(self) -> None:

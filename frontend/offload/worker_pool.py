@@ -530,7 +530,13 @@ class Worker:
         transaction = self._session.block.transaction
         assert transaction is not None
         assert transaction.lock_manager is not None
-        return transaction.lock_manager.take(key, transaction, strength)
+        return transaction.lock_manager.take_nowait(key, transaction, strength)
+
+    def _do_locks(self) -> list[object]:
+        return list(self._session.context.system.locks())
+
+    def _do_blocking(self, process_id: int) -> list[int]:
+        return self._session.context.system.blocking(process_id)
 
     def _do_results_sent(self) -> None:
         """Record that the client is about to receive rows, so the statement can no longer be retried."""

@@ -1,11 +1,12 @@
-"""The node-local lock table: row and relation locks of open READ COMMITTED transactions, and their wait queues.
+"""The lock table: row and relation locks of open READ COMMITTED transactions, and their wait queues.
 
     row key or unique index key ─┬─ held    the one transaction that writes it or locks it FOR [NO KEY] UPDATE
     relation OID ────────────────┤─ shares  transactions that lock it FOR [KEY] SHARE, or that write to the relation
                                  └─ queues  transactions that wait for it, in order of arrival
 
-These locks only keep transactions on the same node from failing with conflicts; correctness never depends on them. The
-journal adjudicates every transaction at COMMIT regardless. Locks are kept in memory and are lost when the node stops.
+These locks only keep transactions in the same region from failing with conflicts; correctness never depends on them.
+The journal adjudicates every transaction at COMMIT regardless. Locks are kept in memory and are lost when the node
+stops. In a region with several SQL nodes, one node's table serves them all (`frontend.transaction.remote_locks`).
 
 **Strengths** 1 to 4 are PostgreSQL's four row lock modes. Two locks conflict if their strengths add up to 5 or more. A
 holder's strength is derived from its writes and row locks, so there is no second record to keep consistent.
@@ -23,7 +24,7 @@ Hot path: an uncontended lock is one store into `held`, which `Transaction.put` 
 from __future__ import annotations
 
 from collections import Counter, deque
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Generator, Iterable, Iterator, Mapping
 from itertools import islice
 from typing import Protocol
 
@@ -73,6 +74,10 @@ class LockOwner(Protocol):
     locked_keys: list[LockKey]
     """The keys that the transaction has locked, in order of acquisition. May contain duplicates."""
     waiter: Waiter | None
+    proposed: bool
+
+    @property
+    def txid(self) -> int: ...
 
     @property
     def writes(self) -> Mapping[bytes, tuple[bytes, int]]: ...
@@ -108,23 +113,31 @@ class WritesTooMuch(LockConflict):
         super().__init__(b"", LOOK)
 
 
-class Waiter:
-    """One transaction's entry in the wait queue of one key."""
+class MustRetry(LockConflict):
+    """Raised when a statement whose locks are on another node must be rolled back and retried, without a lock wait."""
 
-    __slots__ = ("is_granted", "key", "strength", "transaction", "wake")
+    def __init__(self) -> None:
+        super().__init__(b"", LOOK)
+
+
+class Waiter:
+    """One transaction's entry in the wait queue of one key. Only a wait on another node can end `is_deadlocked`."""
+
+    __slots__ = ("is_deadlocked", "is_granted", "key", "strength", "transaction", "wake")
 
     def __init__(self, busy: LockConflict, transaction: LockOwner, wake: Callable[[], object]) -> None:
         self.key = busy.key
         self.strength = busy.strength
         self.transaction = transaction
         self.wake = wake
-        self.is_granted = False
+        self.is_granted = self.is_deadlocked = False
 
 
 class LockTable:
-    """The row and relation locks of one node.
+    """The row and relation locks of one node, or of a region if the node is its lock manager.
 
     Attributes:
+        is_remote: Whether this is a `RemoteLocks`, in which a lock is certain only after `confirm`.
         held: The exclusive holder of each key.
         shares: The shared holders of each key, with their strengths.
         queues: The waiters for each key, in order of arrival.
@@ -134,12 +147,13 @@ class LockTable:
         deadlocks: The number of deadlocks since the node started, by database OID. Includes advisory locks.
     """
 
-    __slots__ = ("ask_node", "deadlocks", "held", "queues", "shares", "waits_count")
+    __slots__ = ("ask_node", "deadlocks", "held", "is_remote", "queues", "shares", "waits_count")
 
     def __init__(self) -> None:
         self.held: dict[LockKey, LockOwner] = {}
         self.shares: dict[LockKey, dict[LockOwner, int]] = {}
         self.queues: dict[LockKey, deque[Waiter]] = {}
+        self.is_remote = False
         self.waits_count = 0
         self.deadlocks: Counter[int] = Counter()
         self.ask_node: Callable[[LockKey, int], bool] | None = None
@@ -163,6 +177,10 @@ class LockTable:
                 if theirs + strength >= EXCLUDING_SUM and each is not transaction
             ]
         return found
+
+    def is_blocked(self, key: LockKey, transaction: LockOwner, strength: int) -> bool:
+        """Check whether another transaction's lock on `key` conflicts with a lock of this strength."""
+        return bool(self.blockers(key, transaction, strength))
 
     def take(self, key: LockKey, transaction: LockOwner, strength: int) -> bool:
         """Try to acquire a lock without waiting. Return False if another transaction's lock conflicts with it.
@@ -211,21 +229,37 @@ class LockTable:
             transaction.locked_keys.append(key)
             sharers[transaction] = KEY_SHARE
 
-    def strengths(self, keys: Iterable[LockKey], transaction: LockOwner) -> list[tuple[LockKey, int]]:
-        """Return (key, strength) for each of `keys` on which the transaction still holds a lock."""
-        found: list[tuple[LockKey, int]] = []
-        for key in keys:
-            if self.held.get(key) is transaction:
-                found.append((key, strength_of(transaction, key)))
-            elif transaction in (sharers := self.shares.get(key, {})):
-                found.append((key, sharers[transaction]))
-        return found
+    def probe(self, key: LockKey, strength: int, *, if_written: bool = False) -> None:
+        """Make `confirm` check for a conflicting lock. Callers look into a local table themselves.
+
+        Args:
+            if_written: Only a holder that has written the key conflicts.
+        """
+
+    def confirm(self, transaction: LockOwner) -> None:
+        """Raise `LockConflict` unless the transaction has all locks that it requested, as it does in a local table."""
+
+    def confirming(self, transaction: LockOwner, wake: Callable[[], object]) -> Generator[None, None, None]:
+        """Do what `confirm` does without a task: yield whenever the caller must wait until `wake` is called."""
+        yield from ()
+
+    def taken_since(self, start: int, transaction: LockOwner, batch_size: int) -> Iterator[list[tuple[LockKey, int]]]:
+        """Yield batches of (key, strength) for the locks after the first `start` that the transaction still holds."""
+        keys = transaction.locked_keys
+        for place in range(start, len(keys), batch_size):
+            found: list[tuple[LockKey, int]] = []
+            for key in keys[place : place + batch_size]:
+                if self.held.get(key) is transaction:
+                    found.append((key, strength_of(transaction, key)))
+                elif transaction in (sharers := self.shares.get(key, {})):
+                    found.append((key, sharers[transaction]))
+            yield found
 
     def take_from_worker(self, keys: list[tuple[LockKey, int]], transaction: LockOwner) -> LockConflict | None:
         """Acquire in the node, in order, the locks that a forked worker took in its copy of the lock table.
 
         Args:
-            keys: The result of `strengths` in the worker.
+            keys: A batch of `taken_since` in the worker.
 
         Returns:
             None on success, or the conflict for the first lock that another transaction has acquired since the fork.

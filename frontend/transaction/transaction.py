@@ -148,15 +148,16 @@ class Transaction(Reader):
         reads: Keys that must not have been written concurrently. Other isolation levels may add some too.
         read_only: Whether writes fail with 25006.
         is_read_committed: Whether each statement sees the newest committed data (READ COMMITTED).
-        takes_locks: Whether the transaction takes node-local locks and waits for those of others. True if it is READ
+        takes_locks: Whether the transaction takes locks and waits for those of others. True if it is READ
             COMMITTED and has a `lock_manager`.
+        has_remote_locks: Whether it takes locks, and each statement must confirm them with another node.
         bytes: The total size of all keys and post-images written so far, for the transaction size limit.
         bytes_max: The size above which writes take the large-transaction path (`_put_large`).
         overflow: Disk space for writes beyond `bytes_max`. If None, `bytes_max` is a hard limit.
         dependencies: Maps the OID of every relation used to its version.
         catalog_changes: The OIDs of the objects that this transaction's DDL changes.
-        lock_manager: The node's lock table, or None if there are no concurrent transactions.
-        locked_keys, waiter: See `frontend.transaction.lock_manager.LockOwner`.
+        lock_manager: The transaction's lock table, or None if there are no concurrent transactions.
+        locked_keys, waiter: See `frontend.transaction.locks.LockOwner`.
         table_locks: LOCK TABLE locks by table OID, or None if the transaction has never locked a table.
         results_sent: Whether the client has received rows of the running statement, which prevents a retry.
         stays_in_node: Whether the running statement writes too much to be offloaded to a forked worker.
@@ -169,9 +170,9 @@ class Transaction(Reader):
         "_bytes_before", "_dependencies_before", "_get_stored", "_has_marks", "_marked", "_next_id", "_notified",
         "_notified_bytes", "_ordered", "_ranges_before", "_removed_keys", "_several_ids", "_statement_mark", "_txid",
         "_undo", "_unsorted", "_views", "_write_only_mark", "bytes", "bytes_max", "catalog_changes", "dependencies",
-        "is_read_committed", "lock_manager", "locked_keys", "locks", "next_row_id", "overflow", "proposed", "ranges",
-        "read_only", "reads", "results_sent", "stays_in_node", "table_locks", "takes_locks", "waiter", "write_only",
-        "writes",
+        "has_remote_locks", "is_read_committed", "lock_manager", "locked_keys", "locks", "next_row_id", "overflow",
+        "proposed", "ranges", "read_only", "reads", "results_sent", "stays_in_node", "table_locks", "takes_locks",
+        "waiter", "write_only", "writes",
     )  # fmt: skip
 
     is_strict = False
@@ -207,6 +208,7 @@ class Transaction(Reader):
         self.is_read_committed = is_read_committed
         self.lock_manager = lock_manager
         self.takes_locks = is_read_committed and lock_manager is not None
+        self.has_remote_locks = is_read_committed and lock_manager is not None and lock_manager.is_remote
         self.locked_keys: list[LockKey] = []
         self.waiter: Waiter | None = None
         self.results_sent = self.stays_in_node = False
@@ -292,6 +294,8 @@ class Transaction(Reader):
         holder = self.lock_manager.held.get(key)
         if holder is not None and holder is not self and key in holder.writes:
             raise LockConflict(key, locking.LOOK)
+        if self.has_remote_locks:
+            self.lock_manager.probe(key, locking.LOOK, if_written=True)
         found = self.get(key)
         if found is not None and key[4:6] != _ROWS:
             self.find(key[:4] + _ROWS + found)
@@ -308,6 +312,8 @@ class Transaction(Reader):
             return None
         assert self.lock_manager is not None
         was_there = self._get_stored(key, self.snapshot) is not None
+        if was_there:
+            self.lock_manager.probe(key, locking.KEY_SHARE, if_written=is_duplicate)
         holders = self.lock_manager.blockers(key, self, locking.KEY_SHARE) if was_there else []
         if any(not is_duplicate or key in holder.writes for holder in holders):
             return LockConflict(key, locking.KEY_SHARE)
@@ -408,7 +414,7 @@ class Transaction(Reader):
         if self.takes_locks and key < TEMPORARY_KEYS and (strength := STRENGTH_OF_KIND[kind]):
             lock_manager = self.lock_manager
             assert lock_manager is not None
-            if key in lock_manager.shares or key in lock_manager.queues:
+            if key in lock_manager.shares or key in lock_manager.queues or lock_manager.is_remote:
                 lock_manager.require(key, self, strength)
             elif (holder := lock_manager.held.get(key)) is not self:
                 if holder is not None:
@@ -588,7 +594,12 @@ class Transaction(Reader):
         lock_manager = self.lock_manager
         assert lock_manager is not None
         keys = locking.keys_needing_locks(entries)
-        if all(
+        if lock_manager.is_remote:
+            if len(self.writes) >= LOCKS_MAX:
+                for key in keys:
+                    lock_manager.probe(key, locking.UPDATE)
+                return
+        elif all(
             table.keys().isdisjoint(keys) for table in (lock_manager.held, lock_manager.shares, lock_manager.queues)
         ):
             if len(self.writes) < LOCKS_MAX:
@@ -621,7 +632,7 @@ class Transaction(Reader):
         Args:
             strength: A lock strength from `frontend.transaction.locks`.
             wait: "block", "nowait", or "skip locked". The last two also apply to optimistic transactions, which
-                otherwise ignore node-local locks until COMMIT.
+                otherwise ignore row locks until COMMIT.
             relation: The table name, for the error message.
 
         Raises:
@@ -639,11 +650,30 @@ class Transaction(Reader):
             if wait == "nowait":
                 raise SqlError("55P03", f'could not obtain lock on row in relation "{relation}"')
             return False
+        elif wait == "skip locked" and lock_manager and lock_manager.is_remote and self._drop_if_changed(key):
+            return False
         self._lock(key, _LOCK_OF_STRENGTH[strength])
         return True
 
+    def _drop_if_changed(self, key: bytes) -> bool:
+        """Release a new lock, and return True, if the row's previous holder committed while the request was made."""
+        if key in self.locks or key in self.writes or not self.store.changed((key,), self.snapshot, _NEWEST):
+            return False
+        assert self.lock_manager is not None
+        self.lock_manager.drop(key, self)
+        return True
+
+    def confirm_locks(self) -> None:
+        """Wait until the lock manager, if it is another node, has granted all requested locks. Call this in a task.
+
+        Raises:
+            LockConflict: Another transaction holds a conflicting lock.
+        """
+        if self.lock_manager is not None:
+            self.lock_manager.confirm(self)
+
     def lock_table(self, oid: int, lock: TableLock) -> None:
-        """Record a table lock that LOCK TABLE acquired on this node, so that writes on other nodes conflict with it."""
+        """Record a table lock that LOCK TABLE acquired in this region, so that other regions' writes conflict with it."""
         if self.table_locks is None:
             self.table_locks = {}
         if oid not in self.table_locks:
@@ -762,7 +792,7 @@ class Transaction(Reader):
     def undo_statement(self) -> None:
         """Undo the running statement's writes and conflict checks before a retry.
 
-        Its node-local locks are kept; otherwise the statement might never acquire all the locks that it needs.
+        Its locks in the lock table are kept; otherwise the statement might never acquire all the locks that it needs.
         """
         if self.write_only is not None:
             self.write_only.rollback_to(self._write_only_mark)
@@ -785,7 +815,7 @@ class Transaction(Reader):
     def restart(self, snapshot: int) -> None:
         """Reset the transaction for a retry at `snapshot`, after a conflict that the client has not seen.
 
-        The transaction gets a new ID and keeps its node-local locks.
+        The transaction gets a new ID and keeps its locks in the lock table.
         """
         self.begin_statement()
         self.keep_no_undo()
@@ -842,7 +872,7 @@ class Transaction(Reader):
         )
 
     def release_locks(self, start: int) -> None:
-        """Release all node-local locks except the first `start`, after a rollback.
+        """Release all locks except the first `start`, after a rollback.
 
         Dependencies on relations that are no longer locked are dropped too. DDL may now change such a relation, so its
         next use locks it again.
@@ -871,7 +901,7 @@ class Transaction(Reader):
                 self.lock_manager.drop(key, self)
 
     def lock_for_commit(self) -> None:
-        """Acquire node-local locks for an optimistic transaction that is about to be proposed.
+        """Acquire row locks for an optimistic transaction that is about to be proposed.
 
         The transaction never waits: it fails if a lock is taken. Once it has the locks, READ COMMITTED transactions
         wait for its verdict.
@@ -893,6 +923,8 @@ class Transaction(Reader):
         wanted += [(oid, locking.KEY_SHARE) for oid in self.dependencies]
         keeps = len(self.writes) + len(self.locks) <= LOCKS_MAX
         for key, strength in wanted:
+            if not keeps:
+                lock_manager.probe(key, strength)
             if lock_manager.blockers(key, self, strength) if not keeps else not lock_manager.take(key, self, strength):
                 raise LockConflict(key, strength)
 

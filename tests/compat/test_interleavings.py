@@ -40,6 +40,7 @@ INSERT INTO ch VALUES (1, 1);
 CREATE TABLE ca (id int PRIMARY KEY, p int REFERENCES pa ON DELETE CASCADE, v int);
 INSERT INTO ca VALUES (1, 2, 0);
 CREATE TABLE de (id int PRIMARY KEY, p int REFERENCES pa DEFERRABLE INITIALLY DEFERRED);
+CREATE TABLE unused ();
 CREATE TABLE q (id int PRIMARY KEY, done bool);
 INSERT INTO q SELECT i, false FROM generate_series(1, 4) i;
 """
@@ -56,7 +57,7 @@ The statement is padded with a comment that makes it too long to be parsed inlin
 _LONG_COMMENT = f" /* {'x' * TEXT_HERE_MAX} */"
 
 
-def _cases() -> Iterator[pytest.param]:  # type: ignore[valid-type]
+def cases() -> Iterator[pytest.param]:  # type: ignore[valid-type]
     text = Path(__file__).with_name("interleavings.txt").read_text()
     for block in text.strip().split("\n\n"):
         name, *lines = block.splitlines()
@@ -105,12 +106,15 @@ class _Actor:
         self._connection.close()
 
 
-class _Stage:
-    def __init__(self, dsn: str) -> None:
-        with psycopg.connect(dsn, autocommit=True) as connection:
+class Stage:
+    """Three sessions, on one server or on the nodes of a region (tests/cluster/test_region_locks.py)."""
+
+    def __init__(self, dsns: list[str]) -> None:
+        with psycopg.connect(dsns[0], autocommit=True) as connection:
             connection.execute(_SETUP, prepare=False)
-        self._observer = psycopg.connect(dsn, autocommit=True)
-        self._actors = {number: _Actor(dsn) for number in (1, 2, 3)}
+        self._observer = psycopg.connect(dsns[-1], autocommit=True)
+        self._actors = {number: _Actor(dsns[(number - 1) % len(dsns)]) for number in (1, 2, 3)}
+        self._nodes = [psycopg.connect(dsn, autocommit=True) for dsn in dict.fromkeys(dsns) if len(dsns) > 1]
 
     def run(self, steps: list[tuple[int, str]]) -> list[str]:
         """Run the steps and return their transcript."""
@@ -149,8 +153,12 @@ class _Stage:
             busy = [actor for actor in self._actors.values() if actor.is_busy]
             if must_end in busy or _has_cycle(blocked):
                 continue
-            if all(blocked.get(actor.process) for actor in busy) and blocked == self._blocked():
-                return
+            if all(blocked.get(actor.process) for actor in busy):
+                # Make each node apply all commits, and the lock manager handle all that the node has sent to it.
+                for node in self._nodes:
+                    node.execute("BEGIN; LOCK turns.unused IN ROW EXCLUSIVE MODE; ROLLBACK")
+                if blocked == self._blocked():
+                    return
 
     def _blocked(self) -> dict[int, list[int]]:
         processes = [actor.process for actor in self._actors.values() if actor.is_busy]
@@ -161,7 +169,8 @@ class _Stage:
         for actor in self._actors.values():
             actor.close()
         self._observer.execute("DROP SCHEMA turns CASCADE")  # Other tests look for tables with these names.
-        self._observer.close()
+        for connection in (self._observer, *self._nodes):
+            connection.close()
 
 
 def _has_cycle(blocked: dict[int, list[int]]) -> bool:
@@ -179,27 +188,27 @@ def _has_cycle(blocked: dict[int, list[int]]) -> bool:
     return False
 
 
-def _transcript(dsn: str, steps: list[tuple[int, str]]) -> list[str]:
-    stage = _Stage(dsn)
+def transcript(dsns: list[str], steps: list[tuple[int, str]]) -> list[str]:
+    stage = Stage(dsns)
     try:
         return stage.run(steps)
     finally:
         stage.close()
 
 
-@pytest.mark.parametrize("steps", list(_cases()))
+@pytest.mark.parametrize("steps", list(cases()))
 def test_fixed_interleaving_matches_postgresql(boreal: Server, oracle: Oracle, steps: list[tuple[int, str]]) -> None:
-    assert _transcript(boreal.dsn, steps) == _transcript(oracle.dsn, steps)
+    assert transcript([boreal.dsn], steps) == transcript([oracle.dsn], steps)
 
 
 def test_at_least_80_cases_are_loaded() -> None:
-    assert len(list(_cases())) >= 80
+    assert len(list(cases())) >= 80
 
 
 def test_statement_is_retried_on_a_new_snapshot_after_a_lock_wait(boreal: Server) -> None:
     """This is a documented difference: PostgreSQL rechecks only the locked row after the wait."""
-    found = _transcript(
-        boreal.dsn,
+    found = transcript(
+        [boreal.dsn],
         [(1, "BEGIN"), (1, "UPDATE t SET v = v + 10"), (2, "DELETE FROM t WHERE v = 20"), (1, "COMMIT")],
     )
     assert found[-1] == "    2 DELETE 1"
@@ -207,8 +216,8 @@ def test_statement_is_retried_on_a_new_snapshot_after_a_lock_wait(boreal: Server
 
 def test_lock_waiters_are_served_in_fifo_order(boreal: Server) -> None:
     """In PostgreSQL, the second waiter can get ahead of the first when both wake up."""
-    found = _transcript(
-        boreal.dsn,
+    found = transcript(
+        [boreal.dsn],
         [
             (1, "BEGIN"),
             (1, "UPDATE t SET v = v * 2 WHERE id = 1"),
@@ -303,9 +312,9 @@ class _Script:
         return choose.choice(self._statements).format(a=choose.randint(1, 4), b=choose.randint(1, 3), lock=lock)
 
 
-def _random_interleaving(dsn: str, seed: int) -> tuple[list[tuple[int, str]], list[str]]:
+def random_interleaving(dsn: str, seed: int) -> tuple[list[tuple[int, str]], list[str]]:
     """Generate and run a random interleaving, and return (steps, transcript plus table contents)."""
-    stage, script = _Stage(dsn), _Script(seed)
+    stage, script = Stage([dsn]), _Script(seed)
     steps: list[tuple[int, str]] = []
     told: list[str] = []
     try:
@@ -322,8 +331,8 @@ def _random_interleaving(dsn: str, seed: int) -> tuple[list[tuple[int, str]], li
 
 @pytest.mark.parametrize("seed", _SEEDS)
 def test_random_interleaving_matches_postgresql(boreal: Server, oracle: Oracle, seed: int) -> None:
-    steps, expected = _random_interleaving(oracle.dsn, seed)
-    stage = _Stage(boreal.dsn)
+    steps, expected = random_interleaving(oracle.dsn, seed)
+    stage = Stage([boreal.dsn])
     try:
         found = stage.run(steps)
         assert found + stage.tables() == expected

@@ -16,6 +16,7 @@ from frontend.offload.tasks import Signal
 from frontend.session.commands.ddl import SessionEnvironment, execute_ddl
 from frontend.session.commands.transactions import require_outside_block
 from frontend.sql.ddl.index_jobs import defer
+from frontend.session.commands.lock_table import has_writers
 from frontend.sql.executor.state import Sleep
 from frontend.sql.executor.values import run_blocking
 from frontend.sql.parser import ast
@@ -71,7 +72,7 @@ def must_defer(client: Client, node: ast.CreateIndex) -> bool:
     if block.has_several or block.read_only or (block.transaction is not None and block.transaction.must_propose):
         return False
     table = client.gateway.resolve_relation(client.context, node.relation)
-    return bool(client.gateway.row_locks.blockers(table.oid, block.current(), UPDATE))
+    return has_writers(block.current(), table.oid)
 
 
 def run_deferred(client: Client, node: ast.CreateIndex, arguments: Arguments) -> Generator[Signal, None, list[Job]]:
@@ -119,9 +120,9 @@ def _lock_table_with_backoff(client: Client, node: Concurrent) -> Generator[Sign
     oid = relation.table if isinstance(relation, Index) else relation.oid
     if not isinstance(client.context.catalog.objects.get(oid), Table):
         return  # the DDL statement reports the error
-    row_locks, transaction, lock_wait = client.gateway.row_locks, client.block.current(), client.lock_wait
-    pause = QUEUED_SECONDS
-    if not row_locks.blockers(oid, transaction, UPDATE):
+    transaction, lock_wait = client.block.current(), client.lock_wait
+    row_locks, pause = transaction.lock_manager, QUEUED_SECONDS
+    if row_locks is None or not has_writers(transaction, oid):
         return
     lock_wait.begin("relation")
     is_granted = False

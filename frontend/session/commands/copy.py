@@ -360,9 +360,16 @@ class _Inserter:
         """Insert decoded rows. Errors report the input line and column."""
         if self._writer is not None and (yield from self._with_lock_wait(partial(self._insert_batch, rows))):
             return
+        if self._client.block.current().has_remote_locks:  # one request to the lock manager for all rows
+            yield from self._with_lock_wait(partial(self._store_all, rows, decoder, start))
+            return
         for number, fields in enumerate(rows, start):
             row = self._read(fields, decoder, number)
             yield from self._with_lock_wait(partial(self._store, fields, row, decoder, number))
+
+    def _store_all(self, rows: Sequence[Row], decoder: Decoder[Row], start: int) -> None:
+        for number, fields in enumerate(rows, start):
+            self._store(fields, self._read(fields, decoder, number), decoder, number)
 
     def _with_lock_wait(self, insert: Callable[[], Any]) -> Generator[Signal, None, Any]:
         """Call `insert` and return its result. On a lock conflict, wait for the other transaction and retry.
@@ -376,9 +383,11 @@ class _Inserter:
 
         self._client.block.begin_statement()
         try:
-            return insert()
+            result = insert()
+            self._client.block.current().confirm_locks()
         except (LockConflict, SqlError) as error:
             return (yield from self._client.runner.execute(attempt, after=error))
+        return result
 
     def _read(self, fields: Row, decoder: Decoder[Row], number: int) -> Row:
         """Convert a row's fields to values, skipping DEFAULT markers."""
@@ -469,6 +478,7 @@ class _Inserter:
         client.block.begin_statement()
         try:
             yield from attempt()
+            client.block.current().confirm_locks()
         except (LockConflict, SqlError) as error:
             yield from client.runner.execute(attempt, after=error)
 
@@ -604,6 +614,7 @@ def _copy_rows(client: Client, node: ast.Copy, query: ast.Statement) -> Generato
         gathered: list[list[Any]] = []
         yield from drain(batches, lambda rows: gathered.append(rows[:]))
         batches = gathered
+        state.transaction.confirm_locks()
         state.transaction.results_sent = True
     connection = client.connection
     code = 1 if options.format == "binary" else 0

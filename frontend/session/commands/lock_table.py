@@ -1,15 +1,15 @@
 """LOCK TABLE, and its effect on other sessions until the transaction ends.
 
-    mode                       other LOCK TABLE         writers on this node    writers in other regions
+    mode                       other LOCK TABLE         writers in this region  writers in other regions
     ACCESS SHARE, ROW SHARE    –                        –                       –
     ROW EXCLUSIVE              as for any writer        –                       –
     SHARE UPDATE EXCLUSIVE     waits, in all regions    –                       –
     SHARE and stronger         waits, in all regions    wait                    this transaction gets 40001
 
 Readers never wait, and see previously committed data. LOCK TABLE requests queue like advisory locks
-(`frontend.session.state.advisory_locks`), which go through the journal in a multi-node cluster. Writers on this node
-are blocked by a lock on the table's definition, as with DDL. Writers in other regions cannot be blocked, so COMMIT
-checks the table's whole key range for conflicts.
+(`frontend.session.state.advisory_locks`), which go through the journal in a multi-node cluster. Writers in this
+region are blocked by a lock on the table's definition, as with DDL. Writers in other regions cannot be blocked, so
+COMMIT checks the table's whole key range for conflicts.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from frontend.sql.binder.statement import has_option
 from frontend.sql.executor.values import run_blocking
 from frontend.sql.system_catalog.relations import CLASS_OID
 from frontend.transaction.locks import UPDATE
-from frontend.transaction.transaction import TableLock
+from frontend.transaction.transaction import TableLock, Transaction
 from storage.catalog.objects import Table, View, is_temporary
 from storage.encoding import keys
 
@@ -99,7 +99,7 @@ def lock_tables(client: Client, tables: Sequence[Table], mode: str, *, waits: bo
     if excludes_writers:
         if not waits:
             for table in tables:
-                if client.gateway.row_locks.blockers(table.oid, transaction, UPDATE):
+                if has_writers(transaction, table.oid):
                     raise _not_available(table)
         yield from client.runner.execute(lambda: _keep_writers_off(client, tables))
     for table in tables:
@@ -118,6 +118,11 @@ def lock_tables(client: Client, tables: Sequence[Table], mode: str, *, waits: bo
             transaction.lock_table(table.oid, TableLock(_MODE_NAMES[mode], (low, keys.successor(low))))
 
 
+def has_writers(transaction: Transaction, oid: int) -> bool:
+    """Check whether another open transaction in this region writes to the table with this OID, or has locked it."""
+    return transaction.lock_manager is not None and transaction.lock_manager.is_blocked(oid, transaction, UPDATE)
+
+
 def _write_later(client: Client, tables: Sequence[Table]) -> Generator[Signal, None, None]:
     yield TICK
     now = _as_they_are_now(client, tables)
@@ -126,8 +131,10 @@ def _write_later(client: Client, tables: Sequence[Table]) -> Generator[Signal, N
 
 def _keep_writers_off(client: Client, tables: Sequence[Table]) -> Generator[Signal, None, None]:
     yield TICK
-    for table in tables:
-        client.gateway.row_locks.require(table.oid, client.block.current(), UPDATE)
+    transaction = client.block.current()
+    if transaction.lock_manager is not None:  # an AS OF transaction has none
+        for table in tables:
+            transaction.lock_manager.require(table.oid, transaction, UPDATE)
 
 
 def _as_they_are_now(client: Client, tables: Sequence[Table]) -> list[Table]:

@@ -81,6 +81,7 @@ class _Held:
             yield TICK
             if self._size <= HELD_BYTES_MAX:
                 return
+            self._transaction.confirm_locks()
             self._transaction.results_sent = True
             if self._client.replies.worker_side is not None:
                 self._client.replies.worker_side.ask("results_sent")

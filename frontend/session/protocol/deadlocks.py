@@ -7,39 +7,79 @@ PostgreSQL's default deadlock_timeout.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from functools import partial
+from typing import TYPE_CHECKING, NamedTuple
 
 from frontend.errors import SqlError
-from frontend.session.state.client import clients_of
+from frontend.session.state.client import Client, clients_of
+from frontend.session.system.pg_locks import row_lock_waits
 
 if TYPE_CHECKING:
     from frontend.gateway.node_state import Gateway
 
+_WAITS = "lock waits"
+
+
+class _Waits(NamedTuple):
+    """One node's part of the waits-for graph, by process ID.
+
+    Attributes:
+        rows: The sessions that each waiter in the node's lock table waits for.
+        advisory: The node's sessions that wait for an advisory lock.
+    """
+
+    rows: dict[int, list[int]]
+    advisory: list[int]
+
+
+def serve_lock_waits(gateway: Gateway) -> None:
+    """Answer the requests that `end_deadlocks` sends from other nodes of the region."""
+    gateway.region.serve(_WAITS, int, lambda link, _, reply: reply(_waits_of(gateway)))
+
 
 def end_deadlocks(gateway: Gateway) -> None:
-    """Break each wait cycle by aborting, with 40P01, one statement that waits for an advisory lock."""
-    if not gateway.row_locks.queues:
+    """Break each wait cycle in the region by aborting, with 40P01, one statement that waits for an advisory lock."""
+    if not (gateway.row_locks.queues or gateway.region.links):
         return
-    queues = gateway.locks.queues()
-    waits_for: dict[int, set[int]] = {}
-    for ticket in queues:
-        if before := queues.blockers(ticket):
-            waits_for[ticket.process_id] = {other.process_id for other in before}
+    if _advisory_waiters(gateway):
+        numbers = {ticket.number for ticket in gateway.locks.queues()}
+        gateway.region.ask_all(_WAITS, 0, _Waits, partial(_end_cycles, gateway, numbers))
+
+
+def _advisory_waiters(gateway: Gateway) -> dict[int, Client]:
+    """Return this node's sessions that wait for a lock other than a row's, by process ID."""
+    waiting = (client for client in clients_of(gateway) if client.lock_wait.kind in ("advisory", "relation"))
+    return {client.connection.startup.process_id: client for client in waiting}
+
+
+def _waits_of(gateway: Gateway) -> _Waits:
+    return _Waits(row_lock_waits(gateway), list(_advisory_waiters(gateway)))
+
+
+def _end_cycles(gateway: Gateway, numbers: set[int], others: dict[str, _Waits]) -> None:
+    """Abort this node's victims. All nodes choose the same ones: the oldest advisory lock request in each cycle.
+
+    Args:
+        numbers: The advisory lock requests that existed before the other nodes were asked. A later one could form a
+            cycle with a row lock wait that has already ended.
+    """
+    parts = [_waits_of(gateway), *others.values()]
+    waits_for = {process: set(ahead) for part in parts for process, ahead in part.rows.items()}
     if not waits_for:
         return
-    clients = {client.connection.startup.process_id: client for client in clients_of(gateway)}
-    process_of = {id(client.block.transaction): process for process, client in clients.items()}
-    waiting = [process for process in waits_for if process in clients]
-    for process, client in clients.items():
-        transaction = client.block.transaction
-        if transaction is not None and transaction.waiter is not None:
-            ahead = gateway.row_locks.ahead_of(transaction.waiter)
-            waits_for[process] = {process_of[id(each)] for each in ahead if id(each) in process_of}
+    queues, in_region = gateway.locks.queues(), {process for part in parts for process in part.advisory}
+    waiting = []
+    for ticket in sorted(queues, key=lambda ticket: ticket.number):
+        if ticket.number in numbers and (before := queues.blockers(ticket)):
+            waits_for[ticket.process_id] = {other.process_id for other in before}
+            waiting.append(ticket.process_id)
+    clients = _advisory_waiters(gateway)
     for process in waiting:
-        if _waits_for_itself(process, waits_for):
+        if process in in_region and _waits_for_itself(process, waits_for):
             del waits_for[process]
-            gateway.row_locks.deadlocks[clients[process].login.database] += 1
-            clients[process].tasks.interrupt(SqlError("40P01", "deadlock detected"))
+            if (client := clients.get(process)) is not None:
+                gateway.row_locks.deadlocks[client.login.database] += 1
+                client.tasks.interrupt(SqlError("40P01", "deadlock detected"))
 
 
 def _waits_for_itself(process: int, waits_for: dict[int, set[int]]) -> bool:

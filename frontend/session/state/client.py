@@ -33,6 +33,7 @@ from frontend.session.state.slots import SessionSlots
 from frontend.session.state.transaction_block import TransactionBlock
 from frontend.settings.settings import Settings
 from frontend.sql.executor.temporary_files import TemporaryFiles
+from frontend.transaction.remote_locks import Requester
 
 if TYPE_CHECKING:
     from frontend.gateway.node_state import Gateway
@@ -74,6 +75,7 @@ class Client:
         self.portals = Portals(self.block, self.runner)
         self.portals.of_others = self._portals_of_others
         self.block.context = self.context
+        self.block.requester = Requester(connection.startup.process_id, login.database, self.tasks)
         self.block.ended = self._transaction_ended
         self.block.oldest_cursor = lambda: self.portals.oldest_snapshot
         self.block.has_unstarted_plan = self.portals.has_unstarted_plan

@@ -12,7 +12,6 @@ from collections.abc import Iterable
 from time import perf_counter
 from typing import Any
 
-from frontend.transaction.locks import LockTable
 from frontend.transaction.transaction import Transaction
 from journal.pacing import OTHERS_SHARE
 from storage.local.write_spill import SpilledWrites, in_memory
@@ -55,17 +54,18 @@ class IncrementalRelease:
             self._loop.call_later(_GARBAGE_SECONDS, gc.collect)
 
 
-def release_locks(row_locks: LockTable, transaction: Transaction) -> None:
+def release_locks(transaction: Transaction) -> None:
     """Release the locks of an ended transaction, newest first. Hot path.
 
     A large number of locks is released over several event loop iterations, so their waiters wait slightly longer.
     """
-    count = len(transaction.locked_keys)
+    row_locks, count = transaction.lock_manager, len(transaction.locked_keys)
+    assert row_locks is not None
     if count <= LOCKS_PER_ITERATION:
         row_locks.release(transaction)
         return
     row_locks.release(transaction, count - LOCKS_PER_ITERATION)
-    asyncio.get_running_loop().call_soon(release_locks, row_locks, transaction)
+    asyncio.get_running_loop().call_soon(release_locks, transaction)
 
 
 def free_temporary_rows(tables: Iterable[dict[bytes, Any]]) -> None:

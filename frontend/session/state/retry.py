@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 from frontend.errors import SqlError
 from frontend.offload.tasks import TICK, Signal
 from frontend.sql.executor.state import Sleep
-from frontend.transaction.locks import UPDATE, LockConflict, LockKey, WritesTooMuch
+from frontend.transaction.locks import UPDATE, LockConflict, LockKey, MustRetry, WritesTooMuch
 from storage.catalog.objects import is_temporary
 
 if TYPE_CHECKING:
@@ -25,6 +25,9 @@ if TYPE_CHECKING:
     from frontend.wire.session_contract import Connection
 
 LOCKS_PER_YIELD = 500
+
+_FINAL_ERRORS = ("40", "5", "X")
+"""The SQLSTATE classes of errors that a lock wait cannot change: conflicts, limits, interruptions, internal errors."""
 
 
 def is_region_conflict(block: TransactionBlock, error: BaseException) -> bool:
@@ -57,13 +60,8 @@ class StatementRetry:
         """
         conflict = error if isinstance(error, LockConflict) else None
         transaction = self._block.transaction
-        if (
-            isinstance(error, SqlError)
-            and error.violating_key is not None
-            and transaction is not None
-            and not transaction.results_sent
-        ):
-            conflict = transaction.blocking_lock_for(error.violating_key, is_duplicate=error.sqlstate == "23505")
+        if isinstance(error, SqlError) and transaction is not None and not transaction.results_sent:
+            conflict = _conflict_behind(error, transaction)
         if conflict is None:
             return False
         yield from self._undo_and_wait(conflict)
@@ -97,10 +95,12 @@ class StatementRetry:
         """
         block = self._block
         transaction = block.transaction
-        if transaction is None or not transaction.takes_locks or not transaction.has_written:
+        if transaction is None or (row_locks := transaction.lock_manager) is None:
+            return False
+        if not (row_locks.is_remote or (transaction.takes_locks and transaction.has_written)):
             return False
         try:
-            if not self._has_conflict(transaction) or perf_counter() > deadline:
+            if not self._has_conflict(transaction, row_locks) or perf_counter() > deadline:
                 return False
         except LockConflict as conflict:
             yield from self._undo_and_wait(conflict)
@@ -111,15 +111,24 @@ class StatementRetry:
         block.begin_statement()
         return True
 
-    def _has_conflict(self, transaction: Transaction) -> bool:
-        """Check whether COMMIT would reject the writes. Raise `LockConflict` if changed objects are locked."""
+    def _has_conflict(self, transaction: Transaction, row_locks: LockTable) -> bool:
+        """Check whether COMMIT would reject the writes. Raise `LockConflict` if rows or changed objects are locked."""
         block = self._block
-        if transaction.results_sent:
-            return False  # the statement cannot be retried, so COMMIT decides
-        for oid in sorted(transaction.catalog_changes):
+        may_retry = transaction.takes_locks and not transaction.results_sent  # otherwise COMMIT decides
+        has_written = may_retry and transaction.has_written
+        for oid in sorted(transaction.catalog_changes) if has_written else ():
             if oid in block.snapshot_catalog.objects and not is_temporary(oid):
-                self._locks.require(oid, transaction, UPDATE)
-        return transaction.snapshot != block.newest_snapshot and block.predict_conflict() is not None
+                row_locks.require(oid, transaction, UPDATE)
+        if row_locks.is_remote:
+            row_locks.confirm(transaction)
+            if may_retry and block.must_plan_again and self._has_changed_relations(transaction):
+                return True
+        return has_written and transaction.snapshot != block.newest_snapshot and block.predict_conflict() is not None
+
+    def _has_changed_relations(self, transaction: Transaction) -> bool:
+        """Check whether DDL committed on a relation between the statement's snapshot and the grant of its lock."""
+        before, now = self._block.snapshot_catalog.objects, self._block.newest_catalog.objects
+        return any(before.get(oid) != now.get(oid) for oid in transaction.dependencies)
 
     def _undo_and_wait(self, conflict: LockConflict) -> Generator[Signal, None, None]:
         """Undo the current statement, wait for the locks that `conflict` names, and start the next attempt.
@@ -144,16 +153,27 @@ class StatementRetry:
         if isinstance(conflict, WritesTooMuch):
             transaction.stays_in_node = True
         else:
-            self._waited_for.append(conflict.key)
-            yield from self.wait(conflict)
-        for place, (key, strength) in enumerate(conflict.then):
-            if not place % LOCKS_PER_YIELD:
-                yield TICK
-            if not self._locks.take(key, transaction, strength):
-                self._waited_for.append(key)
-                yield from self.wait(LockConflict(key, strength))
+            yield from self._acquire(conflict, transaction)
         block.advance_snapshot()
         block.begin_statement()
+
+    def _acquire(self, conflict: LockConflict, transaction: Transaction) -> Generator[Signal, None, None]:
+        """Wait for the lock that `conflict` names, and then for the further ones that it lists, in order."""
+        assert transaction.lock_manager is not None
+        while True:
+            self._waited_for.append(conflict.key)
+            yield from self.wait(conflict)
+            for place, (key, strength) in enumerate(conflict.then):
+                if not place % LOCKS_PER_YIELD:
+                    yield TICK
+                if not transaction.lock_manager.take(key, transaction, strength):
+                    self._waited_for.append(key)
+                    yield from self.wait(LockConflict(key, strength))
+            try:
+                transaction.confirm_locks()
+                return
+            except LockConflict as following:
+                conflict = following
 
     def wait(self, conflict: LockConflict) -> Generator[Signal, None, None]:
         """Queue for a lock and wait until it is granted to the transaction.
@@ -163,19 +183,45 @@ class StatementRetry:
         """
         transaction, lock_wait = self._block.transaction, self._lock_wait
         assert transaction is not None
+        row_locks = transaction.lock_manager
+        assert row_locks is not None
+        if isinstance(conflict, MustRetry):
+            return
         # Defer the wake-up: the lock holder is still ending its transaction, and direct calls would recurse through the
         # wait queue.
         wake = partial(self._connection.loop.call_soon, self._tasks.wake)
+        database = self._block.newest.catalog.database_oid
         try:
-            waiter = self._locks.wait(conflict, transaction, wake)
+            waiter = row_locks.wait(conflict, transaction, wake)
         except SqlError:
-            self._locks.deadlocks[self._block.newest.catalog.database_oid] += 1
+            self._locks.deadlocks[database] += 1
             raise
         lock_wait.begin("relation" if isinstance(conflict.key, int) else "transactionid")
         try:
             while not waiter.is_granted:
-                yield Sleep(lock_wait.pause())
+                if waiter.is_deadlocked:
+                    self._locks.deadlocks[database] += 1
+                    raise SqlError("40P01", "deadlock detected")
+                seconds = lock_wait.pause()  # logging the wait may suspend the task, and consume the wake-up
+                if not (waiter.is_granted or waiter.is_deadlocked):
+                    yield Sleep(seconds)
         finally:
             lock_wait.end(is_granted=waiter.is_granted)
             if not waiter.is_granted:
-                self._locks.cancel_wait(waiter)
+                row_locks.cancel_wait(waiter)
+
+
+def _conflict_behind(error: SqlError, transaction: Transaction) -> LockConflict | None:
+    """Return the lock that the statement must wait for before `error` can be final, or None.
+
+    With remote locks, the statement has run past requests that may still be refused.
+    """
+    key, is_duplicate = error.violating_key, error.sqlstate == "23505"
+    conflict = None if key is None else transaction.blocking_lock_for(key, is_duplicate=is_duplicate)
+    if not transaction.has_remote_locks or error.sqlstate.startswith(_FINAL_ERRORS):
+        return conflict
+    try:
+        transaction.confirm_locks()
+    except LockConflict as refused:
+        return refused
+    return None if key is None else transaction.blocking_lock_for(key, is_duplicate=is_duplicate)  # with newer commits

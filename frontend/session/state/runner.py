@@ -70,7 +70,10 @@ class TimeSliceExceeded(Exception):
 
 
 class MustWait(Exception):
-    """Raised when a statement may have to wait for sequence values, so it cannot run in one call. Nothing was done."""
+    """Raised when a statement may have to wait for sequence values or for the region's lock manager.
+
+    It therefore cannot run in one call. Nothing was done.
+    """
 
 
 class Runner:
@@ -325,6 +328,8 @@ class Runner:
         if planned.uses_sequences and not self._context.has_sequence_values(planned.nextval_sequences):
             raise MustWait
         transaction = state.transaction
+        if transaction.has_remote_locks and planned.writes:
+            raise MustWait
         if planned.changes_shared and (transaction.read_only or transaction.is_strict):
             _require_writable(planned, transaction)
         self._block.begin_statement()
@@ -363,6 +368,8 @@ class Runner:
                 locks.
         """
         transaction = state.transaction
+        if transaction.has_remote_locks and planned.writes:
+            raise TimeSliceExceeded
         if planned.changes_shared and (transaction.read_only or transaction.is_strict):
             _require_writable(planned, transaction)
         self._block.begin_statement()

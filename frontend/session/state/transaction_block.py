@@ -20,7 +20,7 @@ Hot path: `current`, `commit`, `_decided` and `_end`. Only a callback waits for 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Generator, Hashable, Iterator
+from collections.abc import Callable, Generator, Hashable, Iterable, Iterator
 from functools import partial
 from random import random
 from time import monotonic
@@ -36,7 +36,8 @@ from frontend.sql.ddl.draft import CatalogDraft
 from frontend.sql.dsql.transaction import StrictTransaction
 from frontend.transaction.commit_errors import OC000, resolve_conflict_key, verdict_error
 from frontend.transaction.conflict_log import Conflict
-from frontend.transaction.locks import LockConflict
+from frontend.transaction.locks import LockConflict, MustRetry
+from frontend.transaction.remote_locks import Requester
 from frontend.transaction.temporary import TemporaryObjects
 from frontend.transaction.transaction import UNDO_BATCH_SIZE, Transaction
 from journal.event import NO_PROVENANCE, Outcome, Verdict
@@ -72,7 +73,7 @@ class Savepoint(NamedTuple):
         writes, settings: Positions in the undo logs of the transaction and of the settings.
         draft: Mark in the catalog draft, or None if the transaction had not changed the schema.
         deferred_count: Number of deferred constraint checks.
-        lock_count: Number of node-local locks that the transaction held.
+        lock_count: Number of locks that the transaction held.
         participants: One mark per `Participant`.
         ranges: Key ranges that DDL had read. None under SERIALIZABLE, where all reads count until the transaction ends.
     """
@@ -164,7 +165,7 @@ class TransactionBlock:
         counts: Activity counters of all sessions in this database.
         has_participants: At least one of `participants` must be notified when the transaction ends
             (`enlist_participants`).
-        context, participants: Set once, when the session is constructed, as are the following callbacks.
+        context, participants, requester: Set once, when the session is constructed, as are the following callbacks.
         ended: Called at the end of every transaction, with whether it committed.
         oldest_cursor: Returns the oldest snapshot that a cursor reads at, or None.
         has_unstarted_plan: Returns whether a portal has been bound but not started.
@@ -177,12 +178,13 @@ class TransactionBlock:
         "compounds", "constraints_deferred", "context", "counts", "default_modes", "deferred", "draft", "ended",
         "exported", "has_ended", "has_participants", "has_unstarted_plan", "implicit_several", "is_alone",
         "is_committing", "is_historical", "is_used", "may_retry", "newest", "oldest_cursor", "participants",
-        "read_committed", "read_only", "restorers", "savepoints", "serializable", "snapshot_catalog", "status",
-        "temporary", "transaction",
+        "read_committed", "read_only", "requester", "restorers", "savepoints", "serializable", "snapshot_catalog",
+        "status", "temporary", "transaction",
     )  # fmt: skip
 
     context: TransactionContext
     participants: tuple[Participant, ...]
+    requester: Requester
     ended: Callable[[bool], None]
     oldest_cursor: Callable[[], int | None]
     has_unstarted_plan: Callable[[], bool]
@@ -294,18 +296,19 @@ class TransactionBlock:
         """Return the current transaction. The first call starts it and takes its snapshot."""
         transaction = self.transaction
         if transaction is None:
-            view = self._view
+            view, gateway = self._view, self._gateway
+            is_manager = gateway.region.coordinator is None
             transaction = (StrictTransaction if self._is_strict else Transaction)(
                 self._store,
                 view.snapshot,  # recent enough: any read barrier that was needed has already run
-                self._gateway.next_transaction_id,
+                gateway.next_transaction_id,
                 serializable=self.serializable,
                 read_only=self.read_only,
                 is_read_committed=self.read_committed,
-                lock_manager=self._gateway.row_locks,
-                bytes_max=self._gateway.transaction_bytes_max,
-                overflow=self._gateway.overflow,
-                several_ids=self._gateway.several_ids,
+                lock_manager=gateway.row_locks if is_manager else gateway.region_locks.table_for(self.requester),
+                bytes_max=gateway.transaction_bytes_max,
+                overflow=gateway.overflow,
+                several_ids=gateway.several_ids,
             )
             self.snapshot_catalog = self.newest.catalog if self.temporary is None else self.newest_catalog
             if self._is_strict:
@@ -613,14 +616,9 @@ class TransactionBlock:
         """
         modes = deferred if None in deferred else self.constraints_deferred | deferred
         if self.deferred and not all(deferred.values()):
-            pending = self.deferred[:]
-            try:
-                yield from check_no_longer_deferred(
-                    self.current(), self.context, self.deferred, modes, keep=bool(self.savepoints)
-                )
-            except LockConflict:
-                self.deferred[:] = pending
-                raise
+            yield from self._run_checks(
+                check_no_longer_deferred(self.current(), self.context, self.deferred, modes, keep=bool(self.savepoints))
+            )
         self.restorers.setdefault(
             "constraints", partial(setattr, self, "constraints_deferred", self.constraints_deferred)
         )
@@ -747,9 +745,9 @@ class TransactionBlock:
             True if there was nothing to propose and the transaction has ended; False if `done` will be called.
 
         Raises:
-            SqlError: 40001 if this transaction is optimistic (not READ COMMITTED) and a READ COMMITTED transaction on
-                this node holds a conflicting lock, or by chance under `boreal.commit_failure_share`; 54000 at a limit
-                of the strict profile.
+            SqlError: 40001 if this transaction is optimistic (not READ COMMITTED) and a READ COMMITTED transaction in
+                this region holds a conflicting lock, or by chance under `boreal.commit_failure_share`; 54000 at a
+                limit of the strict profile.
         """
         transaction = self.transaction
         if self._is_strict and transaction is not None:
@@ -771,15 +769,17 @@ class TransactionBlock:
             raise SqlError(
                 "40001", OC000, detail=f"The commit failed on purpose, because {COMMIT_FAILURE_SHARE} is set."
             )
-        if not transaction.is_read_committed:
-            self._lock_for_commit(transaction)
+        must_confirm = not transaction.is_read_committed and self._lock_for_commit(transaction)
         proposing()
         if self.has_participants:
             for participant in self.participants:
                 participant.proposing()
         self._done = done
         self._proposed_at = monotonic()
-        self._gateway.propose(transaction, self._provenance, self._metadata, self._decided)
+        if must_confirm:
+            self._propose_when_confirmed(transaction)
+        else:
+            self._gateway.propose(transaction, self._provenance, self._metadata, self._decided)
         return False
 
     def _take_temporary(self, transaction: Transaction) -> None:
@@ -802,14 +802,27 @@ class TransactionBlock:
         self._end(True)
         done(None)
 
-    def _lock_for_commit(self, transaction: Transaction) -> None:
+    def _lock_for_commit(self, transaction: Transaction) -> bool:
+        """Lock the rows of an optimistic transaction, and return whether another node must confirm the locks."""
         try:
             transaction.lock_for_commit()
         except LockConflict as busy:
-            key = busy.key if isinstance(busy.key, bytes) else b""
-            relation = busy.key if isinstance(busy.key, int) else 0
-            outcome = Outcome.SCHEMA_CONFLICT if relation else Outcome.CONFLICT
-            raise self._error(Verdict(outcome, key=key, relation=relation)) from None
+            raise self._error(_verdict_of(busy)) from None
+        return transaction.lock_manager is not None and transaction.lock_manager.is_remote
+
+    def _propose_when_confirmed(self, transaction: Transaction) -> None:
+        def resume() -> None:
+            try:
+                next(steps)
+            except StopIteration:
+                self._gateway.propose(transaction, self._provenance, self._metadata, self._decided)
+            except LockConflict as busy:
+                self._decided(_verdict_of(busy))
+
+        assert transaction.lock_manager is not None
+        transaction.proposed = True  # the COMMIT goes on even if the client disconnects
+        steps = transaction.lock_manager.confirming(transaction, resume)
+        resume()
 
     def check_deferred(self) -> Generator[object, None, None]:
         """Run the deferred constraint checks against the latest visible data, yielding periodically.
@@ -819,11 +832,27 @@ class TransactionBlock:
             LockConflict: Another transaction must end first. The checks remain pending.
         """
         self.advance_snapshot()
-        pending = self.deferred[:]
+        yield from self._run_checks(check_deferred(self.current(), self.context, self.deferred))
+
+    def _run_checks(self, checks: Iterable[object]) -> Generator[object, None, None]:
+        """Run a generator of deferred checks. If it raises LockConflict, they all remain pending."""
+        transaction, pending = self.current(), self.deferred[:]
+        lock_count = len(transaction.locks)
         try:
-            yield from check_deferred(self.current(), self.context, self.deferred)
+            try:
+                yield from checks
+            except SqlError as error:
+                if error.sqlstate.startswith("23"):
+                    transaction.confirm_locks()
+                raise
+            if transaction.has_remote_locks:
+                transaction.confirm_locks()
+                if self.predict_conflict() is not None:
+                    raise MustRetry
         except LockConflict:
             self.deferred[:] = pending
+            while transaction.has_remote_locks and len(transaction.locks) > lock_count:
+                transaction.locks.popitem()  # the row may have been deleted before its lock was granted
             raise
 
     def commit_metadata(self) -> tuple[Provenance, bytes]:
@@ -907,7 +936,7 @@ class TransactionBlock:
         transaction, self.transaction = self.transaction, None
         if transaction is not None:
             if transaction.locked_keys:
-                release_locks(self._gateway.row_locks, transaction)
+                release_locks(transaction)
             if transaction.bytes > LARGE_BYTES:
                 IncrementalRelease(transaction)
         self.draft = None
@@ -930,10 +959,17 @@ class TransactionBlock:
         self._done = self._end_abandoned
         transaction = self.transaction
         if transaction is None or not transaction.proposed:
-            if transaction is not None:
-                release_locks(self._gateway.row_locks, transaction)
+            if transaction is not None and transaction.locked_keys:
+                release_locks(transaction)
             self.transaction = None
             self.draft = None
         if self.temporary is not None:
             free_temporary_rows(self.temporary.close())
             self.temporary = None
+
+
+def _verdict_of(busy: LockConflict) -> Verdict:
+    """Return the verdict that an optimistic transaction gets if it needs a lock that another transaction holds."""
+    if isinstance(busy.key, int):
+        return Verdict(Outcome.SCHEMA_CONFLICT, relation=busy.key)
+    return Verdict(Outcome.CONFLICT, key=busy.key)

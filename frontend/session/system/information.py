@@ -288,13 +288,18 @@ class SessionInformation:
             *gateway.view.row_writes_in(catalog),
         )
 
-    def locks(self) -> Iterator[LockRow]:
+    def locks(self) -> list[LockRow]:
         """Return the rows of pg_locks: all granted and awaited locks."""
-        return pg_locks.lock_rows(self._client.gateway)
+        worker_side = self._client.replies.worker_side
+        found: list[LockRow] = pg_locks.lock_rows(self._client) if worker_side is None else worker_side.ask("locks")
+        return found
 
     def blocking(self, process_id: int) -> list[int]:
         """Return the process IDs of the sessions that block the given one (pg_blocking_pids)."""
-        return pg_locks.blocking(self._client.gateway, process_id)
+        if (worker_side := self._client.replies.worker_side) is not None:
+            found: list[int] = worker_side.ask("blocking", process_id)
+            return found
+        return pg_locks.blocking(self._client, process_id)
 
     @_in_node
     def take_lock(

@@ -1,82 +1,125 @@
-"""pg_locks and pg_blocking_pids(): the cluster's advisory locks, and the locks of this node's transactions."""
+"""pg_locks and pg_blocking_pids(): the cluster's advisory locks, and the locks of the region's transactions.
+
+Each node reports the relation locks that its own sessions hold, and the waits in its own lock table. The lock manager's
+table has the waits of the other nodes' sessions too (`frontend.gateway.region_locks`).
+"""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 from frontend.evaluation.system_information import LockRow
 from frontend.session.state.advisory_locks import lock_rows as advisory_rows
 from frontend.session.state.client import Client, clients_of
-from frontend.transaction.locks import UPDATE
+from frontend.session.state.region_requests import ask_region
+from frontend.transaction.locks import UPDATE, LockOwner
 
 if TYPE_CHECKING:
     from frontend.gateway.node_state import Gateway
 
 _WRITES, _DEFINES = "RowExclusiveLock", "AccessExclusiveLock"
 _OID_MAX = _XID_MASK = 0xFFFFFFFF
+_LOCK_ROWS, _BLOCKING = "pg_locks", "pg_blocking_pids"
 
 
-def lock_rows(gateway: Gateway) -> Iterator[LockRow]:
-    """Yield the rows of pg_locks. As in PostgreSQL, a row lock wait appears as a wait for a transaction ID."""
-    yield from advisory_rows(gateway.locks)
-    row_locks = gateway.row_locks
-    open_clients = {id(client.block.transaction): client for client in clients_of(gateway) if client.block.transaction}
-    waited_for = set()
-    for client in open_clients.values():
+class _Session(NamedTuple):
+    """The session of a transaction in this node's lock table, and the start of its latest lock wait."""
+
+    process_id: int
+    database: int
+    waits_since_us: int
+
+
+def serve_lock_views(gateway: Gateway) -> None:
+    """Answer the requests that `lock_rows` and `blocking` send from other nodes of the region."""
+    gateway.region.serve(_LOCK_ROWS, int, lambda link, _, reply: reply(list(_node_rows(gateway))))
+    gateway.region.serve(_BLOCKING, int, lambda link, process_id, reply: reply(_node_blocking(gateway, process_id)))
+
+
+def lock_rows(client: Client) -> list[LockRow]:
+    """Return the rows of pg_locks. As in PostgreSQL, a row lock wait appears as a wait for a transaction ID."""
+    others = ask_region(client, _LOCK_ROWS, 0, list[LockRow])
+    gateway = client.gateway
+    return [*advisory_rows(gateway.locks), *_node_rows(gateway), *[row for rows in others.values() for row in rows]]
+
+
+def blocking(client: Client, process_id: int) -> list[int]:
+    """Return the sorted process IDs of the sessions that block the given one."""
+    others = ask_region(client, _BLOCKING, process_id, list[int])
+    queues = client.gateway.locks.queues()
+    waiting = [ticket for ticket in queues if ticket.process_id == process_id]
+    found = {other.process_id for ticket in waiting for other in queues.blockers(ticket)}
+    return sorted(found.union(_node_blocking(client.gateway, process_id), *others.values()))
+
+
+def row_lock_waits(gateway: Gateway, process_id: int | None = None) -> dict[int, list[int]]:
+    """Map the process ID of each session that waits in this node's lock table to those that it waits for.
+
+    Args:
+        process_id: Include only this session, if it waits.
+    """
+    sessions = _sessions(gateway)
+    return {
+        session.process_id: [
+            sessions[other].process_id for other in gateway.row_locks.ahead_of(owner.waiter) if other in sessions
+        ]
+        for owner, session in sessions.items()
+        if owner.waiter is not None and process_id in (None, session.process_id)
+    }
+
+
+def _node_blocking(gateway: Gateway, process_id: int) -> list[int]:
+    return row_lock_waits(gateway, process_id).get(process_id, [])
+
+
+def _sessions(gateway: Gateway) -> dict[LockOwner, _Session]:
+    found: dict[LockOwner, _Session] = {
+        owner: _Session(owner.process_id, owner.database, owner.waits_since_us)
+        for owner in gateway.region_locks.owners()
+        if owner.process_id
+    }
+    for client in clients_of(gateway):
+        if client.block.transaction is not None:
+            process_id = client.connection.startup.process_id
+            found[client.block.transaction] = _Session(process_id, client.login.database, client.lock_wait.since_us)
+    return found
+
+
+def _node_rows(gateway: Gateway) -> Iterator[LockRow]:
+    sessions = _sessions(gateway)
+    for client in clients_of(gateway):
         transaction = client.block.transaction
-        assert transaction is not None
-        waiter = transaction.waiter
+        if transaction is None or transaction.lock_manager is None:
+            continue
         for key in dict.fromkeys(transaction.locked_keys):
             if isinstance(key, int) and key <= _OID_MAX:  # other keys are not relation OIDs
                 lock = transaction.table_locks.get(key) if transaction.table_locks else None
-                mode = _DEFINES if row_locks.held.get(key) is transaction else _WRITES
-                yield _relation(key, client, lock.mode if lock is not None else mode)
+                mode = _DEFINES if transaction.lock_manager.held.get(key) is transaction else _WRITES
+                yield _relation(key, sessions[transaction], lock.mode if lock is not None else mode, is_granted=True)
+    waited_for: dict[LockOwner, None] = {}
+    for owner, session in sessions.items():
+        waiter = owner.waiter
         if waiter is None:
             continue
         if isinstance(waiter.key, int):
-            mode = _DEFINES if waiter.strength == UPDATE else _WRITES
-            yield _relation(waiter.key, client, mode, waits_since=client.lock_wait.since_us)
+            yield _relation(waiter.key, session, _DEFINES if waiter.strength == UPDATE else _WRITES, is_granted=False)
             continue
-        for other in row_locks.blockers(waiter.key, transaction, waiter.strength):
-            holder = open_clients.get(id(other))
-            if holder is not None:
-                waited_for.add(holder)
-                yield _transaction(holder, client, waits_since=client.lock_wait.since_us)
-    for client in waited_for:
-        yield _transaction(client, client)
+        for holder in gateway.row_locks.blockers(waiter.key, owner, waiter.strength):
+            if holder in sessions:
+                waited_for[holder] = None
+                yield _transaction(holder, session, is_granted=False)
+    for holder in waited_for:
+        yield _transaction(holder, sessions[holder], is_granted=True)
 
 
-def _process(client: Client) -> int:
-    return client.connection.startup.process_id
+def _relation(oid: int, session: _Session, mode: str, *, is_granted: bool) -> LockRow:
+    process_id, database, since = session.process_id, session.database, None if is_granted else session.waits_since_us
+    return LockRow("relation", database, None, None, None, process_id, mode, is_granted, since, relation=oid)
 
 
-def _relation(oid: int, client: Client, mode: str, waits_since: int | None = None) -> LockRow:
-    process_id, database, is_granted = _process(client), client.login.database, waits_since is None
-    return LockRow("relation", database, None, None, None, process_id, mode, is_granted, waits_since, relation=oid)
-
-
-def _transaction(holder: Client, client: Client, *, waits_since: int | None = None) -> LockRow:
-    """Return the pg_locks row for a lock that `client` holds or awaits on the holder's transaction ID."""
-    transaction = holder.block.transaction
-    assert transaction is not None
-    process_id, is_granted = _process(client), waits_since is None
-    mode = "ExclusiveLock" if is_granted else "ShareLock"
-    number = transaction.txid & _XID_MASK
-    return LockRow(
-        "transactionid", None, None, None, None, process_id, mode, is_granted, waits_since, transactionid=number
-    )
-
-
-def blocking(gateway: Gateway, process_id: int) -> list[int]:
-    """Return the sorted process IDs of the sessions that block the given one."""
-    queues = gateway.locks.queues()
-    waiting = [ticket for ticket in queues if ticket.process_id == process_id]
-    found = {other.process_id for ticket in waiting for other in queues.blockers(ticket)}
-    clients = clients_of(gateway)
-    for client in clients:
-        transaction = client.block.transaction
-        if _process(client) == process_id and transaction is not None and transaction.waiter is not None:
-            ahead = {id(each) for each in gateway.row_locks.ahead_of(transaction.waiter)}
-            found |= {_process(each) for each in clients if id(each.block.transaction) in ahead}
-    return sorted(found)
+def _transaction(holder: LockOwner, session: _Session, *, is_granted: bool) -> LockRow:
+    """Return the pg_locks row for a lock that `session` holds or awaits on the holder's transaction ID."""
+    mode, since = ("ExclusiveLock", None) if is_granted else ("ShareLock", session.waits_since_us)
+    process_id, number = session.process_id, holder.txid & _XID_MASK
+    return LockRow("transactionid", None, None, None, None, process_id, mode, is_granted, since, transactionid=number)

@@ -126,8 +126,10 @@ def pg_my_temp_schema(context: Context) -> int:
     return own.oid if own is not None else 0
 
 
-@scalar("pg_blocking_pids(int4)", context=True)
-def pg_blocking_pids(context: Context, process: int) -> list[int]:
+@scalar("pg_blocking_pids(int4)", context=True, blocking=True)
+def pg_blocking_pids(context: Context, process: int) -> Generator[float, None, list[int]]:
+    """Return the sessions that block one. It is registered as blocking because it may wait for other nodes."""
+    yield from ()
     return context.system.blocking(process)
 
 

@@ -126,7 +126,7 @@ def _pg_stat_progress_create_index(context: Context) -> Iterator[Row]:
 
 @rows_of("pg_catalog", "pg_locks", from_catalog=False)
 def _pg_locks(context: Context) -> Iterator[Row]:
-    """Yield the advisory locks of the whole cluster, and all other locks of this node only."""
+    """Yield the advisory locks of the whole cluster, and all other locks of this region."""
     for lock in context.system.locks():
         waits_since = None if lock.waits_since is None else lock.waits_since - POSTGRES_EPOCH_US
         yield (

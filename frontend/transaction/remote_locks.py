@@ -1,0 +1,423 @@
+"""The locks of a transaction whose region keeps its lock table on another node, the lock manager.
+
+    statement runs ── take, probe ──▶ pending requests, in order           never waits, assumes success
+    statement ends ── confirm ──Take──▶ lock manager: grants them up to the first that conflicts
+                      ◀──Answer── all granted: reply to the client
+                                  refused: raise LockConflict, so that the statement is undone, waits and is retried
+
+The manager thus sees the same requests in the same order as a local lock table would, at the cost of one round trip per
+statement that needs a new lock. NOWAIT and SKIP LOCKED ask for each row, because the answer decides what the statement
+does next.
+
+An answer carries the manager's snapshot, which includes the commits of all earlier holders. The transaction continues
+only when its own node has applied that snapshot, so that it detects a row that changed while the statement ran.
+
+`held`, `shares` and the transaction's `locked_keys` list only confirmed locks, in the manager's order, so a savepoint's
+lock count is valid on both nodes. If the link to the manager is lost, every request counts as granted: the transaction
+continues optimistically, and the journal decides at COMMIT as always. `frontend.gateway.region_locks` is the other end.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Generator, Iterable, Iterator
+from contextlib import closing
+from functools import partial
+from typing import NamedTuple, Protocol
+
+import msgspec
+
+from frontend.transaction.locks import (
+    KEY_SHARE,
+    LOCKS_MAX,
+    LOOK,
+    NO_KEY_UPDATE,
+    UPDATE,
+    LockConflict,
+    LockKey,
+    LockOwner,
+    LockTable,
+    MustRetry,
+    Waiter,
+    strength_of,
+)
+from storage.catalog.objects import is_temporary
+from storage.encoding.keys import TEMPORARY_KEYS
+
+TAKE, RELEASE = "take locks", "release locks"
+"""The kinds of messages to the lock manager."""
+
+STRENGTH_MASK = 7
+PROBE, WRITTEN, LISTS_LOCKED, QUEUES = 8, 16, 32, 64
+"""Flags that a request adds to its lock strength.
+
+PROBE only checks for a conflict and takes no lock. WRITTEN says that the transaction has written the key; with PROBE,
+it says that only a holder that has written the key conflicts. LISTS_LOCKED asks for `Answer.locked`. QUEUES waits for
+the lock instead of being refused.
+"""
+
+REQUESTS_MAX = 1000
+"""The number of requests in one message, which the manager handles in about two milliseconds."""
+
+FEW_REQUESTS = 100
+"""If more requests than this follow a refused one, they are all acquired before the statement is retried.
+
+Otherwise a large statement would run again for every row that it has to wait for.
+"""
+
+Request = tuple[LockKey, int]
+"""A key, and a lock strength with flags."""
+
+
+class Take(msgspec.Struct, array_like=True):
+    """Lock requests of one transaction, to be granted in order.
+
+    Attributes:
+        owner: Identifies the transaction among those of the sending node.
+        process_id, database, txid: What pg_locks shows for it. A background job has the process ID 0.
+    """
+
+    owner: int
+    process_id: int
+    database: int
+    txid: int
+    requests: list[Request]
+
+
+class Answer(msgspec.Struct, array_like=True):
+    """The lock manager's reply to `Take`.
+
+    Attributes:
+        snapshot: The manager's newest snapshot.
+        granted_count: The number of granted requests. The next one conflicts, or would deadlock if it has QUEUES.
+        locked: Other rows of the same table on which the refused request would conflict.
+    """
+
+    snapshot: int
+    granted_count: int
+    locked: list[bytes] = []
+
+
+class Release(msgspec.Struct, array_like=True):
+    """Ends a transaction's lock wait, if it has one, and releases locks.
+
+    Attributes:
+        kept_count: How many of the transaction's first locks it keeps.
+        snapshot: What the manager must have applied first, because the transaction may have committed; or 0.
+        weakened: The new strength, with the WRITTEN flag, of exclusive locks that are kept. LOOK releases the lock.
+    """
+
+    owner: int
+    kept_count: int
+    snapshot: int = 0
+    weakened: list[Request] = []
+
+
+class ManagerLink(Protocol):
+    """The part of `frontend.gateway.region.Link` that reaches the lock manager."""
+
+    is_lost: bool
+
+    def send(self, kind: str, body: object) -> None: ...
+
+    def request(
+        self, kind: str, body: object, reply_type: type[Answer], done: Callable[[Answer | None], None]
+    ) -> int: ...
+
+    def forget(self, number: int) -> None: ...
+
+
+class Frontier(Protocol):
+    """The progress of this node's storage view."""
+
+    @property
+    def snapshot(self) -> int: ...
+
+    def when_applied(self, snapshot: int, callback: Callable[[], None]) -> None:
+        """Call `callback` once the storage view has reached `snapshot`, or after a bounded time."""
+
+
+class Waiting(Protocol):
+    """The part of `frontend.offload.tasks.TaskRunner` that suspends a statement."""
+
+    @property
+    def is_running_here(self) -> bool: ...
+
+    def wait_for_wake(self, seconds: float) -> None: ...
+
+    def wake(self) -> None: ...
+
+
+class Requester(NamedTuple):
+    """The session on whose behalf locks are requested. A background job has no `tasks`, and uses `confirming`."""
+
+    process_id: int = 0
+    database: int = 0
+    tasks: Waiting | None = None
+
+
+class RemoteLocks(LockTable):
+    """The lock table of one transaction, which passes its requests to the region's lock manager.
+
+    Args:
+        owner: A number that no other transaction of this node has.
+        node_locks: The node's own lock table, which counts lock waits.
+    """
+
+    __slots__ = (
+        "_frontier", "_link", "_locked", "_modes", "_node_locks", "_open", "_owner", "_pending", "_requester",
+        "_strengthened",
+    )  # fmt: skip
+
+    def __init__(
+        self, link: ManagerLink, frontier: Frontier, owner: int, requester: Requester, node_locks: LockTable
+    ) -> None:
+        self.held, self.shares, self.queues = {}, {}, {}
+        self.ask_node = None
+        self.is_remote = True
+        self._link = link
+        self._frontier = frontier
+        self._owner = owner
+        self._requester = requester
+        self._node_locks = node_locks
+        self._pending: dict[Request, None] = {}  # an ordered set
+        self._modes: dict[LockKey, int] = {}  # strength and WRITTEN of each key in `held`, as the manager knows them
+        self._strengthened: list[tuple[int, LockKey]] = []  # (lock count at the time, key) for each change of a mode
+        self._locked: set[Request] = set()  # requests that the running statement need not make, as they would conflict
+        self._open: int | None = None  # the number of the request that awaits its answer
+
+    # ── requests of a running statement ────────────────────────────────────────────────────────────────────────────
+
+    def take(self, key: LockKey, transaction: LockOwner, strength: int) -> bool:
+        """Record a request for `confirm`, and return True."""
+        if not _is_private(key):
+            self._pending[key, strength] = None
+        return True
+
+    def share(self, key: LockKey, transaction: LockOwner) -> None:
+        """Record a KEY SHARE request for `confirm`."""
+        self.take(key, transaction, KEY_SHARE)
+
+    def probe(self, key: LockKey, strength: int, *, if_written: bool = False) -> None:
+        """Record a check for `confirm`. In a statement with `LOCKS_MAX` requests, further checks are left to COMMIT."""
+        if len(self._pending) < LOCKS_MAX and not _is_private(key):
+            self._pending[key, strength | PROBE | (WRITTEN if if_written else 0)] = None
+
+    def take_nowait(self, key: LockKey, transaction: LockOwner, strength: int) -> bool:
+        """Ask the manager for a lock now. Return False if another transaction's lock conflicts.
+
+        Raises:
+            LockConflict: An earlier request of the statement was refused, or the statement is not running as a task.
+        """
+        if self.ask_node is not None:
+            return self.ask_node(key, strength)
+        return (key, strength) not in self._locked and self._ask_now(key, transaction, strength | LISTS_LOCKED)
+
+    def is_blocked(self, key: LockKey, transaction: LockOwner, strength: int) -> bool:
+        """Ask the manager now whether another transaction's lock conflicts with a lock of this strength."""
+        return not self._ask_now(key, transaction, strength | PROBE)
+
+    def _ask_now(self, key: LockKey, transaction: LockOwner, request: int) -> bool:
+        if _is_private(key):
+            return True
+        tasks = self._requester.tasks
+        if tasks is None or not tasks.is_running_here:
+            raise MustRetry
+        self._pending[key, request] = None
+        refused = self._wait_for(self._asking(transaction, tasks.wake))
+        if refused and refused[0] != (key, request):
+            raise _conflict(refused[:-1])
+        return not refused
+
+    def taken_since(self, start: int, transaction: LockOwner, batch_size: int) -> Iterator[list[Request]]:
+        """Yield the pending requests of a forked worker in batches. The node ignores those that it already has."""
+        pending = list(self._pending)
+        for place in range(0, len(pending), batch_size):
+            yield pending[place : place + batch_size]
+
+    # ── confirming ─────────────────────────────────────────────────────────────────────────────────────────────────
+
+    def confirm(self, transaction: LockOwner) -> None:
+        """Send the pending requests to the manager, and suspend the session's task until all are granted.
+
+        Raises:
+            LockConflict: A request was refused. The later ones are discarded.
+            SqlError: The statement was canceled or timed out.
+        """
+        self._locked.clear()
+        if self._pending and self.ask_node is None:
+            assert self._requester.tasks is not None
+            if refused := self._wait_for(self._asking(transaction, self._requester.tasks.wake)):
+                raise _conflict(refused)
+
+    def confirming(self, transaction: LockOwner, wake: Callable[[], object]) -> Generator[None, None, None]:
+        """Do what `confirm` does without a task: yield whenever the caller must wait until `wake` is called."""
+        if refused := (yield from self._asking(transaction, wake)):
+            raise _conflict(refused)
+
+    def _wait_for(self, steps: Generator[None, None, list[Request]]) -> list[Request]:
+        assert self._requester.tasks is not None
+        with closing(steps):
+            try:
+                while True:
+                    next(steps)
+                    self._requester.tasks.wait_for_wake(1.0)
+            except StopIteration as end:
+                refused: list[Request] = end.value
+                return refused
+
+    def _asking(self, transaction: LockOwner, wake: Callable[[], object]) -> Generator[None, None, list[Request]]:
+        """Send the pending requests. Return the first refused one and those after it, or [] if all were granted."""
+        pending, self._pending = list(self._pending), {}
+        for start in range(0, len(pending), REQUESTS_MAX):
+            places, requests = [], []
+            needs_answer = len(pending) > REQUESTS_MAX  # waiting lets other sessions run between the batches
+            for place, (key, request) in enumerate(pending[start : start + REQUESTS_MAX], start):
+                if not request & PROBE and isinstance(key, bytes) and key in transaction.writes:
+                    request |= WRITTEN
+                if self._is_new(key, transaction, request):
+                    needs_answer = True
+                elif request & PROBE or key not in self._modes or not (request ^ self._modes[key]) & WRITTEN:
+                    continue
+                places.append(place)
+                requests.append((key, request))
+            if not needs_answer:
+                if requests and not self._link.is_lost:
+                    self._link.send(TAKE, self._message(transaction, requests))
+                self._record(transaction, requests)
+                continue
+            counts: list[int] = []
+            self._request(transaction, requests, partial(_append_and_wake, counts, wake))
+            try:
+                while not counts:
+                    yield None
+            finally:
+                if not counts:
+                    self._withdraw(transaction)
+            if counts[0] < len(requests):
+                return pending[places[counts[0]] :]
+        return []
+
+    def _is_new(self, key: LockKey, transaction: LockOwner, request: int) -> bool:
+        """Check whether the request could conflict with another transaction, given the locks already granted."""
+        if key in self._modes:
+            return request & STRENGTH_MASK > self._modes[key] & STRENGTH_MASK
+        return not 0 < request & STRENGTH_MASK <= self.shares.get(key, {}).get(transaction, 0)
+
+    def _message(self, transaction: LockOwner, requests: list[Request]) -> Take:
+        return Take(self._owner, self._requester.process_id, self._requester.database, transaction.txid, requests)
+
+    def _request(self, transaction: LockOwner, requests: list[Request], done: Callable[[int], object]) -> None:
+        """Send requests, record the granted ones, and call `done` with their number from the event loop."""
+
+        def answered(answer: Answer | None) -> None:
+            if answer is None:
+                # The manager may not have noticed the loss, and must not keep a queue entry that no session waits for.
+                self._link.send(RELEASE, Release(self._owner, 0))
+                applied(len(requests))
+                return
+            if answer.locked:
+                strength = requests[answer.granted_count][1] & STRENGTH_MASK
+                self._locked.update([(key, strength) for key in answer.locked])
+            self._frontier.when_applied(answer.snapshot, partial(applied, answer.granted_count))
+
+        def applied(count: int) -> None:
+            if self._open == number:
+                self._open = None
+                self._record(transaction, requests[:count])
+                done(count)
+
+        self._open = number = self._link.request(TAKE, self._message(transaction, requests), Answer, answered)
+
+    def _record(self, transaction: LockOwner, granted: Iterable[Request]) -> None:
+        for key, request in granted:
+            if request & PROBE:
+                continue
+            self._give(key, transaction, request & STRENGTH_MASK)
+            if key in self.held and request & STRENGTH_MASK != LOOK:
+                before = self._modes.get(key)
+                self._modes[key] = merged_mode(before or 0, request)
+                if before is not None:
+                    self._strengthened.append((len(transaction.locked_keys), key))
+
+    def _withdraw(self, transaction: LockOwner) -> None:
+        """Give up the open request, including any locks that the manager has granted for it meanwhile."""
+        if self._open is not None:
+            self._link.forget(self._open)
+            self._open = None
+            self._link.send(RELEASE, Release(self._owner, len(transaction.locked_keys)))
+
+    # ── waiting ────────────────────────────────────────────────────────────────────────────────────────────────────
+
+    def wait(self, busy: LockConflict, transaction: LockOwner, wake: Callable[[], object]) -> Waiter:
+        """Queue for a lock at the manager. `wake` is called once the waiter `is_granted` or `is_deadlocked`."""
+        waiter = Waiter(busy, transaction, wake)
+        self._pending.clear()
+
+        def done(count: int) -> None:
+            waiter.is_granted, waiter.is_deadlocked = bool(count), not count
+            wake()
+
+        self._node_locks.waits_count += 1
+        self._request(transaction, [(busy.key, busy.strength | QUEUES)], done)
+        return waiter
+
+    def cancel_wait(self, waiter: Waiter) -> None:
+        """Leave the queue at the manager."""
+        self._withdraw(waiter.transaction)
+
+    # ── releasing ──────────────────────────────────────────────────────────────────────────────────────────────────
+
+    def release(self, transaction: LockOwner, start: int = 0) -> None:
+        """Release the locks except for the first `start`, which get the strength that the transaction still needs."""
+        self._withdraw(transaction)
+        self._pending.clear()
+        self._locked.clear()
+        released, modes = transaction.locked_keys[start:], self._modes
+        super().release(transaction, start)
+        for key in released:
+            if key not in self.held:
+                modes.pop(key, None)
+        weakened = []
+        changes = self._strengthened
+        while changes and changes[-1][0] >= start:
+            weakened.append(changes.pop()[1])
+        needed: list[Request] = []
+        for key in dict.fromkeys(weakened):
+            if isinstance(key, bytes) and key in modes and not transaction.proposed:
+                strength = min(max(strength_of(transaction, key), NO_KEY_UPDATE), modes[key] & STRENGTH_MASK)
+                modes[key] = strength | (WRITTEN if key in transaction.writes else 0)
+                needed.append((key, modes[key]))
+                changes.append((start, key))  # an earlier savepoint may weaken it further
+        if released or needed:
+            snapshot = self._frontier.snapshot if transaction.proposed else 0
+            self._link.send(RELEASE, Release(self._owner, start, snapshot, needed))
+
+    def drop(self, key: LockKey, transaction: LockOwner) -> None:
+        """Release the exclusive lock on one key."""
+        if self._modes.pop(key, None) is not None:
+            super().drop(key, transaction)
+            self._link.send(RELEASE, Release(self._owner, len(transaction.locked_keys), 0, [(key, LOOK)]))
+
+
+def merged_mode(mode: int, request: int) -> int:
+    """Return the strength and WRITTEN flag of an exclusive lock after a further request for its key was granted."""
+    written = mode if request & QUEUES else request  # a waiting statement has been undone
+    return max(mode & STRENGTH_MASK, request & STRENGTH_MASK) | written & WRITTEN
+
+
+def _is_private(key: LockKey) -> bool:
+    """Check whether the key belongs to a temporary object, whose identifiers other nodes use too."""
+    return key >= TEMPORARY_KEYS if isinstance(key, bytes) else is_temporary(key)
+
+
+def _append_and_wake(counts: list[int], wake: Callable[[], object], count: int) -> None:
+    counts.append(count)
+    wake()
+
+
+def _conflict(refused: list[Request]) -> LockConflict:
+    key, request = refused[0]
+    conflict = LockConflict(key, request & STRENGTH_MASK)
+    if len(refused) > FEW_REQUESTS:
+        conflict.then = [each for each in refused[1:] if each[1] <= UPDATE]
+    return conflict

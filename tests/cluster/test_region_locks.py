@@ -1,0 +1,268 @@
+"""READ COMMITTED behaves as on one node, whichever nodes of a region the sessions use.
+
+Method: three voting members of one region run as real processes; the first is the lock manager. The interleavings of
+tests/compat/test_interleavings.py run with their sessions on different nodes and must match PostgreSQL. Other tests
+cover the load of clients that never retry, large statements, the lock views, and the loss of a node.
+"""
+
+from __future__ import annotations
+
+import signal
+import time
+from collections.abc import Callable, Iterator
+from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import ExitStack
+from typing import Any
+
+import psycopg
+import pytest
+from psycopg import errors
+
+from frontend.offload.offloadable import TEXT_HERE_MAX
+from tests.cluster import region_load
+from tests.compat.test_interleavings import Stage, cases, random_interleaving, transcript
+from tests.oracle import Oracle
+from tests.region import manager_first, region
+from tests.server import Server
+from tests.soak import SOAK, soak
+
+pytestmark = [pytest.mark.xdist_group("region_locks"), pytest.mark.timeout(300)]
+
+Connection = psycopg.Connection[tuple[Any, ...]]
+
+PLACEMENTS = {"manager first": (0, 1, 2), "manager second": (1, 0, 2), "manager unused": (1, 2, 1)}
+"""The node of each of an interleaving's three sessions."""
+
+
+@pytest.fixture(scope="module")
+def nodes() -> Iterator[list[Server]]:
+    with region() as started:
+        yield started
+
+
+class Sessions:
+    """One session on each node, and a table `t` with the rows 1 to 3."""
+
+    def __init__(self, nodes: list[Server], stack: ExitStack) -> None:
+        self._pool = stack.enter_context(ThreadPoolExecutor(3))
+        self.manager, self.second, self.third = self.all = [stack.enter_context(node.connect()) for node in nodes]
+        self.observer: Connection = stack.enter_context(nodes[2].connect())
+        self.observer.execute(
+            "DROP TABLE IF EXISTS t; CREATE TABLE t (id int PRIMARY KEY, v int);"
+            "INSERT INTO t VALUES (1, 0), (2, 0), (3, 0)"
+        )
+
+    def start(self, work: Callable[[], Any]) -> Future[Any]:
+        return self._pool.submit(work)
+
+    def blocked(self, session: Connection, work: str | Callable[[], Any]) -> Future[Any]:
+        """Start a statement, and return once it waits for a lock."""
+        process_id = session.info.backend_pid
+        running = self.start(work if callable(work) else lambda: session.execute(work))
+        while not self.value("SELECT pg_blocking_pids(%s)", process_id):
+            assert not running.done(), f"it did not wait: {running.result()}"
+            time.sleep(0.005)
+        return running
+
+    def value(self, sql: str, *parameters: object) -> Any:
+        row = self.observer.execute(sql, parameters or None).fetchone()
+        assert row is not None
+        return row[0]
+
+
+@pytest.fixture
+def sessions(nodes: list[Server]) -> Iterator[Sessions]:
+    nodes[:] = manager_first(nodes)
+    with ExitStack() as stack:
+        made = Sessions(nodes, stack)
+        yield made
+        for session in made.all:
+            session.close()
+
+
+# ── interleavings ─────────────────────────────────────────────────────────────────────────────────────────────────
+
+
+@pytest.mark.parametrize("placement", PLACEMENTS if SOAK else ["manager second"])
+@pytest.mark.parametrize("steps", list(cases())[:: 1 if SOAK else 12])
+def test_fixed_interleaving(nodes: list[Server], oracle: Oracle, steps: list[tuple[int, str]], placement: str) -> None:
+    dsns = [nodes[place].dsn for place in PLACEMENTS[placement]]
+    assert transcript(dsns, steps) == transcript([oracle.dsn], steps)
+
+
+@pytest.mark.parametrize("seed", range(600 if SOAK else 2))
+def test_random_interleaving(nodes: list[Server], oracle: Oracle, seed: int) -> None:
+    steps, expected = random_interleaving(oracle.dsn, seed)
+    stage = Stage([nodes[place].dsn for place in list(PLACEMENTS.values())[seed % 3]])
+    try:
+        assert stage.run(steps) + stage.tables() == expected
+    finally:
+        stage.close()
+
+
+# ── load ──────────────────────────────────────────────────────────────────────────────────────────────────────────
+
+
+@pytest.mark.parametrize("workload", ["tpcb", "hot row", "queue"])
+def test_clients_that_never_retry_get_no_error(nodes: list[Server], workload: str) -> None:
+    each = 125 if SOAK else 3
+    count, result = each * region_load.CLIENTS, region_load.Result()
+    region_load.prepare(nodes[0], count)
+    region_load.run(nodes[:2], workload, each, result)
+    assert not result.errors
+    assert region_load.committed_count(nodes[2], workload) == count
+
+
+# ── single cases ──────────────────────────────────────────────────────────────────────────────────────────────────
+
+
+def test_deadlock_over_three_nodes(sessions: Sessions) -> None:
+    for number, session in enumerate(sessions.all, 1):
+        session.execute(f"BEGIN; UPDATE t SET v = v + 1 WHERE id = {number}")
+    first = sessions.blocked(sessions.manager, "UPDATE t SET v = v + 1 WHERE id = 2; COMMIT")
+    second = sessions.blocked(sessions.second, "UPDATE t SET v = v + 1 WHERE id = 3; COMMIT")
+    with pytest.raises(errors.DeadlockDetected):
+        sessions.third.execute("UPDATE t SET v = v + 1 WHERE id = 1")
+    first.result(), second.result()
+    assert sessions.value("SELECT array_agg(v ORDER BY id) FROM t") == [1, 2, 1]
+
+
+def test_deadlock_through_an_advisory_lock(sessions: Sessions) -> None:
+    sessions.second.execute("BEGIN; SELECT pg_advisory_xact_lock(7)")
+    sessions.third.execute("BEGIN; UPDATE t SET v = 1 WHERE id = 1")
+    waiting = sessions.blocked(sessions.second, "UPDATE t SET v = 2 WHERE id = 1; COMMIT")
+    with pytest.raises(errors.DeadlockDetected):
+        sessions.third.execute("SELECT pg_advisory_xact_lock(7)")
+    waiting.result()
+    assert sessions.value("SELECT v FROM t WHERE id = 1") == 2
+
+
+def test_every_node_shows_the_locks_of_the_region(sessions: Sessions) -> None:
+    holder, waiter = sessions.second.info.backend_pid, sessions.third.info.backend_pid
+    sessions.second.execute("BEGIN; UPDATE t SET v = 1 WHERE id = 1")
+    txid = sessions.second.execute("SELECT txid_current() & 4294967295").fetchall()[0][0]
+    waiting = sessions.blocked(sessions.third, "UPDATE t SET v = 2 WHERE id = 1")
+    sql = "SELECT pid, mode, granted, coalesce(relation::regclass::text, transactionid::text) FROM pg_locks"
+    for session in (sessions.manager, sessions.observer):
+        for padding in ("", " " * TEXT_HERE_MAX + ";"):  # a long text runs in a forked worker
+            assert sorted(session.execute(sql + " WHERE true" + padding).fetchall()) == sorted(
+                [
+                    (holder, "RowExclusiveLock", True, "t"),
+                    (waiter, "RowExclusiveLock", True, "t"),
+                    (holder, "ExclusiveLock", True, str(txid)),
+                    (waiter, "ShareLock", False, str(txid)),
+                ]
+            )
+            assert session.execute(f"SELECT pg_blocking_pids({waiter}){padding}").fetchall() == [([holder],)]
+    sessions.second.execute("ROLLBACK")
+    waiting.result()
+
+
+def test_a_wait_that_times_out_leaves_the_queue(sessions: Sessions) -> None:
+    sessions.second.execute("BEGIN; UPDATE t SET v = 1 WHERE id = 1")
+    sessions.third.execute("SET lock_timeout = '20ms'; SET deadlock_timeout = '1ms'")
+    sessions.third.execute("BEGIN; UPDATE t SET v = 1 WHERE id = 2; SAVEPOINT s")
+    with pytest.raises(errors.LockNotAvailable):
+        sessions.third.execute("UPDATE t SET v = 2 WHERE id = %s", (1,))
+    sessions.second.execute("COMMIT")
+    sessions.manager.execute("UPDATE t SET v = 3 WHERE id = 1")
+    with pytest.raises(errors.LockNotAvailable):
+        sessions.manager.execute("SELECT FROM t WHERE id = 2 FOR UPDATE NOWAIT")
+
+
+def test_a_large_statement_waits_and_holds_all_its_rows(sessions: Sessions) -> None:
+    sessions.observer.execute("INSERT INTO t SELECT i, 0 FROM generate_series(4, 2500) i")
+    sessions.manager.execute("BEGIN; UPDATE t SET v = 10 WHERE id = 2")
+    sessions.third.execute("BEGIN; UPDATE t SET v = 10 WHERE id = 2000")
+    large = sessions.blocked(sessions.second, "BEGIN; UPDATE t SET v = v + 1")
+    sessions.manager.execute("COMMIT")
+    sessions.third.execute("COMMIT")
+    large.result()
+    last = sessions.blocked(sessions.third, "UPDATE t SET v = v + 100 WHERE id = 2500")
+    sessions.second.execute("COMMIT")
+    last.result()
+    assert sessions.value("SELECT sum(v) FROM t") == 2500 + 20 + 100
+
+
+@pytest.mark.parametrize("default", ["0", "random()"])  # rows are inserted in bulk, or one by one
+def test_copy_waits_for_an_uncommitted_key(sessions: Sessions, default: str) -> None:
+    def copy() -> None:
+        with sessions.second.cursor().copy("COPY t (id) FROM STDIN") as rows:
+            rows.write("4\n5\n6\n")
+
+    sessions.observer.execute(f"ALTER TABLE t ALTER v SET DEFAULT {default}")
+    sessions.third.execute("BEGIN; INSERT INTO t VALUES (5, 0)")
+    copying = sessions.blocked(sessions.second, copy)
+    sessions.third.execute("ROLLBACK")
+    copying.result()
+    assert sessions.value("SELECT count(*) FROM t") == 6
+
+
+def test_an_optimistic_commit_yields_to_a_lock_holder(sessions: Sessions) -> None:
+    sessions.third.execute("BEGIN; UPDATE t SET v = 1 WHERE id = 1")
+    sessions.second.execute("SET default_transaction_isolation = 'repeatable read'")
+    with pytest.raises(errors.SerializationFailure):
+        sessions.second.execute("UPDATE t SET v = 2 WHERE id = 1")
+    for _ in range(2):  # the second runs as an inline plan
+        assert not sessions.second.execute("SELECT v FROM t WHERE id = 1 FOR UPDATE SKIP LOCKED").fetchall()
+    sessions.second.execute("UPDATE t SET v = 2 WHERE id = 2")
+    sessions.third.execute("COMMIT")
+    assert sessions.value("SELECT array_agg(v ORDER BY id) FROM t") == [1, 2, 0]
+
+
+@pytest.mark.parametrize("kind", ["CONCURRENTLY", "ASYNC"])
+def test_an_index_build_does_not_fail_a_writer(sessions: Sessions, kind: str) -> None:
+    sessions.third.execute("BEGIN; INSERT INTO t VALUES (4, 44)")
+    building = sessions.start(lambda: sessions.second.execute(f"CREATE INDEX {kind} by_v ON t (v)"))
+    time.sleep(1.2 if kind == "ASYNC" else 0.3)  # long enough for a build that does not wait; jobs start once a second
+    sessions.third.execute("COMMIT")
+    building.result()
+    while not sessions.value("SELECT indisvalid FROM pg_index WHERE indexrelid = 'by_v'::regclass"):
+        time.sleep(0.05)
+    assert sessions.value("SELECT id FROM t WHERE v = 44") == 4
+
+
+def test_temporary_tables_of_different_nodes_share_no_locks(sessions: Sessions) -> None:
+    for session in sessions.all:
+        session.execute("SET lock_timeout = '10s'; CREATE TEMP TABLE own (id int PRIMARY KEY)")
+        session.execute("INSERT INTO own VALUES (1)")
+        assert session.execute("BEGIN").execute("SELECT id FROM own FOR UPDATE NOWAIT").fetchall() == [(1,)]
+
+
+# ── failures ──────────────────────────────────────────────────────────────────────────────────────────────────────
+
+
+@pytest.mark.parametrize("how", [signal.SIGKILL, pytest.param(signal.SIGSTOP, marks=soak)])
+def test_a_lost_node_frees_its_rows(nodes: list[Server], sessions: Sessions, how: signal.Signals) -> None:
+    sessions.second.execute("BEGIN; UPDATE t SET v = 1 WHERE id = 1")
+    waiting = sessions.blocked(sessions.third, "BEGIN; UPDATE t SET v = v + 2 WHERE id = 1")
+    assert nodes[1].process is not None
+    nodes[1].process.send_signal(how)
+    try:
+        waiting.result()
+    finally:
+        nodes[1].kill()
+        nodes[1].start()
+    sessions.third.execute("COMMIT")
+    assert sessions.value("SELECT v FROM t WHERE id = 1") == 2
+    assert manager_first(nodes)[0] is nodes[0]
+
+
+def test_losing_the_lock_manager_under_load_loses_no_commit_and_hangs_no_client(nodes: list[Server]) -> None:
+    manager, *others = manager_first(nodes)
+    each, result = 60 if SOAK else 5, region_load.Result()
+    region_load.prepare(manager, 0)
+    with ThreadPoolExecutor(1) as pool:
+        running = pool.submit(region_load.run, others, "tpcb", each, result)
+        while len(result.seconds) < region_load.CLIENTS and not running.done():
+            time.sleep(0.005)
+        manager.kill()
+        running.result()
+    assert set(result.errors) <= {"40001", "40003", "57P03"}  # the last two if the manager was also the leader
+    manager.start()
+    assert manager_first(nodes)[0] is not manager
+    found = region_load.committed_count(manager, "tpcb")
+    assert len(result.seconds) <= found <= len(result.seconds) + result.errors["40003"]
+    after = region_load.Result()
+    region_load.run(nodes, "tpcb", 1, after)
+    assert not after.errors

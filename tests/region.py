@@ -1,0 +1,58 @@
+"""Real Boreal processes that form one region, for tests of what its SQL nodes share."""
+
+from __future__ import annotations
+
+import re
+import time
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager
+
+from loadtest.target import free_port
+from tests.server import Server
+
+FORMED_SECONDS_MAX = 60.0
+
+
+@contextmanager
+def region(count: int = 3, *, is_split: bool = False, **settings: str) -> Iterator[list[Server]]:
+    """Start `count` voting members in one region, and yield them once all agree on the lock manager, which is first.
+
+    Args:
+        is_split: Put each node into a region of its own instead, for comparison.
+    """
+    members = ",".join(f"n{number}=127.0.0.1:{free_port()}" for number in range(1, count + 1))
+    nodes = [
+        Server(node_id=str(number), node_name=f"n{number}", members=members, **{"peer_tls": "off", **settings})
+        for number in range(1, count + 1)
+    ]
+    for node in nodes if is_split else ():
+        node.settings["region"] = node.settings["node_name"]
+    with ExitStack() as stack:
+        with ThreadPoolExecutor(count) as pool:  # a member is ready only when a majority is running
+            list(pool.map(stack.enter_context, nodes))
+        yield nodes if is_split else manager_first(nodes)
+
+
+def manager_first(nodes: list[Server]) -> list[Server]:
+    """Wait until the nodes' logs show that all know each other and agree on the lock manager; put that node first."""
+    deadline = time.monotonic() + FORMED_SECONDS_MAX
+    names = {node.settings["node_name"] for node in nodes}
+    while True:
+        views = [_view_of(node) for node in nodes]
+        manager = views[0][1]
+        if all(view == (names, manager) for view in views):
+            return sorted(nodes, key=lambda node: node.settings["node_name"] != manager)
+        assert time.monotonic() < deadline, f"the region has not formed: {views}"
+        time.sleep(0.05)
+
+
+def _view_of(node: Server) -> tuple[set[str], str]:
+    """Return the live nodes and the lock manager, according to the node's log since its last start."""
+    own = node.settings["node_name"]
+    live, manager = {own}, own
+    pattern = r"(\w+) serves SQL in|lost contact with (\w+),|(\w+) now manages the row locks"
+    for found, lost, chosen in re.findall(pattern, node.log.read_bytes()[node.log_offset :].decode()):
+        live = (live | {found}) - {lost, ""}
+        manager = chosen or manager
+    return live, manager
