@@ -63,7 +63,7 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
         node_name: Name of the node in the cluster, in its certificate and in its log. Empty means `node-` followed by
             `node_id`. It cannot be changed later.
         cluster: Cluster name, the same on all members. Connections from nodes of another cluster are rejected.
-        region: Region label of the node.
+        region: Region of the node. Nodes with the same region share their row locks, so they should be close together.
         profile: Whose behavior clients see (see docs/reference/dsql.md). `postgres` is PostgreSQL's. `dsql` has Aurora
             DSQL's isolation level and login, with all of Boreal's SQL. `dsql-strict` also has DSQL's refusals and
             limits. Use the same profile on every node.

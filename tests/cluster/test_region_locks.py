@@ -36,7 +36,7 @@ PLACEMENTS = {"manager first": (0, 1, 2), "manager second": (1, 0, 2), "manager 
 
 @pytest.fixture(scope="module")
 def nodes() -> Iterator[list[Server]]:
-    with region() as started:
+    with region(log_lock_waits="true") as started:
         yield started
 
 

@@ -17,7 +17,7 @@ from collections import Counter
 from dataclasses import replace
 
 from tests.simulation.mutants import MUTANTS, seeds_needed
-from tests.simulation.run import SQL, Plan, Result, run_seed
+from tests.simulation.run import ONE_REGION, SQL, Plan, Result, run_seed
 from tests.simulation.stories import SEED, STORIES, run_story
 
 
@@ -31,6 +31,7 @@ def main() -> int:
     parser.add_argument("--seconds", type=float, default=Plan.seconds, help="virtual seconds under faults")
     parser.add_argument("--mutants", action="store_true", help="count the seeds that catch each mutant")
     parser.add_argument("--sql", action="store_true", help="clients speak SQL to gateways")
+    parser.add_argument("--region", action="store_true", help="like --sql, with all nodes in one region")
     parser.add_argument("--hashes", action="store_true", help="print the hash of each seed's output")
     arguments = parser.parse_args()
     if arguments.mutants:
@@ -38,7 +39,7 @@ def main() -> int:
     if arguments.story:
         print(run_story(arguments.story, SEED if arguments.seed is None else arguments.seed))
         return 0
-    plan = replace(SQL if arguments.sql else Plan(), seconds=arguments.seconds)
+    plan = replace(ONE_REGION if arguments.region else SQL if arguments.sql else Plan(), seconds=arguments.seconds)
     if arguments.seed is not None:
         result = run_seed(arguments.seed, plan)
         print(_text(result))

@@ -362,6 +362,7 @@ class Cluster:
             "name": node.name,
             "joining": node.joining,
             "witness": node.witness,
+            "region": "" if node.witness else self.settings.region,
             "leader_preferred": shape.preferred,
             "fast_commit": shape.fast_commit,
             "commit_lead_ms": shape.commit_lead_ms,

@@ -23,6 +23,7 @@ from rocksdict import Checkpoint
 
 from deploy.node.journal_adapters import HistoryAdapter, JournalAdapter
 from frontend.gateway.node_state import Gateway
+from frontend.gateway.region import Region
 from frontend.session.protocol.startup import open_session
 from frontend.wire.cancellation import CancelRegistry
 from frontend.wire.codec.limits import WireLimits
@@ -85,6 +86,8 @@ class Gateways:
             view = _open(path)
         self.views[node.name] = view
         replica.subscribe(view.apply, view.frontier.position, view)
+        region = Region(node.name, replica.post_in_region, self._cluster.loop.time, replica.environment.clock.wall_us)
+        replica.join_region(region.on_connection, region.on_message)
         gateway = Gateway(
             view,
             JournalAdapter(replica, retries=True),
@@ -92,6 +95,7 @@ class Gateways:
             replica.transaction_ids.next,
             node_id=node.number,
             monotonic=self._cluster.loop.time,
+            region=region,
         )
         self._gateways[node.name] = gateway
         gateway.index_builds.leads = lambda: replica.is_leader
@@ -116,6 +120,10 @@ class Gateways:
                 await asyncio.sleep(0.3 + self._chance.random())
                 _flush(view)
                 gateway.index_builds.poll()
+                region.maintain(has_quorum=replica.leader_name is not None)
+                gateway.region_locks.frontier.check()
+                if any(gateway.region_locks.owners()):
+                    self._cluster.count("locks held for another node")
 
         self._cluster.loop.create_task(listen())
 
@@ -146,6 +154,8 @@ class Gateways:
             if node.name not in self.views:
                 found.append(f"{node.name} has no view")
                 continue
+            if owners := [each.txid for each in self._gateways[node.name].region_locks.owners() if each.process_id]:
+                found.append(f"{node.name} keeps the locks of ended transactions of other nodes: {owners}")
             events: list[Event] = list(node.replica.events.read(1))
             replayed.apply(events)
             differences = compare(self.views[node.name], replayed)

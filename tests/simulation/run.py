@@ -13,7 +13,7 @@ import logging
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from random import Random
 from tempfile import TemporaryDirectory
@@ -56,6 +56,7 @@ class Plan:
         sql: Whether clients send SQL to gateways on the nodes instead of proposing directly.
         draw_count_max: Maximum number of sequence values that one nextval() query fetches.
         value_bytes: The size of one value in each large transaction, or 0 to size it like the other values.
+        region: The region of all nodes, which then share their row locks. If empty, each node keeps its own.
     """
 
     seconds: float = 4.0
@@ -67,9 +68,11 @@ class Plan:
     sql: bool = False
     draw_count_max: int = 90
     value_bytes: int = 0
+    region: str = ""
 
 
 SQL = Plan(seconds=2.0, nodes_count=3, clients=1, pause_seconds=0.03, fault_pause_seconds=0.4, sql=True)
+ONE_REGION = replace(SQL, clients=2, region="north")
 
 
 @dataclass
@@ -160,6 +163,7 @@ class _Run:
         self._cluster = Cluster(
             seed, loop, self._trace, self._problems.append, shape, on_started=self._on_started, flood=self._flood
         )
+        self._cluster.settings = replace(self._cluster.settings, region=plan.region)
         self._observer = RaftObserver(self._cluster, self._history.violation, self._trace)
         self._cluster.on_disk_lost = self._observer.forget
         self._gateways = Gateways(self._cluster, directory) if plan.sql else None

@@ -19,7 +19,7 @@ import pytest
 
 from tests.simulation.mutants import CHUNKED_VALUES
 from tests.simulation.nemesis import FAULTS
-from tests.simulation.run import SQL, run_seed
+from tests.simulation.run import ONE_REGION, SQL, run_seed
 from tests.soak import soak
 
 SOAK = os.environ.get("BOREAL_SOAK") == "1"
@@ -93,6 +93,17 @@ def test_sql_seeds() -> None:
             )
         commits += result.figures["commits"]
     assert commits > 10 * SQL_SEEDS
+
+
+@pytest.mark.timeout(SQL_SEEDS * 30)
+def test_row_locks_of_a_region_survive_faults() -> None:
+    """The ledger stays right, and no lock outlives its transaction, while lock managers crash and are cut off."""
+    shared = 0
+    for seed in range(1, SQL_SEEDS + 1 if SOAK else 3):
+        result = run_seed(seed, ONE_REGION)
+        assert not result.problems, f"{result.problems[0]}\nreplay: python -m tests.simulation --region --seed {seed}"
+        shared += result.counts["locks held for another node"]
+    assert shared
 
 
 @pytest.mark.timeout(600)
