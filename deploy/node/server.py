@@ -80,6 +80,7 @@ from frontend.session.protocol.dropped_databases import end_sessions_of_dropped_
 from frontend.session.protocol.startup import open_session
 from frontend.session.state.client import clients_of
 from frontend.session.state.clock import postgres_now
+from frontend.session.system.activity import serve_activity
 from frontend.session.system.pg_locks import serve_lock_views
 from frontend.settings.profiles import PROFILES
 from frontend.settings.settings import COMMIT_FAILURE_SHARE, with_unit
@@ -374,6 +375,7 @@ class Node:
             region=region,
         )
         gateway.region_locks.frontier.hurry = partial(self.replica.reads.barrier, lambda _: None)
+        serve_activity(gateway)
         serve_lock_views(gateway)
         serve_lock_waits(gateway)
         builds, lifetime = gateway.index_builds, self.replica.lifetime

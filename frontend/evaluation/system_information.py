@@ -8,13 +8,18 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Generator, Iterable, Iterator, Sequence
-from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Literal, NamedTuple, Protocol, TypeVar
+
+import msgspec
 
 if TYPE_CHECKING:
     from storage.catalog.objects import Sequence as SequenceRecord
     from storage.catalog.objects import Table
 
 Result = TypeVar("Result")
+SignalName = Literal["cancel", "terminate"]
+NO_SESSION = 0
+"""The result of `SystemInformation.signal` if the process ID is not in use."""
 
 
 class SettingRow(NamedTuple):
@@ -35,7 +40,7 @@ class SettingRow(NamedTuple):
     reset_value: str | None
 
 
-class SessionRow(NamedTuple):
+class SessionRow(msgspec.Struct, array_like=True):
     """A row of pg_stat_activity. Timestamps are microseconds since 2000-01-01 UTC."""
 
     process_id: int
@@ -260,14 +265,24 @@ class SlotRow(NamedTuple):
     database: int = 0  # OID
 
 
-class SenderRow(NamedTuple):
-    """A replication connection of this node. LSNs are None while it is not streaming. Lags are in microseconds."""
+class SenderRow(msgspec.Struct, array_like=True):
+    """A replication connection. LSNs are None while it is not streaming. Lags are in microseconds."""
 
     session: SessionRow
     state: str
     lsns: tuple[int | None, int | None, int | None, int | None]  # sent, written, flushed, replayed
     lags: tuple[int | None, int | None, int | None]  # written, flushed, replayed
     reply_time: int | None
+
+
+class NodeActivity(msgspec.Struct, array_like=True):
+    """The clients of one node. Nodes exchange this, so a new field here or in a row goes last and has a default."""
+
+    node_id: int
+    name: str
+    sessions: list[SessionRow]
+    senders: list[SenderRow]  # The replication connections among `sessions`
+    streams: list[SenderRow]  # The change streams of the HTTP port, which are not among `sessions`
 
 
 Steps = Generator[float, None, Result]
@@ -395,11 +410,17 @@ class SystemInformation(Protocol):
     def name_mappings(self) -> Iterable[NameMappingRow]:
         """Return the current contents of the user name map file (pg_ident_file_mappings)."""
 
-    def sessions(self) -> Iterable[SessionRow]:
-        """Return the sessions of this node."""
+    def activity(self) -> Sequence[NodeActivity]:
+        """Return the clients of each node of the region, and warn about nodes that do not answer.
 
-    def other_nodes_in(self, database: int) -> int:
-        """Return how many other nodes are known to have sessions in the database with this OID."""
+        This may wait for other nodes, so a function that calls it must be registered as blocking.
+        """
+
+    def own_session(self) -> SessionRow:
+        """Describe the calling session."""
+
+    def nodes_in(self, database: int) -> set[int]:
+        """Return the IDs of the cluster's nodes that have recently reported sessions in the database with this OID."""
 
     def webhooks(self) -> Iterable[WebhookRow]:
         """Return all webhooks, ordered by name."""
@@ -414,23 +435,15 @@ class SystemInformation(Protocol):
         "" for drop_webhook and resume_webhook.
         """
 
-    def role_of(self, process_id: int) -> int | None:
-        """Return the OID of the login role of a session on this node, or None if there is no such session."""
+    def signal(self, process_id: int, name: SignalName | None = None, role: int = 0) -> int | None:
+        """Find a session or HTTP stream of the region and, if its login role has the OID `role`, signal it.
 
-    def cancel(self, process_id: int) -> None:
-        """Cancel the running statement, if any, of a session on this node. Raise 57014 if it is the calling session."""
-
-    def terminate(self, process_id: int) -> None:
-        """Terminate a session on this node."""
+        Return the OID of its login role, `NO_SESSION`, or None if no node has answered for this process ID. Raise 57014
+        if the calling session cancels itself. This may wait, like `activity`.
+        """
 
     def replication_slots(self) -> Iterable[SlotRow]:
         """Return all replication slots, ordered by name."""
-
-    def http_streams(self) -> Iterable[SenderRow]:
-        """Return the open change streams on this node's HTTP port."""
-
-    def senders(self) -> Iterable[SenderRow]:
-        """Return the replication connections of this node."""
 
     @property
     def slots(self) -> ReplicationSlots:

@@ -3,7 +3,7 @@
 Each node has one row, which it rewrites a second or two after its set of databases changes. The information is
 therefore approximate, but connecting has no extra cost. Sessions that the check misses are terminated after the drop
 (`frontend.session.protocol.dropped_databases`). The row of a crashed node remains until the node restarts or the drop
-is forced.
+is forced. DROP DATABASE uses the rows only of nodes that it cannot ask: those of other regions, and silent ones.
 
 The `postgres` database cannot be dropped, so sessions in it are not recorded.
 """
@@ -83,10 +83,11 @@ class DatabaseUsage:
         self._journal.propose(Proposal(self._next_number(), view.snapshot, [write]), decided)
         return True
 
-    def others(self, database: int) -> int:
-        """Return the number of other nodes that have sessions in the database."""
-        view, count = self._view, 0
+    def nodes_in(self, database: int) -> set[int]:
+        """Return the IDs of the nodes whose row names the database."""
+        view = self._view
+        found: set[int] = set()
         scan = view.store.scan(_PREFIX, keys.successor(_PREFIX), view.snapshot)
         while not scan.done:
-            count += sum(key != self._key and database in _decode(value) for key, value in scan.fetch(100))
-        return count
+            found.update(int.from_bytes(key[-4:]) for key, value in scan.fetch(100) if database in _decode(value))
+        return found

@@ -22,6 +22,7 @@ from frontend.evaluation.safepoints import PLANNING
 from frontend.evaluation.strong_reads import LocalReads, StrongReads
 from frontend.gateway.advisory_locks import AdvisoryLocks
 from frontend.gateway.cluster_locks import ClusterAdvisoryLocks
+from frontend.gateway.connection_limits import ConnectionLimits
 from frontend.gateway.database_usage import DatabaseUsage
 from frontend.gateway.index_builds import IndexBuilds
 from frontend.gateway.notifications import Notifications
@@ -72,6 +73,7 @@ from storage.optimizations import ENABLED
 if TYPE_CHECKING:
     from pathlib import Path
 
+    from frontend.access.memberships import LoggedIn
     from frontend.evaluation.system_information import SenderRow
     from frontend.stream.retention import SlotRetention
     from frontend.wire.session_contract import TransactionStatus
@@ -199,9 +201,14 @@ class OpenSession(Protocol):
     @property
     def block(self) -> OpenBlock: ...
 
+    @property
+    def login(self) -> LoggedIn: ...
+
 
 class HttpStream(Protocol):
     """An open `/v1/stream` request, as sessions see it."""
+
+    reader: LoggedIn
 
     def row(self) -> SenderRow:
         """Return the stream's row for the statistics views."""
@@ -296,6 +303,7 @@ class Gateway:
         self.region = region or Region()
         self.row_locks = LockTable()
         self.region_locks = RegionLocks(self.region, self.row_locks, view, monotonic)
+        self.connection_limits = ConnectionLimits(self.region, self._logins)
         self.conflicts = ConflictLog()
         self.commits = Histogram()
         self.counts: dict[int, DatabaseCounts] = {}
@@ -599,6 +607,11 @@ class Gateway:
         )
         cast = ast.Cast(operand=expression, type=ast.TypeName(names=names))
         return self.plan_inner(context, ast.Select(targets=[ast.Target(expression=cast)]), NO_ARGUMENTS)
+
+    def _logins(self, with_streams: bool) -> dict[object, LoggedIn]:
+        found: dict[object, LoggedIn] = {session: session.login for session in self.sessions}
+        found.update((stream, stream.reader) for stream in self.http_streams.values() if with_streams)
+        return found
 
     def oldest_snapshot(self) -> int:
         """Return the oldest snapshot that is still being read; garbage collection must keep what it sees.

@@ -38,6 +38,12 @@ import msgspec
 SILENT_SECONDS = 5.0
 """A node that has sent nothing for this long is considered dead, and one without a quorum is out of service."""
 
+ANSWER_SECONDS_MAX = 2.0
+"""How long a statement or a login waits for a node that it can do without."""
+
+MISSED_SECONDS = 60.0
+"""How long a lost node stays in `Region.lost_at`. After that it is assumed to have been stopped on purpose."""
+
 _NEVER_US = 1 << 62
 _HEARTBEAT, _END, _REPLY = "heartbeat", "end", "reply"
 
@@ -136,6 +142,7 @@ class Region:
         links: The other live nodes, by name.
         coordinator: The link to the region's coordinator, or None if this node has that role.
         on_lost: Callbacks for a link that has ended.
+        lost_at: The monotonic time, in seconds, at which each recently lost node was lost, by name.
     """
 
     def __init__(
@@ -150,6 +157,7 @@ class Region:
         self.links: dict[str, Link] = {}
         self.coordinator: Link | None = None
         self.on_lost: list[Callable[[Link], None]] = []
+        self.lost_at: dict[str, float] = {}
         self._post = post
         self._monotonic = monotonic
         self._connected: list[str] = []
@@ -157,31 +165,58 @@ class Region:
         self._since_us = wall_us()
         self._quorum_at = monotonic()
 
+    @property
+    def is_alone(self) -> bool:
+        """Check whether no other node is live or was recently lost."""
+        return not self.links and not self.lost_at
+
     # ── requests ───────────────────────────────────────────────────────────────────────────────────────────────────
 
     def serve(self, kind: str, body_type: type[Body], handler: Callable[[Link, Body, Reply], None]) -> None:
         """Register the handler for one kind of message. It runs on the event loop, and must not block or raise."""
         self._handlers[kind] = body_type, handler
 
-    def ask_all(self, kind: str, body: object, reply_type: type[Body], done: Callable[[dict[str, Body]], None]) -> None:
+    def ask_all(
+        self,
+        kind: str,
+        body: object,
+        reply_type: type[Body],
+        done: Callable[[dict[str, Body]], None],
+        *,
+        seconds_max: float | None = None,
+        is_final: Callable[[Body], bool] = lambda reply: False,
+    ) -> None:
         """Send a request to all other live nodes, and call `done` with the replies by node name.
 
         Nodes that are lost meanwhile or reply None are left out. If there is no other node, `done` is called at once.
+
+        Args:
+            seconds_max: Leave out the nodes that have not replied after this time.
+            is_final: Checks whether a reply makes the remaining ones unnecessary.
         """
         replies: dict[str, Body] = {}
-        awaited = set(self.links)
-
-        def replied(name: str, reply: Body | None) -> None:
-            if reply is not None:
-                replies[name] = reply
-            awaited.remove(name)
-            if not awaited:
-                done(replies)
-
-        if not awaited:
+        awaited: dict[Link, int] = {}
+        if not self.links:
             done(replies)
-        for name, link in self.links.items():
-            link.request(kind, body, reply_type, partial(replied, name))
+            return
+
+        def finish() -> None:
+            if timer is not None:
+                timer.cancel()
+            for link, number in awaited.items():
+                link.forget(number)
+            done(replies)
+
+        def replied(link: Link, reply: Body | None) -> None:
+            del awaited[link]
+            if reply is not None:
+                replies[link.name] = reply
+            if not awaited or (reply is not None and is_final(reply)):
+                finish()
+
+        timer = None if seconds_max is None else asyncio.get_running_loop().call_later(seconds_max, finish)
+        for link in self.links.values():
+            awaited[link] = link.request(kind, body, reply_type, partial(replied, link))
 
     # ── called by the owner ────────────────────────────────────────────────────────────────────────────────────────
 
@@ -233,6 +268,7 @@ class Region:
         for name in [name for name, link in self.links.items() if now - link.heard_at > SILENT_SECONDS]:
             self._post(name, _encode((_END, 0, None)))
             self._end_link(name)
+        self.lost_at = {name: at for name, at in self.lost_at.items() if now - at < MISSED_SECONDS}
         for name in self._connected:
             self._send_heartbeat(name)
         self._choose_coordinator()
@@ -248,6 +284,7 @@ class Region:
             if name not in self._connected:
                 return
             link = self.links[name] = Link(name, partial(self._post, name))
+            self.lost_at.pop(name, None)
             self._send_heartbeat(name)  # so that the other node has a link before the first request arrives
             logger.info("%s serves SQL in this region", name)
         link.since_us, link.heard_at = since_us, self._monotonic()
@@ -257,6 +294,7 @@ class Region:
         link = self.links.pop(name, None)
         if link is not None:
             logger.info("lost contact with %s, which served SQL in this region", name)
+            self.lost_at[name] = self._monotonic()
             self._choose_coordinator()
             link._lose()
             for callback in self.on_lost:

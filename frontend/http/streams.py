@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Sequence
+from collections.abc import Awaitable, Sequence
 from dataclasses import replace
 
 from aiohttp import web
@@ -27,6 +27,7 @@ from frontend.http.errors import HttpError
 from frontend.http.stream_request import StreamRequest, find_begin, not_retained, parse_request
 from frontend.http.stream_writers import StreamWriter, WebSocketWriter, writer_for
 from frontend.session.state.clock import postgres_now
+from frontend.session.state.identity import check_in_region, has_regional_limit
 from frontend.stream.changes import Part, TableName
 from frontend.stream.cursors import Cursor
 from frontend.stream.jsonlines import CommitPoint, Line, LineEncoder, heartbeat
@@ -155,6 +156,7 @@ class Stream:
         self._started_us = postgres_now()
         self._checked_catalogs: object = None
         self._error: SqlError | None = None  # set by `terminate`
+        self._gateway = endpoint.gateway
         self._history = endpoint.gateway.history
         self._tail = tail = endpoint.tail
         self._writer: StreamWriter = writer_for(request)
@@ -233,6 +235,9 @@ class Stream:
         writer = self._writer
         work = receiving = None
         try:
+            if has_regional_limit(self._gateway, self.reader) and (refusal := await self._refusal_in_region()):
+                self._note("refused", refusal.message)
+                return HttpError.of(refusal).response()
             self._note("stream")
             await writer.open(request)
             self._work = work = asyncio.create_task(self._send_all())
@@ -251,6 +256,11 @@ class Stream:
                     task.cancel()
             self._ended.set_result(None)
         return writer.response
+
+    def _refusal_in_region(self) -> Awaitable[SqlError | None]:
+        checked: asyncio.Future[SqlError | None] = asyncio.get_running_loop().create_future()
+        check_in_region(self._gateway, self, self._startup, checked.set_result, is_stream=True)
+        return asyncio.shield(checked)
 
     async def _close_response(self, request: web.Request, work: asyncio.Task[None]) -> None:
         error = self._error if work.cancelled() else work.exception()

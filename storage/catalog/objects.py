@@ -461,7 +461,7 @@ class Database(Record, frozen=True, kw_only=True, tag="database"):
     """A database, with the ACLs of those objects in it that have no record of their own.
 
     Attributes:
-        connection_limit: Maximum number of sessions per node, or -1 for no limit. Superusers are exempt.
+        connection_limit: Maximum number of sessions per region, or -1 for no limit. Superusers are exempt.
         allows_connections, is_template: As set by CREATE DATABASE or ALTER DATABASE.
         settings: Defaults for all sessions in the database.
         default_settings: Defaults for all databases (ALTER ROLE ALL), with the lowest precedence. They are stored in

@@ -20,6 +20,8 @@ if TYPE_CHECKING:
 def open_session(gateway: Gateway, connection: Connection) -> session_contract.Session:
     """Check and audit the login, and return the session for an authenticated connection.
 
+    If other nodes count toward a connection limit, the connection is suspended until they have answered.
+
     Raises:
         SqlError: FATAL, if `identity.require_login` rejects the role or database; 57P03 if the node is shutting down.
     """
@@ -32,5 +34,15 @@ def open_session(gateway: Gateway, connection: Connection) -> session_contract.S
     if gateway.draining:
         raise SqlError("57P03", "the database system is shutting down", severity="FATAL")
     opened = ReplicationSession if startup.replication else Session
-    note_login(startup)
-    return opened(connection, gateway, login)
+    if not identity.has_regional_limit(gateway, login):
+        note_login(startup)
+        return opened(connection, gateway, login)
+
+    def checked(error: SqlError | None) -> None:
+        note_login(startup, error)
+        connection.resume(error)
+
+    session = opened(connection, gateway, login)
+    connection.suspend()
+    identity.check_in_region(gateway, session, startup, checked, is_stream=False)
+    return session

@@ -52,7 +52,10 @@ class Client:
         timer: Measures statement durations; None if they are neither logged nor tracked.
         current_sql: Text of the current or most recent statement.
         started_us, state_changed_us: Microseconds since 2000-01-01 UTC.
+        missed_nodes: The start time of the last statement that was warned about other nodes, and their names.
     """
+
+    missed_nodes: tuple[int, frozenset[str]] = 0, frozenset()
 
     def __init__(self, connection: Connection, gateway: Gateway, login: LoggedIn) -> None:
         self.connection = connection

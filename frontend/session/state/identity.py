@@ -9,16 +9,17 @@ stored in `frontend.settings.settings`).
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from typing import TYPE_CHECKING, Protocol
 
 from frontend.access.memberships import LoggedIn, can_set_role, is_superuser
 from frontend.access.privileges import Principal
 from frontend.errors import SqlError
 from frontend.types.catalog_timestamps import parse_catalog_timestamp
-from storage.catalog.objects import DATABASE_OID, Role
+from storage.catalog.objects import DATABASE_OID, Database, Role
 
 if TYPE_CHECKING:
+    from frontend.gateway.node_state import Gateway
     from frontend.settings.settings import Settings
     from frontend.wire.session_contract import Startup
     from storage.catalog.catalog import Catalog
@@ -53,7 +54,7 @@ def require_login(catalogs: Catalogs, startup: Startup, others: Collection[Logge
     """Check that the client may log in, and return the OIDs of its role and database.
 
     Args:
-        others: This node's existing sessions, which count toward the role and database connection limits.
+        others: The existing sessions, which count toward the role and database connection limits.
 
     Raises:
         SqlError: FATAL. 28000 for an unknown role or one without LOGIN; 3D000 for an unknown database; 55000 if the
@@ -85,6 +86,37 @@ def require_login(catalogs: Catalogs, startup: Startup, others: Collection[Logge
     if 0 <= database.connection_limit <= sum(other.database == database.oid for other in others):
         raise SqlError("53300", f'too many connections for database "{database.name}"', severity="FATAL")
     return LoggedIn(role.oid, database.oid)
+
+
+def has_regional_limit(gateway: Gateway, login: LoggedIn) -> bool:
+    """Check whether a login is subject to a connection limit toward which the sessions of other nodes count."""
+    if not gateway.region.links:
+        return False
+    objects = gateway.view.catalogs.first.objects
+    role, database = objects.get(login.role), objects.get(login.database)
+    if not isinstance(role, Role) or not isinstance(database, Database):
+        return True  # dropped meanwhile, which the second check reports
+    return not role.superuser and max(role.connection_limit, database.connection_limit) >= 0
+
+
+def check_in_region(
+    gateway: Gateway, session: object, startup: Startup, done: Callable[[SqlError | None], None], *, is_stream: bool
+) -> None:
+    """Repeat `require_login` with the sessions of all nodes of the region, and call `done` with its error or None.
+
+    Args:
+        session: The new session or HTTP stream. It is already registered in the gateway, and must wait for `done`.
+    """
+
+    def counted(others: list[LoggedIn]) -> None:
+        try:
+            require_login(gateway.view.catalogs, startup, others)
+        except SqlError as error:
+            done(error)
+        else:
+            done(None)
+
+    gateway.connection_limits.count(session, counted, with_streams=is_stream)
 
 
 def _catalog_of(catalogs: Catalogs, name: str) -> Catalog:

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import TYPE_CHECKING, TypeVar
+
+from frontend.gateway.region import ANSWER_SECONDS_MAX
 
 if TYPE_CHECKING:
     from frontend.session.state.client import Client
@@ -10,16 +13,27 @@ if TYPE_CHECKING:
 Body = TypeVar("Body")
 
 
-def ask_region(client: Client, kind: str, body: object, reply_type: type[Body]) -> dict[str, Body]:
+def ask_region(
+    client: Client,
+    kind: str,
+    body: object,
+    reply_type: type[Body],
+    is_final: Callable[[Body], bool] = lambda reply: False,
+) -> dict[str, Body]:
     """Send a request to all other live nodes of the region, wait, and return their replies by node name.
 
     The caller may be at any depth of a statement, but the statement must run as a task in the node's main process: not
-    as an inline plan, and not in a forked worker. A node that is lost meanwhile is left out.
+    as an inline plan, and not in a forked worker. A node that was recently lost, or does not answer within
+    `ANSWER_SECONDS_MAX`, is left out with a warning to the client.
+
+    Args:
+        is_final: Checks whether a reply makes the remaining ones unnecessary.
 
     Raises:
         SqlError: The statement was canceled or timed out.
     """
-    tasks = client.tasks
+    tasks, region = client.tasks, client.gateway.region
+    expected = {*region.links, *region.lost_at}
     found: list[dict[str, Body]] = []
     is_waiting = False
 
@@ -28,11 +42,23 @@ def ask_region(client: Client, kind: str, body: object, reply_type: type[Body]) 
         if is_waiting:
             tasks.wake()
 
-    client.gateway.region.ask_all(kind, body, reply_type, done)
+    region.ask_all(kind, body, reply_type, done, seconds_max=ANSWER_SECONDS_MAX, is_final=is_final)
     is_waiting = True
     try:
         while not found:
             tasks.wait_for_wake(1.0)
     finally:
         is_waiting = False
+    if (missed := expected.difference(found[0])) and not any(map(is_final, found[0].values())):
+        _warn_once(client, missed)
     return found[0]
+
+
+def _warn_once(client: Client, names: set[str]) -> None:
+    """Warn about each node once per statement, which may ask once for each of its rows."""
+    statement_us = client.context.statement_timestamp
+    warned = client.missed_nodes[1] if client.missed_nodes[0] == statement_us else frozenset()
+    client.missed_nodes = statement_us, warned | names
+    for name in sorted(names - warned):
+        message, detail = f'node "{name}" did not answer', "Its sessions and their locks are left out."
+        client.context.notice("01000", message, severity="WARNING", detail=detail)

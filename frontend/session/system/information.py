@@ -17,10 +17,11 @@ from frontend.evaluation.system_information import (
     JournalControlData,
     LockRow,
     NameMappingRow,
+    NodeActivity,
     PreparedStatementRow,
-    SenderRow,
     SessionRow,
     SettingRow,
+    SignalName,
     SlotRow,
     StatementRow,
     Steps,
@@ -28,8 +29,8 @@ from frontend.evaluation.system_information import (
 )
 from frontend.session.commands import concurrent_index
 from frontend.session.state.client import clients_of
-from frontend.session.state.clock import POSTGRES_EPOCH_US
 from frontend.session.system import pg_locks, webhook_functions
+from frontend.session.system.activity import RegionActivity, session_row
 from frontend.session.system.hba_views import mapping_rows, rule_rows
 from frontend.session.system.slot_functions import SlotFunctions
 from frontend.settings.privileges import may_examine
@@ -40,7 +41,6 @@ from frontend.stream.journal_table import JournalScan
 from frontend.transaction.commit_errors import refusal
 from frontend.transaction.transaction import Transaction
 from frontend.types.datetime import UNIX_EPOCH_MICROSECONDS
-from frontend.wire.codec.messages import admin_shutdown
 from journal.log.lookup import author_of, positions_between, some_records
 from storage.catalog.objects import FIRST_USER_STORAGE_ID, Table, is_temporary
 from storage.encoding import keys
@@ -49,7 +49,6 @@ from storage.encoding.messages import StoredMessage, StoredNotification
 if TYPE_CHECKING:
     from frontend.evaluation.system_information import AdvisoryKey, JournalRange
     from frontend.session.state.client import Client
-    from frontend.session.state.walsender import WalSender
     from frontend.stream.slots import Done
     from journal.event import Provenance
     from journal.log.event_log import EventLog, LocatedRecord, RecordBoundary
@@ -87,10 +86,11 @@ class SessionInformation:
     It implements `frontend.evaluation.system_information.SystemInformation`.
     """
 
-    __slots__ = ("_client",)
+    __slots__ = ("_activity", "_client")
 
     def __init__(self, client: Client) -> None:
         self._client = client
+        self._activity = RegionActivity(client)
 
     @_in_node
     def transaction_status(self, txid: int) -> Generator[float, None, str]:
@@ -366,41 +366,20 @@ class SessionInformation:
         gateway = self._client.gateway
         return mapping_rows(gateway.facts["ident_file"](), gateway.name_mappings())
 
-    def sessions(self) -> Iterator[SessionRow]:
-        """Return one pg_stat_activity row for each session of this node."""
-        return (self._session_row(client) for client in clients_of(self._client.gateway))
+    def activity(self) -> list[NodeActivity]:
+        """Return the clients of each node of the region."""
+        if (worker_side := self._client.replies.worker_side) is not None and not self._client.gateway.region.is_alone:
+            nodes: list[NodeActivity] = worker_side.ask("system", "activity")
+            return nodes
+        return self._activity.nodes()
 
-    def other_nodes_in(self, database: int) -> int:
-        """Return the number of other nodes known to have sessions in the database with this OID."""
-        return self._client.gateway.presence.others(database)
+    def own_session(self) -> SessionRow:
+        """Describe this session."""
+        return session_row(self._client, is_asking=True)
 
-    def _session_row(self, client: Client) -> SessionRow:
-        startup = client.connection.startup
-        busy = client is self._client or client.tasks.running or client.sender is not None
-        state = (
-            "active"
-            if busy
-            else {"I": "idle", "T": "idle in transaction"}.get(client.block.status, "idle in transaction (aborted)")
-        )
-        return SessionRow(
-            startup.process_id,
-            client.context.login_role_oid,
-            client.login.database,
-            client.settings.get("application_name") or "",
-            startup.client_address,
-            startup.client_port,
-            client.started_us,
-            client.context.transaction_timestamp if client.block.in_block else None,
-            client.state_changed_us,
-            client.state_changed_us,
-            state,
-            client.current_sql,
-            (startup.tls_version, startup.tls_cipher, startup.tls_cipher_bits),
-            bool(startup.replication),
-            client.lock_wait.kind,
-            startup.client_certificate,
-            client.workers.is_waiting(client.tasks),
-        )
+    def nodes_in(self, database: int) -> set[int]:
+        """Return the IDs of the nodes that have recently reported sessions in the database with this OID."""
+        return self._client.gateway.presence.nodes_in(database)
 
     def jobs(self) -> Iterator[JobRow]:
         """Yield the jobs of all databases."""
@@ -438,53 +417,12 @@ class SessionInformation:
         lsn = yield from self.end_lsn()
         return webhook_functions.change(self._client, function, lsn, name, *arguments)
 
-    def _client_of(self, process_id: int) -> Client | None:
-        clients = clients_of(self._client.gateway)
-        return next((each for each in clients if each.connection.startup.process_id == process_id), None)
-
-    def role_of(self, process_id: int) -> int | None:
-        """Return the login role's OID for a session or HTTP stream on this node, or None if there is none."""
+    def signal(self, process_id: int, name: SignalName | None = None, role: int = 0) -> int | None:
+        """Find a session or HTTP stream of the region, optionally signal it, and return its login role's OID."""
         if (worker_side := self._client.replies.worker_side) is not None:
-            role: int | None = worker_side.ask("system", "role_of", process_id)
-            return role
-        if (stream := self._client.gateway.http_streams.get(process_id)) is not None:
-            return stream.row().session.role
-        client = self._client_of(process_id)
-        return client.context.login_role_oid if client is not None else None
-
-    def cancel(self, process_id: int) -> None:
-        """Cancel the current statement of a session, or an HTTP stream, on this node (pg_cancel_backend)."""
-        if (worker_side := self._client.replies.worker_side) is not None:
-            worker_side.ask("system", "cancel", process_id)
-            return
-        client = self._client_of(process_id)
-        if client is self._client:
-            raise SqlError("57014", "canceling statement due to user request")
-        if client is not None:
-            client.connection.cancel()
-        elif (stream := self._client.gateway.http_streams.get(process_id)) is not None:
-            stream.cancel()
-
-    def terminate(self, process_id: int) -> None:
-        """Terminate a session or HTTP stream on this node (pg_terminate_backend)."""
-        if (worker_side := self._client.replies.worker_side) is not None:
-            worker_side.ask("system", "terminate", process_id)
-            return
-        client = self._client_of(process_id)
-        if client is not None:
-            client.connection.terminate(admin_shutdown())
-        elif (stream := self._client.gateway.http_streams.get(process_id)) is not None:
-            stream.terminate(admin_shutdown())
-
-    def http_streams(self) -> list[SenderRow]:
-        """List the open change streams of this node's HTTP port."""
-        return [stream.row() for stream in self._client.gateway.http_streams.values()]
-
-    def senders(self) -> Iterator[SenderRow]:
-        """Yield one row for each replication connection of this node."""
-        for client in clients_of(self._client.gateway):
-            if client.connection.startup.replication:
-                yield _sender_row(self._session_row(client), client.sender)
+            found: int | None = worker_side.ask("system", "signal", process_id, name, role)
+            return found
+        return self._activity.signal(process_id, name, role)
 
     def replication_slots(self) -> Iterator[SlotRow]:
         """Yield all replication slots.
@@ -637,17 +575,3 @@ class SessionInformation:
             last, is_called = self.sequence_position(sequence)
             return last if is_called else None
         return self._client.gateway.sequences.last_value(sequence)
-
-
-def _sender_row(session: SessionRow, sender: WalSender | None) -> SenderRow:
-    if sender is None:
-        return SenderRow(session, "startup", (None,) * 4, (None,) * 3, None)
-    lags = [lag.seconds for lag in (sender.write_lag, sender.flush_lag, sender.replay_lag)]
-    written, flushed, replayed = [None if seconds is None else round(seconds * 1e6) for seconds in lags]
-    return SenderRow(
-        session,
-        "streaming" if sender.is_at_end else "catchup",
-        (sender.sent_lsn, sender.written_lsn, sender.flushed_lsn, sender.replayed_lsn),
-        (written, flushed, replayed),
-        sender.replied_us - POSTGRES_EPOCH_US if sender.replied_us else None,
-    )

@@ -4,8 +4,8 @@ A database is a catalog record plus the records that refer to it (`storage.catal
 therefore ordinary transactions, and their effect becomes visible to all sessions atomically. As in PostgreSQL, they
 cannot run inside a transaction block.
 
-No other session may be connected to a database that is dropped, renamed or copied. A node knows its own sessions
-exactly, and learns with a delay of a second or two which databases are in use on other nodes
+No other session may be connected to a database that is dropped, renamed or copied. A node asks the nodes of its region
+for their sessions, and learns with a delay of a second or two which databases are in use on all other nodes
 (`frontend.gateway.database_usage`). A session that this check misses is terminated when its node learns that the
 database is gone (`frontend.session.protocol.dropped_databases`).
 """
@@ -161,11 +161,13 @@ def _require_tablespace(name: str) -> None:
 # ── connected sessions ──────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def _other_sessions(environment: DdlEnvironment, database: Database) -> list[int]:
-    """Return the process ids of the other sessions on this node that are connected to the database."""
+def _users(environment: DdlEnvironment, database: Database) -> tuple[list[int], int]:
+    """Return the process ids of the region's other sessions in the database, and how many further nodes use it."""
     context = environment.context
-    sessions = [session for session in context.system.sessions() if session.database == database.oid]
-    return [session.process_id for session in sessions if session.process_id != context.backend_pid]
+    nodes = context.system.activity()
+    sessions = [session.process_id for node in nodes for session in node.sessions if session.database == database.oid]
+    further = context.system.nodes_in(database.oid) - {node.node_id for node in nodes}
+    return [process_id for process_id in sessions if process_id != context.backend_pid], len(further)
 
 
 def _wait_until_unused(
@@ -174,14 +176,14 @@ def _wait_until_unused(
     """Wait briefly for other sessions to leave the database. Raise 55006 with `message` if any remain.
 
     Args:
-        force: Ignore sessions on other nodes.
+        force: Ignore the nodes that cannot be asked for their sessions.
     """
-    system = environment.context.system
     for pause_seconds in PAUSES_SECONDS:
-        if not _other_sessions(environment, database) and (force or not system.other_nodes_in(database.oid)):
+        sessions, nodes = _users(environment, database)
+        if not sessions and (force or not nodes):
             return
         yield Sleep(pause_seconds)
-    count, nodes = len(_other_sessions(environment, database)), system.other_nodes_in(database.oid)
+    count = len(sessions)
     if count:
         detail = (
             f"There {'is' if count == 1 else 'are'} {count} other session{'' if count == 1 else 's'} using the "
@@ -226,7 +228,7 @@ def drop_database(environment: DdlEnvironment, node: ast.DropDatabase) -> Steps:
         )
     _require_no_consumers(environment, database)
     if node.force:
-        for process_id in _other_sessions(environment, database):
+        for process_id in _users(environment, database)[0]:
             for pause in pg_terminate_backend(context, process_id, 0):
                 yield Sleep(pause)
     message = f'database "{database.name}" is being accessed by other users'

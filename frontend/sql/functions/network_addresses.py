@@ -208,20 +208,12 @@ def difference(left: bytes, right: bytes) -> int:
 
 @scalar("inet_client_addr()", context=True)
 def client_address(context: Context) -> bytes | None:
-    return next(
-        (
-            network.peer_address(session.client_address)
-            for session in context.system.sessions()
-            if session.process_id == context.backend_pid
-        ),
-        None,
-    )
+    return network.peer_address(context.system.own_session().client_address)
 
 
 @scalar("inet_client_port()", context=True)
 def client_port(context: Context) -> int | None:
-    sessions = context.system.sessions()
-    return next((session.client_port for session in sessions if session.process_id == context.backend_pid), None)
+    return context.system.own_session().client_port
 
 
 # ── MAC addresses ───────────────────────────────────────────────────────────────────────────────────────────────────

@@ -1,4 +1,4 @@
-"""Server signaling functions (PostgreSQL manual, 9.28.2): cancel a query or terminate a session on this node.
+"""Server signaling functions (PostgreSQL manual, 9.28.2): cancel a query or terminate a session of the region.
 
 The caller needs the privileges of the target session's role or of pg_signal_backend. Only a superuser may signal a
 superuser's session.
@@ -6,6 +6,7 @@ superuser's session.
 
 from __future__ import annotations
 
+import time
 from collections.abc import Generator
 from typing import NamedTuple
 
@@ -13,33 +14,34 @@ from frontend.access.memberships import is_superuser
 from frontend.builtin.registry import scalar
 from frontend.errors import SqlError
 from frontend.evaluation.context import Context
+from frontend.evaluation.system_information import NO_SESSION, SignalName
 from storage.catalog.objects import SIGNAL_BACKEND_ROLE_OID
 
 WAIT_SECONDS = 0.01
 
 
 class _Signal(NamedTuple):
-    """The phrases that describe a signal in its permission-denied error."""
+    """A signal, and the phrases that describe it in its permission-denied error."""
 
+    name: SignalName
     action: str
     of_others: str
     whose: str
     of_this: str
 
 
-_CANCEL = _Signal("cancel query", "cancel queries", "whose query is being canceled", "cancel this query")
+_CANCEL = _Signal("cancel", "cancel query", "cancel queries", "whose query is being canceled", "cancel this query")
 _TERMINATE = _Signal(
-    "terminate process", "terminate processes", "whose process is being terminated", "terminate this process"
-)
+    "terminate", "terminate process", "terminate processes", "whose process is being terminated",
+    "terminate this process",
+)  # fmt: skip
 
 
-@scalar("pg_cancel_backend(int4)", context=True)
-def pg_cancel_backend(context: Context, process_id: int) -> bool:
+@scalar("pg_cancel_backend(int4)", context=True, blocking=True)
+def pg_cancel_backend(context: Context, process_id: int) -> Generator[float, None, bool]:
     """Cancel a session's current query. Return True if the session exists, even if it is idle."""
-    if not _may_signal(context, process_id, _CANCEL):
-        return False
-    context.system.cancel(process_id)
-    return True
+    yield from ()
+    return _send(context, process_id, _CANCEL)
 
 
 @scalar("pg_terminate_backend(int4,int8)", context=True, blocking=True)
@@ -50,12 +52,11 @@ def pg_terminate_backend(context: Context, process_id: int, timeout_ms: int) -> 
     """
     if timeout_ms < 0:
         raise SqlError("22003", '"timeout" must not be negative')
-    if not _may_signal(context, process_id, _TERMINATE):
+    if not _send(context, process_id, _TERMINATE):
         return False
-    context.system.terminate(process_id)
-    waited = 0.0
-    while timeout_ms and context.system.role_of(process_id) is not None:
-        if waited * 1000 >= timeout_ms:
+    deadline = time.monotonic() + timeout_ms / 1000
+    while timeout_ms and context.system.signal(process_id) != NO_SESSION:
+        if time.monotonic() >= deadline:
             unit = "millisecond" if timeout_ms == 1 else "milliseconds"
             context.notice(
                 "01000",
@@ -64,16 +65,23 @@ def pg_terminate_backend(context: Context, process_id: int, timeout_ms: int) -> 
             )
             return False
         yield WAIT_SECONDS
-        waited += WAIT_SECONDS
     return True
 
 
-def _may_signal(context: Context, process_id: int, signal: _Signal) -> bool:
-    """Check whether the session exists, with a warning if not. Raises 42501 if the role may not signal it."""
-    role = context.system.role_of(process_id)
-    if role is None:
+def _send(context: Context, process_id: int, signal: _Signal) -> bool:
+    """Signal a session, or return False with a warning. Raises 42501 if the role may not signal it."""
+    role = context.system.signal(process_id)
+    if not role:
         context.notice("01000", f"PID {process_id} is not a PostgreSQL backend process", severity="WARNING")
         return False
+    _require_privilege(context, role, signal)
+    if not context.system.signal(process_id, signal.name, role):
+        context.notice("01000", f"could not send signal to process {process_id}", severity="WARNING")
+        return False
+    return True
+
+
+def _require_privilege(context: Context, role: int, signal: _Signal) -> None:
     principal = context.principal
     if is_superuser(context.authority, role):
         allowed = principal.is_superuser
@@ -88,4 +96,3 @@ def _may_signal(context: Context, process_id: int, signal: _Signal) -> bool:
         )
     if not allowed:
         raise SqlError("42501", f"permission denied to {signal.action}", detail=detail)
-    return True

@@ -728,9 +728,10 @@ for _name, _read in _ACTIVITY.items():
     scalar(f"pg_stat_get_{_name}(oid)", context=True)(_activity(_read))
 
 
-@scalar("pg_stat_get_db_numbackends(oid)", context=True)
-def pg_stat_get_db_numbackends(context: Context, oid: int) -> int:
-    return sum(session.database == oid for session in context.system.sessions())
+@scalar("pg_stat_get_db_numbackends(oid)", context=True, blocking=True)
+def pg_stat_get_db_numbackends(context: Context, oid: int) -> Generator[float, None, int]:
+    yield from ()
+    return sum(session.database == oid for node in context.system.activity() for session in node.sessions)
 
 
 _DATABASE_ACTIVITY: dict[str, Callable[[DatabaseActivity], int]] = {

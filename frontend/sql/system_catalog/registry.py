@@ -441,6 +441,7 @@ _SYS_COLUMNS: dict[str, tuple[tuple[str, int], ...]] = {
         ("grantor_pg_role_oid", 26),
         ("grantor_pg_role_name", 19),
     ),
+    "sessions": (("pid", 23), ("node", 23), ("node_name", 25)),
 }
 
 

@@ -35,9 +35,9 @@ def _pg_stat_replication_slots(context: Context) -> Iterator[Row]:
 
 @rows_of("pg_catalog", "pg_stat_replication", from_catalog=False)
 def _pg_stat_replication(context: Context) -> Iterator[Row]:
-    """Yield the replication connections and HTTP change streams of this node."""
+    """Yield the replication connections and HTTP change streams of the region."""
     sees_all = context.principal.has_privileges_of(READ_ALL_STATS_ROLE_OID)
-    for sender in (*context.system.senders(), *context.system.http_streams()):
+    for sender in [sender for node in context.system.activity() for sender in (*node.senders, *node.streams)]:
         session = sender.session
         role = context.authority.objects.get(session.role)
         who = (session.process_id, session.role, None if role is None else role.name, session.application_name)

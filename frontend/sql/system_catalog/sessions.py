@@ -10,7 +10,7 @@ from decimal import Decimal
 from cryptography import x509
 
 from frontend.evaluation.context import Context
-from frontend.evaluation.system_information import SessionRow
+from frontend.evaluation.system_information import NodeActivity, SessionRow
 from frontend.sql.system_catalog.registry import Row, rows_of
 from frontend.types.datetime import Interval
 from frontend.types.network import peer_address
@@ -40,10 +40,15 @@ def _pg_ident_file_mappings(context: Context) -> Iterator[Row]:
     return iter(context.system.name_mappings())
 
 
+def sessions_and_streams(node: NodeActivity) -> list[SessionRow]:
+    """Return the clients of a node that pg_stat_activity lists."""
+    return [*node.sessions, *[stream.session for stream in node.streams]]
+
+
 @rows_of("pg_catalog", "pg_stat_activity", from_catalog=False)
 def _pg_stat_activity(context: Context) -> Iterator[Row]:
-    """Yield one row per session. Every role sees all sessions, but their details require privileges."""
-    for session in (*context.system.sessions(), *[stream.session for stream in context.system.http_streams()]):
+    """Yield one row per session of the region. Every role sees all sessions, but their details require privileges."""
+    for session in [session for node in context.system.activity() for session in sessions_and_streams(node)]:
         role = context.authority.objects.get(session.role)
         database = context.authority.objects.get(session.database)
         who = (
@@ -70,7 +75,7 @@ def _pg_stat_activity(context: Context) -> Iterator[Row]:
 
 @rows_of("pg_catalog", "pg_stat_ssl", from_catalog=False)
 def _pg_stat_ssl(context: Context) -> Iterator[Row]:
-    for session in context.system.sessions():
+    for session in [session for node in context.system.activity() for session in node.sessions]:
         seen = _sees(context, session)
         version, cipher, bits = session.tls if seen else (None, None, None)
         certificate = (
@@ -81,7 +86,7 @@ def _pg_stat_ssl(context: Context) -> Iterator[Row]:
 
 @rows_of("pg_catalog", "pg_stat_gssapi", from_catalog=False)
 def _pg_stat_gssapi(context: Context) -> Iterator[Row]:
-    for session in context.system.sessions():
+    for session in [session for node in context.system.activity() for session in node.sessions]:
         if _sees(context, session):
             yield (session.process_id, False, None, False, False)
 

@@ -127,7 +127,7 @@ def _pg_statio_sequences(context: Context) -> Iterator[Row]:
 
 @rows_of("pg_catalog", "pg_stat_database", from_catalog=False)
 def _pg_stat_database(context: Context) -> Iterator[Row]:
-    sessions = Counter(session.database for session in context.system.sessions())
+    sessions = Counter(session.database for node in context.system.activity() for session in node.sessions)
     databases = [(database.oid, database.name) for database in context.catalog.databases]
     for oid, name in (_SHARED, *databases):
         activity = context.system.database_activity(oid)

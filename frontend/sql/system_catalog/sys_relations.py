@@ -13,7 +13,7 @@ from frontend.sql.plan.virtual_relations import Condition, VirtualScanRequest
 from frontend.sql.system_catalog.object_ddl import schema_name
 from frontend.sql.system_catalog.registry import Row, batches_of, rows_of
 from frontend.sql.system_catalog.relations import CLASS_OID
-from frontend.sql.system_catalog.sessions import sees_session_of
+from frontend.sql.system_catalog.sessions import sees_session_of, sessions_and_streams
 from frontend.types.datetime import UNIX_EPOCH_MICROSECONDS
 from storage.catalog.objects import Table
 
@@ -41,6 +41,14 @@ def _jobs(context: Context) -> Iterator[Row]:
             details = job.details or f"{job.rows_done} of {job.rows_total} rows"
             about = (details, kind, CLASS_OID, job.index_oid, job.index_name)
         yield (job.job_id, job.status, *about, job.started_at, job.updated_at)
+
+
+@rows_of("sys", "sessions", from_catalog=False)
+def _sessions(context: Context) -> Iterator[Row]:
+    """The node that serves each session in pg_stat_activity. Join the two with `USING (pid)`."""
+    for node in context.system.activity():
+        for session in sessions_and_streams(node):
+            yield (session.process_id, node.node_id, node.name)
 
 
 @rows_of("sys", "storage", from_catalog=False)

@@ -23,9 +23,8 @@ from frontend.evaluation.system_information import (
     JobRow,
     LockRow,
     NameMappingRow,
+    NodeActivity,
     PreparedStatementRow,
-    SenderRow,
-    SessionRow,
     SettingRow,
     SlotRow,
     StatementRow,
@@ -272,19 +271,13 @@ class TestSession:
     def replication_slots(self) -> Iterable[SlotRow]:
         return []
 
-    def senders(self) -> Iterable[SenderRow]:
-        return []
-
-    def http_streams(self) -> Iterable[SenderRow]:
-        return []
-
     def access_rules(self) -> Iterable[AccessRuleRow]:
         return []
 
     def name_mappings(self) -> Iterable[NameMappingRow]:
         return []
 
-    def sessions(self) -> Iterable[SessionRow]:
+    def activity(self) -> list[NodeActivity]:
         return []
 
     def prepared_statements(self) -> Iterable[PreparedStatementRow]:

@@ -1,0 +1,168 @@
+"""The sessions of the region: their rows in pg_stat_activity and related views, and signals to them.
+
+Nothing is replicated. A statement asks the other nodes when it needs their sessions, and applies the privilege rules
+itself, so the same rules hold for the sessions of all nodes.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+import msgspec
+
+from frontend.errors import SqlError
+from frontend.evaluation.system_information import NO_SESSION, NodeActivity, SenderRow, SessionRow, SignalName
+from frontend.session.state.client import Client, clients_of
+from frontend.session.state.clock import POSTGRES_EPOCH_US
+from frontend.session.state.region_requests import ask_region
+from frontend.wire.cancellation import NODE_SHIFT
+from frontend.wire.codec.messages import admin_shutdown
+
+if TYPE_CHECKING:
+    import asyncio
+
+    from frontend.gateway.node_state import Gateway
+
+TEXT_CHARACTERS_MAX = 1024
+"""The length of a query text that is sent to another node, like PostgreSQL's track_activity_query_size."""
+
+REUSE_SECONDS = 1.0
+"""How long a statement reuses the answers of other nodes, so that a nested loop does not ask once for each row."""
+
+_ACTIVITY, _SIGNAL = "activity", "signal"
+_ANOTHER_NODE = -1
+"""The reply to a signal from a node that does not own the process ID."""
+
+
+class _SignalRequest(msgspec.Struct, array_like=True):
+    process_id: int
+    name: SignalName | None
+    role: int
+
+
+def serve_activity(gateway: Gateway) -> None:
+    """Answer the requests that `RegionActivity` sends from other nodes of the region."""
+    gateway.region.serve(_ACTIVITY, int, lambda link, _, reply: reply(_shortened(_node_activity(gateway))))
+    gateway.region.serve(_SIGNAL, _SignalRequest, lambda link, request, reply: reply(_signal_here(gateway, request)))
+
+
+class RegionActivity:
+    """One session's access to the sessions of its region. Its methods wait, so the statement must run as a task."""
+
+    __slots__ = ("_client", "_expiry", "_others", "_statement_us")
+
+    def __init__(self, client: Client) -> None:
+        self._client = client
+        self._others: list[NodeActivity] = []
+        self._statement_us = 0  # the start of the statement that received `_others`
+        self._expiry: asyncio.TimerHandle | None = None
+
+    def nodes(self) -> list[NodeActivity]:
+        """Return the activity of this node, and of each other node that answers. Warn about those that do not."""
+        client = self._client
+        if client.gateway.region.is_alone:
+            return [_node_activity(client.gateway, client)]
+        if self._statement_us != client.context.statement_timestamp:
+            self._forget()
+            self._others = list(ask_region(client, _ACTIVITY, 0, NodeActivity).values())
+            self._statement_us = client.context.statement_timestamp
+            self._expiry = client.connection.loop.call_later(REUSE_SECONDS, self._forget)
+        return [_node_activity(client.gateway, client), *self._others]
+
+    def signal(self, process_id: int, name: SignalName | None, role: int) -> int | None:
+        """Implement `SystemInformation.signal`."""
+        client, request = self._client, _SignalRequest(process_id, name, role)
+        if name == "cancel" and process_id == client.connection.startup.process_id:
+            raise SqlError("57014", "canceling statement due to user request")
+        found = _signal_here(client.gateway, request)
+        if found == _ANOTHER_NODE:
+            self._forget()
+            replies = ask_region(client, _SIGNAL, request, int, is_final=lambda reply: reply != _ANOTHER_NODE)
+            found = max(replies.values(), default=_ANOTHER_NODE)
+        return None if found == _ANOTHER_NODE else found
+
+    def _forget(self) -> None:
+        if self._expiry is not None:
+            self._expiry.cancel()
+        self._others, self._statement_us, self._expiry = [], 0, None
+
+
+def _signal_here(gateway: Gateway, request: _SignalRequest) -> int:
+    process_id = request.process_id
+    client = next((each for each in clients_of(gateway) if each.connection.startup.process_id == process_id), None)
+    stream = gateway.http_streams.get(process_id)
+    if client is not None:
+        role = client.login.role
+    elif stream is not None:
+        role = stream.reader.role
+    else:
+        return NO_SESSION if process_id >> NODE_SHIFT == gateway.node_id else _ANOTHER_NODE
+    if request.name is not None:
+        if role != request.role:
+            return NO_SESSION  # the process ID was reused after the privilege check
+        target = gateway.http_streams[process_id] if client is None else client.connection
+        if request.name == "cancel":
+            target.cancel()
+        else:
+            target.terminate(admin_shutdown())
+    return role
+
+
+def _node_activity(gateway: Gateway, asking: Client | None = None) -> NodeActivity:
+    rows = {client: session_row(client, is_asking=client is asking) for client in clients_of(gateway)}
+    senders = [_sender_row(client, row) for client, row in rows.items() if row.is_sender]
+    streams = [stream.row() for stream in gateway.http_streams.values()]
+    return NodeActivity(gateway.node_id, gateway.region.name, list(rows.values()), senders, streams)
+
+
+def _shortened(node: NodeActivity) -> NodeActivity:
+    """Bound the texts that clients control, and make them valid UTF-8, which the path of a request may not be."""
+    for row in (*node.sessions, *[stream.session for stream in node.streams]):
+        row.query = row.query[:TEXT_CHARACTERS_MAX].encode(errors="replace").decode()
+        row.application_name = row.application_name[:TEXT_CHARACTERS_MAX]
+    return node
+
+
+def session_row(client: Client, *, is_asking: bool) -> SessionRow:
+    """Describe a session. `is_asking` means that its own statement wants the row."""
+    startup = client.connection.startup
+    busy = is_asking or client.tasks.running or client.sender is not None
+    state = (
+        "active"
+        if busy
+        else {"I": "idle", "T": "idle in transaction"}.get(client.block.status, "idle in transaction (aborted)")
+    )
+    return SessionRow(
+        startup.process_id,
+        client.context.login_role_oid,
+        client.login.database,
+        client.settings.get("application_name") or "",
+        startup.client_address,
+        startup.client_port,
+        client.started_us,
+        client.context.transaction_timestamp if client.block.in_block else None,
+        client.state_changed_us,
+        client.state_changed_us,
+        state,
+        client.current_sql,
+        (startup.tls_version, startup.tls_cipher, startup.tls_cipher_bits),
+        bool(startup.replication),
+        client.lock_wait.kind,
+        startup.client_certificate,
+        client.workers.is_waiting(client.tasks),
+    )
+
+
+def _sender_row(client: Client, session: SessionRow) -> SenderRow:
+    sender = client.sender
+    if sender is None:
+        return SenderRow(session, "startup", (None,) * 4, (None,) * 3, None)
+    lags = [lag.seconds for lag in (sender.write_lag, sender.flush_lag, sender.replay_lag)]
+    written, flushed, replayed = [None if seconds is None else round(seconds * 1e6) for seconds in lags]
+    return SenderRow(
+        session,
+        "streaming" if sender.is_at_end else "catchup",
+        (sender.sent_lsn, sender.written_lsn, sender.flushed_lsn, sender.replayed_lsn),
+        (written, flushed, replayed),
+        sender.replied_us - POSTGRES_EPOCH_US if sender.replied_us else None,
+    )
