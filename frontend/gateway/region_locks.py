@@ -146,7 +146,7 @@ class RemoteOwner:
 class _Peer:
     """The transactions of one other node, and its messages that have not been handled yet.
 
-    The queue is bounded by the node's sessions, each of which waits for an answer or a commit between its messages.
+    No message waits in the queue for much longer than `SILENT_SECONDS`, which bounds its length.
     """
 
     def __init__(self) -> None:

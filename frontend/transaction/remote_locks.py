@@ -336,7 +336,7 @@ class RemoteLocks(LockTable):
             if key in self.held and request & STRENGTH_MASK != LOOK:
                 before = self._modes.get(key)
                 self._modes[key] = merged_mode(before or 0, request)
-                if before is not None:
+                if before not in (None, self._modes[key]):
                     self._strengthened.append((len(transaction.locked_keys), key))
 
     def _withdraw(self, transaction: LockOwner) -> None:
@@ -368,29 +368,35 @@ class RemoteLocks(LockTable):
     # ── releasing ──────────────────────────────────────────────────────────────────────────────────────────────────
 
     def release(self, transaction: LockOwner, start: int = 0) -> None:
-        """Release the locks except for the first `start`, which get the strength that the transaction still needs."""
+        """Release the transaction's locks, except for the first `start`, and discard its pending requests."""
         self._withdraw(transaction)
         self._pending.clear()
         self._locked.clear()
-        released, modes = transaction.locked_keys[start:], self._modes
+        released = transaction.locked_keys[start:]
         super().release(transaction, start)
         for key in released:
             if key not in self.held:
-                modes.pop(key, None)
-        weakened = []
-        changes = self._strengthened
-        while changes and changes[-1][0] >= start:
-            weakened.append(changes.pop()[1])
-        needed: list[Request] = []
-        for key in dict.fromkeys(weakened):
-            if isinstance(key, bytes) and key in modes and not transaction.proposed:
-                strength = min(max(strength_of(transaction, key), NO_KEY_UPDATE), modes[key] & STRENGTH_MASK)
-                modes[key] = strength | (WRITTEN if key in transaction.writes else 0)
-                needed.append((key, modes[key]))
-                changes.append((start, key))  # an earlier savepoint may weaken it further
-        if released or needed:
+                self._modes.pop(key, None)
+        if released:
             snapshot = self._frontier.snapshot if transaction.proposed else 0
-            self._link.send(RELEASE, Release(self._owner, start, snapshot, needed))
+            self._link.send(RELEASE, Release(self._owner, start, snapshot))
+
+    def grant_after_downgrade(self, transaction: LockOwner) -> None:
+        """Tell the manager of the locks that the transaction holds at a lower strength after ROLLBACK TO."""
+        count, modes, changes = len(transaction.locked_keys), self._modes, self._strengthened
+        changed: dict[LockKey, None] = {}
+        while changes and changes[-1][0] >= count:
+            changed[changes.pop()[1]] = None
+        weakened: list[Request] = []
+        for key in changed:
+            if isinstance(key, bytes) and (before := modes.get(key)) is not None:
+                strength = min(max(strength_of(transaction, key), NO_KEY_UPDATE), before & STRENGTH_MASK)
+                modes[key] = strength | (WRITTEN if key in transaction.writes else 0)
+                changes.append((count, key))  # an earlier savepoint may weaken it further
+                if modes[key] != before:
+                    weakened.append((key, modes[key]))
+        for start in range(0, len(weakened), REQUESTS_MAX):
+            self._link.send(RELEASE, Release(self._owner, count, 0, weakened[start : start + REQUESTS_MAX]))
 
     def drop(self, key: LockKey, transaction: LockOwner) -> None:
         """Release the exclusive lock on one key."""

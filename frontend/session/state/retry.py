@@ -152,7 +152,7 @@ class StatementRetry:
         block.undo_statement()
         if isinstance(conflict, WritesTooMuch):
             transaction.stays_in_node = True
-        else:
+        elif not isinstance(conflict, MustRetry):
             yield from self._acquire(conflict, transaction)
         block.advance_snapshot()
         block.begin_statement()

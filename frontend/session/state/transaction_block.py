@@ -707,11 +707,11 @@ class TransactionBlock:
 
     def _release_locks(self, count: int) -> None:
         """Release all but the first `count` locks, after the work that took them has been rolled back."""
-        transaction, row_locks = self.transaction, self._gateway.row_locks
+        transaction = self.transaction
         assert transaction is not None
         transaction.release_locks(count)
-        if row_locks.queues:
-            row_locks.grant_after_downgrade(transaction)
+        if transaction.lock_manager is not None:
+            transaction.lock_manager.grant_after_downgrade(transaction)
 
     def _mark_participants(self) -> tuple[int, ...]:
         return tuple([each.mark() for each in self.participants])
@@ -813,11 +813,14 @@ class TransactionBlock:
     def _propose_when_confirmed(self, transaction: Transaction) -> None:
         def resume() -> None:
             try:
-                next(steps)
-            except StopIteration:
+                for _ in steps:
+                    return  # until the lock manager answers
                 self._gateway.propose(transaction, self._provenance, self._metadata, self._decided)
             except LockConflict as busy:
                 self._decided(_verdict_of(busy))
+            except SqlError as error:
+                assert self._done is not None
+                self._done(error)
 
         assert transaction.lock_manager is not None
         transaction.proposed = True  # the COMMIT goes on even if the client disconnects
