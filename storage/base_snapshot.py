@@ -40,7 +40,7 @@ def open_base(path: Path) -> StorageView:
 
     The base snapshot is a storage view that holds the state produced by the events removed from the journal.
     """
-    return StorageView(path, cache_bytes=CACHE_BYTES)
+    return StorageView(path, cache_bytes=CACHE_BYTES, needs_sizes=False)  # a recount would stall the running node
 
 
 def advance(base: StorageView, events: Iterable[Event], position: int, horizon: int) -> Iterator[None]:

@@ -13,6 +13,7 @@ from storage.catalog.objects import FIRST_USER_STORAGE_ID, Index
 from storage.encoding import keys
 from storage.encoding.versions import DIRECT_LOAD_SUFFIX, SENTINEL, damage, inverted
 from storage.mvcc import version_archive
+from storage.mvcc.logical_sizes import SIZES_PREFIX, finish
 from storage.mvcc.row_counts import record_key
 from storage.view import StorageView
 
@@ -96,7 +97,21 @@ def compare(view: StorageView, replayed: StorageView, *, limit: int = 10) -> lis
             noted, found = view.row_count(storage).rows, replayed.count_rows(storage)
             if noted != found:
                 differences.append(Difference(record_key(storage), str(noted).encode(), str(found).encode()))
+        sizes = finish(view.measure_sizes())
+        for prefix in sorted(owned):
+            noted, found = sizes.get(prefix, 0), _count_bytes(replayed, prefix)
+            if noted != found:
+                differences.append(Difference(SIZES_PREFIX + prefix, str(noted).encode(), str(found).encode()))
     return differences[:limit]
+
+
+def _count_bytes(view: StorageView, prefix: bytes) -> int:
+    """Add up the keys and values of the live rows or index entries with a key prefix, by scanning them."""
+    scan = view.store.dedicated_scan(prefix, keys.successor(prefix), view.snapshot)
+    size = 0
+    while not scan.done:
+        size += sum([len(key) + len(value) for key, value in scan.fetch(1024)])
+    return size
 
 
 def _newest(view: StorageView, stored: bytes, snapshot: int) -> tuple[bytes, bytes] | None:

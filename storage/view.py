@@ -1,7 +1,7 @@
 """The storage view: a RocksDB database built solely by applying the journal's events in order.
 
     events ──apply──▶ RocksDB (no WAL) ◀──reads at a snapshot── transactions
-              │  one batch: rows, index entries, catalog records, garbage queue, row counts, frontier
+              │  one batch: rows, index entries, catalog records, garbage queue, row counts, sizes, frontier
               └─ catalogs: the catalogs of all databases at the frontier, kept in memory
 
 The journal is the write-ahead log. Every batch includes the frontier that it reaches, so after a crash the storage view
@@ -27,7 +27,7 @@ from __future__ import annotations
 import asyncio
 import shutil
 import struct
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Generator, Iterator, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -51,7 +51,9 @@ from storage.encoding.versions import (
     timestamp_of,
     write_batch,
 )
-from storage.mvcc.garbage import GarbageCollector, dropped_record
+from storage.mvcc import version_archive
+from storage.mvcc.garbage import HORIZON_KEY, GarbageCollector, dropped_record
+from storage.mvcc.logical_sizes import Sizes, VersionBytes, database_bytes
 from storage.mvcc.row_counts import COUNTS_PREFIX, RowCount, RowCounts, RowWrites
 from storage.mvcc.staged_writes import QUEUE_PREFIX, SUPERSEDING, StagedWrites
 from storage.mvcc.store import VersionedStore
@@ -131,6 +133,8 @@ class StorageView:
         write_buffer_bytes: Size of a memtable.
         later: Schedules a callback to run after the sessions waiting for the applied events have been served. If None,
             no session can be waiting, and batches are written immediately.
+        needs_sizes: Whether to recount the sizes of a storage view that an earlier release has written, which reads all
+            its rows. If False, the sizes of such a storage view are meaningless.
 
     Attributes:
         catalogs: The catalogs at the frontier.
@@ -148,6 +152,7 @@ class StorageView:
         cache_bytes: int = 64 << 20,
         write_buffer_bytes: int = 16 << 20,
         later: Callable[[Callable[[], None]], object] | None = None,
+        needs_sizes: bool = True,
     ) -> None:
         self.path = path
         self._later = later
@@ -161,7 +166,6 @@ class StorageView:
         write_options: Any = WriteOptions()
         write_options.disable_wal = True
         self._database.set_write_options(write_options)
-        self._ask_bytes: Callable[[bytes, bytes], int] | None = None
         self._waiting: list[Event] = []  # applied but not yet written to RocksDB
         self._waiting_writes = 0
         self._waiting_records: list[tuple[bytes, bytes]] = []  # bookkeeping records for those events
@@ -184,9 +188,13 @@ class StorageView:
             is_uncounted = not counts and self.frontier.position > 0  # created by a release without row counts
             self._row_counts = RowCounts(counts)
             self.layers = StagedWrites(self._database, self._is_known)
-            self._garbage = GarbageCollector(self._database, self.layers, self._row_counts, self.frontier.commit_ts)
+            self._sizes = VersionBytes(self._database, (META_KEY, HORIZON_KEY, version_archive.RECORD_KEY))
+            commit_ts = self.frontier.commit_ts
+            self._garbage = GarbageCollector(self._database, self.layers, self._row_counts, self._sizes, commit_ts)
             self.layers.recover()
-            self.catalogs = self.load_catalogs(self.frontier.commit_ts)
+            if needs_sizes and not self._sizes.is_current:
+                self._sizes.recount(commit_ts)
+            self.catalogs = self.load_catalogs(commit_ts)
         except Exception as error:  # RocksDB's get reports corruption as a plain Exception
             self._database.close()
             raise CorruptData(f"view {path}: {error}") from error
@@ -246,7 +254,8 @@ class StorageView:
         self._row_counts.note(self._waiting)
         for key, value in self._row_counts.take_records():
             put(key, value)
-        put(META_KEY, _encode(self.frontier))
+        self._sizes.note(self._waiting)
+        self._sizes.save(batch, META_KEY, _encode(self.frontier))
         self._waiting, self._waiting_writes, self._waiting_records = [], 0, []
         write_batch(self._database, batch)
 
@@ -359,6 +368,7 @@ class StorageView:
             return
         if self.layers.has(event.txid):
             self._row_counts.begin(self.layers.tally(event.txid))
+            self._sizes.begin(self.layers.sizes(event.txid))
             event.writes, records = self.layers.publish(event)
             self._waiting_records += records
         self.apply([event])
@@ -560,15 +570,25 @@ class StorageView:
     def _rows_at(self, storage: int, snapshot: int) -> int | None:
         return self.row_count(storage).rows if snapshot == self.snapshot else None
 
-    def approximate_bytes(self, low: bytes, high: bytes) -> int:
-        """Return the total size of the files that may hold keys in [low, high), as pg_relation_size reports."""
-        if self._ask_bytes is not None:
-            return self._ask_bytes(low, high)
-        total = 0
-        for file in self.written_database().live_files():
-            if file["end_key"] >= low and file["start_key"] < high:
-                total += int(file["size"])
-        return total
+    def measure_sizes(self) -> Generator[None, None, Sizes]:
+        """Start measuring the bytes in the keys and values of the live rows and index entries, as of this call.
+
+        The generator yields every few milliseconds, and events may be applied in between. It reads each version that
+        has been superseded but not yet archived (`storage.mvcc.logical_sizes`), but no table.
+        """
+        self.written_database()
+        return self._garbage.measure_sizes(self.snapshot)
+
+    def measure_databases(self) -> Generator[None, None, dict[int, int]]:
+        """Return the logical size in bytes of each database, by OID. Yields every few milliseconds."""
+        catalogs = dict(self.catalogs.by_database)
+        sizes = yield from self.measure_sizes()
+        return {oid: database_bytes(catalog, sizes) for oid, catalog in catalogs.items()}
+
+    def unarchived_bytes(self, storage: int) -> int:
+        """Return the logical size of a table's rows plus that of its recently superseded rows, without any read."""
+        self.written_database()
+        return self._sizes.by_prefix.get(keys.prefix(storage, 0), 0)
 
     # ── forked workers ─────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -594,17 +614,12 @@ class StorageView:
         """
         self._database.get(META_KEY)
 
-    def become_worker(self, approximate_bytes: Callable[[bytes, bytes], int]) -> object:
+    def become_worker(self) -> object:
         """Switch to read-only operation in a forked worker.
-
-        Args:
-            approximate_bytes: Callback that asks the parent process for file sizes, which a worker must not request
-                from RocksDB.
 
         Returns:
             An object that the worker must keep alive, because freeing it might take a lock.
         """
-        self._ask_bytes = approximate_bytes
         self.store.cache.is_worker = True
         return self.store.take_iterator()
 

@@ -7,10 +7,11 @@ fetched only when a relation that shows it is read.
 from __future__ import annotations
 
 import enum
-from collections.abc import Generator, Iterable, Iterator, Sequence
+from collections.abc import Generator, Iterable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, TypeVar
 
 if TYPE_CHECKING:
+    from storage.catalog.catalog import Catalog
     from storage.catalog.objects import Sequence as SequenceRecord
     from storage.catalog.objects import Table
 
@@ -469,11 +470,17 @@ class SystemInformation(Protocol):
     def column_values(self, table: Table) -> Iterable[ColumnValues]:
         """Return the statistics of the table's columns, or no rows if the table has not been analyzed."""
 
-    def relation_bytes(self, storage_id: int, index_id: int | None) -> int:
-        """Return the approximate size of a table's rows (`index_id` 0), of one index, or of rows and indexes (None)."""
+    def measure_sizes(self, table: Table | None = None) -> Generator[None, None, Mapping[bytes, int]]:
+        """Start measuring the logical sizes of `table` and its indexes, or of all permanent tables and indexes.
 
-    def database_bytes(self, database: int) -> int:
-        """Return the approximate size of all tables in the database with this OID."""
+        The caller runs the measurement (`storage.mvcc.logical_sizes.finish`), so that it can be preempted.
+        """
+
+    def unarchived_bytes(self, table: Table) -> int:
+        """Return the logical size of a table's rows plus that of its recently superseded rows, without any read."""
+
+    def database_catalog(self, database: int) -> Catalog | None:
+        """Return the newest catalog of the database with this OID, or None if it has been dropped."""
 
     def sequence_position(self, sequence: SequenceRecord) -> tuple[int, bool]:
         """Return (last_value, is_called) of a sequence. If is_called is true, nextval continues after last_value."""

@@ -179,7 +179,7 @@ class WorkerSide:
         _limit_memory(bytes_max)
         gc.freeze()  # Keep the collector from touching inherited objects, which would trigger copy-on-write.
         large_values.disable_size_checks()
-        self._kept = kept, session.view.become_worker(partial(self.ask, "relation_bytes"))
+        self._kept = kept, session.view.become_worker()
         if transaction_ids is not None:
             transaction_ids.draw_from(self._more_ids)
         transaction = session.block.transaction

@@ -538,9 +538,6 @@ class Worker:
         assert transaction is not None
         transaction.results_sent = True
 
-    def _do_relation_bytes(self, low: bytes, high: bytes) -> int:
-        return self._session.view.approximate_bytes(low, high)
-
     def _do_damage(self, message: str) -> NoReturn:
         """Stop the node because the worker found corruption in the storage files, which both processes share."""
         raise DamagedView(message)

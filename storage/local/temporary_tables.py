@@ -18,13 +18,14 @@ can be preempted at any point and continue in a forked worker.
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any
 
 from sortedcontainers import SortedList
 
 from storage.cache.column_pages import ColumnScan, RowScan
-from storage.encoding.keys import FIRST_TEMPORARY_STORAGE_ID, TEMPORARY_KEYS, prefix, successor
+from storage.encoding.keys import FIRST_TEMPORARY_STORAGE_ID, PREFIX_LENGTH, TEMPORARY_KEYS, prefix, successor
 from storage.mvcc.scans import BYTES_PER_BATCH_ROW
 from storage.mvcc.store import StoredScan, VersionedStore
 
@@ -43,15 +44,15 @@ class TemporaryRows:
     Attributes:
         rows: Values by key.
         keys: The keys in sorted order.
-        bytes: Estimated memory use.
+        sizes: Bytes in the keys and values, by the key prefix of the rows or of an index.
     """
 
-    __slots__ = ("bytes", "keys", "rows")
+    __slots__ = ("keys", "rows", "sizes")
 
     def __init__(self) -> None:
         self.rows: dict[bytes, bytes] = {}
         self.keys = SortedList()
-        self.bytes = 0
+        self.sizes: defaultdict[bytes, int] = defaultdict(int)
 
 
 class TemporaryScan:
@@ -191,7 +192,8 @@ class TemporaryStore:
         """Check whether `count` more rows, with `size` bytes of keys and values, fit within the memory limit."""
         if not count:
             return True
-        return sum([table.bytes for table in self._tables.values()]) + size + count * ROW_BYTES <= self.bytes_max
+        used = sum([sum(table.sizes.values()) + len(table.rows) * ROW_BYTES for table in self._tables.values()])
+        return used + size + count * ROW_BYTES <= self.bytes_max
 
     def put(self, writes: Iterable[tuple[bytes, bytes]]) -> None:
         """Store committed (key, value) pairs, at 1 to 2 µs each. An empty value deletes the key."""
@@ -204,7 +206,7 @@ class TemporaryStore:
                 table = tables[place] = TemporaryRows()
             before = table.rows.get(key)
             if before is not None:
-                table.bytes -= len(key) + len(before) + ROW_BYTES
+                table.sizes[key[:PREFIX_LENGTH]] -= len(key) + len(before)
                 if not value:
                     del table.rows[key]
                     table.keys.remove(key)
@@ -212,7 +214,7 @@ class TemporaryStore:
                 new.setdefault(place, []).append(key)
             if value:
                 table.rows[key] = value
-                table.bytes += len(key) + len(value) + ROW_BYTES
+                table.sizes[key[:PREFIX_LENGTH]] += len(key) + len(value)
         for place, keys in new.items():
             tables[place].keys.update(keys)
 
@@ -231,12 +233,10 @@ class TemporaryStore:
         low = prefix(storage_id, index_id)
         return int(table.keys.bisect_left(successor(low)) - table.keys.bisect_left(low))
 
-    def bytes_of(self, storage_id: int, index_id: int | None) -> int:
-        """Estimate the memory used by a table's rows (index 0), by one index, or by all of them (None)."""
+    def sizes(self, storage_id: int) -> dict[bytes, int]:
+        """Return the bytes in the keys and values of a table's committed rows and of each index, by key prefix."""
         table = self._tables.get(storage_id.to_bytes(_ID_BYTES, "big"))
-        if table is None or index_id is None:
-            return 0 if table is None else table.bytes
-        return table.bytes * self.count(storage_id, index_id) // max(len(table.rows), 1)
+        return {} if table is None else dict(table.sizes)
 
 
 AnyStore = VersionedStore | TemporaryStore

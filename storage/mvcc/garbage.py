@@ -14,17 +14,17 @@ horizon reads exactly what was committed at that time; a request for an older sn
 from __future__ import annotations
 
 import struct
-from collections.abc import Iterator
+from collections.abc import Generator, Iterator
 from typing import Any
 
-import msgspec
 from rocksdict import WriteBatch
 
 from storage.encoding import keys
 from storage.encoding.versions import ARCHIVE_PREFIX, damage, inverted, timestamp_of, write_batch
 from storage.mvcc import version_archive
+from storage.mvcc.logical_sizes import Sizes, VersionBytes
 from storage.mvcc.row_counts import RowCounts, record_key
-from storage.mvcc.staged_writes import QUEUE_PREFIX, StagedWrites
+from storage.mvcc.staged_writes import QUEUE_PREFIX, StagedWrites, decode_keys
 
 DROPPED_PREFIX = keys.prefix(0, 2)
 DROPPED_INDEXES_PREFIX = keys.prefix(0, 10)
@@ -36,7 +36,6 @@ It is separate from DROPPED_PREFIX because earlier releases treat every entry of
 HORIZON_KEY = keys.prefix(0, 3)
 
 _U64 = struct.Struct(">Q")
-_decode_keys = msgspec.msgpack.Decoder(list[bytes]).decode
 
 
 def dropped_record(prefix: bytes, commit_ts: int) -> tuple[bytes, bytes]:
@@ -59,22 +58,32 @@ class GarbageCollector:
         horizon: Commit timestamp (µs). Versions needed by older snapshots may have been deleted.
     """
 
-    def __init__(self, database: Any, staged: StagedWrites, row_counts: RowCounts, commit_ts: int) -> None:
+    def __init__(
+        self, database: Any, staged: StagedWrites, row_counts: RowCounts, sizes: VersionBytes, commit_ts: int
+    ) -> None:
         self._database = database
         self._staged = staged
         self._row_counts = row_counts
+        self._sizes = sizes
         self._archived: bytes = database.get(version_archive.RECORD_KEY) or b""  # the last archived queue record
         stored = database.get(HORIZON_KEY)
         self.horizon: int = commit_ts if stored is None else _U64.unpack(stored)[0]
         if stored is None:
             batch = WriteBatch(raw_mode=True)
-            batch.put(HORIZON_KEY, _U64.pack(commit_ts))
+            sizes.save(batch, HORIZON_KEY, _U64.pack(commit_ts))
             write_batch(database, batch)
 
     @property
     def archived_us(self) -> int:
         """Return the commit timestamp (µs) up to which superseded versions may have been archived."""
         return version_archive.superseded_at(self._archived)
+
+    def measure_sizes(self, commit_ts: int) -> Generator[None, None, Sizes]:
+        """Start measuring the logical sizes at the frontier, whose commit timestamp (µs) is `commit_ts`."""
+        staged = self._staged
+        return self._sizes.measure(
+            commit_ts, lambda: staged.superseding(self._archived, commit_ts), staged.store.layers
+        )
 
     def archive(self, limit: int, keys_max: int) -> int:
         """Move superseded row versions of about `keys_max` keys to the archive, a separate key range.
@@ -84,9 +93,16 @@ class GarbageCollector:
         Returns:
             The number of RocksDB writes, which may be 0.
         """
-        record, batch = version_archive.archive(self._database, self._archived, self._staged.bound(limit), keys_max)
+        limit = self._staged.bound(limit)
+        record, versions = version_archive.next_versions(self._database, self._archived, limit, keys_max)
         if record == self._archived:
             return 0
+        batch = WriteBatch(raw_mode=True)
+        for stored, value in versions.items():
+            batch.put(ARCHIVE_PREFIX + stored, value)
+            batch.delete(stored)
+        self._sizes.remove(versions)
+        self._sizes.save(batch, version_archive.RECORD_KEY, record)
         writes = batch.len()
         write_batch(self._database, batch)
         self._archived = record
@@ -104,17 +120,21 @@ class GarbageCollector:
         batch = WriteBatch(raw_mode=True)
         done = 0
         removed_through = self.horizon
+        versions: dict[bytes, bytes] = {}
         for stored, value in self._queued(QUEUE_PREFIX, horizon):
             if done >= keys_max:
                 break
             superseded_at = version_archive.superseded_at(stored)
             is_archived = stored <= self._archived
-            for key in _decode_keys(value):
+            for key in decode_keys(value):
                 done += 1
                 prefix = ARCHIVE_PREFIX if is_archived and version_archive.is_archivable(key) else b""
-                self._collect_key(prefix + key, superseded_at, batch)
+                self._collect_key(prefix + key, superseded_at, versions)
             batch.delete(stored)
             removed_through = max(removed_through, superseded_at)
+        for stored in versions:
+            batch.delete(stored)
+        self._sizes.remove(versions)  # archived versions have a reserved prefix, which has no size
         for stored, prefix in [*self._queued(DROPPED_PREFIX, horizon), *self._queued(DROPPED_INDEXES_PREFIX, horizon)]:
             done += 1
             self._collect_dropped(prefix, batch)
@@ -122,7 +142,7 @@ class GarbageCollector:
             removed_through = max(removed_through, version_archive.superseded_at(stored))
         if done:
             self.horizon = removed_through
-            batch.put(HORIZON_KEY, _U64.pack(removed_through))
+            self._sizes.save(batch, HORIZON_KEY, _U64.pack(removed_through))
             write_batch(self._database, batch)
         return done
 
@@ -142,17 +162,18 @@ class GarbageCollector:
             self._row_counts.forget(storage_id)
             batch.delete(record_key(storage_id))
         self._staged.forget(prefix, batch)
+        self._sizes.forget(prefix, batch)
         high = keys.successor(prefix)
         batch.delete_range(prefix, high)
         batch.delete_range(ARCHIVE_PREFIX + prefix, ARCHIVE_PREFIX + high)
 
-    def _collect_key(self, key: bytes, superseded_at: int, batch: WriteBatch) -> None:
-        """Delete the versions of `key` before `superseded_at`, and that version too if it is a tombstone."""
+    def _collect_key(self, key: bytes, superseded_at: int, found: dict[bytes, bytes]) -> None:
+        """Add to `found` the versions of `key` before `superseded_at`, and that version too if it is a tombstone."""
         length = len(key) + 8
         for stored, value in self._database.items(from_key=key + inverted(superseded_at)):
             if len(stored) != length or stored[:-8] != key:
                 break
             if timestamp_of(stored) < superseded_at or not value:
-                batch.delete(stored)
+                found[stored] = value
         else:
             raise damage(self._database, key)

@@ -29,9 +29,9 @@ row is written there (`evict_direct_loads`).
 from __future__ import annotations
 
 import struct
-from collections import Counter
-from collections.abc import Callable, Iterable
-from itertools import islice
+from collections import Counter, defaultdict
+from collections.abc import Callable, Iterable, Iterator
+from itertools import chain, islice
 from typing import Any
 
 import msgspec
@@ -42,6 +42,7 @@ from journal.value_chunks import ChunkAssembler
 from storage.catalog.objects import CATALOG_STORAGE_ID, FIRST_USER_STORAGE_ID
 from storage.encoding import keys
 from storage.encoding.versions import DIRECT_LOAD_SUFFIX, SENTINEL, damage, inverted, key_of, write_batch
+from storage.mvcc.logical_sizes import Sizes, add_bytes
 from storage.mvcc.row_counts import tally_of
 from storage.mvcc.scans import StagedLayer
 from storage.mvcc.store import VersionedStore
@@ -72,19 +73,23 @@ _MOVED_PART = 1 << 32
 """First record number in the garbage queue for moved rows. Lower numbers derive from the event's part numbers."""
 
 _U64 = struct.Struct(">Q")
+_QUEUE_KEY = struct.Struct(">QQ")
 _encode = msgspec.msgpack.Encoder().encode
+decode_keys = msgspec.msgpack.Decoder(list[bytes]).decode
+"""Decode the value of a record in the garbage queue."""
 
 
 class _Staged:
     """The staged writes of one uncommitted transaction."""
 
-    __slots__ = ("catalog", "has_layer", "is_in_place", "joiner", "prefix", "tally")
+    __slots__ = ("catalog", "has_layer", "is_in_place", "joiner", "prefix", "sizes", "tally")
 
     def __init__(self, number: int) -> None:
         self.prefix = _prefix(number)
         self.joiner = ChunkAssembler()
         self.catalog: list[Write] = []  # not staged: catalog reads do not consult layers
         self.tally: Counter[bytes] = Counter()  # see storage.mvcc.row_counts
+        self.sizes: defaultdict[bytes, int] = defaultdict(int)  # see storage.mvcc.logical_sizes
         self.is_in_place: dict[bytes, bool] = {}  # by table or index prefix: whether the transaction loads it directly
         self.has_layer = False  # some rows went to the layer
 
@@ -148,6 +153,7 @@ class StagedWrites:
         else:
             self._put_each(whole, staged, batch)
         staged.tally.update(tally_of(whole))
+        add_bytes(staged.sizes, whole)
         write_batch(self._database, batch)
 
     def _put_each(self, writes: list[Write], staged: _Staged, batch: WriteBatch) -> None:
@@ -229,6 +235,23 @@ class StagedWrites:
     def tally(self, txid: int) -> Counter[bytes]:
         """Return the counts of the row writes passed to `stage`, keyed by storage id (4 bytes) + kind (1 byte)."""
         return self._staged[txid].tally
+
+    def sizes(self, txid: int) -> Sizes:
+        """Return the bytes in the keys and values passed to `stage`, by table or index."""
+        return self._staged[txid].sizes
+
+    def superseding(self, record: bytes, commit_ts: int) -> Iterator[tuple[int, list[bytes]]]:
+        """List the committed writes that may have superseded a version, as (commit timestamp, keys), as of this call.
+
+        These are the writes in the garbage queue after the key `record` and up to `commit_ts`, and those of large
+        transactions that join the queue as their rows are moved.
+        """
+        database, layers = self._database, self.store.layers
+        queue = database.items(from_key=record + b"\0" if record else QUEUE_PREFIX)
+        return chain(
+            _queued(database, queue, commit_ts, {layer.commit_ts for layer in layers}),
+            *[_in_layer(database, database.items(from_key=layer.prefix), layer) for layer in layers],
+        )
 
     def publish(self, event: Event) -> tuple[list[Write], list[tuple[bytes, bytes]]]:
         """Make visible the rows that `stage` stored for the transaction that `event` commits.
@@ -378,6 +401,34 @@ class StagedWrites:
         self._moving = None
         self.store.layers = ()
         self._evict([*self.direct_loaders])
+
+
+def _queued(database: Any, queue: Any, commit_ts: int, unmoved: set[int]) -> Iterator[tuple[int, list[bytes]]]:
+    """Yield the garbage queue's records up to `commit_ts`, except for rows moved from the layers in `unmoved`."""
+    high = QUEUE_PREFIX + _U64.pack(commit_ts + 1)
+    for stored, value in queue:
+        if stored >= high:
+            return
+        superseded_at, number = _QUEUE_KEY.unpack_from(stored, keys.PREFIX_LENGTH)
+        if number < _MOVED_PART or superseded_at not in unmoved:
+            yield superseded_at, decode_keys(value)
+    raise damage(database, QUEUE_PREFIX)
+
+
+def _in_layer(database: Any, rows: Any, layer: StagedLayer) -> Iterator[tuple[int, list[bytes]]]:
+    """Yield the keys in a layer that may supersede a version, in batches that may be empty."""
+    length, end = len(layer.prefix), layer.prefix + SENTINEL
+    found: list[bytes] = []
+    for number, (stored, value) in enumerate(rows, 1):
+        if stored == end:
+            yield layer.commit_ts, found
+            return
+        if value and SUPERSEDING[value[-1]]:
+            found.append(stored[length:])
+        if number % ROWS_PER_STEP == 0:
+            yield layer.commit_ts, found
+            found = []
+    raise damage(database, layer.prefix)
 
 
 def _prefix(number: int) -> bytes:

@@ -22,19 +22,15 @@ import struct
 from collections.abc import Iterator
 from typing import Any
 
-import msgspec
-from rocksdict import WriteBatch
-
 from storage.catalog.objects import FIRST_USER_STORAGE_ID
 from storage.encoding import keys
 from storage.encoding.versions import ARCHIVE_PREFIX, VERSION_LENGTH, check, damage, inverted
-from storage.mvcc.staged_writes import QUEUE_PREFIX
+from storage.mvcc.staged_writes import QUEUE_PREFIX, decode_keys
 
 RECORD_KEY = keys.prefix(0, 6)
 
 _U64 = struct.Struct(">Q")
 _FIRST_USER_KEY = keys.prefix(FIRST_USER_STORAGE_ID, 0)
-_decode_keys = msgspec.msgpack.Decoder(list[bytes]).decode
 
 
 def superseded_at(record: bytes) -> int:
@@ -53,8 +49,8 @@ def is_archivable(key: bytes) -> bool:
     return key >= _FIRST_USER_KEY
 
 
-def archive(database: Any, record: bytes, limit: int, keys_max: int) -> tuple[bytes, WriteBatch]:
-    """Build a write batch that moves more superseded versions to the archive.
+def next_versions(database: Any, record: bytes, limit: int, keys_max: int) -> tuple[bytes, dict[bytes, bytes]]:
+    """Find the next superseded versions to move to the archive.
 
     Args:
         record: Key of the last garbage queue record that was archived, or b"" initially.
@@ -62,9 +58,10 @@ def archive(database: Any, record: bytes, limit: int, keys_max: int) -> tuple[by
         keys_max: Approximate maximum number of keys to process.
 
     Returns:
-        (key of the last record processed, batch to write). The key equals `record` if there is nothing to do.
+        (key of the last record processed, values by key with version suffix). The record is `record` if there is
+            nothing to do.
     """
-    batch = WriteBatch(raw_mode=True)
+    found: dict[bytes, bytes] = {}
     iterator = database.iter()
     high = QUEUE_PREFIX + _U64.pack(max(0, limit))
     done = 0
@@ -72,19 +69,18 @@ def archive(database: Any, record: bytes, limit: int, keys_max: int) -> tuple[by
         if stored >= high or done >= keys_max:
             break
         before = inverted(superseded_at(stored))
-        for key in _decode_keys(value):
+        for key in decode_keys(value):
             done += 1
             if is_archivable(key):
-                _archive_version(database, iterator, key, before, batch)
+                _find_superseded(database, iterator, key, before, found)
         record = stored
     else:
         raise damage(database, record or QUEUE_PREFIX)
-    batch.put(RECORD_KEY, record)
-    return record, batch
+    return record, found
 
 
-def _archive_version(database: Any, iterator: Any, key: bytes, superseding: bytes, batch: WriteBatch) -> None:
-    """Archive the version of `key` that precedes `superseding`, and that one too if it is a tombstone."""
+def _find_superseded(database: Any, iterator: Any, key: bytes, superseding: bytes, found: dict[bytes, bytes]) -> None:
+    """Add to `found` the version of `key` that precedes `superseding`, and that one too if it is a tombstone."""
     iterator.seek(key + superseding)
     while True:
         stored = iterator.key()
@@ -96,8 +92,7 @@ def _archive_version(database: Any, iterator: Any, key: bytes, superseding: byte
         value = iterator.value()
         is_older = stored[-VERSION_LENGTH:] != superseding
         if is_older or not value:
-            batch.put(ARCHIVE_PREFIX + stored, value)
-            batch.delete(stored)
+            found[stored] = value
         if is_older:
             return  # earlier records archived the older versions; a counter may have thousands to step over
         iterator.next()

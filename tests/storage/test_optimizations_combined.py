@@ -23,7 +23,7 @@ from journal.event import Event, Write, WriteKind
 from storage.cache import column_pages, index_pages, read_cache, recent_writes, tombstone_skip
 from storage.encoding import keys
 from storage.encoding.rows import decode_stored, encode_row
-from storage.mvcc import scans, staged_writes
+from storage.mvcc import logical_sizes, scans, staged_writes
 from storage.mvcc import store as mvcc
 from storage.view import StorageView
 from tests.soak import SOAK
@@ -39,6 +39,7 @@ TINY = (
     (tombstone_skip, "EVENT_WRITES_MAX", 12), (tombstone_skip, "DELETED_MIN", 1), (tombstone_skip, "STARTS_MAX", 3),
     (column_pages, "PAGE_ROWS", 2), (index_pages, "PAGE_ROWS", 2), (staged_writes, "ROWS_PER_STEP", 2),
     (mvcc, "NEAR_ROWS", 1), (scans, "SKIP_LIMIT", 2), (scans, "TOMBSTONE_LIMIT", 2),
+    (logical_sizes, "KEYS_PER_STEP", 1),
 )  # fmt: skip
 
 
@@ -111,6 +112,8 @@ class History:
         if chance.random() < 0.3:
             snapshot = max(view.horizon, snapshot - 10 * chance.randrange(8))
         self.reads.append((snapshot, self._reading(snapshot)))
+        if chance.random() < 0.3:
+            self.reads.append((2**62, self._measuring()))  # a measurement does not hold back archiving
         for _ in range(chance.choice([1, 30, 30])):
             self.reads = [each for each in self.reads if next(each[1], each) is None]
         store = view.store
@@ -118,6 +121,12 @@ class History:
             fronts=len(store.first_live_keys.starts), layers=len(store.layers), pages=store.cache.column_bytes
         )
         self.met.update(past=snapshot < store.archived_us, collected=view.horizon)
+
+    def _measuring(self) -> Iterator[None]:
+        rows = seen(self.versions, self.view.snapshot)
+        sizes = yield from self.view.measure_sizes()
+        for place in PLACES:
+            assert sizes.get(place, 0) == sum([len(key + rows[key]) for key in rows if key.startswith(place)])
 
     def _reading(self, snapshot: int) -> Iterator[None]:
         store, chance, rows = self.view.store, self.random, seen(self.versions, snapshot)

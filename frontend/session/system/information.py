@@ -44,6 +44,7 @@ from journal.log.lookup import author_of, positions_between, some_records
 from storage.catalog.objects import FIRST_USER_STORAGE_ID, Table, is_temporary
 from storage.encoding import keys
 from storage.encoding.messages import StoredMessage, StoredNotification
+from storage.mvcc.logical_sizes import Sizes, known
 
 if TYPE_CHECKING:
     from frontend.evaluation.system_information import AdvisoryKey, JournalRange
@@ -52,6 +53,7 @@ if TYPE_CHECKING:
     from frontend.stream.slots import Done
     from journal.event import Provenance
     from journal.log.event_log import EventLog, LocatedRecord, RecordBoundary
+    from storage.catalog.catalog import Catalog
     from storage.catalog.objects import Sequence
 
 ALL_TABLES = keys.prefix(FIRST_USER_STORAGE_ID, 0), b"\xff" * keys.PREFIX_LENGTH
@@ -591,19 +593,21 @@ class SessionInformation:
                 correlation,
             )
 
-    def relation_bytes(self, storage_id: int, index_id: int | None) -> int:
-        """Return RocksDB's size estimate for a table's rows, one index, or (`index_id` None) all of them."""
-        if storage_id >= keys.FIRST_TEMPORARY_STORAGE_ID:
-            return self._client.gateway.temporary.bytes_of(storage_id, index_id)
-        low = keys.prefix(storage_id, index_id or 0)
-        high = keys.prefix(storage_id + 1, 0) if index_id is None else keys.successor(low)
-        return self._client.gateway.view.approximate_bytes(low, high)
+    def measure_sizes(self, table: Table | None = None) -> Generator[None, None, Sizes]:
+        """Start measuring the logical sizes of `table` and its indexes, or of all permanent tables and indexes."""
+        if table is not None and table.storage >= keys.FIRST_TEMPORARY_STORAGE_ID:
+            return known(self._client.gateway.temporary.sizes(table.storage))
+        return self._client.view.measure_sizes()
 
-    def database_bytes(self, database: int) -> int:
-        """Return the estimated size in bytes of all tables in a database, including their indexes."""
-        catalog = self._client.view.catalogs.of(database)
-        tables = [] if catalog is None else [item for item in catalog.objects.values() if isinstance(item, Table)]
-        return sum([self.relation_bytes(table.storage, None) for table in tables])
+    def unarchived_bytes(self, table: Table) -> int:
+        """Return the logical size of a table's rows plus that of its recently superseded rows."""
+        if table.storage >= keys.FIRST_TEMPORARY_STORAGE_ID:
+            return self._client.gateway.temporary.sizes(table.storage).get(keys.prefix(table.storage, 0), 0)
+        return self._client.view.unarchived_bytes(table.storage)
+
+    def database_catalog(self, database: int) -> Catalog | None:
+        """Return the newest catalog of the database with this OID, or None if it has been dropped."""
+        return self._client.view.catalogs.of(database)
 
     def sequence_position(self, sequence: Sequence) -> tuple[int, bool]:
         """Return the sequence's (last_value, is_called) as known on this node."""

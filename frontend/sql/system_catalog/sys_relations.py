@@ -16,6 +16,8 @@ from frontend.sql.system_catalog.relations import CLASS_OID
 from frontend.sql.system_catalog.sessions import sees_session_of
 from frontend.types.datetime import UNIX_EPOCH_MICROSECONDS
 from storage.catalog.objects import Table
+from storage.encoding import keys
+from storage.mvcc import logical_sizes
 
 
 @rows_of("sys", "settings", from_catalog=False)
@@ -43,16 +45,17 @@ def _jobs(context: Context) -> Iterator[Row]:
 
 @rows_of("sys", "storage", from_catalog=False)
 def _storage(context: Context) -> Iterator[Row]:
-    """The storage id and index id of each table and index, and its approximate size in bytes."""
+    """The storage id and index id of each table and index, and the bytes in its live keys and values."""
     catalog = context.catalog
     for item in catalog.objects.values():
         if isinstance(item, Table):
             schema = schema_name(catalog, item)
-            size = context.system.relation_bytes(item.storage, 0)
+            sizes = logical_sizes.finish(context.system.measure_sizes(item))
+            size = sizes.get(keys.prefix(item.storage, 0), 0)
             yield (schema, item.name, item.oid, item.storage, None, 0, size)
             for index in catalog.indexes_of(item):
                 if not index.holds_rows:
-                    size = context.system.relation_bytes(item.storage, index.index_id)
+                    size = sizes.get(keys.prefix(item.storage, index.index_id), 0)
                     yield (schema, item.name, item.oid, item.storage, index.name, index.index_id, size)
 
 

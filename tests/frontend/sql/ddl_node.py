@@ -10,7 +10,7 @@ import itertools
 import random
 import tempfile
 import weakref
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Generator, Iterable
 from pathlib import Path
 from typing import Any
 
@@ -53,6 +53,7 @@ from storage.catalog.catalog import Catalog
 from storage.catalog.databases import Catalogs
 from storage.catalog.objects import Sequence, Table
 from storage.local.temporary_tables import TemporaryStore
+from storage.mvcc.logical_sizes import Sizes
 from storage.view import StorageView
 from tests.frontend.fake_context import FakeContext
 
@@ -324,8 +325,11 @@ class TestSession:
     def column_values(self, table: Table) -> Iterable[ColumnValues]:
         return []
 
-    def relation_bytes(self, storage_id: int, index_id: int | None) -> int:
-        return 0
+    def measure_sizes(self, table: Table | None = None) -> Generator[None, None, Sizes]:
+        return self.node.view.measure_sizes()
+
+    def unarchived_bytes(self, table: Table) -> int:
+        return self.node.view.unarchived_bytes(table.storage)
 
     def sequence_position(self, sequence: Sequence) -> tuple[int, bool]:
         return self.node.sequences.position(sequence)[:2]

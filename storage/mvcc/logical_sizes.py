@@ -1,0 +1,224 @@
+"""Logical sizes: the bytes in the keys and values of the live rows of each table and the live entries of each index.
+
+    apply: + each new version ──▶ version bytes ◀── archive or collect: - each superseded version that they remove
+                                       │ - superseded versions that are still in place (`measure`)
+                                       ▼
+                                  logical size
+
+An event does not say how long the rows were that it replaces, and reading them would delay every commit. The version
+archive reads them anyway, about a second later. The storage view therefore maintains the bytes of all versions that
+have not been archived, in the same write batches as the versions themselves. `measure` subtracts the superseded ones,
+which the garbage queue lists. Its result depends only on the frontier, and its cost only on the archive's backlog.
+
+Hot path: 0.15 µs per write. Guarded by tests/storage/bench_storage.py.
+"""
+
+from __future__ import annotations
+
+import struct
+from collections import defaultdict
+from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
+from typing import Any
+
+from rocksdict import WriteBatch
+
+from journal.event import Event, Write
+from storage.catalog.catalog import Catalog
+from storage.catalog.objects import FIRST_USER_STORAGE_ID, Table
+from storage.encoding import keys
+from storage.encoding.keys import PREFIX_LENGTH
+from storage.encoding.versions import SENTINEL, VERSION_LENGTH, damage, inverted, newest_version, write_batch
+from storage.mvcc.scans import StagedLayer
+
+SIZES_PREFIX = keys.prefix(0, 11)
+STAMPS_PREFIX = keys.prefix(0, 12)
+"""Prefix of copies of the bookkeeping records that change whenever versions are added or removed.
+
+A release that does not maintain the sizes updates only the originals, which reveals that the sizes are out of date.
+"""
+
+KEYS_PER_STEP = 200
+"""Superseded versions that `measure` reads before it yields."""
+
+Sizes = Mapping[bytes, int]
+"""Bytes by the key prefix of a table's rows or of an index. A prefix that is absent has none."""
+
+_FIRST_USER_PREFIX = keys.prefix(FIRST_USER_STORAGE_ID, 0)
+_RECORD = struct.Struct(">q")
+
+
+class VersionBytes:
+    """The bytes in the committed versions of one storage view that have not been archived or deleted.
+
+    Args:
+        database: The RocksDB handle.
+        stamped: The keys of the bookkeeping records that are passed to `save`.
+
+    Attributes:
+        by_prefix: The bytes of each table and index, without tombstones and version suffixes.
+        is_current: False if a release that does not maintain the sizes has written to the storage view since `recount`.
+    """
+
+    def __init__(self, database: Any, stamped: Sequence[bytes]) -> None:
+        self._database = database
+        self._stamped = stamped
+        self._changes: defaultdict[bytes, int] = defaultdict(int)  # since the last `save`
+        self._unfinished: defaultdict[bytes, int] = defaultdict(int)  # of an event whose last part has not arrived
+        self.by_prefix: dict[bytes, int] = {}
+        self.is_current = all(database.get(key) == database.get(STAMPS_PREFIX + key) for key in stamped)
+        self._measured: tuple[int, Sizes] = (-1, {})  # the last logical sizes, and their commit timestamp
+        for stored, value in database.items(from_key=SIZES_PREFIX):
+            if not stored.startswith(SIZES_PREFIX):
+                return
+            self.by_prefix[stored[PREFIX_LENGTH:]] = _RECORD.unpack(value)[0]
+        raise damage(database, SIZES_PREFIX)
+
+    def begin(self, staged: Sizes) -> None:
+        """Start counting an event that is applied in parts, with the bytes that its transaction has `staged`."""
+        self._unfinished = defaultdict(int, staged)
+
+    def note(self, events: Sequence[Event]) -> None:
+        """Add the versions that these events write. The parts of a large event are added with its last part."""
+        changes = self._changes
+        for event in events:
+            if not (event.more or event.part):
+                add_bytes(changes, event.writes)
+                continue
+            if not event.part:
+                self.begin({})
+            add_bytes(self._unfinished, event.writes)
+            if not event.more:
+                for prefix, size in self._unfinished.items():
+                    changes[prefix] += size
+                self.begin({})
+
+    def remove(self, versions: Mapping[bytes, bytes]) -> None:
+        """Subtract versions that are being archived or deleted, given as values by key with version suffix."""
+        changes = self._changes
+        for stored, value in versions.items():
+            if value:
+                changes[stored[:PREFIX_LENGTH]] -= len(stored) - VERSION_LENGTH + len(value)
+
+    def forget(self, dropped: bytes, batch: WriteBatch) -> None:
+        """Discard the sizes under the key prefix of a storage id or index whose key range `batch` deletes."""
+        for prefix in [prefix for prefix in self.by_prefix if prefix.startswith(dropped)]:
+            del self.by_prefix[prefix]
+            self._changes.pop(prefix, None)
+            batch.delete(SIZES_PREFIX + prefix)
+
+    def save(self, batch: WriteBatch, key: bytes, value: bytes) -> None:
+        """Add to `batch` the changes since the last call, and the bookkeeping record that says how far they go."""
+        by_prefix = self.by_prefix
+        for prefix, change in self._changes.items():
+            if prefix >= _FIRST_USER_PREFIX:
+                size = by_prefix[prefix] = by_prefix.get(prefix, 0) + change
+                batch.put(SIZES_PREFIX + prefix, _RECORD.pack(size))
+        self._changes.clear()
+        batch.put(key, value)
+        if self.is_current:
+            batch.put(STAMPS_PREFIX + key, value)
+
+    def recount(self, commit_ts: int) -> None:
+        """Count the versions up to the frontier's `commit_ts` by reading all of them, at about two million a second.
+
+        No staged writes may remain.
+        """
+        database, suffix = self._database, inverted(commit_ts)
+        found: defaultdict[bytes, int] = defaultdict(int)
+        for stored, value in database.items(from_key=_FIRST_USER_PREFIX):
+            if stored == SENTINEL:
+                break
+            if value and stored[-VERSION_LENGTH:] >= suffix:
+                found[stored[:PREFIX_LENGTH]] += len(stored) - VERSION_LENGTH + len(value)
+        else:
+            raise damage(database, _FIRST_USER_PREFIX)
+        batch = WriteBatch(raw_mode=True)
+        self.forget(b"", batch)
+        self._changes, self.is_current = found, True
+        for key in self._stamped:
+            if (value := database.get(key)) is not None:
+                self.save(batch, key, value)
+        write_batch(database, batch)
+
+    def measure(
+        self,
+        commit_ts: int,
+        superseded: Callable[[], Iterable[tuple[int, Sequence[bytes]]]],
+        layers: Sequence[StagedLayer],
+    ) -> Generator[None, None, Sizes]:
+        """Return a generator that yields every few milliseconds and returns the logical sizes as of this call.
+
+        The storage view may change while the generator is suspended.
+
+        Args:
+            commit_ts: The commit timestamp (µs) of the frontier.
+            superseded: Lists (commit timestamp, keys) of the writes whose preceding versions are still counted.
+            layers: The temporary key ranges of committed large transactions.
+        """
+        if self._measured[0] == commit_ts:
+            return known(self._measured[1])
+        return self._subtract(commit_ts, dict(self.by_prefix), self._database.iter(), superseded(), layers)
+
+    def _subtract(
+        self,
+        commit_ts: int,
+        sizes: dict[bytes, int],
+        versions: Any,
+        superseded: Iterable[tuple[int, Sequence[bytes]]],
+        layers: Sequence[StagedLayer],
+    ) -> Generator[None, None, Sizes]:
+        """Subtract the superseded versions from `sizes`. A statement may be preempted anywhere in this function."""
+        done = 0
+        for superseded_at, written in superseded:
+            for key in written:
+                prefix = key[:PREFIX_LENGTH]
+                if prefix in sizes:
+                    written_at, value = newest_version(versions, self._database, key, superseded_at - 1) or (-1, b"")
+                    for layer in layers:
+                        if written_at < layer.commit_ts < superseded_at and (staged := layer.find(key)) is not None:
+                            written_at, value = layer.commit_ts, staged
+                    if value:
+                        sizes[prefix] -= len(key) + len(value)
+            done += len(written) or KEYS_PER_STEP  # an empty batch stands for many rows that were only inserted
+            if done >= KEYS_PER_STEP:
+                done = 0
+                yield
+        self._measured = commit_ts, sizes
+        return sizes
+
+
+def known(sizes: Sizes) -> Generator[None, None, Sizes]:
+    """Return `sizes` as a measurement that has nothing to read."""
+    yield from ()
+    return sizes
+
+
+def add_bytes(sizes: defaultdict[bytes, int], writes: Iterable[Write]) -> None:
+    """Add the keys and values of the writes that are not deletions to `sizes`, by key prefix."""
+    for key, value, _ in writes:
+        if value:
+            sizes[key[:PREFIX_LENGTH]] += len(key) + len(value)
+
+
+def finish(measuring: Generator[None, None, Sizes]) -> Sizes:
+    """Run a measurement to its end and return the sizes. A statement may be preempted anywhere in this function."""
+    try:
+        while True:
+            next(measuring)
+    except StopIteration as end:
+        sizes: Sizes = end.value
+        return sizes
+
+
+def prefixes_of(catalog: Catalog, table: Table) -> Iterator[bytes]:
+    """Yield the key prefix of a table's rows, and then of each index that has entries of its own."""
+    yield keys.prefix(table.storage, 0)
+    for index in catalog.indexes_of(table):
+        if not index.holds_rows:
+            yield keys.prefix(table.storage, index.index_id)
+
+
+def database_bytes(catalog: Catalog, sizes: Sizes) -> int:
+    """Return the total size of a database's tables, materialized views and indexes."""
+    tables = [item for item in catalog.objects.values() if isinstance(item, Table)]
+    return sum([sizes.get(prefix, 0) for table in tables for prefix in prefixes_of(catalog, table)])
