@@ -9,6 +9,7 @@ from xml.etree import ElementTree
 
 from frontend.errors import SqlError
 from frontend.sql.ddl.utility_options import boolean_option
+from frontend.transaction import dpu
 
 if TYPE_CHECKING:
     from frontend.sql.parser import ast
@@ -105,6 +106,8 @@ def render(document: dict[str, Any], options: Options) -> list[str]:
     if document.get("Settings"):
         lines.append("Settings: " + ", ".join([f"{name} = '{value}'" for name, value in document["Settings"].items()]))
     lines += [f"{key}: {document[key]:.3f} ms" for key in ("Planning Time", "Execution Time") if key in document]
+    if dpu.ESTIMATE_KEY in document:
+        lines += dpu.estimate_lines(document[dpu.ESTIMATE_KEY])
     return lines
 
 
