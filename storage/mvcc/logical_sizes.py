@@ -10,7 +10,7 @@ archive reads them anyway, about a second later. The storage view therefore main
 have not been archived, in the same write batches as the versions themselves. `measure` subtracts the superseded ones,
 which the garbage queue lists. Its result depends only on the frontier, and its cost only on the archive's backlog.
 
-Hot path: 0.15 µs per write. Guarded by tests/storage/bench_storage.py.
+Hot path: about 1 µs per single-row update, archiving included. Guarded by tests/storage/bench_storage.py.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from __future__ import annotations
 import struct
 from collections import defaultdict
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
-from typing import Any
+from typing import Any, TypeVar
 
 from rocksdict import WriteBatch
 
@@ -42,6 +42,8 @@ KEYS_PER_STEP = 200
 
 Sizes = Mapping[bytes, int]
 """Bytes by the key prefix of a table's rows or of an index. A prefix that is absent has none."""
+
+Result = TypeVar("Result")
 
 _FIRST_USER_PREFIX = keys.prefix(FIRST_USER_STORAGE_ID, 0)
 _RECORD = struct.Struct(">q")
@@ -119,7 +121,7 @@ class VersionBytes:
             batch.put(STAMPS_PREFIX + key, value)
 
     def recount(self, commit_ts: int) -> None:
-        """Count the versions up to the frontier's `commit_ts` by reading all of them, at about two million a second.
+        """Count the versions up to the frontier's `commit_ts` by reading all of them, at about a million per second.
 
         No staged writes may remain.
         """
@@ -200,13 +202,13 @@ def add_bytes(sizes: defaultdict[bytes, int], writes: Iterable[Write]) -> None:
             sizes[key[:PREFIX_LENGTH]] += len(key) + len(value)
 
 
-def finish(measuring: Generator[None, None, Sizes]) -> Sizes:
+def finish(measuring: Generator[None, None, Result]) -> Result:
     """Run a measurement to its end and return the sizes. A statement may be preempted anywhere in this function."""
     try:
         while True:
             next(measuring)
     except StopIteration as end:
-        sizes: Sizes = end.value
+        sizes: Result = end.value
         return sizes
 
 
