@@ -38,8 +38,8 @@ PREEMPTIBLE = frozenset(
         "frontend.evaluation.system_information", "frontend.settings", "frontend.sql", "frontend.types",
         "storage.catalog.catalog", "storage.catalog.objects", "storage.catalog.type_oids",
         "storage.encoding.ascii_case", "storage.encoding.keys", "storage.encoding.records", "storage.encoding.rows",
-        # Measuring sizes. Whatever changes them is called by the storage view, which is not preemptible.
-        "storage.mvcc.logical_sizes",
+        # Measuring sizes. The functions that write are called only by the storage view, which is not preemptible.
+        "storage.encoding.versions", "storage.mvcc.logical_sizes",
         # The path from a message to a plan and from rows to a reply, which changes only one session's state.
         "frontend.gateway.bulk_values", "frontend.gateway.node_state", "frontend.gateway.plan_cache",
         "frontend.gateway.plan_variants", "frontend.session.commands.bulk_values",

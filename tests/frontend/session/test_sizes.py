@@ -58,7 +58,8 @@ def observe(connection: Connection) -> tuple[int, dict[bytes, int]]:
                pg_database_size('postgres')
         FROM sys.storage""").fetchall()
     for _, index_id, size, oid, table_size, indexes_size, total_size, relation_size, database_size in rows:
-        assert relation_size == size and (index_id or table_size == size)
+        assert relation_size == size
+        assert index_id or table_size == size
         assert table_size + indexes_size == total_size == sum([row[2] for row in rows if row[3] == oid])
         assert database_size == sum([row[2] for row in rows])
     return position, {keys.prefix(row[0], row[1]): row[2] for row in rows}
@@ -123,7 +124,8 @@ def test_sizes_by_hand(node: Server) -> None:
             assert value(connection, sizes) == [0, 0]
             connection.execute(f"INSERT INTO {name} VALUES (1, 'abc'), (2, 'abc')")
             rows, entries = value(connection, sizes)
-            assert rows == 2 * 16 and entries > 0
+            assert rows == 2 * 16
+            assert entries > 0
             connection.execute(f"UPDATE {name} SET v = 'abcd' WHERE id = 1")
             assert value(connection, sizes) == [rows + 1, entries + 1]
             connection.execute(f"DELETE FROM {name} WHERE id = 1")
@@ -147,3 +149,17 @@ def test_relpages_follows_the_size(node: Server) -> None:
         connection.execute("ANALYZE paged")
         pages = value(connection, "SELECT relpages FROM pg_class WHERE relname = 'paged'")
         assert pages == value(connection, "SELECT ceil(pg_table_size('paged') / 8192.0)") > 300_000 / 8192
+
+
+def test_a_long_measurement_can_be_canceled(node: Server) -> None:
+    """An open snapshot holds back archiving, so the measurement has to read every updated row."""
+    with node.connect() as connection, node.connect() as holder:
+        connection.execute("CREATE TABLE long AS SELECT 'abc' AS v FROM generate_series(1, 60000)")
+        before = value(connection, "SELECT pg_table_size('long')")
+        holder.execute("BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT v FROM long LIMIT 1")
+        connection.execute("UPDATE long SET v = 'abcd'")
+        connection.execute("SET statement_timeout = '20ms'")
+        with pytest.raises(psycopg.errors.QueryCanceled):
+            connection.execute("SELECT pg_table_size('long')")
+        with node.connect() as other:
+            assert value(other, "SELECT pg_table_size('long')") == before + 60000
