@@ -44,6 +44,7 @@ class Target:
     Attributes:
         host: A host name or address or, if it starts with a slash, the directory of a Unix socket.
         is_guess: True if the port is only the default, so that a PostgreSQL server may be listening there.
+        address: Where to connect instead of looking up `host`, like libpq's `hostaddr`.
     """
 
     host: str = Config().pg_host
@@ -54,6 +55,7 @@ class Target:
     sslmode: str = "prefer"
     sslrootcert: str = ""
     is_guess: bool = False
+    address: str = ""
 
 
 def local(node: str | None = None) -> Target:

@@ -30,6 +30,7 @@ from deploy.cli.cluster import cert, cluster, member, token
 from deploy.cli.debug import debug
 from deploy.cli.errors import CommandError, NumberRange, describe, explain, hint, print_error, report_errors
 from deploy.cli.hosts import hosts
+from deploy.cli.mcp import mcp
 from deploy.cli.sql import sql
 from deploy.debug import stacks
 from deploy.node.exit_status import EXIT_AGAIN, EXIT_ERROR, exit_status
@@ -398,6 +399,7 @@ main.add_command(cert)
 main.add_command(cluster)
 main.add_command(debug)
 main.add_command(hosts)
+main.add_command(mcp)
 main.add_command(member)
 main.add_command(sql)
 main.add_command(token)

@@ -9,8 +9,8 @@ import socket
 import ssl
 import struct
 import sys
-from collections.abc import Iterable, Iterator, Sequence
-from typing import Any
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from typing import Any, BinaryIO
 
 import click
 from pg8000.core import Context
@@ -33,9 +33,15 @@ _LOGIN_HINTS = {
 
 
 class Client(Connection):  # type: ignore[misc]  # pg8000 has no type annotations
-    """A connection that returns all values as text. Raises CommandError if it cannot be opened."""
+    """A connection that returns all values as text. Raises CommandError if it cannot be opened.
 
-    def __init__(self, target: Target) -> None:
+    Args:
+        parameters: Configuration parameters for the start-up message.
+    """
+
+    def __init__(
+        self, target: Target, *, application: str = "boreal sql", parameters: Mapping[str, str] | None = None
+    ) -> None:
         self._target = target
         self._cancel_key = b""
         place = f"{target.host}, port {target.port}"
@@ -55,7 +61,8 @@ class Client(Connection):  # type: ignore[misc]  # pg8000 has no type annotation
                 host=target.host,
                 database=target.database,
                 password=target.password or os.environ.get("PGPASSWORD", ""),
-                application_name="boreal sql",
+                application_name=application,
+                startup_params=parameters,
                 sock=connected,
                 ssl_context=tls,
             )
@@ -76,9 +83,26 @@ class Client(Connection):  # type: ignore[misc]  # pg8000 has no type annotation
         self._usock.settimeout(None)  # statement_timeout and Ctrl-C limit a statement
         self.pg_types.clear()
 
-    def __exit__(self, *_: object) -> None:
+    @property
+    def stream(self) -> BinaryIO:
+        """Return the buffered stream, for a caller that writes and reads protocol messages itself."""
+        stream: BinaryIO = self._sock
+        return stream
+
+    def close(self) -> None:
+        """Close the connection, if it is still open."""
+        stream = getattr(self, "_sock", None)
         with contextlib.suppress(InterfaceError, OSError):  # the server has already closed the connection
-            self.close()
+            super().close()
+        with contextlib.suppress(OSError):  # likewise; pg8000 leaves the stream, which keeps the socket open
+            if stream is not None:
+                stream.close()
+
+    def shut_down(self) -> None:
+        """Make reads and writes fail, including one that another thread is blocked in."""
+        if (connected := self._usock) is not None:
+            with contextlib.suppress(OSError):  # the connection has already ended
+                socket.socket.shutdown(connected, socket.SHUT_RDWR)  # SSLSocket's method is not thread-safe
 
     def handle_BACKEND_KEY_DATA(self, data: bytes, context: Context) -> None:
         """Keep the key that `cancel` needs."""
@@ -93,7 +117,7 @@ class Client(Connection):  # type: ignore[misc]  # pg8000 has no type annotation
 
 def _open_socket(target: Target) -> socket.socket:
     if not target.host.startswith("/"):
-        return socket.create_connection((target.host, target.port), CONNECT_SECONDS_MAX)
+        return socket.create_connection((target.address or target.host, target.port), CONNECT_SECONDS_MAX)
     with socket.socket(socket.AF_UNIX) as connected:
         connected.settimeout(CONNECT_SECONDS_MAX)
         connected.connect(f"{target.host}/.s.PGSQL.{target.port}")
