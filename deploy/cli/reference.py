@@ -50,6 +50,7 @@ CONDITIONS = {
     "01000": "warning",
     "01006": "privilege_not_revoked",
     "01007": "privilege_not_granted",
+    "08006": "connection_failure",
     "08P01": "protocol_violation",
     "0A000": "feature_not_supported",
     "0L000": "invalid_grantor",
@@ -433,7 +434,7 @@ def _is_sqlstate(text: str) -> bool:
 def error_classes() -> list[type[BorealError]]:
     """Return BorealError and all its subclasses, after importing the modules that define them."""
     for path in sorted(path for package in PACKAGES for path in (ROOT / package).rglob("*.py")):
-        if "(BorealError)" in (text := path.read_text("utf-8")) or "(NodeFatal)" in text or "(CorruptData)" in text:
+        if re.search(r"\((BorealError|NodeFatal|CorruptData|SqlError)\)", path.read_text("utf-8")):
             importlib.import_module(".".join(path.relative_to(ROOT).with_suffix("").parts))
     return list(_tree(BorealError))
 

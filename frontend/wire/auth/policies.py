@@ -101,7 +101,7 @@ def parse_policy(text: str) -> Policy:
 
 
 def read_policy(file: Path) -> Policy | None:
-    """Parse the policy in a file, or return None if the file is blank. Raise InvalidPolicy, also if it is unreadable."""
+    """Parse the policy in a file, or return None if it is blank. Raise InvalidPolicy, also if unreadable."""
     try:
         text = file.read_text("utf-8")
         return parse_policy(text) if text.strip() else None

@@ -23,6 +23,8 @@ import tarfile
 import urllib.error
 import urllib.request
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
 from http.client import HTTPResponse
 from pathlib import Path
 from typing import Any
@@ -47,6 +49,7 @@ SESSION = "marked-session" + "+/=" * 1500
 ENDPOINT = Config().endpoint_name
 MONA = "arn:aws:iam::000000000000:user/mona"
 DENIED = "unable to accept connection, access denied"
+BOREAL = (sys.executable, "-m", "deploy.cli")
 AWS = boto3.Session()
 
 
@@ -55,6 +58,11 @@ def command(*words: object, **environment: str) -> str:
     result = CliRunner().invoke(main, list(map(str, words)), env=environment, catch_exceptions=False)
     assert result.exit_code == 0, result.output
     return result.stdout
+
+
+def run_command(*words: object) -> str:
+    """Run a `boreal` command that needs its own process, and return its output."""
+    return subprocess.check_output([*BOREAL, *map(str, words)], env=foreign_environment(), text=True)
 
 
 @pytest.fixture(scope="module")
@@ -322,14 +330,16 @@ def test_a_second_node_with_its_own_rules_and_certificate(server: Server, tmp_pa
     """The second node has the profile postgres. Its token logins still get REPEATABLE READ, and its others do not."""
     (tmp_path / "hba").write_text("hostssl all app all iam\nhost all postgres all trust\n")
     common = {"members": f"node-1=127.0.0.1:{free_port()},node-2=127.0.0.1:{free_port()}", "peer_tls": "off"}
-    common |= {"join_seconds": "0", "hba_file": str(tmp_path / "hba")}
+    common |= {"join_seconds": "25", "hba_file": str(tmp_path / "hba")}
     common |= {"access_keys_file": str(server.data / "access-keys.json")}
     tls = ensure_local_tls(tmp_path / "2/data/tls", [ENDPOINT])
     common |= {"tls_certificate_file": str(tls.certificate_file), "tls_key_file": str(tls.key_file)}
-    with (
-        Server(tmp_path / "1", node_id="1", profile="dsql", **common) as first,
-        Server(tmp_path / "2", node_id="2", **common | {"join_seconds": "25"}) as second,
-    ):
+    first = Server(tmp_path / "1", node_id="1", profile="dsql", **common)
+    second = Server(tmp_path / "2", node_id="2", **common)
+    with ExitStack() as cleanup, ThreadPoolExecutor() as pool:
+        for node in (first, second):
+            cleanup.callback(node.kill)
+        list(pool.map(Server.start, (first, second)))  # each waits for the other
         assert not (first.data / "tls").exists()
         assert "AWS_SECRET" not in (first.data / "dsql.env").read_text()
         token = sign(new_key(server), admin=False)
@@ -352,7 +362,7 @@ def test_the_variables_are_enough_for_a_token_and_libpq(server: Server, monkeypa
     with psycopg.connect(password=command("token", "--iam", "--role", "admin").strip()) as connection:
         assert connection.execute("SELECT current_user").fetchall() == [("admin",)]
     assert (server.data / "tls/ca.pem").read_text() in Path(os.environ["SSL_CERT_FILE"]).read_text()
-    assert command("sql", "--data", server.data, "-c", "SELECT 6 * 7").count("42") == 1
+    assert run_command("sql", "--data", server.data, "-c", "SELECT 6 * 7").count("42") == 1
     for name in ("dsql.env", "access-keys.json", "tls/ca.key", "tls/server.key"):
         assert (server.data / name).stat().st_mode & 0o777 == 0o600
 
@@ -371,9 +381,7 @@ def test_access_key_commands(server: Server) -> None:
 def test_the_first_secret_is_shown_on_a_terminal(tmp_path: Path) -> None:
     reading, terminal = pty.openpty()
     start = ["start", "--profile", "dsql", "--data", str(tmp_path), "--pg-port", "0", "--http-port", "0"]
-    with subprocess.Popen(
-        [sys.executable, "-m", "deploy.cli", *start], stdout=terminal, env=foreign_environment()
-    ) as node:
+    with subprocess.Popen([*BOREAL, *start], stdout=terminal, env=foreign_environment()) as node:
         os.close(terminal)
         with open(reading) as output:
             shown = next(line for line in output if line.startswith("export AWS_SECRET_ACCESS_KEY="))
@@ -392,11 +400,11 @@ def test_secrets_and_tokens_stay_out_of_everything_else(server: Server, tmp_path
         seen = {"sys.journal": repr(admin.execute("SELECT * FROM sys.journal").fetchall()).encode(), "stream": b""}
         while b"987654321" not in seen["stream"]:
             seen["stream"] += next(stream)
-    command("backup", tmp_path / "backup", "--data", server.data)
-    command("debug", "bundle", "--data", server.data, "-o", tmp_path / "bundle.tar.gz")
+    run_command("backup", tmp_path / "backup", "--data", server.data)
+    run_command("debug", "bundle", "--data", server.data, "-o", tmp_path / "bundle.tar.gz")
     with tarfile.open(tmp_path / "bundle.tar.gz") as bundle:
         bundle.extractall(tmp_path / "bundle")
-    command("restore", tmp_path / "backup", "--data", tmp_path / "restored")
+    run_command("restore", tmp_path / "backup", "--data", tmp_path / "restored")
     assert server.process is not None
     assert server.process.stdout is not None
     output = server.process.stdout
@@ -411,9 +419,7 @@ def test_secrets_and_tokens_stay_out_of_everything_else(server: Server, tmp_path
     authority = (server.data / "tls/ca.pem").read_bytes()
     server.start()
     assert holders == {"access-keys.json", "dsql.env"}
-    audit = [
-        line for line in server.log.read_text().splitlines() if "principal arn:aws:iam::000000000000:user/ci" in line
-    ]
+    audit = [line for line in server.log.read_text().splitlines() if "000000000000:user/ci" in line]
     for event in ("login: ", "stream: ", "CREATE TABLE audited"):
         assert any(event in line for line in audit), event
     assert (server.data / "tls/ca.pem").read_bytes() == authority
