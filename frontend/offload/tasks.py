@@ -38,13 +38,14 @@ import threading
 from collections import deque
 from collections.abc import Callable, Generator
 from contextvars import copy_context
-from time import perf_counter
+from time import perf_counter, thread_time
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from greenlet import getcurrent, greenlet
 
 from frontend.errors import SqlError
 from frontend.sql.executor.state import Sleep
+from frontend.transaction.meter import UNMETERED, Meter
 from journal.errors import NodeFatal
 
 if TYPE_CHECKING:
@@ -146,9 +147,10 @@ def _run_next(loop: asyncio.AbstractEventLoop, places: deque[_QueueEntry]) -> No
 
 
 class _Stacks(threading.local):
-    """The idle greenlets of one thread. A greenlet cannot move to another thread."""
+    """The idle greenlets of one thread, and the meter of its running slice. A greenlet cannot change threads."""
 
     def __init__(self) -> None:
+        self.timed: Meter | None = None
         self.idle: list[greenlet] = []
 
 
@@ -204,16 +206,18 @@ class TaskRunner:
     Attributes:
         deadline: The perf_counter() time at which the running statement times out, or 0.0 for no timeout.
         uninterruptible: Whether a commit has been proposed, so that cancel requests and timeouts are ignored.
+        meter: Receives the CPU time of each slice.
         node_waits: The number of waits in progress that only the node process can complete (`in_node`).
         raised: An exception from the last slice, to be re-raised in the caller that started the slice.
     """
 
     __slots__ = (
         "_cancelled", "_connection", "_parked", "_paused_mid_slice", "_scheduled", "_stack", "_suspended", "_task",
-        "_woken", "_writing", "deadline", "node_waits", "raised", "uninterruptible",
+        "_woken", "_writing", "deadline", "meter", "node_waits", "raised", "uninterruptible",
     )  # fmt: skip
 
-    def __init__(self, connection: Connection) -> None:
+    def __init__(self, connection: Connection, meter: Meter = UNMETERED) -> None:
+        self.meter = meter
         self._connection = connection
         self._task: Task | None = None
         self._stack: greenlet | None = None  # The greenlet on which the current slice is running or paused
@@ -367,6 +371,24 @@ class TaskRunner:
 
     def _advance(self, error: BaseException | None) -> None:
         """Resume the task until it next suspends. Raise the task's error if it fails without ever having suspended."""
+        outer, _stacks.timed = _stacks.timed, self.meter
+        if outer is not None:  # This task was woken from another's slice.
+            outer.stop()
+        self.meter.start(thread_time if self._suspended else perf_counter)
+        try:
+            self._switch(error)
+        finally:
+            self.meter.stop()
+            _stacks.timed = outer
+            if outer is not None:
+                outer.start()
+
+    def _resume_connection(self, error: SqlError | None) -> None:
+        self.meter.stop()  # The connection goes on to later messages, which are timed separately.
+        _stacks.timed = None
+        self._connection.resume(error)
+
+    def _switch(self, error: BaseException | None) -> None:
         stack = self._stack
         if self._paused_mid_slice:
             assert stack is not None
@@ -412,7 +434,7 @@ class TaskRunner:
                 if signal is COPY_WAIT:
                     if self._suspended:
                         self._suspended = False
-                        self._connection.resume()
+                        self._resume_connection(None)
                     return
                 if signal is WRITABLE:
                     self._writing = True
@@ -479,7 +501,7 @@ class TaskRunner:
         self.uninterruptible = False
         self._woken = False
         if suspended:
-            self._connection.resume(error)
+            self._resume_connection(error)
         elif error is not None:
             raise error
 

@@ -20,6 +20,7 @@ import asyncio
 import ctypes
 import gc
 import logging
+import mmap
 import os
 import resource
 import signal
@@ -27,6 +28,8 @@ import socket
 import traceback
 from functools import partial
 from pathlib import Path
+from struct import Struct
+from time import process_time
 from typing import TYPE_CHECKING, Any, NoReturn, cast
 
 from frontend.errors import SqlError
@@ -49,6 +52,9 @@ if TYPE_CHECKING:
 
 _PR_SET_PDEATHSIG = 1
 _prctl = ctypes.CDLL(None, use_errno=True).prctl
+
+USED = Struct("dqq")
+"""A worker's (CPU seconds, bytes read, bytes written). They are in shared memory, so that killing it loses none."""
 
 IDS_MIN = 16
 IDS_MAX = 4096
@@ -154,6 +160,7 @@ class WorkerSide:
     Args:
         session: The session that the work belongs to.
         node: A blocking socket connected to the node.
+        used: The shared memory for `USED`.
         bytes_max: The memory that the worker may allocate in addition to what it inherited.
         transaction_ids: The node's ID allocator, from which the worker receives blocks of IDs.
         kept: Objects that the worker must not free, because RocksDB would take mutexes that may be held forever after
@@ -164,6 +171,7 @@ class WorkerSide:
         self,
         session: OffloadSessionState,
         node: socket.socket,
+        used: mmap.mmap,
         bytes_max: int,
         transaction_ids: TransactionIds | None,
         kept: object,
@@ -171,6 +179,11 @@ class WorkerSide:
         self._session = session
         self._node = node
         self._ids_count = IDS_MIN
+        self._used = used
+        meter = self._meter = session.tasks.meter
+        meter.stop()
+        meter.start(process_time)
+        self._read_before, self._written_before = meter.read, meter.written
         signal.setitimer(signal.ITIMER_PROF, 0)
         signal.set_wakeup_fd(-1)
         for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGPROF):
@@ -218,6 +231,7 @@ class WorkerSide:
         """
         try:
             while True:
+                self._report_used(0.0)
                 if may_return and self._before.writes_too_much():
                     raise WritesTooMuch
                 if isinstance(signal, Sleep):
@@ -253,7 +267,12 @@ class WorkerSide:
             reply = b""
         self.finish(StopIteration(reply + tag))  # Report the result in the same form as a task's.
 
+    def _report_used(self, cpu_seconds: float) -> None:
+        read, written = self._meter.read - self._read_before, self._meter.written - self._written_before
+        USED.pack_into(self._used, 0, cpu_seconds, read, written)
+
     def _send_outcome(self, end: BaseException) -> None:
+        self._report_used(process_time())
         self._session.connection.flush()
         self._sequences.report_usage()
         if (reads := self._before.reads()) is not None:

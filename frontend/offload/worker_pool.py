@@ -20,6 +20,7 @@ fails with a hint to retry.
 from __future__ import annotations
 
 import logging
+import mmap
 import os
 import pickle
 import signal
@@ -28,6 +29,7 @@ import sys
 import weakref
 from collections import Counter, deque
 from collections.abc import Callable, Generator, Iterable
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from time import perf_counter
@@ -37,7 +39,7 @@ from frontend.errors import SqlError
 from frontend.offload import ipc
 from frontend.offload.interruptible import Offloaded, is_building_shared_cache, offloadable_session, offloaded_to
 from frontend.offload.tasks import TICK, WRITABLE, Signal, TaskRunner, schedule_slice
-from frontend.offload.worker import WorkerSide, exit_with_parent
+from frontend.offload.worker import USED, WorkerSide, exit_with_parent
 from frontend.sql.executor.state import Sleep
 from frontend.transaction.locks import LockConflict, LockKey
 from journal.errors import BorealError
@@ -205,12 +207,13 @@ class WorkerPool:
         transaction = session.block.transaction
         overflow = transaction.overflow if transaction is not None else None
         spilled = overflow.prepare_fork() if overflow is not None else None
+        used = mmap.mmap(-1, USED.size)
         process, connection, kept = self._fork(session.view)
         if not process:
             try:
                 self.enabled = False
                 self.worker_side = WorkerSide(
-                    session, connection, self._bytes_max, self.transaction_ids, (kept, spilled, self.running)
+                    session, connection, used, self._bytes_max, self.transaction_ids, (kept, spilled, self.running)
                 )
                 session.replies.worker_side = self.worker_side
             except BaseException:
@@ -224,7 +227,7 @@ class WorkerPool:
             self._next_at = now + min(max((now - began) * FORK_SHARE, least), most)
         self.made += 1
         logger.debug("forked worker %d in %.1f ms", process, (now - began) * 1e3)
-        worker = Worker(self, session, process, connection)
+        worker = Worker(self, session, process, connection, used)
         if self._full([role]):
             self._stop(worker)
         self.running.add(worker)
@@ -304,7 +307,7 @@ class Worker:
         is_stopped: Whether the process is stopped while it waits for a slot.
     """
 
-    def __init__(self, pool: WorkerPool, session: OffloadSessionState, process: int, connection: socket.socket) -> None:
+    def __init__(self, pool: WorkerPool, session: OffloadSessionState, process: int, connection: socket.socket, used: mmap.mmap) -> None:
         self.role = session.context.login_role_oid
         self.tasks = session.tasks
         self._pool = pool
@@ -317,6 +320,8 @@ class Worker:
         self._is_followed = False
         self._offloaded: weakref.ref[Offloaded] | None = None
         self._status: int | None = None  # Exit status, once the process has been reaped
+        self._used = used
+        self._cpu_seconds = 0.0  # As the kernel reports it
         self._cpu_ticks = -1
         self._silent_count = 0
 
@@ -447,7 +452,14 @@ class Worker:
         self._socket.close()
         if self._status is None:
             # The process has not been reaped, so its PID cannot have been reused.
+            with suppress(OSError):  # Without a free file descriptor, the worker must still be killed.
+                self._cpu_seconds = _activity(self._process)[1] / os.sysconf("SC_CLK_TCK")
             os.kill(self._process, signal.SIGKILL)
+        meter, (seconds, read, written) = self.tasks.meter, USED.unpack(self._used)
+        meter.seconds += max(seconds, self._cpu_seconds)
+        if self._is_followed:  # Otherwise the node has read and written the same.
+            meter.read += read
+            meter.written += written
         self._reap()
 
     def _reap(self) -> None:
@@ -458,8 +470,9 @@ class Worker:
 
     def _has_ended(self) -> bool:
         if self._status is None:
-            process, status = os.waitpid(self._process, os.WNOHANG)
+            process, status, resources = os.wait4(self._process, os.WNOHANG)
             if process:
+                self._cpu_seconds = resources.ru_utime + resources.ru_stime
                 self._status = os.waitstatus_to_exitcode(status)
         return self._status is not None
 

@@ -31,6 +31,7 @@ from sortedcontainers import SortedSet
 from frontend.errors import SqlError
 from frontend.transaction import locks as locking
 from frontend.transaction import read_set
+from frontend.transaction.dpu import ACCESS_BYTES_MIN
 from frontend.transaction.limits import disk_errors, transaction_too_large
 from frontend.transaction.locks import (
     LOCKS_MAX,
@@ -41,6 +42,7 @@ from frontend.transaction.locks import (
     LockTable,
     Waiter,
 )
+from frontend.transaction.meter import UNMETERED, Meter
 from frontend.transaction.visibility import Reader, StatementView
 from frontend.transaction.write_only_buffer import WriteOnlyBuffer, put_write_only
 from journal.event import LockStrength, Proposal, Provenance, WriteKind
@@ -187,8 +189,10 @@ class Transaction(Reader):
         bytes_max: int = 256 << 20,
         overflow: Overflow | None = None,
         several_ids: Callable[[int], Iterable[int]] | None = None,
+        meter: Meter = UNMETERED,
     ) -> None:
         self.store = store
+        self.meter = meter
         self._get_stored = store.get
         self.snapshot = snapshot
         self._next_id = next_id
@@ -257,6 +261,18 @@ class Transaction(Reader):
         """Return the row or index entry under `key` as this transaction sees it, or None if there is none."""
         written = self.writes.get(key)
         if written is not None:
+            value = written[0] or None
+        else:  # Hot path: `peek` and `Meter.count_lookup`, inlined
+            if self.serializable:
+                self.note_read(key)
+            value = self._get_stored(key, self.snapshot)
+        size = 0 if value is None else len(key) + len(value)
+        self.meter.read += size if size > ACCESS_BYTES_MIN else ACCESS_BYTES_MIN
+        return value
+
+    def peek(self, key: bytes) -> bytes | None:
+        written = self.writes.get(key)
+        if written is not None:
             return written[0] or None
         if self.serializable:
             self.note_read(key)
@@ -272,7 +288,7 @@ class Transaction(Reader):
     def get_joined(self, key: bytes) -> bytes | None:
         if self.serializable or key in self.writes:  # Hot path: avoids the call to `written`.
             return self.get(key)
-        return self.store.get_joined(key, self.snapshot)
+        return self.meter.count_lookup(key, self.store.get_joined(key, self.snapshot))
 
     def find(self, key: bytes) -> bytes | None:
         """Return the visible value of `key`, or None, for a uniqueness check before writing the same key.
@@ -288,7 +304,10 @@ class Transaction(Reader):
             raise LockConflict(key, locking.LOOK)
         found = self.get(key)
         if found is not None and key[4:6] != _ROWS:
-            self.find(key[:4] + _ROWS + found)
+            row_key = key[:4] + _ROWS + found
+            holder = self.lock_manager.held.get(row_key)
+            if holder is not None and holder is not self and row_key in holder.writes:
+                raise LockConflict(row_key, locking.LOOK)
         return found
 
     def blocking_lock_for(self, key: bytes, *, is_duplicate: bool = False) -> LockConflict | None:
@@ -308,9 +327,9 @@ class Transaction(Reader):
         is_there = self._get_stored(key, _NEWEST) is not None
         return LockConflict(key, locking.LOOK) if is_there != was_there else None
 
-    def scan(self, low: bytes, high: bytes, *, reverse: bool = False) -> AnyScan:
+    def peek_range(self, low: bytes, high: bytes, *, reverse: bool = False) -> AnyScan:
         if self.writes and self.may_have_written(low, high):
-            return self.view().scan(low, high, reverse=reverse)
+            return self.view().peek_range(low, high, reverse=reverse)
         if self.serializable:
             self.note_range(low, high)
         return self.store.scan(low, high, self.snapshot, reverse=reverse)
@@ -411,7 +430,9 @@ class Transaction(Reader):
                 # leak.
                 self.locked_keys.append(key)
                 lock_manager.held[key] = self
-        self.bytes += len(key) + len(value)
+        size = len(key) + len(value)
+        self.meter.written += size if size > ACCESS_BYTES_MIN else ACCESS_BYTES_MIN
+        self.bytes += size
         if self.bytes > self.bytes_max:
             self._put_large(key, value, kind)
             return
@@ -444,7 +465,9 @@ class Transaction(Reader):
             raise SqlError("25006", "cannot execute a data-modifying statement in a read-only transaction")
         if self.takes_locks and not is_private:
             self._lock_new_keys(entries)
-        self.bytes += sum(map(len, entries)) + sum([len(value) for value, _ in entries.values()])
+        sizes = [len(key) + len(write[0]) for key, write in entries.items()]
+        self.meter.count_writes(sizes)
+        self.bytes += sum(sizes)
         if self.bytes > self.bytes_max and self._is_spilled():
             self._add_spilled(entries)
             return

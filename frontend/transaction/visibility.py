@@ -22,7 +22,9 @@ from collections.abc import Iterable, Iterator, Mapping, MutableMapping, Sequenc
 from itertools import chain, islice
 from typing import Any, Protocol
 
-from storage.cache.column_pages import ColumnScan, RowScan
+from frontend.transaction.dpu import ACCESS_BYTES_MIN
+from frontend.transaction.meter import Meter, MeteredColumns, MeteredScan
+from storage.cache.column_pages import RowScan
 from storage.encoding.keys import TEMPORARY_KEYS
 from storage.local.temporary_tables import AnyScan, AnyStore
 from storage.local.write_spill import SpilledWrites, Write
@@ -33,6 +35,7 @@ from storage.optimizations import ENABLED
 class Source(Protocol):
     """The parts of `frontend.transaction.transaction.Transaction` that a `StatementView` uses."""
 
+    meter: Meter
     serializable: bool
     snapshot: int
     store: AnyStore
@@ -50,10 +53,12 @@ class Reader:
     Attributes:
         snapshot: The commit timestamp (microseconds since the Unix epoch) of the last visible event.
         serializable: Whether reads are recorded, and checked at COMMIT.
+        meter: Counts the bytes that are read, except through the `peek` methods.
     """
 
-    __slots__ = ("serializable", "snapshot", "store")
+    __slots__ = ("meter", "serializable", "snapshot", "store")
 
+    meter: Meter
     serializable: bool
     snapshot: int
     store: AnyStore
@@ -68,31 +73,43 @@ class Reader:
         """Return the row or index entry under `key`, or None if there is none."""
 
     @abstractmethod
+    def peek(self, key: bytes) -> bytes | None:
+        """Return the same as `get`, without counting it."""
+
+    @abstractmethod
     def written(self, key: bytes) -> Write | None:
         """Return the visible uncommitted write of `key`, or None if there is none."""
 
     @abstractmethod
-    def scan(self, low: bytes, high: bytes, *, reverse: bool = False) -> AnyScan:
-        """Scan the visible (key, value) pairs with low <= key < high. The scan does not see later writes."""
+    def peek_range(self, low: bytes, high: bytes, *, reverse: bool = False) -> AnyScan:
+        """Scan the same pairs as `scan`, without counting them."""
 
     @abstractmethod
     def may_have_written(self, low: bytes, high: bytes) -> bool:
         """Return False if there is certainly no visible uncommitted write with low <= key < high."""
 
+    def scan(self, low: bytes, high: bytes, *, reverse: bool = False) -> MeteredScan:
+        """Scan the visible (key, value) pairs with low <= key < high. The scan does not see later writes."""
+        return MeteredScan(self.peek_range(low, high, reverse=reverse), self.meter)
+
     def get_joined(self, key: bytes) -> bytes | None:
         """Return the row under `key`, or None, and cache it. Use this for rows that others reference, as in a join."""
         if self.serializable or self.written(key) is not None:
             return self.get(key)
-        return self.store.get_joined(key, self.snapshot)
+        return self.meter.count_lookup(key, self.store.get_joined(key, self.snapshot))
 
-    def get_each(self, keys: Sequence[bytes], batch_size: int = 0) -> Iterable[bytes | None]:
-        """Return the visible value, or None, of each of `keys` in order. The keys must belong to one table.
+    def get_each(self, keys: Sequence[bytes]) -> Iterable[bytes | None]:
+        """Return the visible value, or None, of each of `keys` in order. The keys must belong to one table."""
+        return map(self.meter.count_lookup, keys, self.peek_each(keys, 0))
+
+    def peek_each(self, keys: Sequence[bytes], batch_size: int) -> Iterable[bytes | None]:
+        """Return the same values as `get_each`, without counting them.
 
         Args:
             batch_size: The number of rows to read ahead; 0 means all. A serializable transaction never reads ahead.
         """
         if self.serializable:
-            return map(self.get, keys)
+            return map(self.peek, keys)
         read, snapshot = self.store.get_each, self.snapshot
         found: Iterable[bytes | None]
         if not batch_size or len(keys) <= batch_size:
@@ -113,9 +130,7 @@ class Reader:
             return None
         return self.store.count_rows(storage, self.snapshot)
 
-    def scan_columns(
-        self, low: bytes, high: bytes, places: Sequence[int], added: Sequence[Any]
-    ) -> ColumnScan | RowScan:
+    def scan_columns(self, low: bytes, high: bytes, places: Sequence[int], added: Sequence[Any]) -> MeteredColumns:
         """Scan selected columns of all visible rows of the table whose keys lie between `low` and `high`.
 
         Args:
@@ -123,8 +138,8 @@ class Reader:
             added: For every column of the table, its value in rows written before the column was added.
         """
         if self.serializable or low >= TEMPORARY_KEYS or self.may_have_written(low, high):
-            return RowScan(self.scan(low, high), places, added)
-        return self.store.scan_columns(low, high, self.snapshot, places, added)
+            return MeteredColumns(RowScan(self.peek_range(low, high), places, added), self.meter)
+        return MeteredColumns(self.store.scan_columns(low, high, self.snapshot, places, added), self.meter)
 
 
 class StatementView(Reader):
@@ -139,6 +154,7 @@ class StatementView(Reader):
     def __init__(self, transaction: Source) -> None:
         self.transaction = transaction
         self.store = transaction.store
+        self.meter = transaction.meter
         self.snapshot = transaction.snapshot
         self.serializable = transaction.serializable
         writes = transaction.writes
@@ -173,6 +189,17 @@ class StatementView(Reader):
 
     def get(self, key: bytes) -> bytes | None:
         if self._buffer is not None and (written := self.written(key)) is not None:
+            value = written[0] or None
+        else:  # Hot path: `peek` and `Meter.count_lookup`, inlined
+            if self.serializable:
+                self.transaction.note_read(key)
+            value = self.store.get(key, self.snapshot)
+        size = 0 if value is None else len(key) + len(value)
+        self.meter.read += size if size > ACCESS_BYTES_MIN else ACCESS_BYTES_MIN
+        return value
+
+    def peek(self, key: bytes) -> bytes | None:
+        if self._buffer is not None and (written := self.written(key)) is not None:
             return written[0] or None
         if self.serializable:
             self.transaction.note_read(key)
@@ -181,7 +208,7 @@ class StatementView(Reader):
     def may_have_written(self, low: bytes, high: bytes) -> bool:
         return self._buffer is not None and self.transaction.may_have_written(low, high)
 
-    def scan(self, low: bytes, high: bytes, *, reverse: bool = False) -> AnyScan:
+    def peek_range(self, low: bytes, high: bytes, *, reverse: bool = False) -> AnyScan:
         if self.serializable:
             self.transaction.note_range(low, high)
         scan: AnyScan = self.store.scan(low, high, self.snapshot, reverse=reverse)

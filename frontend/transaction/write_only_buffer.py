@@ -24,6 +24,7 @@ from journal.event import Write, decode_writes
 from journal.proposals.large_transaction import PackedWrites, pack
 
 if TYPE_CHECKING:
+    from frontend.transaction.meter import Meter
     from storage.local.write_spill import Overflow
 
 Data = bytes  # Alias for use in `WriteOnlyOwner`, whose `bytes` attribute shadows the type
@@ -135,6 +136,7 @@ class WriteOnlyOwner(Protocol):
     """The parts of a transaction that are needed to manage its write-only buffer and enforce its size limit."""
 
     write_only: WriteOnlyBuffer | None
+    meter: Meter
     overflow: Overflow | None
     writes: MutableMapping[bytes, tuple[bytes, int]]
     bytes: int
@@ -154,12 +156,14 @@ def put_write_only(transaction: WriteOnlyOwner, writes: list[Write]) -> bool:
     unread, overflow = transaction.write_only, transaction.overflow
     if unread is None:
         return False
-    size = sum([len(key) + len(value) for key, value, _ in writes])
+    sizes = [len(key) + len(value) for key, value, _ in writes]
+    size = sum(sizes)
     if transaction.bytes + size > transaction.bytes_max and not unread.is_in_file:
         if overflow is None or not overflow.is_open:
             return False
         with disk_errors():
             unread.move_to(overflow.new_file())
+    transaction.meter.count_writes(sizes)
     transaction.bytes += size
     if overflow is not None and transaction.bytes > overflow.bytes_max:
         raise transaction_too_large(transaction.bytes, overflow.bytes_max)
@@ -181,7 +185,9 @@ def make_readable(transaction: WriteOnlyOwner) -> Iterator[None]:
         with disk_errors():
             for writes in unread.written():
                 transaction.bytes -= sum([len(key) + len(value) for key, value, _ in writes])
+                counted = transaction.meter.written
                 transaction.put_new({key: (value, kind) for key, value, kind in writes}, is_private=True)
+                transaction.meter.written = counted  # They were counted when they were first written.
                 yield
 
 

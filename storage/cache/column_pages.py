@@ -22,6 +22,7 @@ Hot path: a page costs a few µs in addition to its values. Guarded by tests/sto
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
+from itertools import chain
 from typing import Any
 
 from storage.cache.pages import (
@@ -38,6 +39,11 @@ from storage.cache.read_cache import CachedStore, Scan
 from storage.encoding.rows import decode_stored
 
 Row = tuple[Any, ...]
+
+
+def size_of(pairs: Iterable[tuple[bytes, bytes]]) -> int:
+    """Return the number of bytes in the keys and values."""
+    return sum(map(len, chain.from_iterable(pairs)))
 
 
 def columns_of(rows: list[list[Any]], places: Sequence[int], added: Sequence[Any]) -> list[list[Any]]:
@@ -57,21 +63,23 @@ def columns_of(rows: list[list[Any]], places: Sequence[int], added: Sequence[Any
 class RowScan:
     """An uncached table scan that returns batches of rows with only selected columns, in place of a `ColumnScan`."""
 
-    __slots__ = ("_added", "_places", "_scan", "done")
+    __slots__ = ("_added", "_places", "_scan", "done", "fetched_bytes")
 
     def __init__(self, scan: Scan, places: Sequence[int], added: Sequence[Any]) -> None:
         self._scan = scan
         self._places = places
         self._added = added
         self.done = False
+        self.fetched_bytes = 0
 
     def fetch(self) -> Iterable[Row]:
         """Return the next few hundred rows, as tuples of the selected columns.
 
         The result may be empty before the end of the scan; check `done`.
         """
-        rows = self._scan.fetch_rows(PAGE_ROWS, decode_stored)
-        self.done = self._scan.done
+        pairs = self._scan.fetch(PAGE_ROWS)
+        self.done, self.fetched_bytes = self._scan.done, size_of(pairs)
+        rows = [decode_stored(value) for _, value in pairs]
         return zip(*columns_of(rows, self._places, self._added), strict=True)
 
 
@@ -83,6 +91,9 @@ class ColumnScan:
         high: Exclusive upper bound of the table's keys.
         places: Zero-based positions of the wanted columns (attribute number - 1).
         added: For every column of the table, its value in rows written before the column was added.
+
+    Attributes:
+        fetched_bytes: Bytes in the keys and whole values of the rows that the last `fetch` returned.
     """
 
     __slots__ = (
@@ -94,6 +105,7 @@ class ColumnScan:
         "_rest",
         "_store",
         "done",
+        "fetched_bytes",
         "snapshot",
         "table",
     )
@@ -118,6 +130,7 @@ class ColumnScan:
         self._at = table  # start of the next page, or end of `_rest`
         self._rest: Scan | None = None  # scan of an uncached key range
         self.done = False
+        self.fetched_bytes = 0
 
     def fetch(self) -> Iterable[Row]:
         """Return the next few hundred rows. The result may be empty before the end; check `done`."""
@@ -128,6 +141,7 @@ class ColumnScan:
         if page is not None and page.low == at and page.since <= snapshot:
             columns = self._known(page)
             if columns is not None:
+                self.fetched_bytes = page.row_bytes
                 self._go_to(page.high)
                 return zip(*columns, strict=True)
             if self.has_room():
@@ -163,11 +177,15 @@ class ColumnScan:
             self.done = True
             self._store.cache.begun.pop(self.table, None)
 
+    def _decode(self, pairs: list[tuple[bytes, bytes]]) -> list[list[Any]]:
+        self.fetched_bytes = size_of(pairs)
+        return [decode_stored(value) for _, value in pairs]
+
     def _read_rest(self, rest: Scan, end: bytes | None = None) -> Iterable[Row]:
         """Return the next rows of an uncached key range. `end` is its upper bound, given on the first call."""
         if end is not None:
             self._rest, self._at = rest, end
-        rows = rest.fetch_rows(PAGE_ROWS, decode_stored)
+        rows = self._decode(rest.fetch(PAGE_ROWS))
         if rest.done:
             self._rest = None
             self._go_to(self._at)
@@ -179,14 +197,15 @@ class ColumnScan:
         newest = store.first_live_keys.newest
         scan = store.dedicated_scan(low, end, self.snapshot)
         pairs = scan.fetch(PAGE_ROWS)
+        rows = self._decode(pairs)
         if not scan.done and not pairs:  # a long run of tombstones
             self._rest, self._at = scan, end
             return ()
-        rows = [decode_stored(value) for _, value in pairs]
         widths = {len(row) for row in rows} or {0}
         columns = columns_of(rows, self._places, self._added)
         high = end if scan.done else pairs[-1][0] + AFTER_VERSIONS
         page = Page(low, high, newest, len(pairs), (min(widths), max(widths)))
+        page.row_bytes = self.fetched_bytes
         packed = self._packed(columns, page)
         page.columns = packed or {}
         if packed is not None and store.cache.has_room(self._pages, page.bytes):
@@ -200,7 +219,7 @@ class ColumnScan:
         cache = self._store.cache
         scan = self._store.dedicated_scan(page.low, page.high, self.snapshot)
         pairs = scan.fetch(page.count + 1)
-        columns = columns_of([decode_stored(value) for _, value in pairs], self._places, self._added)
+        columns = columns_of(self._decode(pairs), self._places, self._added)
         if scan.done:
             packed = self._packed(columns, page) or {}
             size = sum(map(len, packed.values()))

@@ -36,10 +36,11 @@ class Page:
         widths: Number of stored columns in the shortest and in the longest row. Values of columns added after a row was
             written are not cached: they come from each reader's table definition, which may be uncommitted and never
             become visible to other transactions.
+        row_bytes: Bytes in the keys and values of the rows, for metering. Not set for a page of index entries.
         columns: Packed column values, by attribute number - 1.
     """
 
-    __slots__ = ("columns", "count", "high", "low", "since", "widths")
+    __slots__ = ("columns", "count", "high", "low", "row_bytes", "since", "widths")
 
     def __init__(self, low: bytes, high: bytes, since: int, count: int, widths: tuple[int, int] = (0, 0)) -> None:
         self.low = low
@@ -47,6 +48,7 @@ class Page:
         self.since = since
         self.count = count
         self.widths = widths
+        self.row_bytes = 0
         self.columns: dict[int, bytes] = {}
 
     @property

@@ -34,6 +34,7 @@ from frontend.sql.ddl.draft import CatalogDraft
 from frontend.transaction.commit_errors import resolve_conflict_key, verdict_error
 from frontend.transaction.conflict_log import Conflict
 from frontend.transaction.locks import LockConflict
+from frontend.transaction.meter import Meter
 from frontend.transaction.temporary import TemporaryObjects
 from frontend.transaction.transaction import UNDO_BATCH_SIZE, Transaction
 from journal.event import NO_PROVENANCE, Outcome, Verdict
@@ -159,6 +160,7 @@ class TransactionBlock:
         exported: (database OID, journal position) of each snapshot that this transaction has exported.
         may_retry: The last COMMIT failed for a transient reason, so a retry may succeed.
         counts: Activity counters of all sessions in this database.
+        meter: The session's CPU time and bytes read and written.
         has_participants: At least one of `participants` must be notified when the transaction ends
             (`enlist_participants`).
         context, participants: Set once, when the session is constructed, as are the following callbacks.
@@ -172,9 +174,9 @@ class TransactionBlock:
         "_participants_before", "_proposed_at", "_provenance", "_reader", "_settings", "_store", "_view", "as_of",
         "compounds", "constraints_deferred", "context", "counts", "default_modes", "deferred", "draft", "ended",
         "exported", "has_ended", "has_participants", "has_unstarted_plan", "implicit_several", "is_alone",
-        "is_committing", "is_historical", "is_used", "may_retry", "newest", "oldest_cursor", "participants",
-        "read_committed", "read_only", "restorers", "savepoints", "serializable", "snapshot_catalog", "status",
-        "temporary", "transaction",
+        "is_committing", "is_historical", "is_used", "may_retry", "meter", "newest", "oldest_cursor",
+        "participants", "read_committed", "read_only", "restorers", "savepoints", "serializable", "snapshot_catalog",
+        "status", "temporary", "transaction",
     )  # fmt: skip
 
     context: TransactionContext
@@ -189,6 +191,7 @@ class TransactionBlock:
         self._settings = settings
         self.newest = gateway.view.current_catalog(database)
         self.counts = gateway.counts_of(database)
+        self.meter = Meter()
         self.snapshot_catalog = self.newest.catalog
         self.temporary: TemporaryObjects | None = None
         self._read_from(gateway.view.store)
@@ -231,7 +234,7 @@ class TransactionBlock:
     def _read_from(self, store: AnyStore) -> None:
         """Set the store that future transactions read from."""
         self._store = store
-        self._reader = Transaction(store, self._view.snapshot, self._gateway.next_transaction_id, read_only=True)
+        self._reader = Transaction(store, self._view.snapshot, self._gateway.next_transaction_id, read_only=True, meter=self.meter)
 
     @property
     def in_block(self) -> bool:
@@ -300,6 +303,7 @@ class TransactionBlock:
                 bytes_max=self._gateway.transaction_bytes_max,
                 overflow=self._gateway.overflow,
                 several_ids=self._gateway.several_ids,
+                meter=self.meter,
             )
             self.snapshot_catalog = self.newest.catalog if self.temporary is None else self.newest_catalog
             if self.savepoints:
@@ -514,6 +518,7 @@ class TransactionBlock:
             read_only=True,  # temporary tables remain writable
             bytes_max=self._gateway.transaction_bytes_max,
             overflow=self._gateway.overflow,
+            meter=self.meter,
         )
 
     def current_draft(self) -> CatalogDraft:
@@ -880,8 +885,10 @@ class TransactionBlock:
             self.has_ended = False  # COMMIT or ROLLBACK was already counted; nothing followed it in the message
         elif committed:
             self.counts.committed += 1
+            self.meter.end_transaction()
         else:
             self.counts.rolled_back += 1
+            self.meter.end_transaction()
         if self.temporary is not None and committed:
             free_temporary_rows(self.temporary.finish_commit(self.catalog))
         transaction, self.transaction = self.transaction, None

@@ -299,7 +299,7 @@ def _check_unique(transaction: Transaction, context: Context, check: PendingChec
     scan = transaction.scan(entries_at, successor(entries_at))
     found: list[tuple[bytes, bytes]] = []
     while not scan.done and len(found) < 2:
-        found += scan.fetch(2)
+        found += scan.fetch(2 - len(found))
     if len(found) > 1:
         others = [(key, suffix) for key, suffix in found if key not in transaction.writes]
         for _, suffix in others:
@@ -544,7 +544,7 @@ def children(
         wanted = key_types.comparable(parent, constraint.foreign_columns, values)
         scan = transaction.scan(rows_at, successor(rows_at))
         while not scan.done:
-            for key, data in scan.fetch(CHUNK):
+            for key, data in scan.each(CHUNK):
                 row = decode(data)
                 found = _take(row, constraint.columns)
                 if None in found:
@@ -567,7 +567,7 @@ def children(
     )
     scan = transaction.scan(start, successor(start))
     while not scan.done:
-        for key, data in scan.fetch(CHUNK):
+        for key, data in scan.each(CHUNK):
             if index is None:
                 yield key, decode(data)
                 continue

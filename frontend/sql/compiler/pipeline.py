@@ -2,7 +2,7 @@
 
 Each operator *produces* rows by emitting loops, and inside them lets its consumer emit the code that *consumes* a row.
 
-    produce(Project)                     for r1 in scan.fetch_rows(256, decode):
+    produce(Project)                     for r1 in scan.fetch():
       └─ produce(Filter)        ──▶          if r1[2] is not None and r1[2] > p0:
            └─ produce(Scan)                      push((r1[0], r1[1]))
 

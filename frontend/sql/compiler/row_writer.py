@@ -38,6 +38,7 @@ from frontend.sql.executor import key_ranges
 from frontend.sql.executor.gin import entry_maker, index_classes
 from frontend.sql.plan import logical
 from frontend.sql.plan.walk import references
+from frontend.transaction.dpu import ACCESS_BYTES_MIN
 from frontend.transaction.transaction import (
     DELETE,
     ENTRY_DELETE,
@@ -607,13 +608,14 @@ class _WriterSource:
             return
         encode = self.module.bind(row_encoder(self.table.columns), "encode_row")
         function = self._function("insert_many", ["transaction", "rows", "context=None", f"row_kind={INSERT}"])
-        function.line("writes = transaction.writes; entries = {}")
+        function.line("writes = transaction.writes; entries = {}; skipped = 0")
 
         def is_taken(key: str, index_id: int) -> str:
             check = self.module.fresh("check")
             end = self.module.bind(successor(prefix(self.storage, index_id)), "end")
             function.preamble.append(f"{check} = {self.module.bind(_DuplicateCheck, 'Check')}(transaction, {end})")
-            return f"({key} in entries or (({key} < {check}.free or {key} in writes) and {check}.finds({key})))"
+            must_look = f"{key} < {check}.free or {key} in writes"
+            return f"({key} in entries or ({check}.finds({key}) if {must_look} else not (skipped := skipped + 1)))"
 
         each = "row" if self.table.row_key else "row, row_id"
         with function.block(
@@ -642,6 +644,7 @@ class _WriterSource:
             for bound in self.writer.inverted:
                 items = self._items(function, bound, "row")
                 function.line(f"for item in {items}: entries[item + suffix] = (suffix, {ENTRY_PUT})")
+        function.line(f"transaction.meter.read += skipped * {ACCESS_BYTES_MIN}")  # as for lookups that find nothing
         # A key that this transaction deleted earlier is not new, so the two kinds of write must be combined.
         with function.block("if writes and not writes.keys().isdisjoint(entries):"):
             function.line("put = transaction.put")
@@ -817,6 +820,7 @@ class _DuplicateCheck:
             if not scan.fetch(1) and scan.done:
                 self._scans_left -= 1
                 self.free = key
+                transaction.meter.read += ACCESS_BYTES_MIN
                 return False
             self._scans_left = 0
         return transaction.find(key) is not None

@@ -1,7 +1,7 @@
 """Code generation for table access: full scans, point reads, range scans and index scans.
 
 Hot path: a point read is `transaction.get(pack(storage, 0, value + bias))`, a decode and the consumer's code, all in a
-plain function. A full scan is one loop over `Scan.fetch_rows`. Benchmarked by tests/frontend/bench_statements.py.
+plain function. A full scan is one loop over `MeteredScan.each`. Benchmarked by tests/frontend/bench_statements.py.
 """
 
 from __future__ import annotations
@@ -278,36 +278,26 @@ def _walk(reader: _Reader, path: AccessPath | None, scope: Scope, bounds: str | 
         if counters and not reader.with_row and not reader.with_key:
             function.line(f"{' = '.join(counters)} = {counters[0]} + len({scan}.fetch(1024))")
         elif indexed and reader.with_row:
-            entry, value, keys = module.fresh("e"), module.fresh("v"), module.fresh("keys")
+            value = module.fresh("v")
             rows = module.bind(prefix(reader.table.storage, 0), "rows_at")
-            function.line(f"{keys} = [{rows} + {entry} for _, {entry} in {scan}.fetch({chunk})]")
-            read_ahead = "" if goal is None else f", {READ_AHEAD_ROWS}"
-            with function.block(
-                f"for {reader.key}, {value} in zip({keys}, {reader.reads}.get_each({keys}{read_ahead})):"
-            ):
-                function.line(f"if {value} is None: continue")
+            arguments = f"{chunk}, {rows}, {reader.reads}.peek_each, {0 if goal is None else READ_AHEAD_ROWS}"
+            with function.block(f"for {reader.key}, {value} in {scan}.each_row({arguments}):"):
                 reader.decode_value(value)
                 reader.emit(scope)
         elif indexed:
             entry = module.fresh("e")
             rows = module.bind(prefix(reader.table.storage, 0), "rows_at")
-            with function.block(f"for _, {entry} in {scan}.fetch({chunk}):"):
+            with function.block(f"for _, {entry} in {scan}.each({chunk}):"):
                 if reader.with_key:
                     function.line(f"{reader.key} = {rows} + {entry}")
-                reader.emit(scope)
-        elif reader.with_key:
-            value = module.fresh("v")
-            with function.block(f"for {reader.key}, {value} in {scan}.fetch({chunk}):"):
-                reader.decode_value(value)
                 reader.emit(scope)
         elif columns is not None:
             with function.block(f"for {reader.row} in {scan}.fetch():"):
                 reader.emit(scope)
-        elif reader.with_row:
-            with function.block(f"for {reader.row} in {scan}.fetch_rows({chunk}, {reader.decode}):"):
-                reader.emit(scope)
         else:
-            with function.block(f"for _ in {scan}.fetch({chunk}):"):
+            value = module.fresh("v")
+            with function.block(f"for {reader.key}, {value} in {scan}.each({chunk}):"):
+                reader.decode_value(value)
                 reader.emit(scope)
         if goal is not None:  # More rows are needed, because filters or joins dropped some.
             function.line(f"if {chunk} < {whole}: {chunk} *= 2")

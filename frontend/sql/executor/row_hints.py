@@ -27,6 +27,7 @@ from typing import TYPE_CHECKING, Any
 from weakref import WeakValueDictionary
 
 from frontend.sql.executor import key_ranges
+from frontend.transaction.dpu import ACCESS_BYTES_MIN
 from storage.catalog.objects import Index, Table
 from storage.encoding import keys
 
@@ -132,12 +133,15 @@ def row_finder(
         block = block_of(number >> 8)
         # A wrong hint would enter the read set, and could cause a needless serialization failure.
         if block is not None and (row_id := block[number & 255]) and not transaction.serializable:
-            key = _row_key(storage, 0, row_id)
+            key, meter = _row_key(storage, 0, row_id), transaction.meter
+            read_before = meter.read
             value = transaction.get_joined(key) if is_joined else transaction.get(key)
             if value is not None:
                 row = decode(value)
                 if len(row) > place and row[place] == number:
+                    meter.read += ACCESS_BYTES_MIN  # The index entry counts although the hint replaced it.
                     return key, row
+            meter.read = read_before
         entry = make_key(number)
         suffix = transaction.get(entry)
         if block is not None:

@@ -1,0 +1,189 @@
+"""The counters of one session's CPU time, bytes read and bytes written, from which its DPUs are computed.
+
+    Reader.get, MeteredScan ──▶ read     ─┐
+    Transaction.put ──────────▶ written  ─┼─▶ Meter ──once a second──▶ `frontend.gateway.usage`
+    handlers, task slices ────▶ seconds  ─┘
+
+Bytes are counted above all caches, as `frontend.transaction.dpu` defines them. A scan counts the rows that the plan
+takes and not those that it reads ahead, because batch boundaries depend on caches and on deleted rows.
+
+Reading the CPU clock is a system call that takes a third as long as a point read. Inline statements and a task's first
+time slice never wait, so they are timed with `perf_counter`. Later slices and forked workers use the CPU clock.
+
+Hot path: `end_transaction`, and the additions that `Transaction` and `Session` inline. Guarded by
+tests/frontend/bench_transactions.py.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from time import perf_counter
+from typing import TYPE_CHECKING, Any
+
+from frontend.transaction.dpu import ACCESS_BYTES_MIN, READ_BYTES_MIN, WRITTEN_BYTES_MIN
+from storage.cache.column_pages import size_of
+
+if TYPE_CHECKING:
+    from storage.cache.column_pages import ColumnScan, Row, RowScan
+    from storage.local.temporary_tables import AnyScan
+
+Pair = tuple[bytes, bytes]
+
+
+class Meter:
+    """Totals since the session began.
+
+    Attributes:
+        seconds: CPU time, without the interval that is being timed.
+        read, written: Bytes, including the minimum for each lookup, scan and write.
+        read_padding, written_padding: Bytes by which ended transactions fell short of their minima.
+        transactions: The number of ended transactions.
+        has_budget: Whether the session's role has a budget, which must be checked before each statement.
+    """
+
+    __slots__ = (
+        "_began", "_clock", "_read_before", "_written_before", "has_budget", "read", "read_padding", "seconds",
+        "transactions", "written", "written_padding",
+    )  # fmt: skip
+
+    def __init__(self) -> None:
+        self.seconds = self._began = 0.0
+        self.read = self.written = self.read_padding = self.written_padding = self.transactions = 0
+        self._read_before = self._written_before = 0  # when the current transaction began
+        self._clock: Callable[[], float] | None = None
+        self.has_budget = False
+
+    def start(self, clock: Callable[[], float] = perf_counter) -> None:
+        """Start timing work that does not wait. `clock` returns seconds."""
+        self._clock = clock
+        self._began = clock()
+
+    def stop(self) -> None:
+        """Add the time since `start`, unless that has been done."""
+        if self._clock is not None:
+            self.seconds += self._clock() - self._began
+            self._clock = None
+
+    def reading(self) -> tuple[float, int, int]:
+        """Return (CPU seconds up to this instant, bytes read, bytes written)."""
+        return self.seconds + (0.0 if self._clock is None else self._clock() - self._began), self.read, self.written
+
+    def since(self, reading: tuple[float, int, int]) -> tuple[float, int, int]:
+        """Return what has been counted since an earlier `reading`, in the same form."""
+        seconds, read, written = self.reading()
+        return seconds - reading[0], read - reading[1], written - reading[2]
+
+    def end_transaction(self) -> None:
+        """Count a transaction, and raise its reads and its writes to their minima if it had any."""
+        self.transactions += 1
+        if count := self.read - self._read_before:
+            self._read_before = self.read
+            if count < READ_BYTES_MIN:
+                self.read_padding += READ_BYTES_MIN - count
+        if self.written != self._written_before:
+            count, self._written_before = self.written - self._written_before, self.written
+            if count < WRITTEN_BYTES_MIN:
+                self.written_padding += WRITTEN_BYTES_MIN - count
+
+    def count_lookup(self, key: bytes, value: bytes | None) -> bytes | None:
+        """Count a lookup of `key` that found `value`, and return `value`."""
+        size = 0 if value is None else len(key) + len(value)
+        self.read += size if size > ACCESS_BYTES_MIN else ACCESS_BYTES_MIN
+        return value
+
+    def count_writes(self, sizes: list[int]) -> None:
+        """Count rows and index entries of these sizes as written."""
+        self.written += sum([size if size > ACCESS_BYTES_MIN else ACCESS_BYTES_MIN for size in sizes])
+
+
+UNMETERED = Meter()
+"""The meter of work that belongs to no session. It is never read."""
+
+
+class _ScanMeter:
+    """Counts the bytes of one scan. The minimum is counted when the scan begins, and covers its first rows."""
+
+    __slots__ = ("_meter", "_prepaid", "done")
+
+    def __init__(self, meter: Meter) -> None:
+        self._meter = meter
+        self._prepaid = ACCESS_BYTES_MIN
+        self.done = False
+        meter.read += ACCESS_BYTES_MIN
+
+    def _count(self, size: int) -> None:
+        self._meter.read += size - self._prepaid if size > self._prepaid else 0
+        self._prepaid = 0 if size > self._prepaid else self._prepaid - size
+
+
+class MeteredScan(_ScanMeter):
+    """A scan of a key range that counts its bytes. A short or empty batch does not end it; check `done`."""
+
+    __slots__ = ("_scan",)
+
+    def __init__(self, scan: AnyScan, meter: Meter) -> None:
+        super().__init__(meter)
+        self._scan = scan
+
+    def fetch(self, limit: int) -> list[Pair]:
+        """Return up to `limit` more (key, value) pairs, for a caller that uses all of them."""
+        pairs = self._scan.fetch(limit)
+        self.done = self._scan.done
+        self._count(size_of(pairs))
+        return pairs
+
+    def fetch_rows(self, limit: int, decode: Callable[[bytes], list[Any]]) -> list[list[Any]]:
+        """Return the values of up to `limit` more pairs, each decoded by `decode`."""
+        return [decode(value) for _, value in self.fetch(limit)]
+
+    def each(self, limit: int) -> Iterator[Pair]:
+        """Yield up to `limit` more (key, value) pairs, and count only those that the caller takes."""
+        pairs = self._scan.fetch(limit)
+        self.done = self._scan.done
+        meter = self._meter
+        for pair in pairs:
+            if self._prepaid:
+                self._count(len(pair[0]) + len(pair[1]))
+            else:
+                meter.read += len(pair[0]) + len(pair[1])
+            yield pair
+
+    def each_row(
+        self, limit: int, rows_at: bytes, look_up: Callable[[Sequence[bytes], int], Iterable[bytes | None]], ahead: int
+    ) -> Iterator[Pair]:
+        """Yield (key, value) of the rows of up to `limit` more index entries, and count those that the caller takes.
+
+        Args:
+            rows_at: The key prefix of the table's rows.
+            look_up, ahead: `Reader.peek_each`, and its batch size.
+        """
+        entries = self._scan.fetch(limit)
+        self.done = self._scan.done
+        keys = [rows_at + suffix for _, suffix in entries]
+        meter = self._meter
+        for (entry, suffix), key, value in zip(entries, keys, look_up(keys, ahead), strict=True):
+            size = 0 if value is None else len(key) + len(value)
+            if self._prepaid:
+                self._count(len(entry) + len(suffix))
+            else:
+                meter.read += len(entry) + len(suffix)
+            meter.read += size if size > ACCESS_BYTES_MIN else ACCESS_BYTES_MIN
+            if value is not None:
+                yield key, value
+
+
+class MeteredColumns(_ScanMeter):
+    """A scan of selected columns that counts the bytes of whole rows, one batch at a time."""
+
+    __slots__ = ("_scan",)
+
+    def __init__(self, scan: ColumnScan | RowScan, meter: Meter) -> None:
+        super().__init__(meter)
+        self._scan = scan
+
+    def fetch(self) -> Iterable[Row]:
+        """Return the next few hundred rows. The result may be empty before the end; check `done`."""
+        rows = self._scan.fetch()
+        self.done = self._scan.done
+        self._count(self._scan.fetched_bytes)
+        return rows
