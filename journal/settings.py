@@ -15,6 +15,7 @@ class ReplicaSettings:
     node: int = 0
     name: str = "node-0"
     cluster: str = "boreal"
+    region: str = ""
     directory: str = "journal"
     base_directory: str = ""
     """Directory for a base snapshot received from another member (`journal.feeds.base_transfer`). If empty, this member

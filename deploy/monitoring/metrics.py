@@ -29,6 +29,7 @@ from prometheus_client.registry import Collector
 from deploy.backup.status_file import BackupRecord, read_record
 from deploy.certificates import certificate_expiry_times
 from frontend.session.state.client import clients_of
+from frontend.transaction.dpu import Dpus
 from frontend.wire.codec.messages import errors_sent
 from journal.histogram import Histogram
 
@@ -37,6 +38,7 @@ if TYPE_CHECKING:
     from deploy.data.retention import RetainedEvents, Retention
     from deploy.monitoring.loop_lag import LoopLagMonitor
     from frontend.gateway.node_state import Gateway
+    from frontend.gateway.usage import Totals
     from journal.runtime.replica import Replica
     from journal.runtime.report import MemberReport
 
@@ -105,6 +107,18 @@ def _outcomes(gateway: Gateway) -> dict[str, float]:
         "committed": sum(each.committed for each in counts),
         "rolled back": sum(each.rolled_back for each in counts),
     }
+
+
+def _used(gateway: Gateway) -> Totals:
+    gateway.usage.poll()
+    return gateway.usage.totals
+
+
+def _dpus(node: Node) -> dict[str, float] | None:
+    if node.gateway is None:
+        return None
+    used = _used(node.gateway)
+    return {kind: getattr(used, f"{kind}_dpu") for kind in Dpus._fields}
 
 
 def _cpu_seconds(node: Node) -> float:
@@ -385,6 +399,31 @@ METRICS: tuple[Metric, ...] = (
         "counter",
         "Forked workers that were killed because they stopped making progress.",
         _served(lambda gateway: gateway.workers.hung),
+    ),
+    Metric(
+        "boreal_dpus",
+        "counter",
+        "DPUs that this node's sessions have used: compute (CPU seconds), read, write and multi_region_write.",
+        _dpus,
+        labels=("kind",),
+    ),
+    Metric(
+        "boreal_statement_read_bytes",
+        "counter",
+        "Bytes of rows and index entries that statements have read, cached or not.",
+        _served(lambda gateway: _used(gateway).bytes_read),
+    ),
+    Metric(
+        "boreal_statement_written_bytes",
+        "counter",
+        "Bytes of rows and index entries that statements have written, committed or not.",
+        _served(lambda gateway: _used(gateway).bytes_written),
+    ),
+    Metric(
+        "boreal_sessions_over_budget",
+        "gauge",
+        "Sessions whose statement is delayed because their role has exceeded `boreal.dpu_per_minute`.",
+        _served(lambda gateway: sum(client.throttle.is_waiting for client in clients_of(gateway))),
     ),
     Metric("process_resident_memory_bytes", "gauge", "Resident memory.", lambda node: resident_bytes()),
     Metric("process_cpu_seconds", "counter", "Total user and system CPU time.", _cpu_seconds),

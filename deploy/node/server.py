@@ -55,6 +55,7 @@ from deploy.node.journal_adapters import HistoryAdapter, JournalAdapter
 from deploy.node.readiness import Readiness
 from deploy.node.socket_activation import end_when_idle, passed_socket
 from deploy.node.strong_reads import ReplicaReads
+from deploy.node.usage_saver import UsageSaver
 from deploy.sandbox.faults import Faults, FaultyNetwork, SkewedClock
 from deploy.sandbox.faulty_disk import FaultyDisk, FaultySynchronizer
 from frontend.access.memberships import LoggedIn
@@ -207,6 +208,7 @@ class Node:
         if self.view is not None:
             self.replica.feeds.base = self.retention
             self.gateway = self._gateway(self.view)
+            self._usage_saver = UsageSaver(self.gateway.usage)
             self.gateway.watchdog = self._watch(self.gateway.workers)
         roles = CatalogRoles(self.view) if self.view is not None else None
         self._admission = Authenticator(access, roles, tls_required=config.tls_required, cluster=config.cluster)
@@ -233,6 +235,7 @@ class Node:
             asyncio.get_running_loop().call_later(ARCHIVE_INTERVAL_SECONDS, self._read_ahead)
             self._spawn(self._periodic_cleanup(self.gateway))
             self._spawn(self._analyze(self.gateway))
+            self._spawn(self._usage_saver.run())
         self._spawn(self.retention.run())
         self.loop_waiting.start()
         self._closing.callback(self.loop_waiting.stop)
@@ -260,11 +263,14 @@ class Node:
         if self.listener is not None:
             await self.listener.drain(self.config.drain_seconds)
         if self.gateway is not None:
-            returned, usage_cleared = asyncio.Event(), asyncio.Event()
+            await self._usage_saver.save()
+            returned, usage_cleared, published = asyncio.Event(), asyncio.Event(), asyncio.Event()
+            self.gateway.usage.publish(published.set)
             self.gateway.sequences.release_unused(returned.set)
             self.gateway.presence.leave(usage_cleared.set)
             with contextlib.suppress(TimeoutError):  # without a quorum, the effect is the same as after a crash
-                await asyncio.wait_for(asyncio.gather(returned.wait(), usage_cleared.wait()), SEQUENCE_SECONDS_MAX)
+                done = asyncio.gather(returned.wait(), usage_cleared.wait(), published.wait())
+                await asyncio.wait_for(done, SEQUENCE_SECONDS_MAX)
         await self._closing.aclose()
         self.stopped.set()
 
@@ -313,6 +319,7 @@ class Node:
             overflow=overflow,
             temporary_bytes_max=config.temporary_bytes_max,
             temporary_directory=temporary_directory,
+            usage_directory=Path(config.data_directory) / "usage",
             reads=self.reads,
             facts={
                 "max_connections": str(self._limits.connection_count_max),
@@ -333,6 +340,8 @@ class Node:
         )
         builds, lifetime = gateway.index_builds, self.replica.lifetime
         builds.leads, builds.run_in_background, builds.later = self._leads, lifetime.in_background, lifetime.later
+        if config.members:
+            gateway.usage.is_multi_region = self.replica.transport.is_multi_region
         gateway.access_rules = partial(read_rules, config)
         gateway.name_mappings = partial(read_mappings, config)
         gateway.slot_retention = SlotRetention(
@@ -676,6 +685,7 @@ class Node:
             gateway.slots.clean_up()
             gateway.locks.maintain()
             gateway.index_builds.poll()
+            gateway.usage.poll()
             gateway.presence.update({client.login.database for client in clients_of(gateway)})
             end_deadlocks(gateway)
             end_sessions_of_dropped_databases(gateway)
@@ -739,6 +749,7 @@ def _replica(
         node=config.node_id,
         name=config.name,
         cluster=config.cluster,
+        region=config.region,
         directory=str(Path(config.data_directory) / "journal"),
         base_directory=config.data_directory,
         joining=config.joins,

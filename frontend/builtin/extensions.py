@@ -92,6 +92,9 @@ _STATEMENT_COLUMNS = (
     ("jit_generation_time", "float8"), ("jit_inlining_count", "int8"), ("jit_inlining_time", "float8"),
     ("jit_optimization_count", "int8"), ("jit_optimization_time", "float8"), ("jit_emission_count", "int8"),
     ("jit_emission_time", "float8"),
+    # Boreal's own columns follow all of PostgreSQL's.
+    ("bytes_read", "int8"), ("bytes_written", "int8"), ("compute_dpu", "float8"), ("read_dpu", "float8"),
+    ("write_dpu", "float8"), ("multi_region_write_dpu", "float8"), ("total_dpu", "float8"),
 )  # fmt: skip
 _STATEMENTS = (
     ExtensionFunction(

@@ -56,6 +56,7 @@ class SessionRow(NamedTuple):
     lock_awaited: str = ""  # Type of the awaited lock, as named in pg_locks
     certificate: bytes | None = None  # Client certificate in DER format
     awaits_worker: bool = False  # The statement is waiting for a forked worker slot
+    awaits_budget: bool = False  # The statement is delayed because its role has exceeded its budget
 
 
 class WebhookRow(NamedTuple):
@@ -228,7 +229,8 @@ class JobRow(NamedTuple):
 class StatementRow(NamedTuple):
     """A row of pg_stat_statements: call count and timing of one statement for a role and database (OIDs).
 
-    `number` is the query ID, which is derived from the statement's text.
+    `number` is the query ID, which is derived from the statement's text. `dpus` is (compute, read, write, multi-region
+    write), without transaction minima.
     """
 
     role: int
@@ -241,6 +243,24 @@ class StatementRow(NamedTuple):
     max_ms: float
     mean_ms: float
     deviation_ms: float
+    bytes_read: int
+    bytes_written: int
+    dpus: tuple[float, float, float, float]
+
+
+class UsageHour(NamedTuple):
+    """The usage of all nodes in one hour, for sys.usage.
+
+    Attributes:
+        start: Unix time in seconds.
+        rows: (role OID, role, database, application, transactions, bytes read, bytes written, and the compute, read,
+            write and multi-region write DPUs).
+        stored: The last measured bytes of each database, by name. None for the current hour.
+    """
+
+    start: int
+    rows: list[tuple[Any, ...]]
+    stored: dict[str, int] | None
 
 
 class SlotRow(NamedTuple):
@@ -455,6 +475,12 @@ class SystemInformation(Protocol):
 
     def wait_for_job(self, job_id: str) -> Generator[float, None, None]:
         """Wait for a job to complete, yielding seconds to wait. Raise the job's error if it failed."""
+
+    def usage(self) -> Iterable[UsageHour]:
+        """Return the usage of each hour that has any, oldest first, and always that of the current hour."""
+
+    def stored_bytes(self) -> Generator[None, None, dict[str, int]]:
+        """Measure the logical size of each database, by name. Yields every few milliseconds."""
 
     def statements(self) -> Iterable[StatementRow]:
         """Return the rows of pg_stat_statements."""

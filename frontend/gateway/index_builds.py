@@ -28,16 +28,19 @@ import asyncio
 import logging
 from collections.abc import Callable, Generator, Iterator
 from functools import partial
+from time import thread_time
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, cast
 
 import msgspec
 
 from frontend.errors import SqlError
 from frontend.evaluation.context import plain_context
+from frontend.gateway.usage import Account, Usage
 from frontend.sql.ddl import table_rewrite
 from frontend.sql.ddl.draft import CatalogDraft, IdentifierAllocator
 from frontend.transaction.locks import SHARE, LockConflict
 from frontend.transaction.locks import UPDATE as EXCLUSIVE
+from frontend.transaction.meter import Meter, MeteredScan
 from frontend.transaction.transaction import DELETE, ENTRY_PUT, INSERT, UNIQUE_PUT, UPDATE, Transaction
 from journal.errors import NodeFatal
 from journal.event import Outcome, Provenance, Verdict
@@ -93,6 +96,7 @@ class Node(Protocol):
     row_locks: LockTable
     identifiers: IdentifierAllocator
     node_id: int
+    usage: Usage
     next_transaction_id: Callable[[], int]
 
     def propose(
@@ -112,11 +116,22 @@ class _Environment(NamedTuple):
 class _Work:
     """The state of a job that this node is running."""
 
-    __slots__ = ("batch_rows_max", "entries", "index", "is_cancelled", "is_parked", "made_for", "steps", "transaction")
+    __slots__ = (
+        "batch_rows_max",
+        "entries",
+        "index",
+        "is_cancelled",
+        "is_parked",
+        "made_for",
+        "meter",
+        "steps",
+        "transaction",
+    )
 
     def __init__(self, index: int) -> None:
         self.index = index
         self.steps: Steps
+        self.meter = Meter()
         self.is_parked = False
         self.is_cancelled = False
         self.transaction: Transaction | None = None
@@ -220,11 +235,15 @@ class IndexBuilds:
 
     def _step(self, work: _Work) -> None:
         work.is_parked = False
+        work.meter.start(thread_time)
         try:
             seconds = next(work.steps)
         except StopIteration:
             del self._works[work.index]
+            self._node.usage.close(work.meter)
             return
+        finally:
+            work.meter.stop()
         if seconds is None:
             work.is_parked = True
         elif seconds:
@@ -248,6 +267,8 @@ class IndexBuilds:
             job = found.job
             if work.transaction is None:
                 work.transaction = self._transaction()
+                work.transaction.meter = work.meter
+                self._node.usage.open(work.meter, self._account(job))
             else:
                 work.transaction.restart(self._node.view.snapshot)
             transaction = work.transaction
@@ -261,6 +282,7 @@ class IndexBuilds:
                 yield from (self._wait_briefly if job.is_pending else self._wait)(busy, work)
                 continue
             verdict = yield from self._commit(transaction, job, work)
+            work.meter.end_transaction()
             if verdict.committed:
                 work.batch_rows_max = min(2 * work.batch_rows_max, ROWS_MAX)
             elif verdict.outcome in _RETRYABLE_OUTCOMES:
@@ -326,6 +348,11 @@ class IndexBuilds:
             yield None
         return decided[0]
 
+    def _account(self, job: Job) -> Account:
+        _, role, command = self._provenance(job)
+        catalog = self._node.view.catalogs.of(job.database)
+        return Account(job.role, role, "" if catalog is None else catalog.database.name, command)
+
     def _provenance(self, job: Job) -> Provenance:
         role = self._node.view.catalogs.find(job.role)
         return self._node.node_id, role.name if isinstance(role, Role) else "", job.command
@@ -379,7 +406,8 @@ class IndexBuilds:
         entries_of = _entries_of(environment, table, index, work)
         decode = table_decoder(table.columns)
         low = keys.prefix(table.storage, 0)
-        scan = transaction.store.scan(job.after or low, keys.successor(low), transaction.snapshot)
+        stored = transaction.store.scan(job.after or low, keys.successor(low), transaction.snapshot)
+        scan = MeteredScan(stored, work.meter)
         last, count, rows_max = job.after, 0, work.batch_rows_max
         while not scan.done and count < rows_max and transaction.bytes < BYTES_MAX:
             for key, value in scan.fetch(min(CHUNK_ROWS, rows_max - count)):

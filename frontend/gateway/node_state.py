@@ -28,6 +28,7 @@ from frontend.gateway.notifications import Notifications
 from frontend.gateway.plan_cache import NO_ARGUMENTS, PLANS_MAX, Arguments, BoundedCache, LiftedPlan, PlannedStatement
 from frontend.gateway.plan_variants import plan_statement
 from frontend.gateway.statement_statistics import StatementStatistics
+from frontend.gateway.usage import Usage
 from frontend.offload.watchdog import Watchdog
 from frontend.offload.worker_pool import WorkerPool
 from frontend.sql import functions
@@ -236,6 +237,7 @@ class Gateway:
         overflow: Spill storage for post-images beyond that limit.
         temporary_bytes_max: Memory limit for all temporary tables together (53400 if exceeded).
         temporary_directory: Directory for the spill files of statements. None: the system's default.
+        usage_directory: Directory for the usage records. None: they are not saved.
         reads: The method by which strong reads ensure a recent snapshot.
         monotonic: A monotonic clock, in seconds; virtual in simulations.
         workers: The pool of forked workers for long or expensive statements. None: never offload.
@@ -262,6 +264,7 @@ class Gateway:
         overflow: Overflow | None = None,
         temporary_bytes_max: int = 512 << 20,
         temporary_directory: Path | None = None,
+        usage_directory: Path | None = None,
         reads: StrongReads | None = None,
         monotonic: Callable[[], float] = time.monotonic,
         workers: WorkerPool | None = None,
@@ -303,6 +306,7 @@ class Gateway:
         self.slots = Slots(self)
         self.notifications = Notifications(view)
         self.statement_statistics = StatementStatistics()
+        self.usage = Usage(node_id, next_transaction_id, view, journal, usage_directory, monotonic, is_alone=is_alone)
         self.locks = (
             AdvisoryLocks(node_id, next_transaction_id)
             if is_alone

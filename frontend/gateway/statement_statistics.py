@@ -15,6 +15,7 @@ from typing import NamedTuple
 from frontend.evaluation.system_information import StatementRow
 from frontend.sql.parser.fingerprint import fingerprint
 from frontend.sql.parser.redaction import normalized
+from frontend.transaction.dpu import dpus
 
 STATEMENTS_MAX = 5000
 _EVICTION_COUNT = STATEMENTS_MAX // 20
@@ -38,15 +39,27 @@ class StatementTimings:
 
     Attributes:
         latest: Recent execution times in seconds, not yet aggregated. Sessions append directly until the list is full.
+        cpu_seconds, bytes_read, bytes_written: Totals from the sessions' meters.
     """
 
-    __slots__ = ("calls", "latest", "longest", "mean", "shortest", "squares", "text")
+    __slots__ = (
+        "bytes_read",
+        "bytes_written",
+        "calls",
+        "cpu_seconds",
+        "latest",
+        "longest",
+        "mean",
+        "shortest",
+        "squares",
+        "text",
+    )
 
     def __init__(self, text: str) -> None:
         self.text = text
         self.latest: list[float] = []
-        self.calls = 0
-        self.mean = self.squares = self.longest = 0.0
+        self.calls = self.bytes_read = self.bytes_written = 0
+        self.mean = self.squares = self.longest = self.cpu_seconds = 0.0
         self.shortest = math.inf
 
     @property
@@ -85,12 +98,13 @@ class StatementStatistics:
         self._times: dict[_Key, StatementTimings] = {}
         self._known: dict[tuple[int, int], dict[str, StatementTimings]] = {}
 
-    def add(self, role: int, database: int, sql: str, seconds: float) -> None:
-        """Record one execution of a statement."""
+    def add(self, role: int, database: int, sql: str, seconds: float) -> StatementTimings:
+        """Record one execution of a statement, and return its entry."""
         times = self.times(role, database, sql)
         times.latest.append(seconds)
         if len(times.latest) >= LATEST_MAX:
             times.gather()
+        return times
 
     def times(self, role: int, database: int, sql: str) -> StatementTimings:
         """Return the entry for a statement.
@@ -133,7 +147,7 @@ class StatementStatistics:
         for times in self._times.values():
             times.gather()
 
-    def rows(self) -> Iterator[StatementRow]:
+    def rows(self, *, is_multi_region: bool = False) -> Iterator[StatementRow]:
         """Yield one pg_stat_statements row per statement that has been executed."""
         self._gather()
         for key, times in list(self._times.items()):
@@ -151,6 +165,9 @@ class StatementStatistics:
                 times.longest,
                 times.mean,
                 deviation,
+                times.bytes_read,
+                times.bytes_written,
+                dpus(times.cpu_seconds, times.bytes_read, times.bytes_written, is_multi_region=is_multi_region),
             )
 
     def reset(self, role: int, database: int, number: int) -> None:

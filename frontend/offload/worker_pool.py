@@ -307,7 +307,9 @@ class Worker:
         is_stopped: Whether the process is stopped while it waits for a slot.
     """
 
-    def __init__(self, pool: WorkerPool, session: OffloadSessionState, process: int, connection: socket.socket, used: mmap.mmap) -> None:
+    def __init__(
+        self, pool: WorkerPool, session: OffloadSessionState, process: int, connection: socket.socket, used: mmap.mmap
+    ) -> None:
         self.role = session.context.login_role_oid
         self.tasks = session.tasks
         self._pool = pool

@@ -10,7 +10,13 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from frontend.errors import SqlError
-from frontend.settings.settings import TOKENS_VALID_FROM, TRACK_STATEMENTS, definitions, postgresql_setting_row
+from frontend.settings.settings import (
+    DPU_PER_MINUTE,
+    TOKENS_VALID_FROM,
+    TRACK_STATEMENTS,
+    definitions,
+    postgresql_setting_row,
+)
 from storage.catalog.objects import READ_ALL_SETTINGS_ROLE_OID
 
 if TYPE_CHECKING:
@@ -41,7 +47,13 @@ def require_examinable(principal: Principal, name: str) -> None:
 
 
 def require_settable(principal: Principal, name: str) -> None:
-    """Raise SqlError 42501 if only superusers may set the parameter and the role is not a superuser."""
+    """Raise SqlError 42501 if only superusers may set the parameter and the role is not a superuser.
+
+    A budget is always refused here, because only `ALTER ROLE name SET` may change it.
+    """
+    if name.lower() == DPU_PER_MINUTE:
+        hint = f"An administrator of a role sets it, for all databases, with ALTER ROLE name SET {DPU_PER_MINUTE}."
+        raise SqlError("42501", f'permission denied to set parameter "{name}"', hint=hint)
     fact = postgresql_setting_row(name.lower())
     is_for_superusers = name.lower() in (TOKENS_VALID_FROM, TRACK_STATEMENTS) or (
         fact is not None and fact["context"] in ("superuser", "superuser-backend")

@@ -277,6 +277,15 @@ It can be set for a role, for a database or for all.
 
 TRACK_STATEMENTS = "pg_stat_statements.track"
 
+DPU_PER_MINUTE = "boreal.dpu_per_minute"
+"""Parameter that gives a role a budget. It is read from the role's catalog record, never from a session's settings."""
+
+
+def _budget(value: str, definition: Definition) -> str:
+    if float(_real(value, definition)) < 0:
+        raise _invalid(definition, value, "Use a positive number of DPUs, or 0 for no limit.")
+    return _real(value, definition)
+
 
 def _timestamp(value: str, definition: Definition) -> str:
     """Validate a timestamp. It must include a time zone, so that its meaning does not depend on the session."""
@@ -441,6 +450,10 @@ EFFECTIVE: tuple[Definition, ...] = (
     )),
     Definition(TOKENS_VALID_FROM, "", _timestamp, (
         "Signed tokens issued before this time are rejected. Superusers set it with ALTER ROLE or ALTER DATABASE."
+    )),
+    Definition(DPU_PER_MINUTE, "0", _budget, (
+        "The login role's budget on each node, beyond which its statements are delayed; 0 is no limit. The role's "
+        "administrators set it with ALTER ROLE."
     )),
     Definition("bytea_output", "hex", _choice, "Text form of bytea.", values=("escape", "hex")),
     Definition(

@@ -73,6 +73,11 @@ class Meter:
         seconds, read, written = self.reading()
         return seconds - reading[0], read - reading[1], written - reading[2]
 
+    @property
+    def is_in_transaction(self) -> bool:
+        """Check whether anything has been read or written since the last `end_transaction`."""
+        return self.read != self._read_before or self.written != self._written_before
+
     def end_transaction(self) -> None:
         """Count a transaction, and raise its reads and its writes to their minima if it had any."""
         self.transactions += 1

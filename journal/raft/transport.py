@@ -84,6 +84,7 @@ class Hello(msgspec.Struct, array_like=True):
         identity: Identity of the sender's data directory; 0 for feeds, which any member may request.
         added: When the sender was added to the cluster, according to its own log (`journal.raft.identity`).
         host, port, witness: The sender's address and role, for peers that do not know it yet.
+        region: The sender's region label; empty for feeds and from earlier releases.
     """
 
     version: int
@@ -95,6 +96,7 @@ class Hello(msgspec.Struct, array_like=True):
     host: str = ""
     port: int = 0
     witness: bool = False
+    region: str = ""
 
 
 class OwnMembership(NamedTuple):
@@ -172,11 +174,12 @@ async def dial(
     tls: ssl.SSLContext | None,
     identity: int = 0,
     own_membership: OwnMembership | None = None,
+    region: str = "",
 ) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
     """Connect to a peer and send the hello. Raises OSError, which includes TimeoutError."""
     async with asyncio.timeout(_CONNECT_SECONDS_MAX):
         reader, writer = await environment.network.connect(peer.host, peer.port, tls)
-    hello = Hello(PROTOCOL_VERSION, cluster, name, purpose, identity)
+    hello = Hello(PROTOCOL_VERSION, cluster, name, purpose, identity, region=region)
     if own_membership is not None:
         own = own_membership.peer
         hello.added, hello.host, hello.port, hello.witness = own_membership.added, own.host, own.port, own.witness
@@ -200,6 +203,7 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
         on_side_message: Called with (peer name, message) for each non-Raft message.
         on_feed: Serves connections that request a feed.
         identity: Identity of this node's data directory.
+        region: This node's region label.
         own_membership: Returns this node's membership record according to its log, or None.
         has_wrong_directory: Takes (name, identity, added) and returns whether this node's log records a different data
             directory for that member.
@@ -241,6 +245,7 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
         self._inbound: set[asyncio.StreamWriter] = set()
         self._inbound_of: dict[str, asyncio.StreamWriter] = {}
         self._hellos: dict[str, Hello] = {}
+        self.region = ""
         self._serving: set[asyncio.Task[None]] = set()
         self._writers: dict[str, asyncio.StreamWriter] = {}
         self._connections: dict[str, int] = {}
@@ -361,6 +366,10 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
         if self._started:
             self._dialers[peer.name] = asyncio.ensure_future(self._dial(peer))
 
+    def is_multi_region(self) -> bool:
+        """Check whether a peer that has connected since this node started has another region label."""
+        return any(hello.region not in ("", self.region) for name, hello in self._hellos.items() if name in self._peers)
+
     # ---- called by pysyncobj ----------------------------------------------------------------------------------------
 
     def send(self, node: Node, message: Message) -> bool:
@@ -467,6 +476,7 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
                     self._client_tls,
                     self.identity,
                     self.own_membership(),
+                    self.region,
                 )
             except OSError:
                 await asyncio.sleep(_RETRY_SECONDS)

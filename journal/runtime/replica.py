@@ -197,6 +197,7 @@ class Replica:
             server_tls=self._server_tls,
             client_tls=self._client_tls,
         )
+        self.transport.region = settings.region
         self.consensus = Consensus(
             environment,
             self.log,

@@ -19,7 +19,7 @@ can be preempted at any point and continue in a forked worker.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
 from typing import Any
 
 from sortedcontainers import SortedList
@@ -185,6 +185,10 @@ class TemporaryStore:
         Returns None if the caller must count by scanning, as it always must for a temporary table.
         """
         return self._shared.count_rows(storage, snapshot) if storage < FIRST_TEMPORARY_STORAGE_ID else None
+
+    def measure_sizes(self, only: bytes) -> Generator[None, None, Mapping[bytes, int]]:
+        """Start measuring the logical size of the permanent table or index with this key prefix."""
+        return self._shared.measure_sizes(only)
 
     # ── writing, at COMMIT ─────────────────────────────────────────────────────────────────────────────────────────
 

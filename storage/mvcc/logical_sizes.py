@@ -147,6 +147,7 @@ class VersionBytes:
         commit_ts: int,
         superseded: Callable[[], Iterable[tuple[int, Sequence[bytes]]]],
         layers: Sequence[StagedLayer],
+        only: bytes | None = None,
     ) -> Generator[None, None, Sizes]:
         """Return a generator that yields every few milliseconds and returns the logical sizes as of this call.
 
@@ -156,14 +157,19 @@ class VersionBytes:
             commit_ts: The commit timestamp (µs) of the frontier.
             superseded: Lists (commit timestamp, keys) of the writes whose preceding versions are still counted.
             layers: The temporary key ranges of committed large transactions.
+            only: If given, the result may omit all other key prefixes.
         """
         if self._measured[0] == commit_ts:
             return known(self._measured[1])
+        if only is not None:
+            return self._subtract(
+                None, {only: self.by_prefix.get(only, 0)}, self._database.iter(), superseded(), layers
+            )
         return self._subtract(commit_ts, dict(self.by_prefix), self._database.iter(), superseded(), layers)
 
     def _subtract(
         self,
-        commit_ts: int,
+        commit_ts: int | None,
         sizes: dict[bytes, int],
         versions: Any,
         superseded: Iterable[tuple[int, Sequence[bytes]]],
@@ -185,7 +191,8 @@ class VersionBytes:
             if done >= KEYS_PER_STEP:
                 done = 0
                 yield
-        self._measured = commit_ts, sizes
+        if commit_ts is not None:  # all prefixes were measured
+            self._measured = commit_ts, sizes
         return sizes
 
 

@@ -17,7 +17,7 @@ which only reads at older snapshots consult.
 from __future__ import annotations
 
 import struct
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Generator, Mapping, Sequence
 from itertools import takewhile
 from typing import Any
 
@@ -72,12 +72,13 @@ class VersionedStore:
         written_since_publish: Storage ids (4 bytes each) that events have written to while `layers` was not empty.
         direct_loads: Maps a table or index prefix to the commit timestamp of its rows that are stored with timestamp 0.
         count_rows: Callback that returns the row count of a storage id at a snapshot, or None if that requires a scan.
+        measure_sizes: The storage view's `measure_sizes`. It is set together with `count_rows`.
         archived_us: Commit timestamp (µs) up to which superseded versions may have been archived. Older snapshots must
             also read the version archive.
     """
 
     __slots__ = (
-        "_iterator", "_iterator_age", "archived_us", "cache", "count_rows", "database", "direct_loads",
+        "_iterator", "_iterator_age", "archived_us", "cache", "count_rows", "database", "direct_loads", "measure_sizes",
         "first_live_keys", "layers", "recent", "written_since_publish",
     )  # fmt: skip
 
@@ -90,6 +91,7 @@ class VersionedStore:
         self.written_since_publish: set[bytes] = set()
         self.direct_loads: dict[bytes, int] = {}
         self.count_rows: Callable[[int, int], int | None] = _is_unknown
+        self.measure_sizes: Callable[[bytes], Generator[None, None, Mapping[bytes, int]]]
         self.archived_us = 0
         self._iterator: Any = None
         self._iterator_age = 0  # events applied since the iterator was created

@@ -21,6 +21,7 @@ PUBLICLY_READABLE = {
     "sys.jobs": "what others have asked for without its details",
     "sys.settings": "a role's own settings, without those that pg_settings hides",
     "sys.storage": "names and sizes, which pg_class and pg_relation_size show every role, too",
+    "sys.usage": "the roles whose sessions the role may see, and the size of the current database",
     "sys.webhooks": "has rows for superusers only",
     "sys.webhook_failures": "the same",
 }

@@ -357,6 +357,7 @@ def _declare(client: Client, node: ast.DeclareCursor, arguments: Arguments) -> S
 
 
 def _fetch(client: Client, node: ast.Fetch, arguments: Arguments) -> Steps:
+    yield from client.throttle.wait()
     portal, rows, count = yield from cursors.fetch(client, node)
     if node.move:
         return CommandResult(f"MOVE {count}")

@@ -26,6 +26,7 @@ from frontend.sql.explain.formats import FORMATS, Options, render, structured_no
 from frontend.sql.explain.plans import PlanDescriber
 from frontend.sql.parser import ast
 from frontend.sql.plan import logical
+from frontend.transaction import dpu
 from frontend.types import oids
 
 if TYPE_CHECKING:
@@ -63,7 +64,7 @@ def explain_statement(
 def _explain(
     client: Client, statement: ast.Statement, options: Options, arguments: Arguments
 ) -> Generator[Signal, None, list[tuple[Any, ...]]]:
-    started = perf_counter()
+    started, reading = perf_counter(), client.meter.reading()
     if options.generic_plan:
         planned = client.gateway.plan_node(client.context, statement, arguments.types)
     else:
@@ -84,7 +85,7 @@ def _explain(
         started = perf_counter()
         yield from drain(compiled.run(state), lambda rows: None)
         written = len(transaction.writes) - written[0], transaction.bytes - written[1]
-    execution = perf_counter() - started
+    execution, used = perf_counter() - started, client.meter.since(reading)
     described = PlanDescriber(
         compiled,
         client.block.catalog,
@@ -105,6 +106,8 @@ def _explain(
         document["Triggers"] = []
         if options.summary:
             document["Execution Time"] = round(execution * 1000, 3)
+        if options.verbose:
+            document[dpu.ESTIMATE_KEY] = dpu.estimate(*used, is_multi_region=client.gateway.usage.is_multi_region())
     write = FORMATS.get(options.format)
     if write is not None:
         return [(write({**document, "Plan": structured_node(described, options)}),)]

@@ -48,13 +48,16 @@ def run(client: Client, portal: Portal, row_count_max: int) -> Generator[Signal,
         assert prepared is not None
         if not portal.tag and not (yield from _run_command(client, portal, node, prepared)):
             return
-    elif portal.state is None and not portal.finished:
+    elif portal.state is not None and not portal.finished:
+        yield from client.throttle.wait()
+    elif not portal.finished:
         if not row_count_max:
             yield from _complete(client, partial(_run_whole, client, portal))
             return
         if planned.writes:
             yield from client.runner.execute(lambda: _gather(client, portal))
         else:
+            yield from client.throttle.wait()
             client.block.next_statement()
             portal.planned = _plan_of(client, portal)
             client.portals.start(portal, incremental=True)

@@ -28,6 +28,7 @@ from storage.optimizations import ENABLED
 
 if TYPE_CHECKING:
     from frontend.gateway.plan_cache import BoundedCache
+    from frontend.gateway.statement_statistics import StatementTimings
     from frontend.session.state.client import Client
     from frontend.wire.codec.row_encoder import RowEncoder
     from storage.catalog.catalog import Catalog
@@ -66,13 +67,13 @@ class PreparedBatch:
         encode: Encodes rows as DataRow messages; None if the statement returns no rows.
         tags: CommandComplete messages for small row counts.
         counts_rows: True if the tag counts rows returned, False if it counts rows changed.
-        runs: Durations of recent executions in seconds, if the session has a timer.
+        timings: The statement's entry in pg_stat_statements, once the session's timer has looked it up.
     """
 
     __slots__ = (
         "authority", "catalog", "counts_rows", "described", "encode", "formats", "has_side_effects", "head_bytes",
-        "is_short", "node", "planned", "prepared", "read", "relations", "run", "runs", "settings_version", "tags",
-        "was_long",
+        "is_short", "node", "planned", "prepared", "read", "relations", "run", "settings_version", "tags",
+        "timings", "was_long",
     )  # fmt: skip
 
     catalog: Catalog
@@ -93,7 +94,7 @@ class PreparedBatch:
         self.has_side_effects = self.is_short = self.was_long = False
         self.tags: list[bytes] = []
         self.counts_rows = False
-        self.runs: list[float] = []
+        self.timings: StatementTimings | None = None
 
     def take_plan(
         self,
@@ -149,8 +150,6 @@ def build_batch(client: Client, batches: BoundedCache[bytes, PreparedBatch], bod
     if prepared is None or isinstance(prepared.node, ast.AsOfQuery):
         return None
     batch = PreparedBatch(prepared, len(head))
-    if client.timer is not None:
-        batch.runs = client.timer.runs_of(prepared.sql)
     planned = prepared.planned
     node = prepared.node
     if planned is None:

@@ -29,7 +29,7 @@ from frontend.errors import SqlError
 from frontend.evaluation.large_values import ValueTooLarge, raising_if_too_large
 from frontend.evaluation.safepoints import INLINE_ENTRY_POINTS, INLINE_EXECUTORS, SUSPENDABLE
 from frontend.gateway.plan_cache import PLANNABLE, BoundedCache, LiftedPlan, PlannedStatement, describe
-from frontend.gateway.statement_statistics import LATEST_MAX
+from frontend.gateway.usage import Account
 from frontend.offload.interruptible import offloaded_to
 from frontend.offload.offloadable import TEXT_HERE_MAX
 from frontend.offload.tasks import Signal
@@ -114,6 +114,7 @@ class Session(Client):
         for name, value in self._reported.items():
             connection.send(messages.parameter_status(name, value))
         gateway.sessions.add(self)
+        self._set_account()
         self.block.counts.sessions += 1
 
     @property
@@ -131,6 +132,8 @@ class Session(Client):
             self.connection.report()
         if lowered in (LOG_MIN_DURATION_STATEMENT, TRACK_STATEMENTS):
             self._set_timer()
+        if lowered == "application_name":
+            self._set_account()
         if lowered in OF_CONNECTION:
             self.connection.set_connection_option(lowered, self.settings.amount(lowered))
         if lowered == "client_encoding" and self.replies.worker_side is None:
@@ -138,9 +141,15 @@ class Session(Client):
         if lowered.startswith("default_transaction_"):
             self.block.set_default_modes()
 
+    def _set_account(self) -> None:
+        context, role = self.context, self.context.login_role_oid
+        application = self.settings.get("application_name") or ""
+        account = Account(role, context.role_name(role) or "", context.database_name, application)
+        self.gateway.usage.open(self.meter, account)
+
     def _set_timer(self) -> None:
         self.timer = self.replies.timer = timer_for(self)
-        self._batches.entries.clear()  # cached batches refer to the old timer's lists of durations
+        self._batches.entries.clear()  # cached batches refer to the old timer's statistics
 
     def report(self) -> None:
         """Send ParameterStatus for each changed setting, then any pending notifications."""
@@ -199,6 +208,7 @@ class Session(Client):
                 return b""
         else:
             block.counts.committed += 1  # the statement was read-only, so there is no transaction to end
+            self.meter.end_transaction()
             if self.limits.idle_ms:
                 self.limits.watch()
         return reply
@@ -242,6 +252,7 @@ class Session(Client):
         """
         if self.replies.worker_side is not None:
             self.replies.worker_side.finish(end)
+        self.meter.stop()
         if offloaded_to(end) is not None:
             self.state_changed_us = postgres_now()
         elif not isinstance(end, (LockConflict, MustWait)):
@@ -317,7 +328,8 @@ class Session(Client):
             self.state_changed_us = postgres_now()
             self.tasks.start(simple_query.run_large(self, sql))
             return
-        gateway = self.gateway
+        gateway, meter = self.gateway, self.meter
+        meter.start()
         key, literals = fingerprint(sql)
         if literals is not None:
             scope = self.context.scope()
@@ -330,6 +342,7 @@ class Session(Client):
                     and lifted.planned.compiled.inline
                     and self.block.status != "E"
                     and not self.block.must_plan_again
+                    and not (meter.has_budget and self.throttle.is_due())
                 ):
                     try:
                         self._query_inline(lifted, literals, sql)
@@ -337,6 +350,7 @@ class Session(Client):
                         planned = lifted.planned
                         self._continue_as_task((planned, planned.text_formats, True, b"", None), end, commits=True)
                     return
+        meter.stop()
         nodes = gateway.parsed.get(sql)
         if nodes is not None and len(nodes) == 1 and isinstance(nodes[0].statement, ast.Transaction):
             reply = transactions.run_fast_path(self, nodes[0].statement)
@@ -356,6 +370,7 @@ class Session(Client):
         formats = planned.text_formats
         rows = self.runner.run_inline(planned, literals)
         reply = self._answer(planned, rows, formats, described=True)
+        self.meter.stop()
         if in_block:
             self.connection.send(reply)
             if self.limits.idle_in_block_ms:
@@ -569,6 +584,7 @@ class Session(Client):
             and not (found.finished or row_count_max)
             and found.catalog is self.block.catalog
             and not self.block.must_plan_again
+            and not (self.meter.has_budget and self.throttle.is_due())
         ):
             if self.block.status == "E":
                 raise in_failed_transaction()
@@ -592,12 +608,14 @@ class Session(Client):
         self.tasks.start(extended_query.run(self, found, row_count_max))
 
     def _execute_inline(self, portal: Portal, planned: PlannedStatement) -> None:
+        self.meter.start()
         in_block = self.block.status != "I"
         self.context.begin_statement(in_block or self.block.transaction is not None)
         portal.exhausted = portal.finished = True
         portal.state = self.runner.state
         rows = self.runner.run_inline(planned, portal.parameters)
         reply = self._answer(planned, rows, portal.formats, described=False)
+        self.meter.stop()
         if in_block or not planned.writes:
             self.connection.send(reply)
         else:
@@ -614,6 +632,7 @@ class Session(Client):
             replies.release()
             if not block.has_ended:
                 block.counts.committed += 1
+                self.meter.end_transaction()
             block.has_ended = False
             if self.portals.by_name:
                 self.portals.transaction_ended(True)
@@ -642,8 +661,8 @@ class Session(Client):
             The reply; b"" if it has been or will be sent separately; or None if the messages must be handled one by
                 one.
         """
-        timer = self.timer
-        began = perf_counter() if timer is not None else 0.0
+        timer, meter = self.timer, self.meter
+        began = perf_counter()
         if len(body) > TEXT_HERE_MAX:
             return None  # decoding the parameters may be slow
         end = body.find(0, 1)
@@ -676,7 +695,7 @@ class Session(Client):
                 return None
         elif not in_block:
             return None
-        if batch.is_short and not batch.may_run(in_block):
+        if (batch.is_short and not batch.may_run(in_block)) or (meter.has_budget and self.throttle.is_due()):
             return None
         context = self.context
         context.statement_us = 0  # Hot path: `begin_statement`, inlined
@@ -721,30 +740,31 @@ class Session(Client):
                 replies.worker_side.answer(prefix, tag, is_final=not batch.planned.writes)
             reply = prefix + tag
         except TimeSliceExceeded:
+            meter.seconds += perf_counter() - began
             batch.was_long = True
             replies.prefix = b""
             return None
         except BaseException as end:
+            meter.seconds += perf_counter() - began
             prefix = batch.described if described else messages.BIND_COMPLETE
             self._continue_as_task((batch.planned, batch.formats, False, prefix, batch.prepared), end, commits=True)
             if timer is not None:
                 timer.continue_batch(began)
             return b""
+        meter.seconds += perf_counter() - began  # Hot path: `Meter.start` and `Meter.stop`, inlined
         if in_block:
             if self.limits.idle_in_block_ms:
                 self.limits.watch()
         elif block.transaction is None and not self.settings.undo:
             block.counts.committed += 1  # Hot path: `_end_statement`, inlined
+            meter.end_transaction()
             if self.limits.idle_ms:
                 self.limits.watch()
         else:
             prefix = batch.described if described else messages.BIND_COMPLETE
             reply = self._end_statement(reply, (batch.planned, batch.formats, False, prefix, batch.prepared))
         if timer is not None:
-            if reply and len(batch.runs) < LATEST_MAX and (seconds := perf_counter() - began) < timer.seconds_min:
-                batch.runs.append(seconds)
-            else:
-                timer.record_batch(batch, reply, began)
+            timer.record_batch(batch, reply, began)
         return reply
 
     def _run_control(self, batch: PreparedBatch, described: bool, began: float) -> bytes | None:
@@ -780,10 +800,11 @@ class Session(Client):
 
     def failed(self, error: SqlError) -> None:
         """Clean up after an error: mark a transaction block as failed, or roll back an implicit transaction."""
-        if self.timer is not None:
-            self.timer.forget()
+        self.meter.stop()
         note_error(self, error)
         self.tasks.abandon()
+        if self.timer is not None:
+            self.timer.forget()
         self.copy_input = None
         self.replies.held_reply = b""
         self.slots.end_temporary()
@@ -818,6 +839,7 @@ class Session(Client):
         self._prepared.clear()
         self.block.abandon()
         self.gateway.sessions.discard(self)
+        self.gateway.usage.close(self.meter)
 
 
 INLINE_EXECUTORS.add(Session._answer)

@@ -3,9 +3,11 @@
 A session has a timer only if one of these settings requires it. A statement is timed from its message to its reply,
 including the commit of an autocommit statement. As in PostgreSQL, failed statements are neither logged nor counted.
 
-Hot path: `Session.run_extended_batch` reads the clock twice itself and appends the duration to a list cached in its
-`PreparedBatch`. It calls this module only if the statement was slow, the list is full, or the reply is sent later. A
-session without a timer pays two comparisons. Guarded by tests/frontend/bench_transactions.py --timed.
+A statement's CPU time and bytes are what the session's meter has counted since the previous statement ended, so they
+include its Parse and Bind messages.
+
+Hot path: `record_batch` adds to an entry that is cached in the `PreparedBatch`. A session without a timer pays one
+comparison. Guarded by tests/frontend/bench_transactions.py --timed.
 """
 
 from __future__ import annotations
@@ -15,7 +17,7 @@ import math
 from time import perf_counter
 from typing import TYPE_CHECKING
 
-from frontend.gateway.statement_statistics import LATEST_MAX
+from frontend.gateway.statement_statistics import LATEST_MAX, StatementTimings
 from frontend.settings.settings import TRACK_STATEMENTS
 from frontend.sql.parser.redaction import format_for_log
 
@@ -35,13 +37,18 @@ class StatementTimer:
         seconds_min: Statements that take at least this long are logged.
     """
 
-    __slots__ = ("_began", "_client", "_statistics", "_uncounted", "_login", "seconds_min")
+    __slots__ = ("_began", "_client", "_login", "_meter", "_reading", "_statistics", "seconds_min")
 
     def __init__(self, client: Client, milliseconds_min: int, *, is_counted: bool) -> None:
         self._client = client
         self.seconds_min = milliseconds_min / 1000 if milliseconds_min >= 0 else math.inf
         self._statistics = client.gateway.statement_statistics if is_counted else None
-        self._uncounted: list[float] = []  # dummy list of durations, used if only logging is enabled
+        self._meter = client.meter
+        self._reading = (
+            client.meter.seconds,
+            client.meter.read,
+            client.meter.written,
+        )  # when the previous statement ended
         self._login = client.login
         self._began = 0.0  # start of the current statement; 0 if there is none
 
@@ -62,12 +69,9 @@ class StatementTimer:
     def forget(self) -> None:
         """Discard the timing of a statement that has failed."""
         self._began = 0.0
+        self._reading = self._meter.seconds, self._meter.read, self._meter.written
 
     # ── extended-query fast path ──────────────────────────────────────────────────────────────────────────────────────
-
-    def runs_of(self, sql: str) -> list[float]:
-        """Return the list to which the fast path appends durations in seconds, up to `LATEST_MAX` entries."""
-        return self._uncounted if self._statistics is None else self._statistics.times(*self._login, sql).latest
 
     def record_batch(self, batch: PreparedBatch, reply: bytes, began: float) -> None:
         """Record the duration of a fast path execution. An empty `reply` means that it is still running."""
@@ -75,12 +79,15 @@ class StatementTimer:
             self.continue_batch(began)
             return
         seconds = perf_counter() - began
-        if seconds < self.seconds_min and len(batch.runs) < LATEST_MAX:
-            batch.runs.append(seconds)
-        else:
-            self._uncounted.clear()
-            self._note(seconds)
-            batch.runs = self.runs_of(batch.prepared.sql)
+        if self._statistics is not None:
+            timings = batch.timings
+            if timings is None or len(timings.latest) >= LATEST_MAX:
+                timings = batch.timings = self._statistics.add(*self._login, batch.prepared.sql, seconds)
+            else:
+                timings.latest.append(seconds)
+            self._count(timings)
+        if seconds >= self.seconds_min:
+            self._log(seconds)
 
     def continue_batch(self, began: float) -> None:
         """Keep timing a fast path execution whose reply is sent later.
@@ -97,9 +104,16 @@ class StatementTimer:
 
     def _note(self, seconds: float) -> None:
         if self._statistics is not None:
-            self._statistics.add(*self._login, self._client.current_sql, seconds)
+            self._count(self._statistics.add(*self._login, self._client.current_sql, seconds))
         if seconds >= self.seconds_min:
             self._log(seconds)
+
+    def _count(self, timings: StatementTimings) -> None:
+        meter, (cpu_seconds, read, written) = self._meter, self._reading
+        self._reading = meter.seconds, meter.read, meter.written
+        timings.cpu_seconds += meter.seconds - cpu_seconds
+        timings.bytes_read += meter.read - read
+        timings.bytes_written += meter.written - written
 
     def _log(self, seconds: float) -> None:
         context = self._client.context

@@ -2,7 +2,7 @@
 
     settings ── block ── context          parameters; transaction, snapshot and schema; role, time and database
     limits ── tasks                       timeouts, memory limits and time slices
-    lock_wait ── runner                   lock waits; statement execution, retries and commits
+    lock_wait ── throttle ── runner       lock waits; the role's budget; statement execution, retries and commits
     statements ── portals ── replies      prepared statements, portals and cursors, responses
     slots                                 replication slot operations
     inbox, locks                          LISTEN channels; advisory locks
@@ -14,6 +14,7 @@ handled in `frontend.session.protocol.handlers`.
 from __future__ import annotations
 
 from collections.abc import Iterator
+from functools import partial
 from typing import TYPE_CHECKING, cast
 
 from frontend.access.memberships import LoggedIn
@@ -30,6 +31,7 @@ from frontend.session.state.replies import Replies, Timer
 from frontend.session.state.retry import StatementRetry
 from frontend.session.state.runner import Runner
 from frontend.session.state.slots import SessionSlots
+from frontend.session.state.throttle import Throttle
 from frontend.session.state.transaction_block import TransactionBlock
 from frontend.settings.settings import Settings
 from frontend.sql.executor.temporary_files import TemporaryFiles
@@ -59,8 +61,9 @@ class Client:
         self.view = gateway.view
         self.workers = gateway.workers
         self.settings = Settings()
-        self.tasks = TaskRunner(connection)
         self.block = TransactionBlock(gateway, self.settings, login.database)
+        self.meter = self.block.meter
+        self.tasks = TaskRunner(connection, self.meter)
         self.context = SessionContext(
             connection, gateway, self.settings, self.block, gateway.sequences.session(self.tasks), login.role
         )
@@ -69,7 +72,8 @@ class Client:
         self.replies = Replies(connection, self.settings, self.context)
         self.lock_wait = LockWait(self.settings, self.context)
         retry = StatementRetry(gateway.row_locks, self.lock_wait, self.block, self.tasks, connection)
-        self.runner = Runner(self, self.block, self.context, self.limits, retry)
+        self.throttle = Throttle(gateway, self.context, partial(clients_of, gateway))
+        self.runner = Runner(self, self.block, self.context, self.limits, retry, self.throttle)
         self.statements = Statements(gateway, self.block, self.context)
         self.portals = Portals(self.block, self.runner)
         self.portals.of_others = self._portals_of_others

@@ -31,7 +31,7 @@ from frontend.session.state.retry import is_region_conflict
 from frontend.sql.executor.state import ExecutionState
 from frontend.sql.plan.logical import LockRows
 from frontend.sql.plan.walk import walk
-from frontend.transaction.locks import LockConflict
+from frontend.transaction.locks import LockConflict, WritesTooMuch
 from storage import optimizations
 
 if TYPE_CHECKING:
@@ -41,6 +41,7 @@ if TYPE_CHECKING:
     from frontend.session.state.context import SessionContext
     from frontend.session.state.limits import Limits
     from frontend.session.state.retry import StatementRetry
+    from frontend.session.state.throttle import Throttle
     from frontend.session.state.transaction_block import TransactionBlock
     from frontend.sql.plan.logical import Plan
     from frontend.transaction.transaction import Transaction
@@ -81,7 +82,7 @@ class Runner:
         state: The execution state that is reused by all statements that run in a single call.
     """
 
-    __slots__ = ("_block", "_context", "_limits", "_retry", "session", "state")
+    __slots__ = ("_block", "_context", "_limits", "_retry", "_throttle", "session", "state")
 
     def __init__(
         self,
@@ -90,12 +91,14 @@ class Runner:
         context: SessionContext,
         limits: Limits,
         retry: StatementRetry,
+        throttle: Throttle,
     ) -> None:
         self.session = session
         self._block = block
         self._context = context
         self._limits = limits
         self._retry = retry
+        self._throttle = throttle
         self.state = ExecutionState(block.reader(), (), context)
 
     # ── statements ────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -123,7 +126,10 @@ class Runner:
                 another region that a retry cannot resolve; 54001 if compound statements are nested too deeply.
         """
         block, retry, notices = self._block, self._retry, self._context.notices
+        meter = block.meter
         if after is None:
+            if meter.has_budget:
+                yield from self._throttle.wait()
             if is_compound or where != "node":  # a savepoint and a forked worker both need the snapshot
                 block.current()
             block.advance_snapshot()
@@ -138,10 +144,13 @@ class Runner:
             if after is not None and worker is None and not (yield from retry.wait_if_blocked(after)):
                 raise after
             while True:
+                counted = meter.read, meter.written
                 work, worker = self._start(attempt, where) if worker is None else worker.follow(), None
                 try:
                     result = yield from work
                 except (LockConflict, SqlError) as error:
+                    if isinstance(error, WritesTooMuch):  # the bytes must not depend on where a statement runs
+                        meter.read, meter.written = counted
                     if is_compound and is_region_conflict(block, error) and perf_counter() < deadline:
                         yield from retry.undo_compound()
                     elif is_compound or not (yield from retry.wait_if_blocked(error)):
@@ -342,6 +351,8 @@ class Runner:
         state.forget_memory()
         measure_at = perf_counter() + UNMEASURED_SECONDS
         cpu_end = 0.0
+        meter = self._block.meter
+        read, written = meter.read, meter.written
         rows: list[Any] = []
         for batch in planned.compiled.run(state):
             rows += batch
@@ -352,6 +363,7 @@ class Runner:
                 # so there must be no call between this test and the raise.
                 if cpu_now > cpu_end and self.session.replies.worker_side is None:
                     planned.tries -= 1
+                    meter.read, meter.written = read, written  # the bytes must not depend on the machine's speed
                     raise TimeSliceExceeded
         return rows
 

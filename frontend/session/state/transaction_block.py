@@ -234,7 +234,9 @@ class TransactionBlock:
     def _read_from(self, store: AnyStore) -> None:
         """Set the store that future transactions read from."""
         self._store = store
-        self._reader = Transaction(store, self._view.snapshot, self._gateway.next_transaction_id, read_only=True, meter=self.meter)
+        self._reader = Transaction(
+            store, self._view.snapshot, self._gateway.next_transaction_id, read_only=True, meter=self.meter
+        )
 
     @property
     def in_block(self) -> bool:

@@ -25,6 +25,7 @@ from frontend.evaluation.system_information import (
     StatementRow,
     Steps,
     TableActivity,
+    UsageHour,
 )
 from frontend.session.commands import concurrent_index
 from frontend.session.state.client import clients_of
@@ -396,6 +397,7 @@ class SessionInformation:
             client.lock_wait.kind,
             startup.client_certificate,
             client.workers.is_waiting(client.tasks),
+            client.throttle.is_waiting,
         )
 
     def jobs(self) -> Iterator[JobRow]:
@@ -562,7 +564,16 @@ class SessionInformation:
 
     def statements(self) -> Iterator[StatementRow]:
         """Return the rows of pg_stat_statements."""
-        return self._client.gateway.statement_statistics.rows()
+        gateway = self._client.gateway
+        return gateway.statement_statistics.rows(is_multi_region=gateway.usage.is_multi_region())
+
+    def usage(self) -> Iterator[UsageHour]:
+        """Return the usage of all nodes, hour by hour."""
+        return self._client.gateway.usage.hours()
+
+    def stored_bytes(self) -> Generator[None, None, dict[str, int]]:
+        """Measure the logical size of each database, by name."""
+        return self._client.gateway.usage.measure_stored()
 
     def reset_statements(self, role: int, database: int, number: int) -> None:
         """Reset the pg_stat_statements entries that match a role, database and query ID; 0 matches all."""

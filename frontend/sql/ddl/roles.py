@@ -14,10 +14,11 @@ import msgspec
 
 from frontend.access.memberships import is_admin_of, is_superuser
 from frontend.errors import SqlError, unsupported
+from frontend.settings.settings import DPU_PER_MINUTE, definitions
 from frontend.sql.ddl import names, role_grants
 from frontend.sql.ddl.databases import find_database
 from frontend.sql.ddl.environment import as_generator
-from frontend.sql.ddl.setting_values import changed_settings
+from frontend.sql.ddl.setting_values import changed_settings, written_value
 from frontend.sql.parser import ast
 from frontend.types.catalog_timestamps import to_catalog_timestamp
 from frontend.wire.auth.scram import make_verifier, parse_verifier, password_matches
@@ -275,12 +276,27 @@ def alter_role_setting(environment: DdlEnvironment, node: ast.AlterRoleSetting) 
     if role.superuser or role.oid != environment.context.role_oid:
         require_administrator(environment, role, "alter")
     if database is None:
-        role = msgspec.structs.replace(role, settings=changed_settings(environment, role.settings, node.setting))
+        role = msgspec.structs.replace(role, settings=_changed_role_settings(environment, role, node.setting))
     else:
         before = role.settings_in(database.oid)
         role = role.with_settings_in(database.oid, changed_settings(environment, before, node.setting))
     draft.put(role)
     return "ALTER ROLE"
+
+
+def _changed_role_settings(environment: DdlEnvironment, role: Role, change: ast.Set | ast.Reset) -> dict[str, str]:
+    """Return a role's settings after a SET or RESET. Only its administrators can change its budget."""
+    if (change.name or "").lower() == DPU_PER_MINUTE:
+        require_administrator(environment, role, "alter")
+        settings = {name: value for name, value in role.settings.items() if name.lower() != DPU_PER_MINUTE}
+        if isinstance(change, ast.Set) and (value := written_value(change)) is not None:
+            definition = definitions()[DPU_PER_MINUTE]
+            settings[DPU_PER_MINUTE] = definition.parse(value, definition)
+        return settings
+    settings = changed_settings(environment, role.settings, change)
+    if change.name is None and (role.superuser or role.oid != environment.context.role_oid):  # an administrator
+        settings.pop(DPU_PER_MINUTE, None)
+    return settings
 
 
 @as_generator

@@ -25,7 +25,7 @@ def pg_stat_statements(context: Context, with_text: bool) -> Iterator[tuple[Any,
         yield (
             each.role, each.database, True, each.number if is_seen else None, text, 0, 0.0, 0.0, 0.0, 0.0, 0.0,
             each.calls, each.total_ms, each.min_ms, each.max_ms, each.mean_ms, each.deviation_ms, None,
-            *_UNTRACKED_COLUMNS,
+            *_UNTRACKED_COLUMNS, each.bytes_read, each.bytes_written, *each.dpus, sum(each.dpus),
         )  # fmt: skip
 
 

@@ -433,6 +433,21 @@ _SYS_COLUMNS: dict[str, tuple[tuple[str, int], ...]] = {
         ("is_due", 16),
         ("body", 25),
     ),
+    "usage": (
+        ("hour", 1184),
+        ("role", 25),
+        ("database", 25),
+        ("application", 25),
+        ("transactions", 20),
+        ("bytes_read", 20),
+        ("bytes_written", 20),
+        ("compute_dpu", 701),
+        ("read_dpu", 701),
+        ("write_dpu", 701),
+        ("multi_region_write_dpu", 701),
+        ("total_dpu", 701),
+        ("stored_bytes", 20),
+    ),
 }
 
 

@@ -60,6 +60,8 @@ def _pg_stat_activity(context: Context) -> Iterator[Row]:
             wait = ("Lock", session.lock_awaited)
         elif session.awaits_worker:
             wait = ("IPC", "ForkedWorker")
+        elif session.awaits_budget:
+            wait = ("Timeout", "DpuBudget")
         backend = "walsender" if session.is_sender else "client backend"
         yield (
             *who, peer_address(session.client_address), None, session.client_port, session.backend_start,

@@ -15,7 +15,7 @@ from frontend.sql.system_catalog.registry import Row, batches_of, rows_of
 from frontend.sql.system_catalog.relations import CLASS_OID
 from frontend.sql.system_catalog.sessions import sees_session_of
 from frontend.types.datetime import UNIX_EPOCH_MICROSECONDS
-from storage.catalog.objects import Table
+from storage.catalog.objects import READ_ALL_STATS_ROLE_OID, Table
 from storage.encoding import keys
 from storage.mvcc import logical_sizes
 
@@ -132,3 +132,20 @@ def _webhook_failures(context: Context) -> Iterator[Row]:
     `sys.resend_webhook_failures` sends them again, and they are removed once they are delivered.
     """
     return iter(context.system.webhook_failures() if context.principal.is_superuser else ())
+
+
+@batches_of("sys", "usage", conditioned=())
+def _usage(context: Context, reading: VirtualScanRequest) -> Iterator[list[Row]]:
+    """The work of all nodes by hour, role, database and application. See [Cost and usage](../guides/usage.md).
+
+    A row without a role has the stored bytes of a database. A role sees the roles whose sessions it may see.
+    """
+    sees_all = context.principal.has_privileges_of(READ_ALL_STATS_ROLE_OID)
+    for start, rows, stored in context.system.usage():
+        hour = start * 1_000_000 + UNIX_EPOCH_MICROSECONDS
+        found = [(hour, *row[1:], sum(row[-4:]), None) for row in rows if sees_session_of(context, row[0])]
+        sizes = logical_sizes.finish(context.system.stored_bytes()) if stored is None else stored
+        for name, size in sorted(sizes.items()):
+            if sees_all or name == context.catalog.database.name:
+                found.append((hour, None, name, None, 0, 0, 0, 0.0, 0.0, 0.0, 0.0, 0.0, size))
+        yield found

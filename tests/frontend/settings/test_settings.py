@@ -128,6 +128,7 @@ ODD_ZONES = (
     ),
 )  # fmt: skip
 DIFFERENT = {
+    "boreal.dpu_per_minute": "PostgreSQL has none",
     "boreal.metadata": "PostgreSQL has none",
     "boreal.tokens_valid_from": "PostgreSQL has none",
     "client_encoding": "compared by the conversions of all characters",

@@ -71,7 +71,13 @@ def main() -> None:
         return lambda *arguments, **options: _CountedScan(begin(*arguments, **options), count)
 
     patch = pytest.MonkeyPatch()
-    for name, wrap in {"get": one, "get_joined": one, "get_each": each, "scan": scan, "scan_columns": scan}.items():
+    for name, wrap in {
+        "get": one,
+        "get_joined": one,
+        "peek_each": each,
+        "peek_range": scan,
+        "scan_columns": scan,
+    }.items():
         patch.setattr(Transaction, name, wrap(getattr(Transaction, name)))
     # on a slow machine, a statement would restart and be counted twice
     patch.setattr(runner, "SHORT_SECONDS", math.inf)

@@ -1,0 +1,56 @@
+"""The schedule on which a node saves its usage records to files and publishes them to the other nodes."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from itertools import count
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from frontend.gateway.usage import Usage
+
+SAVE_SECONDS = 10.0
+SAVES_PER_PUBLICATION = 6
+
+logger = logging.getLogger(__name__)
+
+
+class UsageSaver:
+    """Saves the usage of one node without blocking its event loop."""
+
+    def __init__(self, usage: Usage) -> None:
+        self._usage = usage
+        self._saving = asyncio.Lock()
+
+    async def run(self) -> None:
+        """Save and publish periodically, until canceled."""
+        for number in count(1):
+            await asyncio.sleep(SAVE_SECONDS)
+            await self.save()
+            if not number % SAVES_PER_PUBLICATION:
+                self._usage.publish()
+
+    async def save(self) -> None:
+        """Save what has changed, with the current database sizes. After a failure, the next call tries again."""
+        usage = self._usage
+        async with self._saving:
+            usage.poll()
+            if not usage.has_unsaved:
+                return
+            records = usage.take_unsaved(await self._measure())
+            try:
+                await asyncio.to_thread(usage.write_files, records)
+            except OSError as error:
+                logger.warning("could not save the usage records: %s", error)
+                usage.keep_unsaved(records)
+
+    async def _measure(self) -> dict[str, int]:
+        measuring = self._usage.measure_stored()
+        try:
+            while True:
+                next(measuring)
+                await asyncio.sleep(0)
+        except StopIteration as end:
+            stored: dict[str, int] = end.value
+            return stored
