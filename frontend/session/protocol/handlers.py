@@ -39,7 +39,7 @@ from frontend.session.protocol import extended_query, simple_query
 from frontend.session.protocol.fast_path import PreparedBatch, build_batch
 from frontend.session.protocol.read_barrier import snapshot_shown, wants_snapshot
 from frontend.session.protocol.statement_timer import LOG_MIN_DURATION_STATEMENT, StatementTimer, timer_for
-from frontend.session.state import as_of, identity, initial_settings
+from frontend.session.state import as_of, identity, initial_settings, strict
 from frontend.session.state.client import Client
 from frontend.session.state.clock import postgres_now
 from frontend.session.state.portals import Portal
@@ -100,6 +100,8 @@ class Session(Client):
         identity.show_identity(self.context)
         self.context.system = SessionInformation(self)
         initial_settings.apply(self.context, connection.startup)
+        if gateway.profile.is_strict:
+            strict.restrict(self)
         self.block.set_default_modes()
         self.block.reset_state()
         settings.on_change = self._on_change
@@ -206,6 +208,7 @@ class Session(Client):
             replies.reply = reply
             if not block.commit(self.connection.suspend, self._decided):
                 return b""
+            replies.prefix = b""
         else:
             block.counts.committed += 1  # the statement was read-only, so there is no transaction to end
             self.meter.end_transaction()
@@ -237,11 +240,16 @@ class Session(Client):
                 raise
             yield from self._retry_statement(repeat)
         else:
-            self.connection.send(reply)
+            self._send_whole(reply)
+
+    def _send_whole(self, reply: bytes) -> None:
+        """Send a reply that includes `Replies.prefix`. Until now, a failed commit had to be preceded by the prefix."""
+        self.replies.prefix = b""
+        self.connection.send(reply)
 
     def _retry_statement(self, repeat: InlineStatement | Repeat) -> Generator[Signal, None, None]:
         run = self._as_task(repeat) if isinstance(repeat, tuple) else repeat
-        self.connection.send((yield from self.runner.until_committed(run, is_retry=True)))
+        self._send_whole((yield from self.runner.until_committed(run, is_retry=True)))
 
     def _continue_as_task(self, statement: InlineStatement, end: BaseException, *, commits: bool) -> None:
         """Start a task for an inline statement that must wait or has been offloaded. Re-raise any other `end`.
@@ -286,7 +294,8 @@ class Session(Client):
             nonlocal after
             first, after = after, None
             reply: bytes = yield from runner.execute(attempt, "anywhere", after=first)
-            self.replies.prefix = b""  # the reply includes it
+            if not reply.startswith(before):
+                self.replies.prefix = b""  # a forked worker has sent it with the rows
             return reply
 
         return run
@@ -305,10 +314,10 @@ class Session(Client):
     def _run_and_reply(self, run: Repeat, commits: bool) -> Generator[Signal, None, None]:
         """Run a statement in a task, and send its reply once any commit that it implies has succeeded."""
         if self.block.in_block:
-            self.connection.send((yield from run()))
+            self._send_whole((yield from run()))
             self.limits.idle()
         elif commits:
-            self.connection.send((yield from self.runner.until_committed(run)))
+            self._send_whole((yield from self.runner.until_committed(run)))
         else:
             self.replies.held_reply = yield from run()
             if self.replies.repeat is not None:
@@ -746,7 +755,7 @@ class Session(Client):
             return None
         except BaseException as end:
             meter.seconds += perf_counter() - began
-            prefix = batch.described if described else messages.BIND_COMPLETE
+            prefix = replies.prefix = batch.described if described else messages.BIND_COMPLETE
             self._continue_as_task((batch.planned, batch.formats, False, prefix, batch.prepared), end, commits=True)
             if timer is not None:
                 timer.continue_batch(began)
@@ -761,7 +770,7 @@ class Session(Client):
             if self.limits.idle_ms:
                 self.limits.watch()
         else:
-            prefix = batch.described if described else messages.BIND_COMPLETE
+            prefix = replies.prefix = batch.described if described else messages.BIND_COMPLETE
             reply = self._end_statement(reply, (batch.planned, batch.formats, False, prefix, batch.prepared))
         if timer is not None:
             timer.record_batch(batch, reply, began)
@@ -817,8 +826,9 @@ class Session(Client):
         return self.replies.take_prefix()
 
     def cancel(self) -> None:
-        """Handle a CancelRequest by interrupting the current statement with 57014."""
-        self.tasks.interrupt(SqlError("57014", "canceling statement due to user request"))
+        """Handle a CancelRequest by interrupting the current statement with 57014. DSQL ignores the request."""
+        if not self.gateway.profile.is_strict:
+            self.tasks.interrupt(SqlError("57014", "canceling statement due to user request"))
 
     def pause_writing(self) -> None:
         """Do nothing; the task that produces rows checks `connection.write_paused` for backpressure."""

@@ -796,10 +796,23 @@ def transaction_status(context: Context, txid: int) -> Generator[float, None, st
 def wait_for_job(context: Context, job_id: str) -> Generator[float, None, bool]:
     """Wait until a job in `sys.jobs` completes, or raise an error with the reason why it failed.
 
-    `CALL sys.wait_for_job(…)` does the same, as in Aurora DSQL.
+    `CALL sys.wait_for_job(…)` is Aurora DSQL's form. It returns the column `succeeded`, which is false if the job
+    failed, and sends the reason as a notice.
     """
     yield from context.system.wait_for_job(job_id)
     return True
+
+
+@scalar("sys.dsql_major_version()")
+def dsql_major_version() -> int:
+    """Return 1, the major version of Aurora DSQL whose SQL Boreal accepts. Tools detect DSQL by this function."""
+    return 1
+
+
+@scalar("sys.current_session_id()", context=True)
+def current_session_id(context: Context) -> str:
+    """Return the session's identifier: 26 letters and digits. Unlike `pg_backend_pid()`, it is never reused."""
+    return context.system.session_id()
 
 
 @scalar("txid_status(int8)", "pg_xact_status(xid8)", context=True, blocking=True)
