@@ -465,7 +465,7 @@ class IndexBuilds:
         tables = [table, catalog.table(constraint.foreign_table)] if constraint.kind == "f" else [table]
         versions = tuple([(item.oid, item.version) for item in tables])
         if work.validation is None or work.validation.versions != versions:
-            reader = Transaction(node.view.store, transaction.snapshot, node.next_transaction_id)
+            reader = Transaction(node.view.store, transaction.snapshot, node.next_transaction_id, meter=work.meter)
             environment = _Environment(reader, CatalogDraft(catalog, reader, node.identifiers), plain_context(catalog))
             chunks = table_rewrite.validate_constraint(cast("DdlEnvironment", environment), table, constraint)
             work.validation = _Validation(versions, reader, enumerate(chunks, 1))

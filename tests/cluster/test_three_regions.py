@@ -582,6 +582,31 @@ def test_draining_the_leader_hands_over(cluster: LocalCluster) -> None:
     assert [row for row in rows(cluster, leader) if row >= 6000] == list(range(6000, 6040))
 
 
+def test_usage_covers_a_stopped_node(cluster: LocalCluster) -> None:
+    lead(cluster)
+    first, second = full_nodes(cluster)
+    changes = "SELECT count(*) FROM sys.journal"
+    with connect(cluster, second) as connection:
+        connection.execute("CREATE TABLE metered (id int PRIMARY KEY); SET application_name = 'metered'")
+        plan = connection.execute("EXPLAIN ANALYZE VERBOSE INSERT INTO metered VALUES (1)").fetchall()
+        assert plan[-2] == ("  Multi-Region Write: 0.00625 DPU (Transaction minimum: 0.05000)",)
+        connection.execute("RESET application_name")
+        changes_before = value(connection, changes)
+    process = cluster.process(second)
+    assert process is not None
+    os.kill(process, signal.SIGTERM)
+    assert exit_status(cluster, second) == 0
+    try:
+        lead(cluster)
+        with connect(cluster, first) as connection:
+            used = "SELECT max(multi_region_write_dpu) FROM sys.usage WHERE application = 'metered'"
+            assert value(connection, used) >= 1024 * 0.00004883
+            assert value(connection, changes) == changes_before
+    finally:
+        cluster.start(second)
+        cluster.wait_until_ready([second])
+
+
 def test_a_follower_without_a_vote(cluster: LocalCluster) -> None:
     """It joins with an empty directory, reads current data, writes through the leader, and stops when removed."""
     began = time.monotonic()
