@@ -32,6 +32,7 @@ from deploy.cli.errors import CommandError, NumberRange, describe, explain, hint
 from deploy.cli.hosts import hosts
 from deploy.cli.mcp import mcp
 from deploy.cli.sql import sql
+from deploy.cli.usage import usage
 from deploy.debug import stacks
 from deploy.node.exit_status import EXIT_AGAIN, EXIT_ERROR, exit_status
 from journal.errors import BorealError, NodeFatal
@@ -402,5 +403,6 @@ main.add_command(hosts)
 main.add_command(mcp)
 main.add_command(member)
 main.add_command(sql)
+main.add_command(usage)
 main.add_command(token)
 report_errors(main)
