@@ -19,12 +19,12 @@ from deploy.cli.errors import CommandError, NumberRange, describe
 if TYPE_CHECKING:
     from deploy.cli.discovery import Target
 
-TOKEN_VARIABLE = "BOREAL_MCP_TOKEN"
+TOKEN_VARIABLE = "MCP_BEARER_TOKEN"  # a node would take a name that starts with BOREAL_ for an unknown setting
 TOKEN_CHARACTERS_MIN = 16
 
 
 @click.command()
-@click.argument("dsn", required=False, envvar="BOREAL_MCP_DSN")
+@click.argument("dsn", required=False)
 @click.option("--allow-writes", is_flag=True, help="Offer the tool `execute`, and let `undo` commit.")
 @click.option(
     "--label",
@@ -79,11 +79,10 @@ def mcp(
 
     \b
       boreal mcp postgresql://agent@db.example.com:5433/shop
-      BOREAL_MCP_TOKEN=... boreal mcp --http 8000 --allow-writes
+      MCP_BEARER_TOKEN=... boreal mcp --http 8000 --allow-writes
 
-    DSN is a postgresql:// URL, and can also be given in BOREAL_MCP_DSN. Without it, the command finds the local node
-    as `boreal sql` does, or with --iam uses the variables in the node's dsql.env. A password comes from the URL or from
-    PGPASSWORD.
+    DSN is a postgresql:// URL. Without it, the command finds the local node as `boreal sql` does, or with --iam uses
+    the variables in the node's dsql.env. A password comes from the URL or from PGPASSWORD.
 
     Without --allow-writes, the node itself keeps the agent from changing anything.
     """

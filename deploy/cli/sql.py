@@ -104,7 +104,8 @@ def sql(
 
     Exit status: 0 if all statements succeeded; 1 otherwise.
     """
-    from deploy.cli.sql_client import PrintingClient, statements
+    from deploy.cli.sql_client import PrintingClient
+    from deploy.sql_scripts import statements
 
     urls = [each for each in arguments if each.startswith(("postgresql://", "postgres://"))]
     texts = [each for each in arguments if each not in urls]

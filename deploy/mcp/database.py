@@ -172,9 +172,9 @@ class Call:
                     connection.cancel()
             connection.close()
 
-    def metadata(self, reason: str) -> str:
+    def metadata(self, reason: str, **more: str) -> str:
         """Return the value of `boreal.metadata` for a transaction of this call."""
-        return json.dumps({"mcp": self.database.label, "reason": reason})
+        return json.dumps({"mcp": self.database.label, "reason": reason, **more})
 
 
 class Session:

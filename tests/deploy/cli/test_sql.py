@@ -18,7 +18,8 @@ import pytest
 
 from deploy.cli import discovery
 from deploy.cli.errors import CommandError
-from deploy.cli.sql_client import PrintingClient, statements
+from deploy.cli.sql_client import PrintingClient
+from deploy.sql_scripts import statements
 from deploy.data_directory import lock
 from deploy.hosts.nodes import _SQL
 from loadtest.postgresql import client

@@ -1,0 +1,181 @@
+"""The tool `translate`. sqlglot does the work; the rest is what it leaves in CREATE TABLE that PostgreSQL lacks."""
+
+from __future__ import annotations
+
+import itertools
+import logging
+from collections.abc import Iterator
+from typing import Annotated, Literal
+
+import sqlglot
+from pydantic import Field
+from sqlglot import exp
+from sqlglot.dialects.dialect import Dialect
+from sqlglot.errors import ErrorLevel, ParseError, SqlglotError
+from sqlglot.tokens import TokenType
+
+from deploy.mcp.database import OWN_MARK, Call, Failure, Session, StatementError
+from deploy.mcp.queries import Sql
+
+logging.getLogger("sqlglot").setLevel(logging.ERROR)  # its warnings are reported in the result
+
+_MYSQL_TYPES = {
+    "TINYINT": "smallint", "UTINYINT": "smallint", "SMALLINT": "smallint", "YEAR": "smallint", "USMALLINT": "int",
+    "MEDIUMINT": "int", "UMEDIUMINT": "int", "INT": "int", "UINT": "bigint", "BIGINT": "bigint",
+    "UBIGINT": "bigint", "DOUBLE": "double precision", "UDOUBLE": "double precision", "FLOAT": "real",
+    "ENUM": "text", "BINARY": "bytea", "VARBINARY": "bytea", "JSON": "jsonb",
+}  # fmt: skip
+_SQLITE_TYPES = {"INT": "bigint", "FLOAT": "double precision"}
+_TYPES = {"mysql": _MYSQL_TYPES, "sqlite": _SQLITE_TYPES}
+"""Column types by sqlglot's names. BIGINT UNSIGNED is nearly always a key, so it stays an integer and loses range."""
+
+_DROPPED = (exp.CharacterSetColumnConstraint, exp.CollateColumnConstraint, exp.OnUpdateColumnConstraint)
+
+
+def translate(
+    call: Call,
+    sql: Annotated[Sql, Field(description="Statements in the source dialect, separated by semicolons.")],
+    dialect: Literal["mysql", "sqlite"],
+) -> dict[str, object]:
+    """Translate MySQL or SQLite statements to Boreal's SQL, and check that Boreal accepts them. Changes nothing.
+
+    DDL is checked by running it in a transaction that is rolled back, so later statements can use its tables. Other
+    statements are checked without running. `lost` lists what has no equivalent, and `error` what must be rewritten.
+    """
+    results = []
+    with call.session("rollback") as session:
+        checker = _Checker(session)
+        for number, source in enumerate(_split(sql, dialect), 1):
+            lost: list[str] = []
+            result: dict[str, object] = {"statement": number}
+            try:
+                tree = sqlglot.parse_one(source, read=dialect)
+                if isinstance(tree, exp.Command):
+                    raise ParseError("sqlglot does not know this statement")
+                result["sql"] = texts = _translated(tree, dialect, lost)
+                checker.check(texts, is_ddl=not isinstance(tree, exp.Query | exp.DML))
+            except (SqlglotError, RecursionError) as error:
+                found = error.errors if isinstance(error, ParseError) else None
+                message = f"{found[0]['description']}, at {found[0]['highlight']}" if found else str(error)
+                result |= {"source": source, "error": {"message": message}}
+            except StatementError as error:
+                result["error"] = error.facts
+            results.append(result | ({"lost": lost} if lost else {}))
+    failed = sum("error" in each for each in results)
+    call.notes.append(
+        f"Boreal accepts {len(results) - failed} of {len(results)} statements. Results can still differ: for example, "
+        "text comparisons and LIKE are case-sensitive, and values must have their column's type."
+    )
+    return {"statements": results}
+
+
+class _Checker:
+    """Checks statements in one transaction, in which the DDL that was accepted stays in effect."""
+
+    def __init__(self, session: Session) -> None:
+        self._session = session
+        self._has_savepoints = not session.is_strict
+        self._accepted: list[str] = []
+        session.value("BEGIN")
+
+    def check(self, texts: list[str], *, is_ddl: bool) -> None:
+        """Raise StatementError unless the node accepts all of the statements."""
+        session = self._session
+        if self._has_savepoints:
+            session.value("SAVEPOINT checked")
+        try:
+            for text in texts:
+                (session.run if is_ddl else session.prepare)(OWN_MARK + text)
+        except StatementError:
+            for text in ["ROLLBACK TO checked"] if self._has_savepoints else ["ROLLBACK", "BEGIN", *self._accepted]:
+                session.value(text)
+            raise
+        self._accepted += texts if is_ddl else []
+
+
+def _split(sql: str, dialect: str) -> Iterator[str]:
+    try:
+        tokens = sqlglot.tokenize(sql, read=dialect)
+    except SqlglotError as error:
+        raise Failure("The text has an unclosed quote or comment.", message=str(error)) from None
+    start, is_empty = 0, True
+    for token in tokens:
+        if token.token_type == TokenType.SEMICOLON:
+            if not is_empty:
+                yield sql[start : token.start].strip()
+            start = token.end + 1
+        is_empty = token.token_type == TokenType.SEMICOLON
+    if not is_empty:
+        yield sql[start:].strip()
+
+
+def _translated(tree: exp.Expr, dialect: str, lost: list[str]) -> list[str]:
+    """Return the statements that replace one statement, and add what they leave out to `lost`."""
+    for identifier in tree.find_all(exp.Identifier):
+        # Column names are case-insensitive in both dialects even in quotes, which they would not be here.
+        identifier.set("this", identifier.name.lower())
+    numbers, names = itertools.count(1), dict[str, int]()
+    for placeholder in list(tree.find_all(exp.Placeholder, bfs=False)):
+        name = placeholder.args.get("this")
+        number = next(numbers) if not name else names.get(name) or names.setdefault(name, next(numbers))
+        placeholder.replace(exp.Parameter(this=exp.Literal.number(number)))
+    for column in list(tree.find_all(exp.ColumnDef)):
+        _adapt_column(column, dialect, lost)
+    trees = [tree]
+    if isinstance(tree, exp.Create) and isinstance(tree.this, exp.Schema) and tree.kind == "TABLE":
+        trees += _adapt_table(tree, dialect, lost)
+    texts = []
+    for each in trees:
+        generator = Dialect.get_or_raise("postgres").generator(unsupported_level=ErrorLevel.IGNORE, comments=False)
+        text = generator.generate(each)
+        is_index = isinstance(each, exp.Create) and each.kind == "INDEX"
+        texts.append(text.replace("INDEX ", "INDEX ASYNC ", 1) if is_index else text)  # which every profile accepts
+        lost += generator.unsupported_messages
+    return texts
+
+
+def _adapt_column(column: exp.ColumnDef, dialect: str, lost: list[str]) -> None:
+    kind = column.kind
+    if kind is None:
+        return
+    if kind.this.name == "ENUM":
+        labels = exp.In(this=exp.column(column.this.copy()), expressions=[each.copy() for each in kind.expressions])
+        column.append("constraints", exp.ColumnConstraint(kind=exp.CheckColumnConstraint(this=labels)))
+    is_row_id = dialect == "sqlite" and kind.is_type("int") and column.find(exp.PrimaryKeyColumnConstraint)
+    counter = column.find(exp.AutoIncrementColumnConstraint)
+    replacement = _TYPES[dialect].get(kind.this.name)
+    if counter is not None or is_row_id:
+        replacement = "bigint"
+        identity = exp.var("GENERATED BY DEFAULT AS IDENTITY (CACHE 1)")  # this form is also valid in DSQL
+        if counter is None:
+            column.append("constraints", exp.ColumnConstraint(kind=identity))
+        else:
+            counter.replace(identity)
+    if replacement is not None:
+        if kind.this.name.startswith("U"):
+            lost.append(f"{column.name}: UNSIGNED")
+        column.set("kind", exp.DataType.build(replacement, dialect="postgres"))
+    for constraint in list(column.constraints):
+        if isinstance(constraint.args.get("kind"), _DROPPED):
+            lost.append(f"{column.name}: {constraint.pop().sql(dialect)}")
+
+
+def _adapt_table(create: exp.Create, dialect: str, lost: list[str]) -> list[exp.Expr]:
+    """Remove the table options and inline indexes of a CREATE TABLE, and return statements that create the indexes."""
+    for option in list(create.args["properties"].expressions) if create.args.get("properties") else ():
+        if not isinstance(option, exp.TemporaryProperty | exp.LikeProperty):
+            lost.append(option.pop().sql(dialect))
+    for prefix in list(create.find_all(exp.ColumnPrefix)):
+        lost.append(f"the key prefix {prefix.sql(dialect)}")
+        prefix.replace(exp.column(prefix.this))
+    for unique in create.find_all(exp.UniqueColumnConstraint):
+        if isinstance(unique.this, exp.Schema):
+            unique.this.set("this", None)  # index names need to be unique only within a table in MySQL
+    indexes: list[exp.Expr] = []
+    for key in list(create.find_all(exp.IndexColumnConstraint)):
+        if key.pop().args.get("kind"):
+            lost.append(key.sql(dialect))
+        else:
+            index = exp.Index(table=create.this.this.copy(), params=exp.IndexParameters(columns=key.expressions))
+            indexes.append(exp.Create(this=index, kind="INDEX"))
+    return indexes
