@@ -5,7 +5,8 @@
 
 With ANALYZE, the statement is executed, including its writes. It is compiled with instrumentation that records row
 counts and times for each node (`frontend.sql.executor.instrumentation`). `frontend.sql.explain.plans` builds the tree,
-and `frontend.sql.explain.formats` renders it.
+and `frontend.sql.explain.formats` renders it. VERBOSE adds the statement's DPUs, which are measured with ANALYZE and
+estimated without it (`frontend.sql.explain.work`).
 """
 
 from __future__ import annotations
@@ -24,10 +25,13 @@ from frontend.settings.settings import definitions
 from frontend.sql.compiler.plan import compile_plan
 from frontend.sql.explain.formats import FORMATS, Options, render, structured_node
 from frontend.sql.explain.plans import PlanDescriber
+from frontend.sql.explain.work import EstimatedWork
 from frontend.sql.parser import ast
 from frontend.sql.plan import logical
+from frontend.sql.planner.cost import Estimates
 from frontend.transaction import dpu
 from frontend.types import oids
+from storage.mvcc.logical_sizes import finish
 
 if TYPE_CHECKING:
     from frontend.gateway.plan_cache import Arguments
@@ -106,9 +110,20 @@ def _explain(
         document["Triggers"] = []
         if options.summary:
             document["Execution Time"] = round(execution * 1000, 3)
-        if options.verbose:
-            document[dpu.ESTIMATE_KEY] = dpu.estimate(*used, is_multi_region=client.gateway.usage.is_multi_region())
+    if options.verbose and (options.analyze or options.costs):
+        work = used if options.analyze else _estimate_work(client, compiled.statement.plan, used[0])
+        document[dpu.ESTIMATE_KEY] = dpu.estimate(*work, is_multi_region=client.gateway.usage.is_multi_region())
     write = FORMATS.get(options.format)
     if write is not None:
         return [(write({**document, "Plan": structured_node(described, options)}),)]
     return [(line,) for line in render(document, options)]
+
+
+def _estimate_work(client: Client, plan: logical.Plan, planning_seconds: float) -> tuple[float, float, float]:
+    """Return the estimated (CPU seconds, bytes read, bytes written) of a plan whose privileges have been checked.
+
+    The CPU time includes `planning_seconds`, as the measurement of ANALYZE does.
+    """
+    estimates = Estimates(client.block.catalog, client.gateway.statistics)
+    work = EstimatedWork(plan, estimates, lambda table: finish(client.context.system.measure_sizes(table)))
+    return planning_seconds + work.cpu_seconds, work.bytes_read, work.bytes_written

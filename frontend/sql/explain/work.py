@@ -23,7 +23,7 @@ from frontend.sql.plan.physical import (
     PresortedSort,
     PresortedWindow,
 )
-from frontend.sql.planner.cost import RECURSION, Estimates
+from frontend.sql.planner.cost import RECURSION, Estimates, constant_set_size
 from frontend.transaction.dpu import ACCESS_BYTES_MIN
 from storage.encoding import keys
 
@@ -60,6 +60,9 @@ class EstimatedWork:
         self._cost = STATEMENT_COST
         self.bytes_read = self.bytes_written = 0.0
         estimates.learn(plan)
+        for item in walk.walk(plan):  # the planner itself learns these sizes only from probes, and rounds them
+            if isinstance(item, logical.FunctionScan) and (rows := constant_set_size(item.calls[0])) is not None:
+                estimates.note(item, rows)
         self._visit(plan, 1.0, 1.0)
         self.cpu_seconds = (self._cost + estimates.cost(plan).total) / 1e6
 
@@ -70,7 +73,7 @@ class EstimatedWork:
             return
         inputs = [*self._inputs(node, loops, share)]
         for item, its_loops, its_share in inputs:
-            if isinstance(item, logical.Scan) and _only_counts(node):
+            if isinstance(item, logical.Scan) and _only_counts(node, item):
                 self._scan(item, its_loops, its_share, needs_rows=False)
             else:
                 self._visit(item, its_loops, its_share)
@@ -126,7 +129,9 @@ class EstimatedWork:
         return size / self._estimates.statistics.rows(table)
 
     def _scan(self, node: logical.Scan, loops: float, share: float, *, needs_rows: bool) -> None:
-        path = node.path if isinstance(node.path, AccessPath) else AccessPath(None, (), rows=self._estimates.rows(node))
+        path = node.path
+        if not isinstance(path, AccessPath):
+            path = AccessPath(index=None, key=(), rows=self._estimates.rows(node))
         for arm in path.arms or (path,):
             rows, lookups = arm.rows * share, max(arm.lookups * share, 1.0)
             entry_bytes = INVERTED_ENTRY_BYTES if arm.search else self._mean_bytes(node.table, arm.index)
@@ -172,6 +177,8 @@ class EstimatedWork:
         return size, writes, lookups
 
 
-def _only_counts(node: logical.Plan) -> bool:
-    """Check whether a node is count(*) of its whole input, which needs no rows from behind index entries."""
+def _only_counts(node: logical.Plan, item: logical.Plan) -> bool:
+    """Check whether `node` needs only the number or existence of the rows of its input `item`, and no column."""
+    if isinstance(node, NestedLoop):
+        return item is node.right and node.kind in ("semi", "anti") and node.condition is None
     return isinstance(node, logical.Aggregate) and not any(walk.expressions_of(node))

@@ -674,6 +674,14 @@ _SET_SIZES: dict[str, Callable[..., float | None]] = {
 }
 
 
+def constant_set_size(call: logical.Expression) -> float | None:
+    """Return the number of rows of generate_series or unnest with constant arguments, or None for any other call."""
+    if not isinstance(call, logical.SetReturningCall) or call.signature not in _SET_SIZES:
+        return None
+    values = [item.value for item in map(stripped, call.arguments) if isinstance(item, logical.Constant)]
+    return max(_SET_SIZES[call.signature](None, *values) or 0, 0) if len(values) == len(call.arguments) else None
+
+
 def _as_key(key: logical.Expression, value_type: int) -> Callable[[Any, Any], Any] | None:
     """Return a function of (context, value) that approximates a value in the key's type; None if there is none."""
     key_type = stripped(key).type
