@@ -30,6 +30,7 @@ from deploy.cli.debug import debug
 from deploy.cli.errors import CommandError, NumberRange, describe, explain, hint, print_error, report_errors
 from deploy.cli.hosts import hosts
 from deploy.cli.sql import sql
+from deploy.cli.undo import undo
 from deploy.debug import stacks
 from deploy.node.exit_status import EXIT_AGAIN, EXIT_ERROR, exit_status
 from journal.errors import BorealError, NodeFatal
@@ -388,4 +389,5 @@ main.add_command(hosts)
 main.add_command(member)
 main.add_command(sql)
 main.add_command(token)
+main.add_command(undo)
 report_errors(main)

@@ -5,33 +5,45 @@ from __future__ import annotations
 import dataclasses
 import itertools
 import sys
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
+from typing import TYPE_CHECKING, Any
 
 import click
 
 from deploy.cli.errors import CommandError
 
+if TYPE_CHECKING:
+    from deploy.cli.discovery import Target
+
 _BACKSLASH_MESSAGE = "psql's backslash commands are not supported"
 _BACKSLASH_HINT = "Use psql for them. To list the tables, run: TABLE pg_tables;"
 
 
-@click.command()
-@click.argument("arguments", nargs=-1, metavar="[URL] [SQL]")
-@click.option("-c", "--command", "commands", multiple=True, metavar="SQL", help="SQL to run; may be repeated.")
-@click.option("-d", "--database", metavar="NAME", help="Database to connect to [default: postgres].")
-@click.option("-h", "--host", metavar="ADDRESS", help="Host of the node [default with --port: 127.0.0.1].")
-@click.option("-p", "--port", type=click.IntRange(1, 65535), metavar="N", help="Port [default with --host: 5433].")
-@click.option("-U", "--user", metavar="ROLE", help="Role to connect as [default: postgres].")
-@click.option(
-    "--data", type=click.Path(path_type=Path), metavar="DIR", help="Directory of a running node or local cluster."
+_CONNECTION_OPTIONS = (
+    click.option("-d", "--database", metavar="NAME", help="Database to connect to [default: postgres]."),
+    click.option("-h", "--host", metavar="ADDRESS", help="Host of the node [default with --port: 127.0.0.1]."),
+    click.option("-p", "--port", type=click.IntRange(1, 65535), metavar="N", help="Port [default with --host: 5433]."),
+    click.option("-U", "--user", metavar="ROLE", help="Role to connect as [default: postgres]."),
+    click.option(
+        "--data", type=click.Path(path_type=Path), metavar="DIR", help="Directory of a running node or local cluster."
+    ),
+    click.option("--node", metavar="NAME", help="Node of the local cluster [default: any node that is ready]."),
+    click.option(
+        "--socket", type=click.Path(path_type=Path), metavar="DIR", help="Directory of the node's Unix socket."
+    ),
 )
-@click.option("--node", metavar="NAME", help="Node of the local cluster [default: any node that is ready].")
-@click.option("--socket", type=click.Path(path_type=Path), metavar="DIR", help="Directory of the node's Unix socket.")
-@click.option("--plain", is_flag=True, help="Print only rows, with tab-separated values.")
-def sql(
-    arguments: tuple[str, ...],
-    commands: tuple[str, ...],
+
+
+def connection_options(command: Callable[..., None]) -> Callable[..., None]:
+    """Add the options that `find_target` takes to a command."""
+    for option in reversed(_CONNECTION_OPTIONS):
+        command = option(command)
+    return command
+
+
+def find_target(
+    urls: list[str],
     database: str | None,
     host: str | None,
     port: int | None,
@@ -39,7 +51,36 @@ def sql(
     data: Path | None,
     node: str | None,
     socket: Path | None,
+) -> Target:
+    """Return the node, role and database that the options name. Raise click.UsageError if they conflict."""
+    from deploy.cli import discovery
+
+    has_address = host is not None or port is not None
+    if len(urls) + has_address + (socket is not None) + (data is not None or node is not None) > 1:
+        raise click.UsageError(
+            "name the node in only one way: a URL, --host and --port, --socket, or --data and --node"
+        )
+    if urls:
+        target = discovery.from_url(urls[0])
+    elif has_address:
+        target = discovery.Target(host or discovery.Target.host, port or discovery.Target.port)
+    elif socket is not None:
+        target = discovery.at_socket(socket)
+    else:
+        target = discovery.local(node) if data is None else discovery.in_directory(data, node)
+    return dataclasses.replace(target, user=user or target.user, database=database or target.database)
+
+
+@click.command()
+@click.argument("arguments", nargs=-1, metavar="[URL] [SQL]")
+@click.option("-c", "--command", "commands", multiple=True, metavar="SQL", help="SQL to run; may be repeated.")
+@connection_options
+@click.option("--plain", is_flag=True, help="Print only rows, with tab-separated values.")
+def sql(
+    arguments: tuple[str, ...],
+    commands: tuple[str, ...],
     plain: bool,
+    **connection: Any,
 ) -> None:
     """Run SQL on a node, without needing psql.
 
@@ -57,27 +98,13 @@ def sql(
 
     Exit status: 0 if all statements succeeded; 1 otherwise.
     """
-    from deploy.cli import discovery
     from deploy.cli.sql_client import PrintingClient, statements
 
     urls = [each for each in arguments if each.startswith(("postgresql://", "postgres://"))]
     texts = [each for each in arguments if each not in urls]
     if len(texts) > (0 if commands else 1):
         raise click.UsageError("put the SQL in quotes after -c, the database after -d, and postgresql:// before a URL")
-    has_address = host is not None or port is not None
-    if len(urls) + has_address + (socket is not None) + (data is not None or node is not None) > 1:
-        raise click.UsageError(
-            "name the node in only one way: a URL, --host and --port, --socket, or --data and --node"
-        )
-    if urls:
-        target = discovery.from_url(urls[0])
-    elif has_address:
-        target = discovery.Target(host or discovery.Target.host, port or discovery.Target.port)
-    elif socket is not None:
-        target = discovery.at_socket(socket)
-    else:
-        target = discovery.local(node) if data is None else discovery.in_directory(data, node)
-    target = dataclasses.replace(target, user=user or target.user, database=database or target.database)
+    target = find_target(urls, **connection)
     given = commands or texts
     is_interactive = not given and sys.stdin.isatty()
     has_failed = False

@@ -158,6 +158,12 @@ SYS_PROCS = (
     ),
     Proc(15505, "sys.wait_for_job", "f", 0, True, False, "v", 1, 0, 16, (25,), None, None, ("job_id",), "", None),
     Proc(15508, "sys.resume_webhook", "f", 0, True, False, "v", 1, 0, 2278, (25,), None, None, ("name",), "", None),
+    Proc(15580, "sys.undo_sql", "f", 0, True, True, "v", 1, 0, 25, (20,), None, None, ("txid",), "", None),
+    Proc(15581, "sys.row_text", "f", 0, True, False, "s", 1, 0, 25, (2249,), None, None, ("value",), "", None),
+    Proc(
+        15582, "sys.check_undo", "f", 0, True, False, "v", 3, 0, 20, (20, 20, 25), None, None,
+        ("changed", "expected", "what"), "", None,
+    ),
     Proc(15560, "sys.dsql_major_version", "f", 0, True, False, "i", 0, 0, 23, (), None, None, None, "", None),
     Proc(15561, "sys.current_session_id", "f", 0, True, False, "s", 0, 0, 25, (), None, None, None, "", None),
     Proc(

@@ -80,6 +80,10 @@ class Context(Protocol):
         """
 
     @property
+    def is_read_only_session(self) -> bool:
+        """Check whether the session started with boreal.read_only_session = on."""
+
+    @property
     def database_name(self) -> str: ...
 
     @property

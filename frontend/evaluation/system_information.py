@@ -507,6 +507,12 @@ class SystemInformation(Protocol):
             is_reversed: Start with the newest transaction.
         """
 
+    def undo_statements(self, txid: int) -> Steps[list[str]]:
+        """Return the statements that reverse a committed transaction (sys.undo_sql)."""
+
+    def suspends_referential_actions(self) -> bool:
+        """Check whether SET CONSTRAINTS ALL DEFERRED NO ACTION is in effect."""
+
     def conflicts(self) -> Iterator[list[tuple[Any, ...]]]:
         """Yield the rows of sys.conflicts (recent transaction conflicts) that the role may see, in batches.
 

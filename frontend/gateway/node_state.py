@@ -16,6 +16,7 @@ from itertools import count
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, Protocol
 
+from frontend.builtin.effects import first_with_effects
 from frontend.errors import SqlError, unsupported
 from frontend.evaluation.context import Context
 from frontend.evaluation.safepoints import PLANNING
@@ -30,6 +31,8 @@ from frontend.gateway.plan_variants import plan_statement
 from frontend.gateway.statement_statistics import StatementStatistics
 from frontend.offload.watchdog import Watchdog
 from frontend.offload.worker_pool import WorkerPool
+from frontend.settings import read_only
+from frontend.settings.settings import READ_ONLY_SESSION
 from frontend.sql import functions
 from frontend.sql.binder import bind
 from frontend.sql.binder.types import Types
@@ -40,7 +43,7 @@ from frontend.sql.parser import ast
 from frontend.sql.parser.bulk_values import LongValues, parse_template
 from frontend.sql.parser.fingerprint import LIFTED_CHARACTERS_MAX, fingerprint
 from frontend.sql.parser.statements import Parsed, parse
-from frontend.sql.plan.logical import ApplyTypmod
+from frontend.sql.plan.logical import ApplyTypmod, BoundStatement
 from frontend.sql.plan.required_privileges import Snapshot, denial_message, history_denial
 from frontend.sql.plan.walk import walk
 from frontend.sql.planner.optimizer import plan
@@ -366,6 +369,7 @@ class Gateway:
             settings.get("datestyle"),
             settings.get("intervalstyle"),
             settings.get("row_security"),
+            settings.get(READ_ONLY_SESSION),
             settings.get("restrict_nonsystem_relation_kind"),
         )
         found = self._scopes.get(key)
@@ -471,6 +475,7 @@ class Gateway:
         *,
         lifted: bool,
         stored: bool = False,
+        runs: bool = True,
     ) -> PlannedStatement:
         catalog = context.catalog
         bound = bind(
@@ -483,6 +488,8 @@ class Gateway:
             lifted=lifted,
             stored=stored,
         )
+        if context.is_read_only_session and runs:
+            _require_no_effects(bound)
         for notice in bound.notices:
             context.notice("00000", notice)
         refused = denial_message(context.principal, bound.required_privileges, bound.functions)
@@ -501,18 +508,24 @@ class Gateway:
         return plan_statement(bound, catalog, self.statistics)
 
     def plan_node(
-        self, context: PlanningContext, node: ast.Statement, parameter_types: Sequence[int] = ()
+        self, context: PlanningContext, node: ast.Statement, parameter_types: Sequence[int] = (), *, runs: bool = True
     ) -> PlannedStatement:
-        """Plan a statement that is nested in another one, without caching the plan."""
-        return self._plan(context, node, parameter_types, lifted=False)
+        """Plan a statement that is nested in another one, without caching the plan.
 
-    def plan_inner(self, context: PlanningContext, node: ast.Statement, arguments: Arguments) -> PlannedStatement:
+        Args:
+            runs: False if the plan is only described. A read-only session may then plan a statement with effects.
+        """
+        return self._plan(context, node, parameter_types, lifted=False, runs=runs)
+
+    def plan_inner(
+        self, context: PlanningContext, node: ast.Statement, arguments: Arguments, *, runs: bool = True
+    ) -> PlannedStatement:
         """Plan a nested statement that runs immediately (DECLARE, EXPLAIN, CREATE TABLE AS, COPY).
 
         Raises:
             SqlError: 42P02 if the statement uses a parameter for which `arguments` has no value.
         """
-        planned = self.plan_node(context, node, arguments.types)
+        planned = self.plan_node(context, node, arguments.types, runs=runs)
         _check_given(planned, node, len(arguments.values))
         return planned
 
@@ -632,6 +645,15 @@ class Gateway:
         else:
             chunks = transaction.chunks(FRAGMENT_BYTES, LARGE_TRANSACTION_WRITES, metadata)
             self.journal.propose_large(transaction.header(provenance), chunks, callback)
+
+
+def _require_no_effects(bound: BoundStatement) -> None:
+    """Raise 25006 if the statement writes, locks rows or calls a function with effects."""
+    if bound.writes:
+        what = "a SELECT that changes or locks rows" if bound.command == "SELECT" else bound.command
+        raise read_only.refused(f"execute {what}")
+    if (function := first_with_effects(bound.functions)) is not None:
+        raise read_only.refused(f"execute {function}")
 
 
 def _is_unpopulated(relation: object) -> bool:

@@ -54,9 +54,9 @@ PREEMPTIBLE = frozenset(
         "frontend.sql.explain.plans", "frontend.wire.client_encoding", "frontend.wire.codec.copy_binary",
         "frontend.wire.codec.copy_in", "frontend.wire.codec.copy_options", "frontend.wire.codec.copy_out",
         "frontend.wire.codec.messages", "frontend.wire.codec.row_encoder",
-        # sys.journal and sys.conflicts.
+        # sys.journal, sys.conflicts and sys.undo_sql.
         "frontend.stream.changes", "frontend.stream.conflicts", "frontend.stream.decoder",
-        "frontend.stream.journal_table", "frontend.stream.relations",
+        "frontend.stream.journal_table", "frontend.stream.relations", "frontend.stream.undo",
         # Libraries that the modules above call, or that call back into them.
         "_collections_abc", "abc", "base64", "codecs", "collections", "contextlib", "copy", "copyreg", "cryptography",
         "dataclasses", "datetime", "decimal", "encodings", "enum", "functools", "hashlib", "heapq", "hmac", "ipaddress",

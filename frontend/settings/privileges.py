@@ -10,7 +10,13 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from frontend.errors import SqlError
-from frontend.settings.settings import TOKENS_VALID_FROM, TRACK_STATEMENTS, definitions, postgresql_setting_row
+from frontend.settings.settings import (
+    READ_ONLY_SESSION,
+    TOKENS_VALID_FROM,
+    TRACK_STATEMENTS,
+    definitions,
+    postgresql_setting_row,
+)
 from storage.catalog.objects import READ_ALL_SETTINGS_ROLE_OID
 
 if TYPE_CHECKING:
@@ -40,11 +46,15 @@ def require_examinable(principal: Principal, name: str) -> None:
         )
 
 
-def require_settable(principal: Principal, name: str) -> None:
-    """Raise SqlError 42501 if only superusers may set the parameter and the role is not a superuser."""
+def is_for_superusers(name: str) -> bool:
+    """Check whether only superusers may set the parameter."""
     fact = postgresql_setting_row(name.lower())
-    is_for_superusers = name.lower() in (TOKENS_VALID_FROM, TRACK_STATEMENTS) or (
+    return name.lower() in (READ_ONLY_SESSION, TOKENS_VALID_FROM, TRACK_STATEMENTS) or (
         fact is not None and fact["context"] in ("superuser", "superuser-backend")
     )
-    if is_for_superusers and not principal.is_superuser:
+
+
+def require_settable(principal: Principal, name: str) -> None:
+    """Raise SqlError 42501 if only superusers may set the parameter and the role is not a superuser."""
+    if is_for_superusers(name) and not principal.is_superuser:
         raise SqlError("42501", f'permission denied to set parameter "{name}"')

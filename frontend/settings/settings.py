@@ -268,6 +268,7 @@ def _metadata(value: str, definition: Definition) -> str:
     raise SqlError("22023", f'invalid value for parameter "{definition.name}"', detail=detail)
 
 
+READ_ONLY_SESSION = "boreal.read_only_session"
 TOKENS_VALID_FROM = "boreal.tokens_valid_from"
 """Parameter that revokes signed tokens issued before a given time (see frontend/wire/auth/tokens.py).
 
@@ -438,6 +439,9 @@ EFFECTIVE: tuple[Definition, ...] = (
     ),
     Definition("boreal.metadata", "", _metadata, (
         "A JSON object stored in the events of this session's transactions, e.g. the reason for a change."
+    )),
+    Definition(READ_ONLY_SESSION, "off", _boolean, (
+        "The session can only read, and cannot leave this mode. Set it when connecting, or with ALTER ROLE."
     )),
     Definition(TOKENS_VALID_FROM, "", _timestamp, (
         "Signed tokens issued before this time are rejected. Superusers set it with ALTER ROLE or ALTER DATABASE."

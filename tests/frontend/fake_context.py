@@ -19,6 +19,7 @@ class Superuser:
     """The authorization part of a context, for a role that has all privileges."""
 
     catalog: Catalog
+    is_read_only_session = False
     role_oid = session_role_oid = BOOTSTRAP_ROLE_OID
 
     @property

@@ -28,6 +28,7 @@ from frontend.offload.tasks import COPY_WAIT, TICK, Signal
 from frontend.session.state import as_of
 from frontend.session.state.copy_input import CopyInput
 from frontend.session.state.runner import drain
+from frontend.settings import read_only
 from frontend.sql.compiler import bulk_foreign_keys
 from frontend.sql.compiler.bulk_foreign_keys import ReferencedKeys
 from frontend.sql.compiler.row_writer import row_writer
@@ -86,6 +87,8 @@ COPY_TO_BATCH_ROWS = 256  # batch size of COPY TO
 
 def run(client: Client, node: ast.Copy) -> Generator[Signal, None, bytes]:
     """Run COPY and return the CommandComplete message. Raise 0A000 for a server-side file or program."""
+    if client.context.is_read_only_session and (node.from_ or node.filename is not None):
+        raise read_only.refused(f"execute COPY {'FROM' if node.from_ else 'TO a file or program'}")
     if node.filename is not None:
         what = "a program" if node.program else "a file"
         raise unsupported(

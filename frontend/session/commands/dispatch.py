@@ -24,6 +24,7 @@ from frontend.session.state import as_of, identity
 from frontend.session.state.clock import postgres_now
 from frontend.session.state.prepared import PreparedStatement, query_of_call
 from frontend.session.state.transaction_block import NESTING_MAX
+from frontend.settings import read_only
 from frontend.settings.privileges import may_examine, require_examinable
 from frontend.sql.ddl.setting_values import written_value
 from frontend.sql.executor.state import ExecutionState
@@ -63,6 +64,13 @@ def text_column(name: str) -> Column:
     return Column(id=0, name=name, type=oids.TEXT)
 
 
+READING = frozenset({
+    ast.Call, ast.CloseCursor, ast.Deallocate, ast.DeclareCursor, ast.Discard, ast.Do, ast.Execute, ast.Explain,
+    ast.Fetch, ast.Listen, ast.Prepare, ast.Reset, ast.Set, ast.SetConstraints, ast.SetTransaction, ast.Show,
+    ast.Transaction, ast.Unlisten,
+})  # fmt: skip
+"""The utility statements that a read-only session may run. What they contain or set is checked separately."""
+
 _JOB_COLUMNS = (text_column("job_id"),)
 """Result columns of CREATE INDEX ASYNC and ALTER TABLE ASYNC."""
 
@@ -78,6 +86,9 @@ def run(client: Client, node: ast.Statement, text: str, arguments: Arguments = N
     Raises:
         SqlError: Any error of the statement; 0A000 if it is not supported.
     """
+    if client.context.is_read_only_session and type(node) not in READING:
+        name = node.name if isinstance(node, ast.UnsupportedStatement) else command_name(node)
+        raise read_only.refused(f"execute {name}")
     result: CommandResult
     if (handler := HANDLERS.get(type(node))) is not None:
         result = yield from handler(client, node, arguments)

@@ -65,9 +65,9 @@ def _explain(
 ) -> Generator[Signal, None, list[tuple[Any, ...]]]:
     started = perf_counter()
     if options.generic_plan:
-        planned = client.gateway.plan_node(client.context, statement, arguments.types)
+        planned = client.gateway.plan_node(client.context, statement, arguments.types, runs=options.analyze)
     else:
-        planned = client.gateway.plan_inner(client.context, statement, arguments)
+        planned = client.gateway.plan_inner(client.context, statement, arguments, runs=options.analyze)
     planning = perf_counter() - started
     planned.check_privileges()
     compiled = planned.compiled

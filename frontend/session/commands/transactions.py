@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 from frontend.errors import SqlError, unsupported
 from frontend.offload.tasks import TICK, Signal
 from frontend.session.state import as_of
+from frontend.sql.compiler.foreign_keys import NO_ACTION
 from frontend.sql.parser import ast
 from frontend.wire.codec import messages
 from storage.catalog.objects import Table
@@ -194,6 +195,8 @@ def set_constraints(client: Client, node: ast.SetConstraints) -> Generator[Signa
     """Run SET CONSTRAINTS for the rest of the transaction. IMMEDIATE also runs the pending checks."""
     warn_outside_block(client, "SET CONSTRAINTS")
     modes: dict[int | None, bool] = {None: node.deferred}
+    if node.no_action:
+        modes[NO_ACTION] = True
     if node.constraints:
         named = [oid for name in node.constraints for oid in _constraint_oids(client, name, node.deferred)]
         modes = dict.fromkeys(named, node.deferred)

@@ -18,8 +18,9 @@ from frontend.session.state import identity
 from frontend.session.state.clock import postgres_now
 from frontend.session.state.notices import Notices
 from frontend.session.state.transaction_block import MODES
+from frontend.settings import read_only
 from frontend.settings.privileges import require_examinable, require_settable
-from frontend.settings.settings import TOKENS_VALID_FROM, split_identifiers
+from frontend.settings.settings import READ_ONLY_SESSION, TOKENS_VALID_FROM, split_identifiers
 from frontend.sql.system_catalog.registry import SYSTEM_SCHEMAS
 from frontend.wire.codec import messages
 from storage.catalog.objects import Role, is_temporary
@@ -68,7 +69,7 @@ class SessionContext:
         "_bytea_output", "_date_style", "_extra_float_digits", "_first_schema", "_interval_style", "_path", "_path_key",
         "_principal", "_scope", "_scope_key", "_settings_version", "_zone", "block", "connection", "gateway",
         "login_role_oid", "notices", "random", "role_oid", "sequences", "session_role_oid", "settings", "statement_us",
-        "system", "transaction_us",
+        "system", "transaction_us", "is_read_only_session",
     )  # fmt: skip
 
     system: SystemInformation
@@ -89,6 +90,7 @@ class SessionContext:
         self.block = block
         self.sequences = sequences
         self.login_role_oid = self.session_role_oid = self.role_oid = role
+        self.is_read_only_session = False
         self.random = random.Random()
         self.statement_us = 0
         self.transaction_us = 0
@@ -377,6 +379,13 @@ class SessionContext:
 
         This also applies the side effects of special parameters: transaction modes, role and session_authorization.
         """
+        if self.is_read_only_session:
+            read_only.require_harmless(name, value)
+        if name.lower() == READ_ONLY_SESSION:
+            if self.is_read_only_session:
+                return "on"
+            hint = f"Connect with the option -c {READ_ONLY_SESSION}=on."
+            raise SqlError("55P02", f'parameter "{name}" cannot be set after connection start', hint=hint)
         inside = self.gateway.workers.worker_side
         if inside is not None:
             inside.ask("set_parameter", name, value, is_local)
@@ -457,7 +466,9 @@ class SessionContext:
 
     def _refuse_read_only(self, what: str, sequence_oid: int) -> None:
         transaction = self.block.transaction
-        if transaction is not None and transaction.read_only and not is_temporary(sequence_oid):
+        # A query without writes has no transaction yet, and the CHECK of a domain can still call nextval.
+        is_read_only = self.block.read_only if transaction is None else transaction.read_only
+        if is_read_only and not is_temporary(sequence_oid):
             raise SqlError("25006", f"cannot execute {what} in a read-only transaction")
 
     # ── messages ───────────────────────────────────────────────────────────────────────────────────────────────────

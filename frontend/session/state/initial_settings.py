@@ -6,7 +6,9 @@ from typing import TYPE_CHECKING
 
 from frontend.errors import SqlError
 from frontend.session.state.identity import NO_ROLE, find_role
+from frontend.settings import read_only
 from frontend.settings.privileges import require_settable
+from frontend.settings.settings import READ_ONLY_SESSION
 from frontend.wire.session_contract import Startup
 from storage.catalog.objects import DATABASE_OID, Database, Role
 
@@ -33,13 +35,22 @@ def apply(context: SessionContext, startup: Startup) -> None:
                 error.severity = "WARNING"
                 context.send(error)
     settings.set_read_only_value("ssl", "on" if startup.tls_version else "off")
-    for name, value in startup.settings.items():
-        try:
-            require_settable(context.principal, name)
+    is_imposed = settings.get(READ_ONLY_SESSION) == "on"
+    try:
+        for name, value in startup.settings.items():
+            if is_imposed:
+                read_only.require_harmless(name, value)
+            if name.lower() != READ_ONLY_SESSION:  # any role may restrict its own session
+                require_settable(context.principal, name)
             _begin_with(context, role, name, value)
-        except SqlError as error:
-            error.severity = "FATAL"
-            raise
+        if settings.get(READ_ONLY_SESSION) == "on":
+            if startup.replication:
+                raise read_only.refused("start a WAL sender")
+            context.is_read_only_session = True
+            settings.set_base("default_transaction_read_only", "on")
+    except SqlError as error:
+        error.severity = "FATAL"
+        raise
     context.identity_changed()
 
 

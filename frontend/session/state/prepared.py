@@ -231,9 +231,9 @@ class Statements:
             query = query_of_call(node)
         if isinstance(query, ast.AsOfQuery):
             with as_of.planning_at(self._context, query.as_of):
-                return self._gateway.plan_node(self._context, query.query, statement.declared).parameters
+                return self._gateway.plan_node(self._context, query.query, statement.declared, runs=False).parameters
         if isinstance(query, PLANNABLE):
-            return self._gateway.plan_node(self._context, query, statement.declared).parameters
+            return self._gateway.plan_node(self._context, query, statement.declared, runs=False).parameters
         return statement.declared
 
     def _plan_as_of(self, statement: PreparedStatement, node: ast.AsOfQuery) -> PlannedStatement:

@@ -29,6 +29,8 @@ from frontend.errors import SqlError
 from frontend.evaluation.context import Context
 from frontend.session.state.clock import postgres_now
 from frontend.session.state.lock_release import LARGE_BYTES, IncrementalRelease, free_temporary_rows, release_locks
+from frontend.settings.read_only import refused
+from frontend.settings.settings import READ_ONLY_SESSION
 from frontend.sql.compiler.foreign_keys import check_deferred, check_no_longer_deferred
 from frontend.sql.ddl.draft import CatalogDraft
 from frontend.transaction.commit_errors import resolve_conflict_key, verdict_error
@@ -578,6 +580,8 @@ class TransactionBlock:
             self.read_committed = wanted in ("read committed", "read uncommitted")
         elif name == "transaction_read_only":
             if wanted == "off":
+                if self._settings.get(READ_ONLY_SESSION) == "on":
+                    raise refused("set transaction read-write mode")
                 if nested:
                     raise SqlError("25001", "cannot set transaction read-write mode inside a read-only transaction")
                 if transaction is not None:

@@ -15,6 +15,7 @@ from frontend.evaluation.system_information import (
     DatabaseActivity,
     JobRow,
     JournalControlData,
+    JournalRange,
     LockRow,
     NameMappingRow,
     PreparedStatementRow,
@@ -34,9 +35,11 @@ from frontend.session.system.hba_views import mapping_rows, rule_rows
 from frontend.session.system.slot_functions import SlotFunctions
 from frontend.settings.privileges import may_examine
 from frontend.settings.settings import definitions, postgresql_setting_row, without_unit
+from frontend.sql.compiler.foreign_keys import NO_ACTION
 from frontend.sql.ddl.index_jobs import dsql_identifier
 from frontend.stream.conflicts import conflict_rows
 from frontend.stream.journal_table import JournalScan
+from frontend.stream.undo import undo_statements
 from frontend.transaction.commit_errors import refusal
 from frontend.transaction.transaction import Transaction
 from frontend.types.datetime import UNIX_EPOCH_MICROSECONDS
@@ -47,7 +50,7 @@ from storage.encoding import keys
 from storage.encoding.messages import StoredMessage, StoredNotification
 
 if TYPE_CHECKING:
-    from frontend.evaluation.system_information import AdvisoryKey, JournalRange
+    from frontend.evaluation.system_information import AdvisoryKey
     from frontend.session.state.client import Client
     from frontend.session.state.walsender import WalSender
     from frontend.stream.slots import Done
@@ -153,6 +156,21 @@ class SessionInformation:
         first, last = self.journal_span(wanted, transaction.snapshot)
         history = JournalScan(client.view, self.journal_records, client.context, wanted, columns)
         return history.batches(first, last, is_reversed=is_reversed)
+
+    def undo_statements(self, txid: int) -> Steps[list[str]]:
+        """Return the statements that reverse a committed transaction (sys.undo_sql)."""
+        client = self._client
+        transaction = client.block.current()
+
+        def span(first_us: int, last_us: int) -> tuple[int, int]:
+            wanted = JournalRange((0, 2**64), (0, 2**64), (first_us, last_us), None, None)
+            return self.journal_span(wanted, transaction.snapshot)
+
+        return undo_statements(client.view, self.journal_records, span, client.context, transaction, txid)
+
+    def suspends_referential_actions(self) -> bool:
+        """Check whether SET CONSTRAINTS ALL DEFERRED NO ACTION is in effect."""
+        return NO_ACTION in self._client.block.constraints_deferred
 
     def conflicts(self) -> Iterator[list[tuple[Any, ...]]]:
         """Return the rows of sys.conflicts, in batches."""

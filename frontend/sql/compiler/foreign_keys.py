@@ -45,6 +45,9 @@ EMPTY: list[Any] = []
 CHUNK = 128
 DEPTH_MAX = 1_000_000
 
+NO_ACTION = 0
+"""The key in the SET CONSTRAINTS state that makes every foreign key behave as NO ACTION and deferred."""
+
 
 class AffectedConstraints:
     """The constraints that a write to a table can affect and that are checked after the row is written.
@@ -124,7 +127,7 @@ def is_deferred(constraint: Constraint, overrides: dict[int | None, bool] | None
         overrides: For each constraint OID named in SET CONSTRAINTS, whether it is deferred. The key None means ALL.
     """
     if not constraint.deferrable:
-        return False
+        return overrides is not None and NO_ACTION in overrides and overrides.get(constraint.oid, True)
     if overrides:
         if constraint.oid in overrides:
             return overrides[constraint.oid]
@@ -152,6 +155,8 @@ def finish_statement(state: ExecutionState, queue: list[Work]) -> Yields:
                 if None in values or (new is not None and _is_same(values, _take(new, constraint.foreign_columns))):
                     continue
                 action = constraint.on_delete if new is None else constraint.on_update
+                if state.constraints_deferred and NO_ACTION in state.constraints_deferred:
+                    action = "a"
                 if action not in "ar":
                     yield from _act(state, queue, acted_on, table, constraint, action, values, new)
                     parents = LockedParentCache()  # The action may have deleted cached parents.

@@ -59,10 +59,11 @@ class SetTransaction(Statement):
 
 
 class SetConstraints(Statement):
-    """SET CONSTRAINTS. Empty `constraints` means ALL."""
+    """SET CONSTRAINTS. Empty `constraints` means ALL. `no_action` is Boreal's ALL DEFERRED NO ACTION."""
 
     constraints: list[RelationName]
     deferred: bool
+    no_action: bool = False
 
 
 class Lock(Statement):

@@ -19,7 +19,10 @@ def parse_set(parser: Parser) -> ast.Statement:
         parser.advance()
         constraints = [] if parser.accept("all") else parser.relations()
         deferred = parser.one_of("deferred", "immediate") == "deferred"
-        return ast.SetConstraints(constraints, deferred, position=position)
+        no_action = deferred and not constraints and bool(parser.accept("no"))
+        if no_action:
+            parser.expect("action")
+        return ast.SetConstraints(constraints, deferred, no_action, position=position)
     local = False
     session = False
     if parser.type == "local" and parser.ahead() not in ("to", "=", ".", "from"):

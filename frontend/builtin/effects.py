@@ -1,0 +1,65 @@
+"""Which SQL functions have effects, and are therefore refused in a read-only session.
+
+An effect is a change that another session can notice, or a lock that outlasts the statement. A change to the session's
+own state, such as its random seed, is not an effect. `set_config` is checked like SET when it runs.
+
+Every function that is volatile or uses `Context.system` must be in one of the two lists, by its pg_proc name.
+tests/frontend/session/test_read_only_session.py fails otherwise, and until then a volatile function is refused.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from frontend.builtin.procs import Proc, proc_by_oid
+
+WITH_EFFECTS = frozenset({
+    "gin_clean_pending_list", "nextval", "setval",
+    "pg_advisory_lock", "pg_advisory_lock_shared", "pg_advisory_xact_lock", "pg_advisory_xact_lock_shared",
+    "pg_try_advisory_lock", "pg_try_advisory_lock_shared", "pg_try_advisory_xact_lock",
+    "pg_try_advisory_xact_lock_shared",
+    "pg_cancel_backend", "pg_terminate_backend", "pg_notify", "pg_logical_emit_message", "pg_export_snapshot",
+    "pg_stat_statements.pg_stat_statements_reset",
+    "pg_copy_logical_replication_slot", "pg_create_logical_replication_slot", "pg_drop_replication_slot",
+    "pg_logical_slot_get_binary_changes", "pg_logical_slot_get_changes", "pg_replication_slot_advance",
+    "sys.create_webhook", "sys.drop_webhook", "sys.resend_webhook_failures", "sys.resume_webhook",
+    # These occupy the slot, which keeps its consumer out.
+    "pg_logical_slot_peek_binary_changes", "pg_logical_slot_peek_changes",
+    # These abort a transaction that has not committed yet.
+    "pg_xact_status", "sys.transaction_status", "txid_status",
+})  # fmt: skip
+
+WITHOUT_EFFECTS = frozenset({
+    # Time and randomness.
+    "array_sample", "array_shuffle", "clock_timestamp", "gen_random_uuid", "pg_sleep", "pg_sleep_for", "pg_sleep_until",
+    "pgcrypto.gen_random_bytes", "pgcrypto.gen_random_uuid", "pgcrypto.gen_salt", "pgcrypto.pgp_sym_encrypt",
+    "pgcrypto.pgp_sym_encrypt_bytea", "random", "random_normal", "setseed", "timeofday", "uuid-ossp.uuid_generate_v1",
+    "uuid-ossp.uuid_generate_v1mc", "uuid-ossp.uuid_generate_v4", "uuidv4", "uuidv7",
+    # The session's own state. Connection pools release advisory locks, of which a read-only session has none.
+    "current_query", "currval", "inet_client_addr", "inet_client_port", "lastval", "pg_advisory_unlock",
+    "pg_advisory_unlock_all", "pg_advisory_unlock_shared", "pg_listening_channels", "pg_trgm.set_limit", "set_config",
+    "sys.current_session_id", "system_user",
+    # Reading the state of the node. The functions named pg_stat_get_… belong here too.
+    "pg_blocking_pids", "pg_control_checkpoint", "pg_control_system", "pg_current_wal_flush_lsn",
+    "pg_current_wal_insert_lsn", "pg_current_wal_lsn", "pg_database_size", "pg_hba_file_rules",
+    "pg_ident_file_mappings", "pg_indexes_size", "pg_is_in_recovery", "pg_is_wal_replay_paused", "pg_jit_available",
+    "pg_last_wal_receive_lsn", "pg_last_wal_replay_lsn", "pg_last_xact_replay_timestamp", "pg_lock_status",
+    "pg_ls_waldir", "pg_notification_queue_usage", "pg_partition_ancestors", "pg_partition_tree",
+    "pg_postmaster_start_time", "pg_relation_size", "pg_safe_snapshot_blocking_pids", "pg_sequence_last_value",
+    "pg_stat_statements.pg_stat_statements", "pg_table_size", "pg_tablespace_size", "pg_total_relation_size",
+    "pg_walfile_name", "pg_walfile_name_offset", "sys.check_undo", "sys.oldest_position", "sys.undo_sql",
+    "sys.wait_for_job",
+})  # fmt: skip
+
+
+def is_declared_harmless(proc: Proc) -> bool:
+    """Check whether the function is listed as having no effects."""
+    return proc.name in WITHOUT_EFFECTS or proc.name.startswith("pg_stat_get_")
+
+
+def first_with_effects(functions: Iterable[int]) -> str | None:
+    """Return "name()" for one of these functions (pg_proc OIDs) that may have effects, or None if none may."""
+    for proc in map(proc_by_oid, sorted(functions)):
+        if proc.name in WITH_EFFECTS or (proc.volatility == "v" and not is_declared_harmless(proc)):
+            return f"{proc.name}()"
+    return None
