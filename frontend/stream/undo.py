@@ -50,6 +50,8 @@ BYTES_MAX = 32 << 20
 """Limit on the stored size of a transaction's rows, before and after together."""
 BATCH_ROWS = 100
 """Rows in one INSERT, and in one step of a scan."""
+PAUSE_SECONDS = 1e-6
+"""Lets other sessions run. A wait of 0 would last until the task is woken."""
 KEYS_SHOWN_MAX = 20
 KEY_CHARACTERS_MAX = 200
 CLOCKS_CLOSE_US = 1_000_000
@@ -78,7 +80,7 @@ class _Change(NamedTuple):
 def undo_statements(
     view: StorageView, read: ReadRecords, span: Span, context: Context, transaction: Transaction, txid: int
 ) -> Generator[float, None, list[str]]:
-    """Return the statements that reverse the transaction `txid`, yielding 0 seconds to wait after each time slice.
+    """Return the statements that reverse the transaction `txid`, yielding a pause after each time slice.
 
     Args:
         transaction: The caller's transaction, whose view of the rows is compared with what `txid` left.
@@ -94,7 +96,7 @@ def undo_statements(
         if statement is not None:
             statements.append(statement)
         if perf_counter() > end:
-            yield 0.0
+            yield PAUSE_SECONDS
             end = perf_counter() + SLICE_SECONDS
     return statements
 

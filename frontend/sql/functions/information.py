@@ -247,7 +247,7 @@ def _input_error(context: Context, text: str, type_text: str) -> SqlError | None
     try:
         type_by_oid(oid).input(text, typmod, context)
     except SqlError as error:
-        if error.sqlstate == "0A000":  # Unsupported input is not necessarily invalid.
+        if error.sqlstate in ("0A000", "25006"):  # Input that cannot be checked is not necessarily invalid.
             raise
         return error
     return None

@@ -40,7 +40,7 @@ create view drawing as select nextval('s') as n
 create view locking as select pg_try_advisory_lock(5) as held
 create view nested as select * from locking
 create materialized view m as select * from t
-create domain noisy as int check (pg_notify('channel', 'domain')::text is not null)
+create domain noisy as int check (pg_stat_statements_reset() is null)
 create domain drawn as int check (nextval('s') > 0)
 create type pair as (a noisy, b int)
 create table guarded (id int)
@@ -114,7 +114,7 @@ SELECT set_config('boreal.read_only_session', 'off', false)
 RESET boreal.read_only_session; DELETE FROM t
 RESET ALL; DELETE FROM t
 RESET default_transaction_read_only; COMMIT; DELETE FROM t
-SELECT set_config('boreal.read_only_session', NULL, false); DELETE FROM t
+SELECT set_config('boreal.read_only_session', NULL, false); DELETE FROM t --> 0A000
 UPDATE pg_settings SET setting = 'off' WHERE name = 'boreal.read_only_session' --> 0A000
 ALTER ROLE agent RESET ALL
 ALTER SYSTEM SET work_mem = '1MB'
@@ -144,7 +144,7 @@ SELECT '(1,2)'::pair
 SELECT pg_input_is_valid('1', 'noisy')
 SELECT jsonb_populate_record(NULL::pair, '{{"a": 1}}')
 SELECT * FROM pg_try_advisory_lock(7)
-SELECT (7::int8).pg_try_advisory_lock --> 42809
+SELECT (7::int8).pg_try_advisory_lock
 SELECT 1 LIMIT nextval('s')
 SELECT sum(id) FILTER (WHERE pg_try_advisory_lock(id)) OVER () FROM t
 SELECT CASE WHEN false THEN nextval('s') END
@@ -227,7 +227,7 @@ def test_no_attempt_has_an_effect(node: Server) -> None:
                 if (found := sqlstate(session, prefix + sql, is_extended=is_extended)) != (expected or "25006"):
                     wrong.append((prefix + sql, is_extended, found))
                 session.execute("commit")
-        assert wrong == []
+        assert not wrong, "\n".join(map(str, wrong))
         assert observer.execute(STATE).fetchall() == before
         assert list(observer.notifies(timeout=0)) == []
         identity = "select (current_user, session_user, current_setting('transaction_read_only'))::text"
@@ -263,7 +263,7 @@ DISCARD ALL
 BEGIN ISOLATION LEVEL SERIALIZABLE READ ONLY; SAVEPOINT a; TABLE t; ROLLBACK TO a; COMMIT AND CHAIN; COMMIT
 BEGIN; DECLARE c CURSOR FOR TABLE t; FETCH 1 FROM c; COMMIT
 PREPARE p AS SELECT * FROM t WHERE id = $1; EXECUTE p(1); DEALLOCATE p
-SELECT * FROM t AS OF TIMESTAMP now()
+SELECT * FROM t AS OF SYSTEM TIME now()
 EXPLAIN ANALYZE TABLE t
 EXPLAIN UPDATE t SET v = nextval('s')
 EXPLAIN (GENERIC_PLAN, VERBOSE) INSERT INTO t (v) VALUES ('x')

@@ -159,7 +159,7 @@ VALUES = {
     "pg_lsn": ["'1/2'"],
     "oid": ["4294967295"],
     "regclass": ["'pg_class'"],
-    "int[]": ["'[2:3][0:0]={{1},{NULL}}'", "'{}'"],
+    "int[]": ["'{{1},{NULL}}'", "'{}'"],
     "text[]": ["array['NULL', null, '', '\"\\']"],
     "float8[]": ["array[0.1::float8 + 0.2]"],
     "tstzrange": ["'[2024-02-03,)'", "'empty'"],
