@@ -32,6 +32,7 @@ from deploy.cli.errors import CommandError, NumberRange, describe, explain, hint
 from deploy.cli.hosts import hosts
 from deploy.cli.mcp import mcp
 from deploy.cli.sql import sql
+from deploy.cli.undo import undo
 from deploy.cli.usage import usage
 from deploy.debug import stacks
 from deploy.node.exit_status import EXIT_AGAIN, EXIT_ERROR, exit_status
@@ -405,4 +406,5 @@ main.add_command(member)
 main.add_command(sql)
 main.add_command(usage)
 main.add_command(token)
+main.add_command(undo)
 report_errors(main)

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 from frontend.errors import SqlError
 from frontend.settings.settings import (
     DPU_PER_MINUTE,
+    READ_ONLY_SESSION,
     TOKENS_VALID_FROM,
     TRACK_STATEMENTS,
     definitions,
@@ -46,6 +47,14 @@ def require_examinable(principal: Principal, name: str) -> None:
         )
 
 
+def is_for_superusers(name: str) -> bool:
+    """Check whether only superusers may set the parameter."""
+    fact = postgresql_setting_row(name.lower())
+    return name.lower() in (READ_ONLY_SESSION, TOKENS_VALID_FROM, TRACK_STATEMENTS) or (
+        fact is not None and fact["context"] in ("superuser", "superuser-backend")
+    )
+
+
 def require_settable(principal: Principal, name: str) -> None:
     """Raise SqlError 42501 if only superusers may set the parameter and the role is not a superuser.
 
@@ -54,9 +63,5 @@ def require_settable(principal: Principal, name: str) -> None:
     if name.lower() == DPU_PER_MINUTE:
         hint = f"An administrator of a role sets it, for all databases, with ALTER ROLE name SET {DPU_PER_MINUTE}."
         raise SqlError("42501", f'permission denied to set parameter "{name}"', hint=hint)
-    fact = postgresql_setting_row(name.lower())
-    is_for_superusers = name.lower() in (TOKENS_VALID_FROM, TRACK_STATEMENTS) or (
-        fact is not None and fact["context"] in ("superuser", "superuser-backend")
-    )
-    if is_for_superusers and not principal.is_superuser:
+    if is_for_superusers(name) and not principal.is_superuser:
         raise SqlError("42501", f'permission denied to set parameter "{name}"')
