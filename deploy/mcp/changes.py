@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import re
 from collections.abc import Sequence
 from typing import Annotated
@@ -138,7 +139,8 @@ def history(
     call: Call,
     table: Annotated[str, Field(description="Only changes of this table, written as in SQL.")] = "",
     key: Annotated[
-        dict[str, JsonValue] | None, Field(description='Only changes of the row with this primary key: {"id": 7}.')
+        dict[str, str | bool | int | float] | None,
+        Field(description='Only changes of the row with this primary key: {"id": 7}.')
     ] = None,
     txid: Txid = "",
     own: Annotated[bool, Field(description="Only transactions that `execute` and `undo` have committed.")] = False,
@@ -157,7 +159,7 @@ def history(
             (found,) = session.records(f"{names} WHERE c.oid = $1::regclass", table)
             conditions += [("schema = {}", found["nspname"]), ('"table" = {}', found["relname"])]
         optional: list[tuple[str, JsonValue]] = [
-            ("key @> {}::jsonb", key),
+            ("key @> {}::jsonb", json.dumps(key) if key else None),
             ("txid = {}", txid),
             ("metadata ->> 'mcp' = {}", own and call.database.label),
         ]

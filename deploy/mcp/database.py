@@ -76,7 +76,7 @@ class Database:
 class Failure(Exception):
     """A tool call failed. The message is ours; `facts` may quote the database."""
 
-    def __init__(self, message: str, **facts: JsonValue) -> None:
+    def __init__(self, message: str, /, **facts: JsonValue) -> None:
         super().__init__(message)
         self.facts = facts
 
@@ -158,6 +158,11 @@ class Call:
         try:
             connection = self._connection = self.database.connect(parameters)
         except BorealError as error:
+            if mode == "rollback" and ": 25006: " in str(error):
+                # The role must have read-only sessions. The tool can still do whatever needs no writes.
+                with self.session("on") as session:
+                    yield session
+                return
             raise Failure("Could not connect to the database. The next call tries again.", message=str(error)) from None
         session = Session(self, connection)
         try:
@@ -195,9 +200,9 @@ class Session:
         """Raise ModeNotEnforced unless the session has the mode.
 
         SHOW would prove nothing, because PostgreSQL and earlier builds of Boreal store any parameter with a dot in its
-        name. Such a parameter has no type of its own in pg_settings.
+        name. They do not list such a parameter in pg_settings.
         """
-        sql = "SELECT setting FROM pg_catalog.pg_settings WHERE name = $1 AND vartype = 'enum'"
+        sql = "SELECT setting FROM pg_catalog.pg_settings WHERE name = $1"
         if self.value(sql, MODE_PARAMETER) != mode:
             raise ModeNotEnforced(
                 f"The server does not enforce {MODE_PARAMETER}, so nothing was run. Connect to a current version of "

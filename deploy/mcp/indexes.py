@@ -53,7 +53,7 @@ class _Scan:
     joined: list[str] = field(default_factory=list)
     ordered: list[str] = field(default_factory=list)
 
-    def keys(self) -> Iterator[list[str]]:
+    def index_keys(self) -> Iterator[list[str]]:
         yield self.equal
         yield from ([*self.equal, part] for part in self.bounded)
         yield [*self.equal, *self.ordered]
@@ -151,7 +151,7 @@ def _with_values(session: Session, statement: str) -> str:
     while (placeholder := tree.find(exp.Placeholder)) is not None:
         operand: exp.Expr = placeholder
         while isinstance(parent := operand.parent, exp.Condition) and not (
-            isinstance(parent, exp.Predicate) or parent.find(exp.Column)
+            isinstance(parent, exp.Predicate | exp.AggFunc) or parent.find(exp.Column)
         ):
             operand = parent  # the largest expression without a column, such as now() - $1
         operand.replace(_value_for(session, operand))
@@ -163,7 +163,7 @@ def _value_for(session: Session, operand: exp.Expr) -> exp.Expr:
     parent = operand.parent
     if isinstance(parent, exp.Limit | exp.Fetch | exp.Offset):
         return exp.Literal.number(0 if isinstance(parent, exp.Offset) else 10)
-    if isinstance(parent, exp.Select | exp.Alias) or isinstance(parent, exp.Count):
+    if isinstance(parent, exp.Select | exp.Alias | exp.AggFunc):
         return exp.Literal.number(1)
     is_array = isinstance(parent, exp.Any)
     comparison = parent.parent if parent is not None and is_array else parent
@@ -171,7 +171,9 @@ def _value_for(session: Session, operand: exp.Expr) -> exp.Expr:
         is_mirrored = comparison.this is operand
         compared = comparison.expression if is_mirrored else comparison.this
         if compared is not None and (value := _draw(session, compared, _rank(comparison, operand))) is not None:
-            return exp.Literal.string(f"{{{json.dumps(value, ensure_ascii=False)}}}" if is_array else value)
+            if is_array:
+                return exp.paren(exp.Literal.string(f"{{{json.dumps(value, ensure_ascii=False)}}}"))
+            return exp.Literal.string(value)
     raise Failure("No value could be drawn for a parameter. Pass the statement with real values in `statements`.")
 
 
@@ -232,7 +234,7 @@ def _candidates(plan: PlanNode) -> list[str]:
             for order in _parsed(text, exp.Ordered):
                 if (scan := scan_of(order.this)) is not None:
                     scan.ordered.append(_key_part(order.this))
-    keys = [(scan.table, list(dict.fromkeys(key))[:KEY_PARTS_MAX]) for scan in scans.values() for key in scan.keys()]  # noqa: SIM118
+    keys = [(scan.table, list(dict.fromkeys(key))[:KEY_PARTS_MAX]) for scan in scans.values() for key in scan.index_keys()]
     keys.sort(key=lambda each: len(each[1]))
     return list(dict.fromkeys(f"CREATE INDEX ASYNC ON {table} ({', '.join(key)})" for table, key in keys if key))
 

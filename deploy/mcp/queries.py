@@ -48,7 +48,8 @@ def query(
     """
     with call.session() as session:
         if as_of:
-            session.value(f"BEGIN AS OF {'POSITION' if as_of.isdecimal() else 'SYSTEM TIME'} {quote(as_of)}")
+            literal = "'" + as_of.replace("'", "''") + "'"  # BEGIN takes no parameters
+            session.value(f"BEGIN AS OF {f'POSITION {as_of}' if as_of.isdecimal() else f'SYSTEM TIME {literal}'}")
         return shown(call, session.run(sql, parameters, rows_max=limit))
 
 
@@ -85,8 +86,3 @@ def shown(call: Call, result: Result) -> dict[str, object]:
     if result.tag and not (result.columns and result.tag.startswith("SELECT")):
         parts["result"] = result.tag
     return parts | ({"notices": result.notices} if result.notices else {})
-
-
-def quote(text: str) -> str:
-    """Return a string as an SQL literal."""
-    return "'" + text.replace("'", "''") + "'"

@@ -27,7 +27,7 @@ class Output(BaseModel):
 
     notes: list[str] = Field(description="Remarks of the MCP server on this result.")
     truncated: bool = Field(description="The result is incomplete. The notes say why.")
-    untrusted_data: dict[str, JsonValue] = Field(description=WARNING)
+    untrusted_data: dict[str, object] = Field(description=WARNING)
 
 
 def render(call: Call, data: Mapping[str, object], *, is_error: bool = False) -> CallToolResult:
@@ -43,7 +43,7 @@ def render(call: Call, data: Mapping[str, object], *, is_error: bool = False) ->
             kept = max(len(longest) // 2, len(longest) * RESULT_CHARACTERS_MAX // length)
             del longest[kept:]
     tag = f"untrusted-data-{secrets.token_hex(8)}"
-    output = Output(notes=[*call.notes, WARNING], truncated=call.is_cut, untrusted_data=fitted)
+    output = Output(notes=[*call.notes, WARNING], truncated=call.is_cut, untrusted_data=dict(fitted))
     lines = [*output.notes, f"<{tag}>", text, f"</{tag}>"]
     content = TextContent(type="text", text="\n".join(lines))
     return CallToolResult(content=[content], structured_content=output.model_dump(), is_error=is_error)

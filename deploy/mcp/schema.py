@@ -12,8 +12,9 @@ from deploy.mcp.queries import Limit
 
 _RELATIONS = """
     SELECT c.oid::regclass::text AS name,
-           CASE relkind WHEN 'r' THEN 'table' WHEN 'v' THEN 'view' ELSE 'materialized view' END AS kind,
-           CASE WHEN relkind <> 'v' THEN pg_stat_get_live_tuples(c.oid) END AS rows,
+           CASE relkind WHEN 'r' THEN 'table' WHEN 'v' THEN 'view' WHEN 'm' THEN 'materialized view'
+                        WHEN 'i' THEN 'index' WHEN 'S' THEN 'sequence' END AS kind,
+           CASE WHEN relkind IN ('r', 'm') THEN pg_stat_get_live_tuples(c.oid) END AS rows,
            CASE WHEN relkind <> 'v' THEN pg_size_pretty(pg_total_relation_size(c.oid)) END AS size,
            obj_description(c.oid, 'pg_class') AS comment, relrowsecurity OR NULL AS row_security
     FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace

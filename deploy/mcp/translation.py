@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-import itertools
 import logging
+import re
 from collections.abc import Iterator
 from typing import Annotated, Literal
 
@@ -23,7 +23,7 @@ _MYSQL_TYPES = {
     "TINYINT": "smallint", "UTINYINT": "smallint", "SMALLINT": "smallint", "YEAR": "smallint", "USMALLINT": "int",
     "MEDIUMINT": "int", "UMEDIUMINT": "int", "INT": "int", "UINT": "bigint", "BIGINT": "bigint",
     "UBIGINT": "bigint", "DOUBLE": "double precision", "UDOUBLE": "double precision", "FLOAT": "real",
-    "ENUM": "text", "BINARY": "bytea", "VARBINARY": "bytea", "JSON": "jsonb",
+    "ENUM": "text", "BINARY": "bytea", "VARBINARY": "bytea",
 }  # fmt: skip
 _SQLITE_TYPES = {"INT": "bigint", "FLOAT": "double precision"}
 _TYPES = {"mysql": _MYSQL_TYPES, "sqlite": _SQLITE_TYPES}
@@ -49,9 +49,8 @@ def translate(
             lost: list[str] = []
             result: dict[str, object] = {"statement": number}
             try:
-                tree = sqlglot.parse_one(source, read=dialect)
-                if isinstance(tree, exp.Command):
-                    raise ParseError("sqlglot does not know this statement")
+                tree, names = _parse(source, dialect)
+                result |= {"parameters": names} if names else {}
                 result["sql"] = texts = _translated(tree, dialect, lost)
                 checker.check(texts, is_ddl=not isinstance(tree, exp.Query | exp.DML))
             except (SqlglotError, RecursionError) as error:
@@ -109,16 +108,37 @@ def _split(sql: str, dialect: str) -> Iterator[str]:
         yield sql[start:].strip()
 
 
+def _parse(source: str, dialect: str) -> tuple[exp.Expr, list[str]]:
+    """Parse a statement, with its parameters numbered in the order of the text. Also return their names, if any."""
+    # A tree does not keep the order of its question marks, so each gets a name first.
+    for token in reversed(sqlglot.tokenize(source, read=dialect)):
+        if token.token_type == TokenType.PLACEHOLDER:
+            source = f"{source[: token.start]} :_{token.start}{source[token.end + 1 :]}"
+    tree = sqlglot.parse_one(source, read=dialect)
+    if isinstance(tree, exp.Command):
+        raise ParseError("sqlglot does not know this statement")
+    placeholders = list(tree.find_all(exp.Placeholder))
+    used = {each.name for each in placeholders}
+    names = dict.fromkeys(name for name in re.findall(r":(\w+)", source) if name in used)
+    numbers = {name: number for number, name in enumerate(names, 1)}
+    for each in placeholders:
+        if each.name not in numbers:
+            raise ParseError("a parameter must be written as ? or :name")
+        each.replace(exp.Parameter(this=exp.Literal.number(numbers[each.name])))
+    return tree, [] if all(name.startswith("_") for name in numbers) else list(numbers)
+
+
 def _translated(tree: exp.Expr, dialect: str, lost: list[str]) -> list[str]:
     """Return the statements that replace one statement, and add what they leave out to `lost`."""
+    if isinstance(tree, exp.Transaction | exp.Commit | exp.Rollback):  # `execute` makes its own transaction
+        lost.append(tree.sql(dialect))
+        return []
     for identifier in tree.find_all(exp.Identifier):
         # Column names are case-insensitive in both dialects even in quotes, which they would not be here.
         identifier.set("this", identifier.name.lower())
-    numbers, names = itertools.count(1), dict[str, int]()
-    for placeholder in list(tree.find_all(exp.Placeholder, bfs=False)):
-        name = placeholder.args.get("this")
-        number = next(numbers) if not name else names.get(name) or names.setdefault(name, next(numbers))
-        placeholder.replace(exp.Parameter(this=exp.Literal.number(number)))
+    if isinstance(tree, exp.Insert) and (tree.args.get("ignore") or str(tree.args.get("alternative")).upper() == "IGNORE"):
+        tree.args |= {"ignore": None, "alternative": None}
+        tree.set("conflict", exp.OnConflict(action=exp.var("DO NOTHING")))
     for column in list(tree.find_all(exp.ColumnDef)):
         _adapt_column(column, dialect, lost)
     trees = [tree]

@@ -57,9 +57,11 @@ def is_declared_harmless(proc: Proc) -> bool:
     return proc.name in WITHOUT_EFFECTS or proc.name.startswith("pg_stat_get_")
 
 
-def first_with_effects(functions: Iterable[int]) -> str | None:
+def first_with_effects(functions: Iterable[int], *, is_rollback_only: bool = False) -> str | None:
     """Return "name()" for one of these functions (pg_proc OIDs) that may have effects, or None if none may."""
     for proc in map(proc_by_oid, sorted(functions)):
+        if is_rollback_only and proc.name in ("nextval", "setval"):  # such a session has private sequences
+            continue
         if proc.name in WITH_EFFECTS or (proc.volatility == "v" and not is_declared_harmless(proc)):
             return f"{proc.name}()"
     return None

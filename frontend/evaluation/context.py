@@ -81,7 +81,11 @@ class Context(Protocol):
 
     @property
     def is_read_only_session(self) -> bool:
-        """Check whether the session started with boreal.read_only_session = on."""
+        """Check whether the session started with boreal.read_only_session = on or rollback."""
+
+    @property
+    def is_rollback_only(self) -> bool:
+        """Check whether the session started with boreal.read_only_session = rollback."""
 
     @property
     def database_name(self) -> str: ...

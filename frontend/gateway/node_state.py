@@ -500,7 +500,7 @@ class Gateway:
             stored=stored,
         )
         if context.is_read_only_session and runs:
-            _require_no_effects(bound)
+            _require_no_effects(bound, is_rollback_only=context.is_rollback_only)
         for notice in bound.notices:
             context.notice("00000", notice)
         refused = denial_message(context.principal, bound.required_privileges, bound.functions)
@@ -658,12 +658,12 @@ class Gateway:
             self.journal.propose_large(transaction.header(provenance), chunks, callback)
 
 
-def _require_no_effects(bound: BoundStatement) -> None:
+def _require_no_effects(bound: BoundStatement, *, is_rollback_only: bool) -> None:
     """Raise 25006 if the statement writes, locks rows or calls a function with effects."""
-    if bound.writes:
+    if bound.writes and not is_rollback_only:
         what = "a SELECT that changes or locks rows" if bound.command == "SELECT" else bound.command
         raise read_only.refused(f"execute {what}")
-    if (function := first_with_effects(bound.functions)) is not None:
+    if (function := first_with_effects(bound.functions, is_rollback_only=is_rollback_only)) is not None:
         raise read_only.refused(f"execute {function}")
 
 

@@ -462,9 +462,10 @@ EFFECTIVE: tuple[Definition, ...] = (
     Definition("boreal.metadata", "", _metadata, (
         "A JSON object stored in the events of this session's transactions, e.g. the reason for a change."
     )),
-    Definition(READ_ONLY_SESSION, "off", _boolean, (
-        "The session can only read, and cannot leave this mode. Set it when connecting, or with ALTER ROLE."
-    )),
+    Definition(READ_ONLY_SESSION, "off", _boolean_or_choice, (
+        "With on, the session can only read; with rollback, it can also write, but not commit. It cannot leave the "
+        "mode. Set it when connecting, or with ALTER ROLE."
+    ), values=("off", "on", "rollback")),
     Definition(TOKENS_VALID_FROM, "", _timestamp, (
         "Signed tokens issued before this time are rejected. Superusers set it with ALTER ROLE or ALTER DATABASE."
     )),

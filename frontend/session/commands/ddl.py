@@ -178,12 +178,15 @@ def _run_strictly(environment: DdlEnvironment, statement: ast.Statement) -> Step
     """Run one DDL statement under DSQL's rules for transactions and schemas."""
     transaction, before = environment.transaction, environment.context.catalog
     assert isinstance(transaction, StrictTransaction)
+    is_trial = environment.context.is_rollback_only  # its transaction stands for a migration of several transactions
+    if is_trial:
+        transaction.has_dml, transaction.row_count = False, 0
     transaction.begin_ddl()
     checks.apply_numeric_default(statement)
     tag = yield from run_statement(environment, statement)
     for _, error in checks.schema_refusals(environment.context.catalog, transaction.catalog_changes, before):
         raise error
-    transaction.has_ddl = True
+    transaction.has_ddl = not is_trial
     return tag
 
 

@@ -89,7 +89,7 @@ def run(client: Client, node: ast.Statement, text: str, arguments: Arguments = N
     """
     if client.gateway.profile.is_strict:
         check_syntax(node)
-    if client.context.is_read_only_session and type(node) not in READING:
+    if client.context.is_read_only_session and type(node) not in READING and not _is_tried(client, node):
         name = node.name if isinstance(node, ast.UnsupportedStatement) else command_name(node)
         raise read_only.refused(f"execute {name}")
     result: CommandResult
@@ -108,6 +108,14 @@ def run(client: Client, node: ast.Statement, text: str, arguments: Arguments = N
         raise unsupported(_spelled(type(node).__name__))
     note_ddl(client, node, text)
     return result
+
+
+def _is_tried(client: Client, node: ast.Statement) -> bool:
+    """Check whether a statement is DDL that a rollback-only session may run.
+
+    It must be in a transaction block, which excludes all that acts before COMMIT, such as DROP DATABASE … FORCE.
+    """
+    return client.block.is_rollback_only and client.block.in_block and isinstance(node, DDL_STATEMENTS)
 
 
 def command_name(node: ast.Statement) -> str:

@@ -153,6 +153,10 @@ class SessionContext:
     def catalog(self) -> Catalog:
         return self.block.catalog
 
+    @property
+    def is_rollback_only(self) -> bool:
+        return self.block.is_rollback_only
+
     def identity_changed(self) -> None:
         """Reload the role OIDs after SET ROLE, SET SESSION AUTHORIZATION, or a rollback of either."""
         self.session_role_oid, self.role_oid = identity.roles_of(self.settings, self.login_role_oid)
@@ -381,9 +385,9 @@ class SessionContext:
         This also applies the side effects of special parameters: transaction modes, role and session_authorization.
         """
         if self.is_read_only_session:
-            read_only.require_harmless(name, value)
+            read_only.require_harmless(name, value, is_rollback_only=self.is_rollback_only)
         if name.lower() == READ_ONLY_SESSION:
-            if self.is_read_only_session:
+            if self.is_read_only_session and not self.is_rollback_only:
                 return "on"
             hint = f"Connect with the option -c {READ_ONLY_SESSION}=on."
             raise SqlError("55P02", f'parameter "{name}" cannot be set after connection start', hint=hint)

@@ -41,19 +41,24 @@ def apply(context: SessionContext, startup: Startup) -> None:
                 error.severity = "WARNING"
                 context.send(error)
     settings.set_read_only_value("ssl", "on" if startup.tls_version else "off")
-    is_imposed = settings.get(READ_ONLY_SESSION) == "on"
+    imposed = settings.get(READ_ONLY_SESSION)
     try:
         for name, value in startup.settings.items():
-            if is_imposed:
-                read_only.require_harmless(name, value)
+            if imposed != "off":
+                read_only.require_harmless(name, value, is_rollback_only=imposed == "rollback")
             if name.lower() != READ_ONLY_SESSION:  # any role may restrict its own session
                 require_settable(context.principal, name)
             _begin_with(context, role, name, value)
-        if settings.get(READ_ONLY_SESSION) == "on":
+        if (mode := settings.get(READ_ONLY_SESSION)) != "off":
             if startup.replication:
                 raise read_only.refused("start a WAL sender")
             context.is_read_only_session = True
-            settings.set_base("default_transaction_read_only", "on")
+            if mode == "on":
+                settings.set_base("default_transaction_read_only", "on")
+            else:
+                settings.set_base("default_transaction_isolation", "repeatable read")
+                context.block.is_rollback_only = True
+                context.sequences.make_private()
     except SqlError as error:
         error.severity = "FATAL"
         raise

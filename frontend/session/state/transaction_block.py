@@ -30,7 +30,7 @@ from frontend.errors import SqlError
 from frontend.evaluation.context import Context
 from frontend.session.state.clock import postgres_now
 from frontend.session.state.lock_release import LARGE_BYTES, IncrementalRelease, free_temporary_rows, release_locks
-from frontend.settings.read_only import refused
+from frontend.settings.read_only import refused, require_harmless
 from frontend.settings.settings import COMMIT_FAILURE_SHARE, READ_ONLY_SESSION
 from frontend.sql.compiler.foreign_keys import check_deferred, check_no_longer_deferred
 from frontend.sql.ddl.draft import CatalogDraft
@@ -148,6 +148,7 @@ class TransactionBlock:
         temporary: The session's temporary objects; None until it creates one.
         serializable, read_only, read_committed: The transaction's modes.
         default_modes: Default values of (`serializable`, `read_committed`, `read_only`).
+        is_rollback_only: The session's transactions can write, but never commit or take locks, and stay in memory.
         is_used: Some state was set that the next transaction must not inherit (see `reset_state`).
         deferred: Constraint checks deferred until COMMIT.
         constraints_deferred: The modes from SET CONSTRAINTS. The dict is replaced, not modified, on each change.
@@ -181,7 +182,7 @@ class TransactionBlock:
         "exported", "has_ended", "has_participants", "has_unstarted_plan", "implicit_several", "is_alone",
         "is_committing", "is_historical", "is_used", "may_retry", "meter", "newest", "oldest_cursor",
         "participants", "read_committed", "read_only", "restorers", "savepoints", "serializable", "snapshot_catalog",
-        "status", "temporary", "transaction",
+        "status", "temporary", "transaction", "is_rollback_only",
     )  # fmt: skip
 
     context: TransactionContext
@@ -214,7 +215,7 @@ class TransactionBlock:
         self.default_modes = (False, False, False)
         self.may_retry = False
         self.has_participants = False
-        self.is_alone = False
+        self.is_alone = self.is_rollback_only = False
         self._draft_before: DraftMark | None = None
         self._deferred_before = 0
         self._participants_before: tuple[int, ...] | None = None
@@ -315,6 +316,8 @@ class TransactionBlock:
                 meter=self.meter,
             )
             self.snapshot_catalog = self.newest.catalog if self.temporary is None else self.newest_catalog
+            if self.is_rollback_only:
+                transaction.lock_manager = transaction.overflow = None  # NOWAIT locks rows at any isolation level
             if self._is_strict:
                 assert isinstance(transaction, StrictTransaction)
                 age_us = postgres_now() - self.context.transaction_timestamp if self.in_block else 0
@@ -593,6 +596,8 @@ class TransactionBlock:
                 raise SqlError("25001", "SET TRANSACTION ISOLATION LEVEL must not be called in a subtransaction")
             if transaction is not None:
                 raise SqlError("25001", "SET TRANSACTION ISOLATION LEVEL must be called before any query")
+            if self.is_rollback_only:
+                require_harmless(name, wanted, is_rollback_only=True)
             self.serializable = wanted == "serializable"
             self.read_committed = wanted in ("read committed", "read uncommitted")
         elif name == "transaction_read_only":
@@ -759,9 +764,11 @@ class TransactionBlock:
         Raises:
             SqlError: 40001 if this transaction is optimistic (not READ COMMITTED) and a READ COMMITTED transaction on
                 this node holds a conflicting lock, or by chance under `boreal.commit_failure_share`; 54000 at a limit
-                of the strict profile.
+                of the strict profile; 25006 in a rollback-only session.
         """
         transaction = self.transaction
+        if self.is_rollback_only and transaction is not None and (transaction.must_propose or self.draft is not None):
+            raise refused("commit a change")
         if self._is_strict and transaction is not None:
             transaction.check_commit()
         if transaction is not None and (self.temporary is not None or self.draft is not None):

@@ -652,7 +652,7 @@ class SessionInformation:
 
     def sequence_position(self, sequence: Sequence) -> tuple[int, bool]:
         """Return the sequence's (last_value, is_called) as known on this node."""
-        if is_temporary(sequence.oid):
+        if is_temporary(sequence.oid) or self._client.block.is_rollback_only:
             if (worker_side := self._client.replies.worker_side) is not None:
                 position: tuple[int, bool] = worker_side.ask("system", "sequence_position", sequence)
                 return position
@@ -661,7 +661,7 @@ class SessionInformation:
 
     def sequence_last_value(self, sequence: Sequence) -> int | None:
         """Return the last value that any session may have received, or None if the sequence is unused."""
-        if is_temporary(sequence.oid):
+        if is_temporary(sequence.oid) or self._client.block.is_rollback_only:
             last, is_called = self.sequence_position(sequence)
             return last if is_called else None
         return self._client.gateway.sequences.last_value(sequence)

@@ -10,10 +10,8 @@ from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from frontend.builtin.effects import first_with_effects
 from frontend.errors import SqlError
 from frontend.evaluation.context import PLAIN_CONTEXT
-from frontend.settings import read_only
 from frontend.sql.binder.stored_expressions import bind_expression, parse_stored
 from frontend.sql.binder.types import Types
 from frontend.sql.compiler.row_functions import row_values
@@ -42,7 +40,6 @@ class _Compiled(NamedTuple):
     names: tuple[str, ...]
     test: Callable[..., tuple[Any, ...]] | None
     functions: set[int]
-    with_effects: str | None
 
 
 _latest: dict[int, _Compiled] = {}
@@ -86,9 +83,7 @@ def _compile(records: tuple[Domain, ...], context: Context) -> _Compiled:
         # Each call passes its own context.
         test = row_values(value_row(records[0]), [one.expression for one in bound], PLAIN_CONTEXT)
     names = tuple([constraint.name for _, constraint in checks])
-    return _Compiled(
-        records, any(record.not_null for record in records), names, test, functions, first_with_effects(functions)
-    )
+    return _Compiled(records, any(record.not_null for record in records), names, test, functions)
 
 
 def check_domain(oid: int, value: Any, context: Context) -> Any:
@@ -105,8 +100,6 @@ def check_domain(oid: int, value: Any, context: Context) -> Any:
     if found is None or any(catalog.objects.get(record.oid) is not record for record in found.records):
         found = _latest[oid] = _compile(domains_of(catalog, oid), context)
     check_functions(context, found.functions)
-    if found.with_effects is not None and context.is_read_only_session:
-        raise read_only.refused(f"execute {found.with_effects}")
     if value is None and found.not_null:
         refused = partial(SqlError, "23502", f"domain {Types(catalog).name(oid)} does not allow null values")
     elif found.test is not None and False in (results := found.test((value,), context)):

@@ -219,7 +219,7 @@ def _validate_constraint(environment: DdlEnvironment, oid: int, action: Action, 
             "42809",
             f'constraint "{constraint.name}" of relation "{table.name}" is not a foreign key or check constraint',
         )
-    is_job = asynchronous and not is_temporary(oid)
+    is_job = asynchronous and not (is_temporary(oid) or environment.context.is_rollback_only)
     if not constraint.validated and (not is_job or _needs_session(environment, table, constraint)):
         changed = constraints.with_validated(table, constraint)
         environment.draft.put(changed)

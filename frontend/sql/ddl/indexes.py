@@ -61,7 +61,10 @@ def create_index(environment: DdlEnvironment, node: ast.CreateIndex) -> Steps:
             raise names.duplicate_relation(node.name)
         environment.context.notice("42P07", f'relation "{node.name}" already exists, skipping')
         return "CREATE INDEX"
-    is_job = (node.concurrently or node.asynchronous) and not is_temporary(found.oid)
+    # A job starts after COMMIT, which a rollback-only session never reaches.
+    is_job = (node.concurrently or node.asynchronous) and not (
+        is_temporary(found.oid) or environment.context.is_rollback_only
+    )
     index = index_record(
         environment,
         found,

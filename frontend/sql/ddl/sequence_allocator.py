@@ -525,6 +525,11 @@ class SequenceAllocator:
         """Return the position that the sequence relation shows as last_value and is_called."""
         return self.state(definition).position
 
+    def peek(self, definition: Sequence) -> StoredPosition:
+        """Return the sequence's position without adopting `definition`, which can discard reserved values."""
+        state = self._states.get((definition.oid, definition.generation))
+        return (state or SequenceState(definition, self)).position
+
     def last_value(self, definition: Sequence) -> int | None:
         """Return the last value issued (pg_sequences.last_value), or None if there is none yet."""
         last, is_called, _ = self.position(definition)
@@ -604,7 +609,7 @@ TEMPORARY_STATES_MAX = 100
 class SessionSequences:
     """One session's implementation of nextval, setval, currval and lastval."""
 
-    __slots__ = ("_allocator", "_last", "_task", "_temporary", "_values")
+    __slots__ = ("_allocator", "_first_private_oid", "_last", "_task", "_temporary", "_values")
 
     def __init__(self, allocator: SequenceAllocator, task: SuspendableTask) -> None:
         self._allocator = allocator
@@ -612,15 +617,22 @@ class SessionSequences:
         self._values: dict[int, int] = {}
         self._last = 0
         self._temporary: dict[tuple[int, int], TemporarySequence] = {}
+        self._first_private_oid = FIRST_TEMPORARY_OID
+
+    def make_private(self) -> None:
+        """Treat every sequence as temporary: the session continues it in a copy, which no other session sees."""
+        self._first_private_oid = 0
 
     def state(self, definition: Sequence) -> SequenceState | TemporarySequence:
         """Return the object that issues the sequence's values: per session if it is temporary, else per node."""
-        if not is_temporary(definition.oid):
+        if definition.oid < self._first_private_oid:
             return self._allocator.state(definition)
         key = (definition.oid, definition.generation)
         state = self._temporary.get(key)
         if state is None:
             state = self._temporary[key] = TemporarySequence(definition)
+            if not is_temporary(definition.oid):
+                state.position = self._allocator.peek(definition)
         state.definition = definition
         return state
 
@@ -635,7 +647,7 @@ class SessionSequences:
     def next_value(self, oid: int, catalog: Catalog) -> int:
         """Return nextval(oid). Hot path."""
         definition = _definition(oid, catalog)
-        state = self._allocator.state(definition) if oid < FIRST_TEMPORARY_OID else self.state(definition)
+        state = self._allocator.state(definition) if oid < self._first_private_oid else self.state(definition)
         value = state.next_value(self._task)
         self._values[oid] = value
         self._last = oid

@@ -28,9 +28,11 @@ from frontend.access.privileges import (
     object_kind,
     restricted_functions,
 )
+from frontend.builtin.effects import first_with_effects
 from frontend.builtin.procs import proc_by_oid
 from frontend.errors import SqlError
 from frontend.evaluation.context import Context, is_plain
+from frontend.settings import read_only
 from storage.catalog.catalog import Catalog
 from storage.catalog.objects import READ_ALL_DATA_ROLE_OID, CatalogObject, Sequence, Table, View
 
@@ -151,11 +153,19 @@ def _function_denial(asking: Principal, functions: Set[int]) -> SqlError | None:
 def check_functions(context: Context, functions: Set[int], role: int | None = None) -> None:
     """Raise 42501 unless a role may call the functions of a stored expression that is not part of a statement's plan.
 
+    In a read-only session, also raise 25006 if one of them has effects.
+
     Args:
         functions: pg_proc OIDs.
         role: OID of the role, or None for the session's current role.
     """
-    if functions.isdisjoint(restricted_functions(context.authority)) or is_plain(context):
+    if is_plain(context):
+        return
+    if context.is_read_only_session and (
+        function := first_with_effects(functions, is_rollback_only=context.is_rollback_only)
+    ):
+        raise read_only.refused(f"execute {function}")
+    if functions.isdisjoint(restricted_functions(context.authority)):
         return
     error = _function_denial(context.principal if role is None else Principal(context.authority, role), functions)
     if error is not None:

@@ -155,7 +155,7 @@ def find_and_undo_a_bad_update(agent: Agent, own: psycopg.Connection[Any], dsn: 
         agent.undo(txid=bad["txid"], apply=True)
     assert "3" in failed.value.facts["detail"]
     agent.undo(txid=ours["txid"], apply=True)
-    assert any(text.startswith("UPDATE") for text in agent.undo(txid=bad["txid"])["statements"])
+    assert any("UPDATE public.orders" in text for text in agent.undo(txid=bad["txid"])["statements"])
     undone = agent.undo(txid=bad["txid"], apply=True)
     assert own.execute("SELECT count(*) FROM orders WHERE total = id").fetchone() == (1000,)
     labeled = agent.history(own=True)["transactions"]

@@ -61,7 +61,8 @@ def connected(server: Any, **options: Any) -> Iterator[Agent]:
 
 def in_process(node: Server, user: str = "postgres", **settings: Any) -> contextlib.AbstractContextManager[Agent]:
     def connect(parameters: Any) -> sql_client.Client:
-        return sql_client.Client(Target(port=node.port, user=user), application=APPLICATION, parameters=parameters)
+        target = Target(port=node.port, user=user, sslmode="disable")  # loading the system's CAs takes most of a call
+        return sql_client.Client(target, application=APPLICATION, parameters=parameters)
 
     return connected(build(Database(connect, **settings)))
 
@@ -81,7 +82,7 @@ def failure(tool: Callable[..., Any], **arguments: Any) -> ToolFailed:
 def new_database(node: Server, name: str) -> str:
     with node.connect() as connection:
         connection.execute(f"CREATE DATABASE {name}")
-    return f"postgresql://postgres@127.0.0.1:{node.port}/{name}"
+    return f"postgresql://postgres@127.0.0.1:{node.port}/{name}?sslmode=disable"
 
 
 @contextlib.contextmanager
@@ -163,7 +164,9 @@ def test_iam_login_and_the_rules_of_dsql_strict() -> None:
             assert not any(agent.review_schema().values())
             assert agent.top_statements() == {"statements": []}
             assert agent.history(own=True)["transactions"][0]["txid"] == txid
+            position = agent.history(txid=txid)["changes"][0]["position"]
             agent.undo(txid=txid, apply=True)
+            assert agent.query(sql="SELECT count(*) FROM a", as_of=position)["rows"] == [["500"]]
             assert agent.query(sql="SELECT count(*) FROM a")["rows"] == [["0"]]
 
             strict.kill()
@@ -248,6 +251,7 @@ def test_execute_is_atomic_and_keeps_its_label(node: Server) -> None:
         assert (found["txid"], json.loads(found["metadata"])) == (done["txid"], {"mcp": "ours", "reason": "fill"})
         assert agent.execute(sql="CREATE INDEX CONCURRENTLY ON note ((id + 1))", reason="alone")["txid"] is None
         assert agent.execute(sql="DELETE FROM note WHERE false", reason="nothing")["txid"] is None
+        assert "COPY" in failure(agent.execute, sql="COPY note FROM STDIN", reason="copy").notes[0]
         agent.execute(sql="DROP TABLE note", reason="drop")
 
 
@@ -285,7 +289,6 @@ def test_results_are_small_and_say_when_they_are_cut(reader: Agent) -> None:
         assert len(reader.result["content"][0]["text"]) < RESULT_CHARACTERS_MAX + 500
     assert "larger than 16 MiB" in failure(reader.query, sql="SELECT repeat('x', 20000000)").notes[0]
     assert "COPY" in failure(reader.query, sql="COPY item TO STDOUT").notes[0]
-    assert "COPY" in failure(reader.try_change, sql="COPY item FROM STDIN").notes[0] + str(reader.output)
     assert failure(reader.query, sql="SELECT 1 + nope FROM item").facts["near"] == "nope FROM item"
 
 
@@ -327,6 +330,17 @@ def test_only_an_index_that_helps_is_suggested(reader: Agent, statement: str, ke
     expected = [f'CREATE INDEX ASYNC ON "public"."item" ({key})'] if key else []
     assert [each["sql"] for each in found["suggestions"]] == expected, found
     assert len(found["not_improved"]) == (key is None)
+
+
+def test_translation_keeps_the_order_of_parameters_and_skips_transaction_control(reader: Agent) -> None:
+    source = """BEGIN; WITH x AS (SELECT id FROM item WHERE name = ?) SELECT ?, '?' FROM x LIMIT ?, ?;
+        INSERT IGNORE INTO item (name) VALUES (?); COMMIT; SELECT nope(); UPDATE item SET name = :b WHERE id = :a"""
+    _, select, insert, commit, wrong, update = reader.translate(sql=source, dialect="mysql")["statements"]
+    assert select["sql"] == ["WITH x AS (SELECT id FROM item WHERE name = $1) SELECT $2, '?' FROM x LIMIT $4 OFFSET $3"]
+    assert insert == {"statement": 3, "sql": ["INSERT INTO item (name) VALUES ($1) ON CONFLICT DO NOTHING"]}
+    assert (commit["sql"], commit["lost"], wrong["error"]["sqlstate"]) == ([], ["COMMIT"], "42883")
+    assert (update["sql"], update["parameters"]) == (["UPDATE item SET name = $1 WHERE id = $2"], ["b", "a"])
+    assert "5 of 6" in reader.output["notes"][0]
 
 
 def test_open_sessions_stand_in_for_a_workload_that_is_not_recorded(node: Server, reader: Agent) -> None:
