@@ -27,6 +27,7 @@ nav:
       - docs/guides/install.md
       - docs/guides/deploy.md
       - docs/guides/secure.md
+      - docs/guides/iam.md
       - docs/guides/monitor.md
       - docs/guides/backups.md
       - docs/guides/upgrade.md
@@ -42,6 +43,8 @@ nav:
       - docs/concepts/glossary.md
   - Reference:
       - docs/reference/compatibility.md
+      - docs/reference/dsql.md
+      - docs/reference/dsql-rules.md
       - docs/reference/commands.md
       - docs/reference/settings.md
       - docs/reference/metrics.md

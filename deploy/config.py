@@ -6,7 +6,9 @@ unit.
 
 from __future__ import annotations
 
+import base64
 import difflib
+import hashlib
 import ipaddress
 import re
 import tomllib
@@ -28,6 +30,8 @@ Positive = Annotated[int, Meta(ge=1)]
 Duration = Annotated[float, Meta(ge=0, le=1_000_000)]
 NodeName = Annotated[str, Meta(pattern=r"^[A-Za-z0-9]([A-Za-z0-9.-]{0,61}[A-Za-z0-9])?$")]
 """A node name must be usable as a DNS name in a certificate."""
+HostName = Annotated[str, Meta(pattern=r"^[a-z0-9-]{1,63}(\.[a-z0-9-]{1,63})*$", max_length=253)]
+ClusterArn = Annotated[str, Meta(pattern=r"^arn:aws:dsql:[a-z0-9-]{1,63}:[0-9]{12}:cluster/[a-z0-9]{1,63}$")]
 
 
 class ConfigError(BorealError):
@@ -58,6 +62,11 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
             `node_id`. It cannot be changed later.
         cluster: Cluster name, the same on all members. Connections from nodes of another cluster are rejected.
         region: Region label of the node.
+        profile: Whose behavior clients see (see docs/reference/dsql.md). `postgres` is PostgreSQL's. `dsql` has Aurora
+            DSQL's isolation level and login, with all of Boreal's SQL. `dsql-strict` also has DSQL's refusals and
+            limits. Use the same profile on every node.
+        commit_failure_share: For testing retry code. The share, from 0 to 1, of writing transactions that fail at
+            COMMIT with 40001. It is the default of the parameter `boreal.commit_failure_share`.
         roles: Roles of the node. All three make a full node. `journal` alone makes a witness, which votes but stores no
             tables. `storage` and `frontend` make a non-voting follower.
         members: The founding members, including this node if it is one. The list must be the same on every node. Empty
@@ -97,17 +106,26 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
             stream.
         tls_certificate_file, tls_key_file: PEM files for TLS on the PostgreSQL and HTTP ports. Set both or neither. If
             they are empty, a node that listens on a non-loopback address creates a self-signed certificate, which
-            clients cannot verify.
+            clients cannot verify, and a node of a dsql profile creates a local CA.
         tls_required: Require TLS for clients on other machines.
         tls_client_ca_file: PEM file with the CAs that sign client certificates, for use with `hba_file`. Do not use the
             members' CA.
         authentication: `trust-loopback` trusts all connections from this machine and requires a password from others.
             `scram` requires a password from all clients, except on the Unix socket. There, root and the user that runs
-            the node can log in as any role, and other users as the role with their user name.
+            the node can log in as any role, and other users as the role with their user name. The dsql
+            profiles are like `scram`, but require TLS and an IAM token in place of a password.
         hba_file: Client authentication rules in the format of PostgreSQL's pg_hba.conf, used instead of
             `authentication` (see docs/guides/secure.md). Empty means no file.
         ident_file: User name maps for the rules in `hba_file`, in the format of PostgreSQL's pg_ident.conf.
         token_keys_file: PEM file with the public keys that verify login tokens, for use with `hba_file`.
+        access_keys_file: File with the access keys that verify IAM tokens (see docs/guides/iam.md). Empty means
+            `access-keys.json` in the data directory. Changes to the file take effect immediately.
+        cluster_policy_file: JSON file with the cluster policy for IAM logins. An empty file means no policy. Changes to
+            the file take effect immediately, and IAM logins are refused while it is missing or invalid.
+        cluster_arn: ARN of the cluster, `arn:aws:dsql:REGION:ACCOUNT:cluster/ID`. Empty means an ID derived from
+            `cluster`, the account 000000000000, and `region`, with us-east-1 in place of `local`.
+        endpoint: Host name that IAM tokens must be signed for. Empty means `ID.dsql.REGION.` and `endpoint_domain`.
+        endpoint_domain: Domain of the default `endpoint`. AWS's connectors find the region only in names below on.aws.
         retention_hours: How long superseded row versions remain readable. 0 keeps them forever.
         journal_retention_hours: How long the journal keeps events. Must be at least `retention_hours`; 0 keeps them
             forever. Older events are removed one file at a time, unless a replication slot or an open transaction needs
@@ -164,6 +182,8 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     node_name: NodeName | Literal[""] = ""
     cluster: Annotated[str, Meta(min_length=1)] = "boreal"
     region: str = "local"
+    profile: Literal["postgres", "dsql", "dsql-strict"] = "postgres"
+    commit_failure_share: Annotated[float, Meta(ge=0, le=1)] = 0.0
     roles: tuple[Role, ...] = ("journal", "storage", "frontend")
     members: Annotated[tuple[MemberSetting, ...], Meta(max_length=MEMBERS_MAX)] = ()
     joining: bool = False
@@ -197,6 +217,11 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     hba_file: str = ""
     ident_file: str = ""
     token_keys_file: str = ""
+    access_keys_file: str = ""
+    cluster_policy_file: str = ""
+    cluster_arn: ClusterArn | Literal[""] = ""
+    endpoint: HostName | Literal[""] = ""
+    endpoint_domain: HostName = "on.aws"
     retention_hours: Duration = 24.0
     journal_retention_hours: Duration = 0.0
     journal_bytes_max: Annotated[int, Meta(ge=0)] = 0
@@ -239,6 +264,39 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
         """Check whether the node listens for clients on a non-loopback address."""
         hosts = [self.http_host] if self.is_witness else [self.http_host, self.pg_host]
         return not all(map(_is_loopback, hosts))
+
+    @property
+    def arn(self) -> str:
+        """Return the cluster's ARN. The default follows from the settings, so it survives a restore or a new CI job."""
+        identifier = base64.b32encode(hashlib.sha256(self.cluster.encode()).digest()).decode().lower()[:26]
+        region = "us-east-1" if self.region == "local" else self.region.lower()
+        return self.cluster_arn or f"arn:aws:dsql:{region}:000000000000:cluster/{identifier}"
+
+    @property
+    def aws_region(self) -> str:
+        """Return the region that IAM tokens must be signed for."""
+        return self.arn.split(":")[3]
+
+    @property
+    def cluster_id(self) -> str:
+        """Return the identifier in the cluster's ARN."""
+        return self.arn.rpartition("/")[2]
+
+    @property
+    def endpoint_name(self) -> str:
+        """Return the host name that IAM tokens must be signed for."""
+        return self.endpoint or f"{self.cluster_id}.dsql.{self.aws_region}.{self.endpoint_domain}"
+
+    @property
+    def access_keys_path(self) -> Path:
+        """Return the file of access keys."""
+        return Path(self.access_keys_file or f"{self.data_directory}/access-keys.json")
+
+    @property
+    def local_ca_directory(self) -> Path | None:
+        """Return the directory of the CA that the node creates for itself, or None if it has none."""
+        has_local_ca = self.profile != "postgres" and not self.tls_certificate_file
+        return Path(self.data_directory) / "tls" if has_local_ca else None
 
     @property
     def is_witness(self) -> bool:
@@ -348,6 +406,8 @@ def _check_together(config: Config) -> None:
             raise ConfigError(f"{key} requires hba_file")
     if config.tls_client_ca_file and not config.tls_certificate_file:
         raise ConfigError("tls_client_ca_file requires tls_certificate_file")
+    if config.profile != "postgres" and not re.fullmatch(r"[a-z0-9-]{1,63}", config.aws_region):
+        raise ConfigError("region: a dsql profile makes it part of a host name; use letters, digits and hyphens")
     if config.superuser_reserved_connections >= config.connections_max:
         raise ConfigError(
             f"superuser_reserved_connections {config.superuser_reserved_connections} must be less than connections_max "

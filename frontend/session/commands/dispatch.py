@@ -27,6 +27,7 @@ from frontend.session.state.transaction_block import NESTING_MAX
 from frontend.settings import read_only
 from frontend.settings.privileges import may_examine, require_examinable
 from frontend.sql.ddl.setting_values import written_value
+from frontend.sql.dsql.checks import check_syntax
 from frontend.sql.executor.state import ExecutionState
 from frontend.sql.executor.values import run_blocking
 from frontend.sql.parser import ast
@@ -89,6 +90,8 @@ def run(client: Client, node: ast.Statement, text: str, arguments: Arguments = N
     if client.context.is_read_only_session and type(node) not in READING:
         name = node.name if isinstance(node, ast.UnsupportedStatement) else command_name(node)
         raise read_only.refused(f"execute {name}")
+    if client.gateway.profile.is_strict:
+        check_syntax(node)
     result: CommandResult
     if (handler := HANDLERS.get(type(node))) is not None:
         result = yield from handler(client, node, arguments)
@@ -119,6 +122,8 @@ def command_name(node: ast.Statement) -> str:
         return "CREATE TABLE AS"
     if isinstance(node, ast.Grant | ast.GrantRole):
         return ("GRANT" if node.grant else "REVOKE") + (" ROLE" if isinstance(node, ast.GrantRole) else "")
+    if isinstance(node, ast.IamGrant):
+        return "AWS IAM GRANT" if node.grant else "AWS IAM REVOKE"
     if isinstance(node, ast.Truncate):
         return "TRUNCATE TABLE"
     return _spelled(type(node).__name__)

@@ -9,6 +9,7 @@ from frontend.session.state.identity import NO_ROLE, find_role
 from frontend.settings import read_only
 from frontend.settings.privileges import require_settable
 from frontend.settings.settings import READ_ONLY_SESSION
+from frontend.sql.dsql.checks import check_parameter
 from frontend.wire.session_contract import Startup
 from storage.catalog.objects import DATABASE_OID, Database, Role
 
@@ -17,15 +18,20 @@ if TYPE_CHECKING:
 
 
 def apply(context: SessionContext, startup: Startup) -> None:
-    """Apply the initial settings: first those of the database and the role, then the client's.
+    """Apply the initial settings: first those of the profile, the database and the role, then the client's.
 
     An invalid stored setting produces a warning. An invalid or forbidden client setting raises a FATAL `SqlError`.
     """
     settings, catalog = context.settings, context.catalog
+    if startup.principal is not None:
+        # A program that sends an IAM token was written for DSQL. It would lose updates under READ COMMITTED.
+        settings.set_base("default_transaction_isolation", "repeatable read")
     role = catalog.objects[context.login_role_oid]
     assert isinstance(role, Role)
     global_defaults, database = catalog.objects.get(DATABASE_OID), catalog.database
     assert isinstance(global_defaults, Database)
+    for name, value in context.gateway.profile.defaults.items():
+        settings.set_base(name, value)
     for layer in (global_defaults.default_settings, database.settings, role.settings, role.settings_in(database.oid)):
         for name, value in layer.items():
             try:
@@ -55,6 +61,8 @@ def apply(context: SessionContext, startup: Startup) -> None:
 
 
 def _begin_with(context: SessionContext, role: Role, name: str, value: str) -> None:
+    if context.gateway.profile.is_strict:
+        check_parameter(name)
     if name.lower() == "role":
         chosen = find_role(context, "role", value) if value.lower() != "none" else NO_ROLE
         context.settings.set_read_only_value("role", str(chosen))

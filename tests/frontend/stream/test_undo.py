@@ -9,7 +9,6 @@ reverse order, and the undos are then undone too.
 
 from __future__ import annotations
 
-import os
 import random
 import time
 from collections.abc import Iterator
@@ -22,9 +21,9 @@ from psycopg import errors
 
 from deploy.cli.undo import undo as undo_command
 from tests.server import Server
+from tests.soak import SOAK, soak
 
 Connection = psycopg.Connection[Any]
-SOAK = bool(os.environ.get("BOREAL_SOAK"))
 
 
 @pytest.fixture(scope="module", params=["12", "0"] if SOAK else ["12"], ids=["in_the_node", "in_workers"][: 1 + SOAK])
@@ -295,13 +294,16 @@ def test_what_cannot_be_undone_is_refused(node: Server, db: Connection) -> None:
         undo_sql(other, txid)
 
 
-def test_a_transaction_of_several_parts(db: Connection) -> None:
+@pytest.mark.parametrize("rows", [300, pytest.param(12_000, marks=soak)])
+def test_a_transaction_of_several_parts(db: Connection, rows: int) -> None:
     commit(db, "create table t (id int primary key, v text); create table bag (a int)")
-    commit(db, "insert into t select g, repeat(md5(g::text), 20) from generate_series(1, 6000) g")
-    commit(db, "insert into t values (0, repeat('x', 3 << 20))")
+    commit(db, f"insert into t select g, repeat(md5(g::text), 60) from generate_series(1, {rows}) g")
+    commit(db, "insert into t values (0, repeat('x', 1 << 20))")
     before = contents(db)
     txid = commit(
-        db, "delete from t where id > 0; update t set v = v || 'y'", "insert into bag select generate_series(1, 9000)"
+        db,
+        "delete from t where id > 0; update t set v = v || 'y'",
+        f"insert into bag select generate_series(1, {rows})",
     )
     undo(db, txid)
     assert contents(db) == before
@@ -365,6 +367,7 @@ def test_the_command(node: Server, db: Connection) -> None:
     before = contents(db)
     txid = commit(db, "update account set balance = 0, note = ''")
     changed = contents(db)
+    [(began,)] = db.execute("select now()")
     arguments = [str(txid), "--port", str(node.port)]
     for options, answer, status in (["--dry-run"], "", 0), ([], "n\n", 1), ([], "", 1):
         result = CliRunner().invoke(undo_command, arguments + options, input=answer)
@@ -372,7 +375,10 @@ def test_the_command(node: Server, db: Connection) -> None:
         assert "UPDATE public.account AS t SET balance = '10'" in result.stdout
     result = CliRunner().invoke(undo_command, arguments, input="y\n")
     assert (result.exit_code, contents(db)) == (0, before)
-    [(own,)] = db.execute("select distinct txid from sys.journal where metadata ->> 'undo_of' = %s", [str(txid)])
+    [(own,)] = db.execute(
+        "select distinct txid from sys.journal where committed_at >= %s and metadata ->> 'undo_of' = %s",
+        [began, str(txid)],
+    )
     assert f"undone by transaction {own}" in result.stdout
     result = CliRunner().invoke(undo_command, [*arguments, "--yes"])
     assert result.exit_code == 1
