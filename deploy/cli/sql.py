@@ -5,9 +5,9 @@ from __future__ import annotations
 import dataclasses
 import itertools
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, TypeVar
 
 import click
 
@@ -18,8 +18,6 @@ if TYPE_CHECKING:
 
 _BACKSLASH_MESSAGE = "psql's backslash commands are not supported"
 _BACKSLASH_HINT = "Use psql for them. To list the tables, run: TABLE pg_tables;"
-
-
 _CONNECTION_OPTIONS = (
     click.option("-d", "--database", metavar="NAME", help="Database to connect to [default: postgres]."),
     click.option("-h", "--host", metavar="ADDRESS", help="Host of the node [default with --port: 127.0.0.1]."),
@@ -34,8 +32,10 @@ _CONNECTION_OPTIONS = (
     ),
 )
 
+Command = TypeVar("Command", bound=Callable[..., None])
 
-def connection_options(command: Callable[..., None]) -> Callable[..., None]:
+
+def connection_options(command: Command) -> Command:
     """Add the options that `find_target` takes to a command."""
     for option in reversed(_CONNECTION_OPTIONS):
         command = option(command)
@@ -43,7 +43,7 @@ def connection_options(command: Callable[..., None]) -> Callable[..., None]:
 
 
 def find_target(
-    urls: list[str],
+    urls: Sequence[str],
     database: str | None,
     host: str | None,
     port: int | None,
@@ -52,7 +52,7 @@ def find_target(
     node: str | None,
     socket: Path | None,
 ) -> Target:
-    """Return the node, role and database that the options name. Raise click.UsageError if they conflict."""
+    """Return the node, database and role that the URL arguments and the options name. Raise UsageError on a clash."""
     from deploy.cli import discovery
 
     has_address = host is not None or port is not None
@@ -79,8 +79,14 @@ def find_target(
 def sql(
     arguments: tuple[str, ...],
     commands: tuple[str, ...],
+    database: str | None,
+    host: str | None,
+    port: int | None,
+    user: str | None,
+    data: Path | None,
+    node: str | None,
+    socket: Path | None,
     plain: bool,
-    **connection: Any,
 ) -> None:
     """Run SQL on a node, without needing psql.
 
@@ -104,7 +110,7 @@ def sql(
     texts = [each for each in arguments if each not in urls]
     if len(texts) > (0 if commands else 1):
         raise click.UsageError("put the SQL in quotes after -c, the database after -d, and postgresql:// before a URL")
-    target = find_target(urls, **connection)
+    target = find_target(urls, database, host, port, user, data, node, socket)
     given = commands or texts
     is_interactive = not given and sys.stdin.isatty()
     has_failed = False
