@@ -26,6 +26,7 @@ nav:
   - Guides:
       - docs/guides/install.md
       - docs/guides/deploy.md
+      - docs/guides/serve.md
       - docs/guides/secure.md
       - docs/guides/iam.md
       - docs/guides/monitor.md
@@ -46,6 +47,7 @@ nav:
       - docs/reference/dsql.md
       - docs/reference/dsql-rules.md
       - docs/reference/commands.md
+      - docs/reference/api.md
       - docs/reference/settings.md
       - docs/reference/metrics.md
       - docs/reference/errors.md

@@ -7,7 +7,7 @@ import itertools
 import sys
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING, NoReturn, TypeVar
 
 import click
 
@@ -104,14 +104,17 @@ def sql(
 
     Exit status: 0 if all statements succeeded; 1 otherwise.
     """
-    from deploy.cli.sql_client import PrintingClient, statements
-
     urls = [each for each in arguments if each.startswith(("postgresql://", "postgres://"))]
     texts = [each for each in arguments if each not in urls]
     if len(texts) > (0 if commands else 1):
         raise click.UsageError("put the SQL in quotes after -c, the database after -d, and postgresql:// before a URL")
-    target = find_target(urls, database, host, port, user, data, node, socket)
-    given = commands or texts
+    run_statements(find_target(urls, database, host, port, user, data, node, socket), commands or texts, plain)
+
+
+def run_statements(target: Target, given: Sequence[str], plain: bool) -> NoReturn:
+    """Run the given SQL, or else that on standard input, print the results, and exit with status 0 or 1."""
+    from deploy.cli.sql_client import PrintingClient, statements
+
     is_interactive = not given and sys.stdin.isatty()
     has_failed = False
     with PrintingClient(target, is_plain=plain) as client:

@@ -70,14 +70,19 @@ class Endpoint(Protocol):
 
 
 class StartupHandler(asyncio.Protocol):
-    """The asyncio protocol that handles a connection until its client is authenticated."""
+    """The asyncio protocol that handles a connection until its client is authenticated.
 
-    def __init__(self, listener: Endpoint) -> None:
+    Args:
+        hello, is_direct: For a connection that another process has accepted; see `Listener.adopt`.
+    """
+
+    def __init__(self, listener: Endpoint, hello: bytes = b"", *, is_direct: bool = False) -> None:
         self._listener = listener
+        self._hello = hello
         self._loop = asyncio.get_running_loop()
         self._transport: asyncio.Transport | None = None
         self._channel: TlsChannel | None = None
-        self._direct = False
+        self._direct = is_direct
         # Each encryption request is answered once. After a refusal the other may be tried; after TLS, neither.
         self._ssl_answered = False
         self._gss_answered = False
@@ -98,6 +103,11 @@ class StartupHandler(asyncio.Protocol):
         """Register the new connection as unauthenticated."""
         self._transport = cast(asyncio.Transport, transport)  # uvloop's transports are not subclasses
         self._listener.pending_connections.enter(self._transport, self._address()[0])
+        if self._hello:
+            assert self._listener.tls is not None
+            self._ssl_answered = self._gss_answered = True
+            self._channel = TlsChannel(self._listener.tls.context)
+            self._receive(self._hello)
 
     def data_received(self, data: bytes) -> None:
         """Process input, deferring TLS handshake data to the listener's handshake queue."""
