@@ -14,7 +14,7 @@ import re
 import tomllib
 from collections.abc import Mapping
 from pathlib import Path
-from typing import Annotated, Any, Literal
+from typing import Annotated, Any, Literal, TypeVar
 
 import msgspec
 from msgspec import Meta
@@ -32,6 +32,8 @@ NodeName = Annotated[str, Meta(pattern=r"^[A-Za-z0-9]([A-Za-z0-9.-]{0,61}[A-Za-z
 """A node name must be usable as a DNS name in a certificate."""
 HostName = Annotated[str, Meta(pattern=r"^[a-z0-9-]{1,63}(\.[a-z0-9-]{1,63})*$", max_length=253)]
 ClusterArn = Annotated[str, Meta(pattern=r"^arn:aws:dsql:[a-z0-9-]{1,63}:[0-9]{12}:cluster/[a-z0-9]{1,63}$")]
+Settings = TypeVar("Settings", bound=msgspec.Struct)
+_COMMAND_LINE = "command line"
 
 
 class ConfigError(BorealError):
@@ -263,7 +265,7 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     def is_reachable(self) -> bool:
         """Check whether the node listens for clients on a non-loopback address."""
         hosts = [self.http_host] if self.is_witness else [self.http_host, self.pg_host]
-        return not all(map(_is_loopback, hosts))
+        return not all(map(is_loopback, hosts))
 
     @property
     def arn(self) -> str:
@@ -321,7 +323,9 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
         return [Peer(each.name, each.host, each.port, each.witness) for each in self.members if each.name != self.name]
 
 
-def load(file: Path | None, environment: Mapping[str, str], flags: Mapping[str, object]) -> Config:
+def load(
+    file: Path | None, environment: Mapping[str, str], flags: Mapping[str, object], *, source: str = _COMMAND_LINE
+) -> Config:
     """Merge the file, environment and flags into a validated configuration. Later sources take precedence.
 
     Args:
@@ -329,41 +333,53 @@ def load(file: Path | None, environment: Mapping[str, str], flags: Mapping[str, 
         environment: The process environment. For example, `BOREAL_PG_PORT` sets pg_port. Lists are comma-separated, and
             a member is written as `name=host:port`, or `name=host:port/witness` for a witness.
         flags: Command line values by setting name. None means not given.
+        source: What errors call the origin of `flags`.
 
     Raises:
         ConfigError: The file is unreadable, a key is unknown, a value is invalid, or settings conflict.
     """
+    config = load_settings(Config, file, environment, flags, source)
+    _check_together(config)
+    return config
+
+
+def load_settings(
+    model: type[Settings],
+    file: Path | None,
+    environment: Mapping[str, str],
+    flags: Mapping[str, object],
+    flags_source: str = _COMMAND_LINE,
+) -> Settings:
+    """Merge the three sources, as `load` does, into an instance of `model`. Raise ConfigError for an invalid one."""
     values: dict[str, Any] = {}
     if file is not None:
         try:
             values.update(tomllib.loads(file.read_text("utf-8")))
         except (OSError, ValueError) as error:  # unreadable, not UTF-8, or not TOML
             raise ConfigError(f"configuration file {file}: {error}") from error
-        _check(values, f"configuration file {file}")
+        _check(model, values, f"configuration file {file}")
     for name, text in environment.items():
         if not name.startswith("BOREAL_"):
             continue
         key = name.removeprefix("BOREAL_").lower()
         source = f"environment variable {name}"
-        values[key] = _check({key: _from_text(key, text, source)}, source, strict=False)[key]
+        values[key] = _check(model, {key: _from_text(key, text, source)}, source, strict=False)[key]
     values.update({key: value for key, value in flags.items() if value is not None})
-    config = msgspec.convert(_check(values, "command line"), Config)
-    _check_together(config)
-    return config
+    return msgspec.convert(_check(model, values, flags_source), model)
 
 
-def _check(values: dict[str, Any], source: str, *, strict: bool = True) -> dict[str, Any]:
+def _check(model: type[Settings], values: dict[str, Any], source: str, *, strict: bool = True) -> dict[str, Any]:
     """Validate some of the settings and return their converted values. Errors name `source`."""
     for key in values:
-        if key not in Config.__struct_fields__:
-            close = difflib.get_close_matches(key, Config.__struct_fields__, n=1)
+        if key not in model.__struct_fields__:
+            close = difflib.get_close_matches(key, model.__struct_fields__, n=1)
             suggestion = f" (did you mean {close[0]}?)" if close else ""
             raise ConfigError(f"{source}: there is no setting {key}{suggestion}")
     try:
-        converted = msgspec.convert(values, Config, strict=strict)
+        converted = msgspec.convert(values, model, strict=strict)
     except msgspec.ValidationError as error:
         raise ConfigError(f"{source}: {error}") from error
-    for name in converted.optimizations_off:
+    for name in getattr(converted, "optimizations_off", ()):
         if name != "all" and name not in optimizations.NAMES:
             known = ", ".join(optimizations.NAMES)
             raise ConfigError(f"{source}: optimizations_off: unknown optimization {name!r}; use all, or any of {known}")
@@ -488,7 +504,7 @@ def _check_members(config: Config) -> None:
 def _check_peer_tls(config: Config) -> None:
     if config.peer_tls == "off":
         for host in (config.peer_address[0], *(member.host for member in config.members)):
-            if not _is_loopback(host):
+            if not is_loopback(host):
                 raise ConfigError(f'peer_tls = "off" is for loopback addresses only, not {host}')
         return
     for key in ("peer_ca_file", "peer_certificate_file", "peer_key_file"):
@@ -496,7 +512,8 @@ def _check_peer_tls(config: Config) -> None:
             raise ConfigError(f"{key} is required when members is set (see `boreal cert`)")
 
 
-def _is_loopback(host: str) -> bool:
+def is_loopback(host: str) -> bool:
+    """Check whether `host` is a loopback address or `localhost`."""
     try:
         return ipaddress.ip_address(host).is_loopback
     except ValueError:

@@ -152,7 +152,7 @@ def _finder(dsn: str | None, iam: bool) -> Callable[[], Target]:
     key, region = key_from_environment(), variable("AWS_REGION") or variable("AWS_DEFAULT_REGION") or "us-east-1"
     return lambda: dataclasses.replace(
         target,
-        address=variable("PGHOSTADDR", "") if variable("PGHOST") == target.host else "",
+        hostaddr=variable("PGHOSTADDR", "") if variable("PGHOST") == target.host else "",
         password=create_token(*key, region, target.host, action_for(target.user), 60),
         sslmode="verify-full" if target.sslmode == "prefer" else target.sslmode,  # a token is sent as it is
         sslrootcert=target.sslrootcert or variable("PGSSLROOTCERT", ""),

@@ -24,6 +24,7 @@ import dataclasses
 import gc
 import importlib
 import logging
+import math
 import os
 import shutil
 import socket
@@ -37,7 +38,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from deploy import VERSION
-from deploy.admin.api import Control
+from deploy.admin.api import SOCKET_NAME, Control
 from deploy.backup.status_file import read_record
 from deploy.certificates import (
     certificate_expiry_times,
@@ -82,7 +83,6 @@ from frontend.session.state.clock import postgres_now
 from frontend.settings.profiles import PROFILES
 from frontend.settings.settings import COMMIT_FAILURE_SHARE, with_unit
 from frontend.sql.dsql.rules import MESSAGE_BYTES
-from frontend.stream import webhooks
 from frontend.stream.retention import SlotRetention
 from frontend.stream.slots import PROGRESS_SECONDS, SLOTS_MAX
 from frontend.stream.tail import JournalTailer
@@ -103,6 +103,7 @@ from storage.view import StorageView
 
 if TYPE_CHECKING:
     from deploy.node.http import NodeHttpServer
+    from frontend.http.webhook_delivery import WebhookSenders
 
 logger = logging.getLogger(__name__)
 
@@ -129,6 +130,9 @@ class Node:
     Args:
         config: See `deploy.config`.
         environment: Sources of time, randomness, disk and network. None means those of the host.
+        hosted_as: For a cluster of `boreal serve`, a number from 1 that distinguishes its cancel keys from those of the
+            others. Such a node opens no TCP port: the service passes it its clients (`Listener.adopt`), and its admin
+            API is a Unix socket in `pg_socket_directory`.
 
     Attributes:
         stopped: Set when the node has stopped, on request or because of a fatal error (`fatal`).
@@ -137,8 +141,10 @@ class Node:
         http: None until the first HTTP connection.
     """
 
-    def __init__(self, config: Config, environment: Environment | None = None) -> None:
+    def __init__(self, config: Config, environment: Environment | None = None, *, hosted_as: int = 0) -> None:
         self.config = config
+        self._is_hosted = bool(hosted_as)
+        self._webhooks: WebhookSenders | None = None
         self._faults = Faults(Path(config.faults_file), config.peers) if config.faults_file else None
         self._environment = environment or _environment(config, self._faults)
         self.stopped = asyncio.Event()
@@ -149,7 +155,7 @@ class Node:
         self.gateway: Gateway | None = None
         self.listener: Listener | None = None
         self.http: NodeHttpServer | None = None
-        self._registry = CancelRegistry(config.node_id)
+        self._registry = CancelRegistry(hosted_as or config.node_id)
         self.retention: Retention | None = None
         self.reads: StrongReads = LocalReads()
         self.loop_waiting = LoopLagMonitor()
@@ -226,20 +232,15 @@ class Node:
         self._admission = Authenticator(access, roles, tls_required=config.tls_required, cluster=config.cluster)
         self._closing.callback(self._admission.close)
         checkpoints = Checkpoints(self.view, directory) if self.view is not None else None
-        control = Control(
-            self.replica, directory, config.cluster if config.members else "", checkpoints, self._diagnostic_state
-        )
-        with _naming("http_port", config.http_port):
-            sockets = await lazy_listener.listen(config.http_host, config.http_port)
-        self.http_port = sockets[0].getsockname()[1]
-        self._closing.push_async_callback(self._close_http, sockets)
-        self._spawn(self._serve_http(sockets, control))
-        control.open(config.http_host, self.http_port)
+        cluster = config.cluster if config.members else ""
+        control = Control(self.replica, directory, cluster, checkpoints, self.retention, self._diagnostic_state)
+        url = await (self._listen_admin_only if self._is_hosted else self._listen_http)(control)
+        control.open(url)
         self._closing.callback(control.close)
         await self._join()
         if self.gateway is not None:
             pg_host = await self._listen(self.gateway, self._tls)
-            control.open(config.http_host, self.http_port, pg_host, self.pg_port)
+            control.open(url, pg_host, self.pg_port)
             if self.gateway.stream is not None:
                 self._spawn(self._send_webhooks(self.gateway, self.gateway.stream))
             self._spawn(self._collect_garbage())
@@ -446,9 +447,27 @@ class Node:
             self._closing.callback(watchdog.stop)
         return watchdog
 
+    async def _listen_http(self, control: Control) -> str:
+        """Open the HTTP port and return its URL."""
+        host = self.config.http_host
+        with _naming("http_port", self.config.http_port):
+            sockets = await lazy_listener.listen(host, self.config.http_port)
+        self.http_port = sockets[0].getsockname()[1]
+        self._closing.push_async_callback(self._close_http, sockets)
+        self._spawn(self._serve_http(sockets, control))
+        return f"http://{f'[{host}]' if ':' in host else host}:{self.http_port}"
+
+    async def _listen_admin_only(self, control: Control) -> str:
+        """Serve the admin API on a Unix socket, and return the socket's path."""
+        from deploy.admin.handlers import AdminHandlers
+
+        path = f"{self.config.pg_socket_directory}/{SOCKET_NAME}"
+        await self._closing.enter_async_context(AdminHandlers(control).serve_on(path))
+        return path
+
     async def _serve_http(self, sockets: list[socket.socket], control: Control) -> None:
         """Wait for the first HTTP connection, then load and start the HTTP server (`frontend.http.lazy_listener`)."""
-        await lazy_listener.wait_for_first_connection(sockets)
+        await lazy_listener.wait_until_readable(sockets)
         await _load("deploy.node.http")
         from deploy.node.http import NodeHttpServer
 
@@ -463,12 +482,13 @@ class Node:
 
     async def _send_webhooks(self, gateway: Gateway, tail: JournalTailer) -> None:
         """Wait until a webhook exists, then load and run webhook delivery."""
-        while not any(slot.plugin == webhooks.PLUGIN for slot in gateway.slots.all()):  # noqa: ASYNC110 - there is no event to wait for
+        while not any(slot.is_active_webhook for slot in gateway.slots.all()):  # noqa: ASYNC110 - there is no event to wait for
             await asyncio.sleep(PROGRESS_SECONDS)
         await _load("frontend.http.webhook_delivery")
         from frontend.http.webhook_delivery import WebhookSenders
 
-        await WebhookSenders(gateway, tail, VERSION, self._is_in_charge).run()
+        self._webhooks = WebhookSenders(gateway, tail, VERSION, self._is_in_charge)
+        await self._webhooks.run()
 
     async def _listen(self, gateway: Gateway, tls: ServerTls | None) -> str:
         """Start the PostgreSQL listener. Return the directory of its Unix socket, or its host if it has none."""
@@ -488,10 +508,13 @@ class Node:
         )
         self.replica.applier.on_answered = self.listener.flush
         self._closing.push_async_callback(self.listener.drain, 0.0)
-        with _naming("pg_port", config.pg_port):
-            self.pg_port = await self.listener.start(
-                config.pg_host, config.pg_port, shared=config.pg_port_shared, passed=passed_socket()
-            )
+        if self._is_hosted:
+            self.pg_port = config.pg_port
+        else:
+            with _naming("pg_port", config.pg_port):
+                self.pg_port = await self.listener.start(
+                    config.pg_host, config.pg_port, shared=config.pg_port_shared, passed=passed_socket()
+                )
         socket_directory = await self._listen_locally(self.listener)
         if config.idle_exit_seconds:
             self._spawn(end_when_idle(config.idle_exit_seconds, self.listener, lambda: len(self._logged_in())))
@@ -569,6 +592,16 @@ class Node:
         """Check whether the node is serving clients and can commit their writes."""
         serving = self.listener is not None or self.config.is_witness
         return serving and self.has_joined and not self._draining
+
+    def work_due_seconds(self) -> float:
+        """Return the time until a job or a webhook needs this node to run: 0 if one does now, infinity if none will."""
+        gateway = self.gateway
+        assert gateway is not None
+        if any(not job.is_over for job, _ in gateway.index_builds.jobs()):
+            return 0.0
+        if self._webhooks is not None:
+            return self._webhooks.due_seconds()
+        return 0.0 if any(slot.is_active_webhook for slot in gateway.slots.all()) else math.inf
 
     def status(self) -> NodeStatus:
         """Return the status reported by `GET /status` and `boreal status`."""

@@ -88,10 +88,10 @@ COPY_TO_BATCH_ROWS = 256  # batch size of COPY TO
 
 def run(client: Client, node: ast.Copy) -> Generator[Signal, None, bytes]:
     """Run COPY and return the CommandComplete message. Raise 0A000 for a server-side file or program."""
-    if client.gateway.profile.is_strict:
-        check_syntax(node)
     if client.context.is_read_only_session and (node.from_ or node.filename is not None):
         raise read_only.refused(f"execute COPY {'FROM' if node.from_ else 'TO a file or program'}")
+    if client.gateway.profile.is_strict:
+        check_syntax(node)
     if node.filename is not None:
         what = "a program" if node.program else "a file"
         raise unsupported(

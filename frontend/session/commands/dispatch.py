@@ -87,11 +87,11 @@ def run(client: Client, node: ast.Statement, text: str, arguments: Arguments = N
     Raises:
         SqlError: Any error of the statement; 0A000 if it is not supported.
     """
-    if client.gateway.profile.is_strict:
-        check_syntax(node)
     if client.context.is_read_only_session and type(node) not in READING and not _is_tried(client, node):
         name = node.name if isinstance(node, ast.UnsupportedStatement) else command_name(node)
         raise read_only.refused(f"execute {name}")
+    if client.gateway.profile.is_strict:
+        check_syntax(node)
     result: CommandResult
     if (handler := HANDLERS.get(type(node))) is not None:
         result = yield from handler(client, node, arguments)

@@ -4,8 +4,8 @@ Goal: nothing that a superuser sends in such a session has an effect, and ordina
 
 Method: each attempt runs as a simple query, through the extended protocol, and inside a transaction block. Afterwards
 another session compares the journal position, the locks and its own state with what they were before. The attempts come
-from public reports about MCP servers that filter SQL text, and from the table of functions. The node runs once as usual
-and once with every eligible statement in a forked worker. Plain READ ONLY transactions are compared with PostgreSQL.
+from public reports about MCP servers that filter SQL text, and from the table of functions. Soak runs repeat them with
+every eligible statement in a forked worker. Plain READ ONLY transactions are compared with PostgreSQL.
 """
 
 from __future__ import annotations
@@ -24,6 +24,7 @@ from frontend.builtin.registry import SCALARS, SET_RETURNING
 from frontend.sql import functions
 from tests.oracle import Oracle
 from tests.server import Server
+from tests.soak import SOAK
 
 Connection = psycopg.Connection[Any]
 OPTION = "-c boreal.read_only_session=on"
@@ -188,7 +189,7 @@ select pg_current_wal_lsn(), (select last_value from s), (select count(*) from p
 """
 
 
-@pytest.fixture(scope="module", params=["12", "0"], ids=["in_the_node", "in_workers"])
+@pytest.fixture(scope="module", params=["12", "0"] if SOAK else ["12"], ids=["in_the_node", "in_workers"][: 1 + SOAK])
 def node(request: pytest.FixtureRequest) -> Iterator[Server]:
     with Server(slice_ms_max=request.param) as server:
         with server.connect() as connection:
