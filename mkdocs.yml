@@ -37,6 +37,7 @@ nav:
       - docs/guides/logical-replication.md
       - docs/guides/history.md
       - docs/guides/as-of.md
+      - docs/guides/mcp.md
   - Concepts:
       - docs/concepts/transactions.md
       - docs/concepts/regions.md

@@ -115,7 +115,9 @@ def mcp(
     try:
         listener = socket.create_server((host, port), family=family)
     except OSError as error:
-        raise CommandError(f"could not listen on {shown}:{port}: {describe(error)}", "Change --http or --host.") from None
+        raise CommandError(
+            f"could not listen on {shown}:{port}: {describe(error)}", "Change --http or --host."
+        ) from None
     click.echo(f"serving MCP at http://{shown}:{listener.getsockname()[1]}/mcp")
     server.serve_http(server.build(database), listener, tokens, [shown, *host_names])
 

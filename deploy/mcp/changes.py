@@ -32,9 +32,7 @@ def first_word(sql: str) -> str:
     return found[1].lower()
 
 
-def run_script(
-    call: Call, session: Session, sql: str, parameters: Sequence[JsonValue] = ()
-) -> list[dict[str, object]]:
+def run_script(call: Call, session: Session, sql: str, parameters: Sequence[JsonValue] = ()) -> list[dict[str, object]]:
     """Run a script in the session's open transaction, and return the result of each statement.
 
     The check for COMMIT and the like only gives a clear error early. What can be committed is decided by the node.
@@ -140,7 +138,7 @@ def history(
     table: Annotated[str, Field(description="Only changes of this table, written as in SQL.")] = "",
     key: Annotated[
         dict[str, str | bool | int | float] | None,
-        Field(description='Only changes of the row with this primary key: {"id": 7}.')
+        Field(description='Only changes of the row with this primary key: {"id": 7}.'),
     ] = None,
     txid: Txid = "",
     own: Annotated[bool, Field(description="Only transactions that `execute` and `undo` have committed.")] = False,

@@ -211,7 +211,9 @@ def _candidates(plan: PlanNode) -> list[str]:
     """Return CREATE INDEX statements for the conditions and sort keys of a plan, those with short keys first."""
     nodes = list(_nodes(plan))
     scans = {
-        node["Alias"]: _Scan(".".join(exp.to_identifier(node[part], True).sql() for part in ("Schema", "Relation Name")))
+        node["Alias"]: _Scan(
+            ".".join(exp.to_identifier(node[part], True).sql() for part in ("Schema", "Relation Name"))
+        )
         for node in nodes
         if "Schema" in node and "Relation Name" in node
     }
@@ -234,7 +236,9 @@ def _candidates(plan: PlanNode) -> list[str]:
             for order in _parsed(text, exp.Ordered):
                 if (scan := scan_of(order.this)) is not None:
                     scan.ordered.append(_key_part(order.this))
-    keys = [(scan.table, list(dict.fromkeys(key))[:KEY_PARTS_MAX]) for scan in scans.values() for key in scan.index_keys()]
+    keys = [
+        (scan.table, list(dict.fromkeys(key))[:KEY_PARTS_MAX]) for scan in scans.values() for key in scan.index_keys()
+    ]
     keys.sort(key=lambda each: len(each[1]))
     return list(dict.fromkeys(f"CREATE INDEX ASYNC ON {table} ({', '.join(key)})" for table, key in keys if key))
 

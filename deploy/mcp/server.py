@@ -68,7 +68,9 @@ def build(database: Database) -> MCPServer:
     return server
 
 
-def _handler(tool: Tool, database: Database, limiter: anyio.CapacityLimiter) -> Callable[..., Awaitable[CallToolResult]]:
+def _handler(
+    tool: Tool, database: Database, limiter: anyio.CapacityLimiter
+) -> Callable[..., Awaitable[CallToolResult]]:
     def run(call: Call, arguments: Mapping[str, object]) -> CallToolResult:
         try:
             return render(call, tool(call, **arguments))

@@ -136,7 +136,9 @@ def _translated(tree: exp.Expr, dialect: str, lost: list[str]) -> list[str]:
     for identifier in tree.find_all(exp.Identifier):
         # Column names are case-insensitive in both dialects even in quotes, which they would not be here.
         identifier.set("this", identifier.name.lower())
-    if isinstance(tree, exp.Insert) and (tree.args.get("ignore") or str(tree.args.get("alternative")).upper() == "IGNORE"):
+    if isinstance(tree, exp.Insert) and (
+        tree.args.get("ignore") or str(tree.args.get("alternative")).upper() == "IGNORE"
+    ):
         tree.args |= {"ignore": None, "alternative": None}
         tree.set("conflict", exp.OnConflict(action=exp.var("DO NOTHING")))
     for column in list(tree.find_all(exp.ColumnDef)):

@@ -19,9 +19,9 @@ import pytest
 from deploy.cli import discovery
 from deploy.cli.errors import CommandError
 from deploy.cli.sql_client import PrintingClient
-from deploy.sql_scripts import statements
 from deploy.data_directory import lock
 from deploy.hosts.nodes import _SQL
+from deploy.sql_scripts import statements
 from loadtest.postgresql import client
 from tests.deploy.cli.terminal import ROOT, paste
 from tests.server import Server

@@ -169,6 +169,13 @@ def test_iam_login_and_the_rules_of_dsql_strict() -> None:
             assert agent.query(sql="SELECT count(*) FROM a", as_of=position)["rows"] == [["500"]]
             assert agent.query(sql="SELECT count(*) FROM a")["rows"] == [["0"]]
 
+            sleepers = "SELECT count(*) FROM pg_stat_activity WHERE query LIKE 'SELECT pg_sleep%'"
+            running = agent.start("query", sql="SELECT pg_sleep(1000)")
+            for count in ("1", "0"):  # this profile ignores cancel requests
+                while agent.query(sql=sleepers)["rows"] != [[count]]:
+                    time.sleep(0.2)
+                running.cancel()
+
             strict.kill()
             assert "Could not connect" in failure(agent.health).notes[0]
             strict.start()
@@ -357,7 +364,9 @@ def test_review_tells_needed_indexes_from_duplicates_and_finds_hot_rows(node: Se
         CREATE UNIQUE INDEX stricter ON t (c); CREATE INDEX partial ON t (d) WHERE a > 0; CREATE INDEX other ON t (b, a)
     """
     with node.connect() as connection:
-        connection.execute("CREATE TABLE counter (id int PRIMARY KEY, n int); INSERT INTO counter VALUES (1, 0), (2, 0)")
+        connection.execute(
+            "CREATE TABLE counter (id int PRIMARY KEY, n int); INSERT INTO counter VALUES (1, 0), (2, 0)"
+        )
         for number in [1] * 100 + [2]:
             connection.execute("UPDATE counter SET n = n + 1 WHERE id = %s", (number,))
     review = reader.review_schema(ddl=ddl)
