@@ -8,7 +8,7 @@ from typing import Annotated, NamedTuple
 
 from pydantic import Field, JsonValue
 
-from deploy.mcp.database import OWN_MARK, ROWS_MAX, Call, Result, Session
+from deploy.mcp.database import OWN_MARK, ROWS_MAX, Call, Failure, Result, Session
 
 Sql = Annotated[str, Field(min_length=1, max_length=200_000)]
 Statement = Annotated[Sql, Field(description="One SQL statement.")]
@@ -48,6 +48,8 @@ def query(
     """
     with call.session() as session:
         if as_of:
+            if session.is_strict:
+                raise Failure("The profile dsql-strict has no AS OF. `history` shows the earlier versions of rows.")
             literal = "'" + as_of.replace("'", "''") + "'"  # BEGIN takes no parameters
             session.value(f"BEGIN AS OF {f'POSITION {as_of}' if as_of.isdecimal() else f'SYSTEM TIME {literal}'}")
         return shown(call, session.run(sql, parameters, rows_max=limit))

@@ -164,9 +164,9 @@ def test_iam_login_and_the_rules_of_dsql_strict() -> None:
             assert not any(agent.review_schema().values())
             assert agent.top_statements() == {"statements": []}
             assert agent.history(own=True)["transactions"][0]["txid"] == txid
-            position = agent.history(txid=txid)["changes"][0]["position"]
+            assert agent.history(txid=txid, limit=1)["changes"][0]["operation"] == "insert"
             agent.undo(txid=txid, apply=True)
-            assert agent.query(sql="SELECT count(*) FROM a", as_of=position)["rows"] == [["500"]]
+            assert "dsql-strict" in failure(agent.query, sql="TABLE a", as_of="-1 s").notes[0]
             assert agent.query(sql="SELECT count(*) FROM a")["rows"] == [["0"]]
 
             sleepers = "SELECT count(*) FROM pg_stat_activity WHERE query LIKE 'SELECT pg_sleep%'"

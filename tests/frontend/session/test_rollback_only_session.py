@@ -111,7 +111,7 @@ def trial(node: Server, bystander: Connection) -> Iterator[Connection]:
         "BEGIN; ALTER TABLE t ADD x checked",
         f"BEGIN; ALTER TABLE t ADD CHECK ({KILL})",
         f"BEGIN; ALTER TABLE t ADD CHECK ({RESET})",
-        f"BEGIN; ALTER TABLE t ADD x bool DEFAULT {RESET}",
+        f"BEGIN; ALTER TABLE t ADD x bool DEFAULT ({RESET})",
         f"BEGIN; ALTER TABLE t ALTER n TYPE bool USING {KILL}",
         f"BEGIN; CREATE DOMAIN d AS int; ALTER TABLE t ALTER n TYPE d; ALTER DOMAIN d ADD CHECK ({RESET})",
         f"BEGIN; DO $$ BEGIN PERFORM {KILL}; END $$",
