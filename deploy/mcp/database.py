@@ -150,7 +150,7 @@ class Call:
             Failure: The node cannot be reached, or writes are not allowed.
             ModeNotEnforced: The server lacks the mode.
         """
-        parameters = {MODE_PARAMETER: mode}
+        parameters: dict[str, str] = {MODE_PARAMETER: mode}
         if mode == "off":
             if not self.database.allows_writes:
                 raise Failure("Writing is not allowed, because `boreal mcp` was started without --allow-writes.")

@@ -83,7 +83,7 @@ def suggest_indexes(
             examined = [each for each in recorded if first_word(str(each["query"])) in _READERS][:limit]
         for each in examined:
             try:
-                index, proof = _best_index(call, session, each["query"])
+                index, proof = _best_index(call, session, str(each["query"]))
                 proofs[index].append(each | proof)
             except (SqlglotError, RecursionError):
                 unimproved.append(each | {"reason": "The statement is outside the SQL that this tool can analyze."})
@@ -212,7 +212,7 @@ def _candidates(plan: PlanNode) -> list[str]:
     nodes = list(_nodes(plan))
     scans = {
         node["Alias"]: _Scan(
-            ".".join(exp.to_identifier(node[part], True).sql() for part in ("Schema", "Relation Name"))
+            ".".join(exp.Identifier(this=node[part], quoted=True).sql() for part in ("Schema", "Relation Name"))
         )
         for node in nodes
         if "Schema" in node and "Relation Name" in node

@@ -38,7 +38,7 @@ READING_TOOLS: tuple[Tool, ...] = (
 )  # fmt: skip
 
 CALLS_MAX = 8
-"""Calls that run at once, each with at most one connection. Others wait, within their time limit."""
+"""Calls that run at the same time, each with at most one connection. Others wait, within their time limit."""
 HTTP_CONNECTIONS_MAX = 256
 HTTP_SESSIONS_MAX = 256
 

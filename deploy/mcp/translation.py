@@ -12,7 +12,7 @@ from pydantic import Field
 from sqlglot import exp
 from sqlglot.dialects.dialect import Dialect
 from sqlglot.errors import ErrorLevel, ParseError, SqlglotError
-from sqlglot.tokens import TokenType
+from sqlglot.tokenizer_core import TokenType
 
 from deploy.mcp.database import OWN_MARK, Call, Failure, Session, StatementError
 from deploy.mcp.queries import Sql
