@@ -28,6 +28,7 @@ nav:
       - docs/guides/deploy.md
       - docs/guides/secure.md
       - docs/guides/monitor.md
+      - docs/guides/usage.md
       - docs/guides/backups.md
       - docs/guides/upgrade.md
       - docs/guides/troubleshoot.md

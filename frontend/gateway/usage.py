@@ -206,6 +206,7 @@ class Usage:
 
     def collect(self, meter: Meter) -> None:
         """Add what is new in `meter` to this hour's record, and take it from the role's budget."""
+        meter.settle()
         source = self._sources.get(meter)
         now = meter.seconds, meter.transactions, meter.read, meter.written, meter.read_padding, meter.written_padding
         if source is None or now == source.collected:

@@ -4,8 +4,8 @@
     Transaction.put ──────────▶ written  ─┼─▶ Meter ──once a second──▶ `frontend.gateway.usage`
     handlers, task slices ────▶ seconds  ─┘
 
-Bytes are counted above all caches, as `frontend.transaction.dpu` defines them. A scan counts the rows that the plan
-takes and not those that it reads ahead, because batch boundaries depend on caches and on deleted rows.
+Bytes are counted above all caches, as `frontend.transaction.dpu` defines them. A scan that may stop early counts
+only the rows that the plan takes, because batch boundaries depend on caches and on deleted rows.
 
 Reading the CPU clock is a system call that takes a third as long as a point read. Inline statements and a task's first
 time slice never wait, so they are timed with `perf_counter`. Later slices and forked workers use the CPU clock.
@@ -16,7 +16,9 @@ tests/frontend/bench_transactions.py.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from operator import sub
 from time import perf_counter
 from typing import TYPE_CHECKING, Any
 
@@ -28,6 +30,8 @@ if TYPE_CHECKING:
     from storage.local.temporary_tables import AnyScan
 
 Pair = tuple[bytes, bytes]
+Found = tuple[bytes, bytes | None]
+LookUp = Callable[[Sequence[bytes], int], Iterable[bytes | None]]
 
 
 class Meter:
@@ -38,18 +42,21 @@ class Meter:
         read, written: Bytes, including the minimum for each lookup, scan and write.
         read_padding, written_padding: Bytes by which ended transactions fell short of their minima.
         transactions: The number of ended transactions.
+        read_at_ends: The value of `read` at the end of the last transaction that `transactions` and `read_padding`
+            include, and at the end of each later one. `settle` includes those.
         has_budget: Whether the session's role has a budget, which must be checked before each statement.
     """
 
     __slots__ = (
-        "_began", "_clock", "_read_before", "_written_before", "has_budget", "read", "read_padding", "seconds",
+        "_began", "_clock", "_written_before", "has_budget", "read", "read_at_ends", "read_padding", "seconds",
         "transactions", "written", "written_padding",
     )  # fmt: skip
 
     def __init__(self) -> None:
         self.seconds = self._began = 0.0
         self.read = self.written = self.read_padding = self.written_padding = self.transactions = 0
-        self._read_before = self._written_before = 0  # when the current transaction began
+        self.read_at_ends = [0]
+        self._written_before = 0  # when the current transaction began
         self._clock: Callable[[], float] | None = None
         self.has_budget = False
 
@@ -76,19 +83,24 @@ class Meter:
     @property
     def is_in_transaction(self) -> bool:
         """Check whether anything has been read or written since the last `end_transaction`."""
-        return self.read != self._read_before or self.written != self._written_before
+        return self.read != self.read_at_ends[-1] or self.written != self._written_before
 
     def end_transaction(self) -> None:
         """Count a transaction, and raise its reads and its writes to their minima if it had any."""
-        self.transactions += 1
-        if count := self.read - self._read_before:
-            self._read_before = self.read
-            if count < READ_BYTES_MIN:
-                self.read_padding += READ_BYTES_MIN - count
+        self.read_at_ends.append(self.read)
         if self.written != self._written_before:
             count, self._written_before = self.written - self._written_before, self.written
             if count < WRITTEN_BYTES_MIN:
                 self.written_padding += WRITTEN_BYTES_MIN - count
+
+    def settle(self) -> None:
+        """Bring `transactions` and `read_padding` up to date, which costs less for many transactions at once."""
+        ends = self.read_at_ends
+        if len(ends) > 1:
+            self.transactions += len(ends) - 1
+            for size, count in Counter(map(sub, ends[1:], ends)).items():
+                self.read_padding += (READ_BYTES_MIN - size) * count if 0 < size < READ_BYTES_MIN else 0
+            del ends[:-1]
 
     def count_lookup(self, key: bytes, value: bytes | None) -> bytes | None:
         """Count a lookup of `key` that found `value`, and return `value`."""
@@ -117,8 +129,11 @@ class _ScanMeter:
         meter.read += ACCESS_BYTES_MIN
 
     def _count(self, size: int) -> None:
-        self._meter.read += size - self._prepaid if size > self._prepaid else 0
-        self._prepaid = 0 if size > self._prepaid else self._prepaid - size
+        if size > self._prepaid:
+            self._meter.read += size - self._prepaid
+            self._prepaid = 0
+        else:
+            self._prepaid -= size
 
 
 class MeteredScan(_ScanMeter):
@@ -153,28 +168,32 @@ class MeteredScan(_ScanMeter):
                 meter.read += len(pair[0]) + len(pair[1])
             yield pair
 
-    def each_row(
-        self, limit: int, rows_at: bytes, look_up: Callable[[Sequence[bytes], int], Iterable[bytes | None]], ahead: int
-    ) -> Iterator[Pair]:
-        """Yield (key, value) of the rows of up to `limit` more index entries, and count those that the caller takes.
+    def fetch_indexed(self, limit: int, rows_at: bytes, look_up: LookUp, ahead: int) -> Iterable[Found]:
+        """Return (key, value or None) of the rows of up to `limit` more index entries, for a caller that uses all.
 
         Args:
             rows_at: The key prefix of the table's rows.
             look_up, ahead: `Reader.peek_each`, and its batch size.
         """
+        keys = [rows_at + suffix for _, suffix in self.fetch(limit)]
+        if not keys:
+            return ()
+        values = [*look_up(keys, ahead)]
+        self._meter.read += ACCESS_BYTES_MIN * len(keys)
+        if max(map(len, keys)) + max(map(len, filter(None, values)), default=0) > ACCESS_BYTES_MIN:
+            sizes = [len(key) + len(value) for key, value in zip(keys, values, strict=True) if value]
+            self._meter.read += sum([size - ACCESS_BYTES_MIN for size in sizes if size > ACCESS_BYTES_MIN])
+        return zip(keys, values, strict=True)
+
+    def each_indexed(self, limit: int, rows_at: bytes, look_up: LookUp, ahead: int) -> Iterator[Found]:
+        """Yield the same as `fetch_indexed` returns, and count only the entries and rows that the caller takes."""
         entries = self._scan.fetch(limit)
         self.done = self._scan.done
         keys = [rows_at + suffix for _, suffix in entries]
         meter = self._meter
         for (entry, suffix), key, value in zip(entries, keys, look_up(keys, ahead), strict=True):
-            size = 0 if value is None else len(key) + len(value)
-            if self._prepaid:
-                self._count(len(entry) + len(suffix))
-            else:
-                meter.read += len(entry) + len(suffix)
-            meter.read += size if size > ACCESS_BYTES_MIN else ACCESS_BYTES_MIN
-            if value is not None:
-                yield key, value
+            self._count(len(entry) + len(suffix))
+            yield key, meter.count_lookup(key, value)
 
 
 class MeteredColumns(_ScanMeter):

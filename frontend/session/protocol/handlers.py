@@ -211,7 +211,7 @@ class Session(Client):
             replies.prefix = b""
         else:
             block.counts.committed += 1  # the statement was read-only, so there is no transaction to end
-            self.meter.end_transaction()
+            self.meter.read_at_ends.append(self.meter.read)  # `Meter.end_transaction`, inlined
             if self.limits.idle_ms:
                 self.limits.watch()
         return reply
@@ -337,8 +337,7 @@ class Session(Client):
             self.state_changed_us = postgres_now()
             self.tasks.start(simple_query.run_large(self, sql))
             return
-        gateway, meter = self.gateway, self.meter
-        meter.start()
+        gateway, meter, began = self.gateway, self.meter, perf_counter()
         key, literals = fingerprint(sql)
         if literals is not None:
             scope = self.context.scope()
@@ -354,12 +353,13 @@ class Session(Client):
                     and not (meter.has_budget and self.throttle.is_due())
                 ):
                     try:
-                        self._query_inline(lifted, literals, sql)
+                        self._query_inline(lifted, literals, sql, began)
                     except BaseException as end:
+                        meter.seconds += perf_counter() - began
                         planned = lifted.planned
                         self._continue_as_task((planned, planned.text_formats, True, b"", None), end, commits=True)
                     return
-        meter.stop()
+        meter.seconds += perf_counter() - began
         nodes = gateway.parsed.get(sql)
         if nodes is not None and len(nodes) == 1 and isinstance(nodes[0].statement, ast.Transaction):
             reply = transactions.run_fast_path(self, nodes[0].statement)
@@ -370,7 +370,7 @@ class Session(Client):
         self.state_changed_us = postgres_now()
         self.tasks.start(simple_query.run(self, sql))
 
-    def _query_inline(self, lifted: LiftedPlan, literals: Sequence[Any], sql: str) -> None:
+    def _query_inline(self, lifted: LiftedPlan, literals: Sequence[Any], sql: str, began: float) -> None:
         planned = lifted.planned
         in_block = self.block.status != "I"
         self.context.begin_statement(in_block)
@@ -379,7 +379,7 @@ class Session(Client):
         formats = planned.text_formats
         rows = self.runner.run_inline(planned, literals)
         reply = self._answer(planned, rows, formats, described=True)
-        self.meter.stop()
+        self.meter.seconds += perf_counter() - began
         if in_block:
             self.connection.send(reply)
             if self.limits.idle_in_block_ms:
@@ -670,7 +670,8 @@ class Session(Client):
             The reply; b"" if it has been or will be sent separately; or None if the messages must be handled one by
                 one.
         """
-        timer, meter = self.timer, self.meter
+        timer = self.timer
+        meter = self.meter
         began = perf_counter()
         if len(body) > TEXT_HERE_MAX:
             return None  # decoding the parameters may be slow
@@ -765,8 +766,8 @@ class Session(Client):
             if self.limits.idle_in_block_ms:
                 self.limits.watch()
         elif block.transaction is None and not self.settings.undo:
-            block.counts.committed += 1  # Hot path: `_end_statement`, inlined
-            meter.end_transaction()
+            block.counts.committed += 1  # Hot path: `_end_statement`, inlined, as is `Meter.end_transaction`
+            meter.read_at_ends.append(meter.read)
             if self.limits.idle_ms:
                 self.limits.watch()
         else:

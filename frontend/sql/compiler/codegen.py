@@ -145,6 +145,7 @@ class Function:
         self.lines: list[str] = []
         self.depth = 1
         self.growing: list[str] = []
+        self.may_stop = False  # The next line is in a `try` block, which is how LIMIT and EXISTS leave their loops.
         self.has_effects = False  # Computing a row locks it or calls a volatile function.
         given = [parameter.partition("=")[0] for parameter in parameters]
         self._known = dict(zip(given, given, strict=True))
@@ -218,8 +219,10 @@ class Function:
         """Emit `header`, and indent the lines emitted within this context under it."""
         self.line(header)
         self.depth += 1
-        before = len(self.lines)
+        before, may_stop = len(self.lines), self.may_stop
+        self.may_stop = may_stop or header == "try:"
         yield
+        self.may_stop = may_stop
         if len(self.lines) == before:
             self.line("pass")
         self.depth -= 1

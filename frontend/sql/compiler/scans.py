@@ -1,7 +1,7 @@
 """Code generation for table access: full scans, point reads, range scans and index scans.
 
 Hot path: a point read is `transaction.get(pack(storage, 0, value + bias))`, a decode and the consumer's code, all in a
-plain function. A full scan is one loop over `MeteredScan.each`. Benchmarked by tests/frontend/bench_statements.py.
+plain function. A full scan is one loop over `MeteredScan.fetch`. Benchmarked by tests/frontend/bench_statements.py.
 """
 
 from __future__ import annotations
@@ -264,6 +264,8 @@ def _walk(reader: _Reader, path: AccessPath | None, scope: Scope, bounds: str | 
     reverse = ", reverse=True" if path is not None and path.reverse else ""
     # If only a few rows are needed, read by row: a columnar read decodes a whole page.
     columns = reader.columns() if path is None and bounds is None and goal is None else None
+    # Metering a whole batch is faster, but would count rows that a loop which stops early never reaches.
+    fetch = "fetch" if goal is None and not function.may_stop else "each"
     is_counted = bool(counters) and not indexed and bounds is None and not (reader.with_row or reader.with_key)
     if is_counted:
         known = module.fresh("n")
@@ -282,13 +284,14 @@ def _walk(reader: _Reader, path: AccessPath | None, scope: Scope, bounds: str | 
             value = module.fresh("v")
             rows = module.bind(prefix(reader.table.storage, 0), "rows_at")
             arguments = f"{chunk}, {rows}, {reader.reads}.peek_each, {0 if goal is None else READ_AHEAD_ROWS}"
-            with function.block(f"for {reader.key}, {value} in {scan}.each_row({arguments}):"):
+            with function.block(f"for {reader.key}, {value} in {scan}.{fetch}_indexed({arguments}):"):
+                function.line(f"if {value} is None: continue")
                 reader.decode_value(value)
                 reader.emit(scope)
         elif indexed:
             entry = module.fresh("e")
             rows = module.bind(prefix(reader.table.storage, 0), "rows_at")
-            with function.block(f"for _, {entry} in {scan}.each({chunk}):"):
+            with function.block(f"for _, {entry} in {scan}.{fetch}({chunk}):"):
                 if reader.with_key:
                     function.line(f"{reader.key} = {rows} + {entry}")
                 reader.emit(scope)
@@ -297,7 +300,7 @@ def _walk(reader: _Reader, path: AccessPath | None, scope: Scope, bounds: str | 
                 reader.emit(scope)
         else:
             value = module.fresh("v")
-            with function.block(f"for {reader.key}, {value} in {scan}.each({chunk}):"):
+            with function.block(f"for {reader.key}, {value} in {scan}.{fetch}({chunk}):"):
                 reader.decode_value(value)
                 reader.emit(scope)
         if goal is not None:  # More rows are needed, because filters or joins dropped some.

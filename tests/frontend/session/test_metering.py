@@ -42,7 +42,7 @@ CACHES = "recent_writes,row_cache,range_cache,index_pages,column_pages,batched_r
 NODES = {
     "cached": {},
     "uncached": {"optimizations_off": f"{CACHES},tombstone_skip,bulk_unique_checks,plan_cache,optimistic_execution"},
-    "forked": {"slice_ms_max": "0", "optimizations_off": "inline_plans,optimistic_execution"},
+    "forked": {"slice_ms_max": "0", "optimizations_off": "inline_plans,optimistic_execution", "transaction_memory_bytes": str(1 << 20)},
 }
 
 CASES = {  # statement: (bytes read, bytes written)
@@ -56,6 +56,7 @@ CASES = {  # statement: (bytes read, bytes written)
     "SELECT v FROM t WHERE id BETWEEN 10 AND 29": (20 * ROW, 0),
     "SELECT v FROM t WHERE length(v) > 0 AND id % 10 = 6 ORDER BY id LIMIT 1": (7 * ROW, 0),
     "SELECT v FROM t WHERE k = 3": (max(4 * ENTRY, MINIMUM) + 4 * ROW, 0),
+    "SELECT v FROM t WHERE k >= 3 AND id % 10 = 4 ORDER BY k LIMIT 1": (MINIMUM + 3 * ROW, 0),  # rows 12 to 14
     "SELECT v FROM t WHERE id IN (1, 2, 3)": (3 * ROW, 0),
     "SELECT v FROM late WHERE id = 5": (MINIMUM + ROW + 4, 0),  # the index entry, and a row with an 8-byte row id
     f"UPDATE t SET v = {V} WHERE id = 7": (ROW, ROW),
@@ -169,12 +170,21 @@ def test_copy_cursors_ddl_and_failures(measured: tuple[Connection, Observer]) ->
     connection.execute("BEGIN; DECLARE c CURSOR FOR SELECT v FROM t; FETCH 3 FROM c; FETCH ALL FROM c; COMMIT")
     observer.check(100 * ROW, 0)
     with pytest.raises(errors.DivisionByZero):
-        connection.execute("SELECT 1 / (id - 11) FROM t WHERE id < 20 ORDER BY id")
+        connection.execute("SELECT 1 / (id - 11) FROM t WHERE id < 12 ORDER BY id")
     observer.check(12 * ROW, 0)
     connection.execute("BEGIN; CREATE INDEX ON t (v); ROLLBACK")
     read, written, *_ = observer.take()
     assert read >= 100 * ROW  # and the catalog's records
     assert written >= 100 * (6 + 202 + 4 + 4)
+
+
+def test_statement_that_starts_over_counts_once(measured: tuple[Connection, Observer]) -> None:
+    """The statement is too slow for the fast path, and writes too much for a forked worker."""
+    connection, observer = measured
+    connection.execute("BEGIN")
+    connection.execute("INSERT INTO small SELECT generate_series(3, 20002)", prepare=True)
+    connection.execute("ROLLBACK")
+    observer.check(20_000 * MINIMUM, 20_000 * MINIMUM)
 
 
 def test_explain(any_node: Server) -> None:
