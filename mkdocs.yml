@@ -26,7 +26,9 @@ nav:
   - Guides:
       - docs/guides/install.md
       - docs/guides/deploy.md
+      - docs/guides/serve.md
       - docs/guides/secure.md
+      - docs/guides/iam.md
       - docs/guides/monitor.md
       - docs/guides/usage.md
       - docs/guides/backups.md
@@ -46,6 +48,7 @@ nav:
       - docs/reference/dsql.md
       - docs/reference/dsql-rules.md
       - docs/reference/commands.md
+      - docs/reference/api.md
       - docs/reference/settings.md
       - docs/reference/metrics.md
       - docs/reference/errors.md

@@ -6,13 +6,15 @@ unit.
 
 from __future__ import annotations
 
+import base64
 import difflib
+import hashlib
 import ipaddress
 import re
 import tomllib
 from collections.abc import Mapping
 from pathlib import Path
-from typing import Annotated, Any, Literal
+from typing import Annotated, Any, Literal, TypeVar
 
 import msgspec
 from msgspec import Meta
@@ -28,6 +30,10 @@ Positive = Annotated[int, Meta(ge=1)]
 Duration = Annotated[float, Meta(ge=0, le=1_000_000)]
 NodeName = Annotated[str, Meta(pattern=r"^[A-Za-z0-9]([A-Za-z0-9.-]{0,61}[A-Za-z0-9])?$")]
 """A node name must be usable as a DNS name in a certificate."""
+HostName = Annotated[str, Meta(pattern=r"^[a-z0-9-]{1,63}(\.[a-z0-9-]{1,63})*$", max_length=253)]
+ClusterArn = Annotated[str, Meta(pattern=r"^arn:aws:dsql:[a-z0-9-]{1,63}:[0-9]{12}:cluster/[a-z0-9]{1,63}$")]
+Settings = TypeVar("Settings", bound=msgspec.Struct)
+_COMMAND_LINE = "command line"
 
 
 class ConfigError(BorealError):
@@ -102,17 +108,26 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
             stream.
         tls_certificate_file, tls_key_file: PEM files for TLS on the PostgreSQL and HTTP ports. Set both or neither. If
             they are empty, a node that listens on a non-loopback address creates a self-signed certificate, which
-            clients cannot verify.
+            clients cannot verify, and a node of a dsql profile creates a local CA.
         tls_required: Require TLS for clients on other machines.
         tls_client_ca_file: PEM file with the CAs that sign client certificates, for use with `hba_file`. Do not use the
             members' CA.
         authentication: `trust-loopback` trusts all connections from this machine and requires a password from others.
             `scram` requires a password from all clients, except on the Unix socket. There, root and the user that runs
-            the node can log in as any role, and other users as the role with their user name.
+            the node can log in as any role, and other users as the role with their user name. The dsql
+            profiles are like `scram`, but require TLS and an IAM token in place of a password.
         hba_file: Client authentication rules in the format of PostgreSQL's pg_hba.conf, used instead of
             `authentication` (see docs/guides/secure.md). Empty means no file.
         ident_file: User name maps for the rules in `hba_file`, in the format of PostgreSQL's pg_ident.conf.
         token_keys_file: PEM file with the public keys that verify login tokens, for use with `hba_file`.
+        access_keys_file: File with the access keys that verify IAM tokens (see docs/guides/iam.md). Empty means
+            `access-keys.json` in the data directory. Changes to the file take effect immediately.
+        cluster_policy_file: JSON file with the cluster policy for IAM logins. An empty file means no policy. Changes to
+            the file take effect immediately, and IAM logins are refused while it is missing or invalid.
+        cluster_arn: ARN of the cluster, `arn:aws:dsql:REGION:ACCOUNT:cluster/ID`. Empty means an ID derived from
+            `cluster`, the account 000000000000, and `region`, with us-east-1 in place of `local`.
+        endpoint: Host name that IAM tokens must be signed for. Empty means `ID.dsql.REGION.` and `endpoint_domain`.
+        endpoint_domain: Domain of the default `endpoint`. AWS's connectors find the region only in names below on.aws.
         retention_hours: How long superseded row versions remain readable. 0 keeps them forever.
         journal_retention_hours: How long the journal keeps events. Must be at least `retention_hours`; 0 keeps them
             forever. Older events are removed one file at a time, unless a replication slot or an open transaction needs
@@ -204,6 +219,11 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     hba_file: str = ""
     ident_file: str = ""
     token_keys_file: str = ""
+    access_keys_file: str = ""
+    cluster_policy_file: str = ""
+    cluster_arn: ClusterArn | Literal[""] = ""
+    endpoint: HostName | Literal[""] = ""
+    endpoint_domain: HostName = "on.aws"
     retention_hours: Duration = 24.0
     journal_retention_hours: Duration = 0.0
     journal_bytes_max: Annotated[int, Meta(ge=0)] = 0
@@ -245,7 +265,40 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     def is_reachable(self) -> bool:
         """Check whether the node listens for clients on a non-loopback address."""
         hosts = [self.http_host] if self.is_witness else [self.http_host, self.pg_host]
-        return not all(map(_is_loopback, hosts))
+        return not all(map(is_loopback, hosts))
+
+    @property
+    def arn(self) -> str:
+        """Return the cluster's ARN. The default follows from the settings, so it survives a restore or a new CI job."""
+        identifier = base64.b32encode(hashlib.sha256(self.cluster.encode()).digest()).decode().lower()[:26]
+        region = "us-east-1" if self.region == "local" else self.region.lower()
+        return self.cluster_arn or f"arn:aws:dsql:{region}:000000000000:cluster/{identifier}"
+
+    @property
+    def aws_region(self) -> str:
+        """Return the region that IAM tokens must be signed for."""
+        return self.arn.split(":")[3]
+
+    @property
+    def cluster_id(self) -> str:
+        """Return the identifier in the cluster's ARN."""
+        return self.arn.rpartition("/")[2]
+
+    @property
+    def endpoint_name(self) -> str:
+        """Return the host name that IAM tokens must be signed for."""
+        return self.endpoint or f"{self.cluster_id}.dsql.{self.aws_region}.{self.endpoint_domain}"
+
+    @property
+    def access_keys_path(self) -> Path:
+        """Return the file of access keys."""
+        return Path(self.access_keys_file or f"{self.data_directory}/access-keys.json")
+
+    @property
+    def local_ca_directory(self) -> Path | None:
+        """Return the directory of the CA that the node creates for itself, or None if it has none."""
+        has_local_ca = self.profile != "postgres" and not self.tls_certificate_file
+        return Path(self.data_directory) / "tls" if has_local_ca else None
 
     @property
     def is_witness(self) -> bool:
@@ -270,7 +323,9 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
         return [Peer(each.name, each.host, each.port, each.witness) for each in self.members if each.name != self.name]
 
 
-def load(file: Path | None, environment: Mapping[str, str], flags: Mapping[str, object]) -> Config:
+def load(
+    file: Path | None, environment: Mapping[str, str], flags: Mapping[str, object], *, source: str = _COMMAND_LINE
+) -> Config:
     """Merge the file, environment and flags into a validated configuration. Later sources take precedence.
 
     Args:
@@ -278,41 +333,53 @@ def load(file: Path | None, environment: Mapping[str, str], flags: Mapping[str, 
         environment: The process environment. For example, `BOREAL_PG_PORT` sets pg_port. Lists are comma-separated, and
             a member is written as `name=host:port`, or `name=host:port/witness` for a witness.
         flags: Command line values by setting name. None means not given.
+        source: What errors call the origin of `flags`.
 
     Raises:
         ConfigError: The file is unreadable, a key is unknown, a value is invalid, or settings conflict.
     """
+    config = load_settings(Config, file, environment, flags, source)
+    _check_together(config)
+    return config
+
+
+def load_settings(
+    model: type[Settings],
+    file: Path | None,
+    environment: Mapping[str, str],
+    flags: Mapping[str, object],
+    flags_source: str = _COMMAND_LINE,
+) -> Settings:
+    """Merge the three sources, as `load` does, into an instance of `model`. Raise ConfigError for an invalid one."""
     values: dict[str, Any] = {}
     if file is not None:
         try:
             values.update(tomllib.loads(file.read_text("utf-8")))
         except (OSError, ValueError) as error:  # unreadable, not UTF-8, or not TOML
             raise ConfigError(f"configuration file {file}: {error}") from error
-        _check(values, f"configuration file {file}")
+        _check(model, values, f"configuration file {file}")
     for name, text in environment.items():
         if not name.startswith("BOREAL_"):
             continue
         key = name.removeprefix("BOREAL_").lower()
         source = f"environment variable {name}"
-        values[key] = _check({key: _from_text(key, text, source)}, source, strict=False)[key]
+        values[key] = _check(model, {key: _from_text(key, text, source)}, source, strict=False)[key]
     values.update({key: value for key, value in flags.items() if value is not None})
-    config = msgspec.convert(_check(values, "command line"), Config)
-    _check_together(config)
-    return config
+    return msgspec.convert(_check(model, values, flags_source), model)
 
 
-def _check(values: dict[str, Any], source: str, *, strict: bool = True) -> dict[str, Any]:
+def _check(model: type[Settings], values: dict[str, Any], source: str, *, strict: bool = True) -> dict[str, Any]:
     """Validate some of the settings and return their converted values. Errors name `source`."""
     for key in values:
-        if key not in Config.__struct_fields__:
-            close = difflib.get_close_matches(key, Config.__struct_fields__, n=1)
+        if key not in model.__struct_fields__:
+            close = difflib.get_close_matches(key, model.__struct_fields__, n=1)
             suggestion = f" (did you mean {close[0]}?)" if close else ""
             raise ConfigError(f"{source}: there is no setting {key}{suggestion}")
     try:
-        converted = msgspec.convert(values, Config, strict=strict)
+        converted = msgspec.convert(values, model, strict=strict)
     except msgspec.ValidationError as error:
         raise ConfigError(f"{source}: {error}") from error
-    for name in converted.optimizations_off:
+    for name in getattr(converted, "optimizations_off", ()):
         if name != "all" and name not in optimizations.NAMES:
             known = ", ".join(optimizations.NAMES)
             raise ConfigError(f"{source}: optimizations_off: unknown optimization {name!r}; use all, or any of {known}")
@@ -355,6 +422,8 @@ def _check_together(config: Config) -> None:
             raise ConfigError(f"{key} requires hba_file")
     if config.tls_client_ca_file and not config.tls_certificate_file:
         raise ConfigError("tls_client_ca_file requires tls_certificate_file")
+    if config.profile != "postgres" and not re.fullmatch(r"[a-z0-9-]{1,63}", config.aws_region):
+        raise ConfigError("region: a dsql profile makes it part of a host name; use letters, digits and hyphens")
     if config.superuser_reserved_connections >= config.connections_max:
         raise ConfigError(
             f"superuser_reserved_connections {config.superuser_reserved_connections} must be less than connections_max "
@@ -435,7 +504,7 @@ def _check_members(config: Config) -> None:
 def _check_peer_tls(config: Config) -> None:
     if config.peer_tls == "off":
         for host in (config.peer_address[0], *(member.host for member in config.members)):
-            if not _is_loopback(host):
+            if not is_loopback(host):
                 raise ConfigError(f'peer_tls = "off" is for loopback addresses only, not {host}')
         return
     for key in ("peer_ca_file", "peer_certificate_file", "peer_key_file"):
@@ -443,7 +512,8 @@ def _check_peer_tls(config: Config) -> None:
             raise ConfigError(f"{key} is required when members is set (see `boreal cert`)")
 
 
-def _is_loopback(host: str) -> bool:
+def is_loopback(host: str) -> bool:
+    """Check whether `host` is a loopback address or `localhost`."""
     try:
         return ipaddress.ip_address(host).is_loopback
     except ValueError:
