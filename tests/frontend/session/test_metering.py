@@ -42,7 +42,11 @@ CACHES = "recent_writes,row_cache,range_cache,index_pages,column_pages,batched_r
 NODES = {
     "cached": {},
     "uncached": {"optimizations_off": f"{CACHES},tombstone_skip,bulk_unique_checks,plan_cache,optimistic_execution"},
-    "forked": {"slice_ms_max": "0", "optimizations_off": "inline_plans,optimistic_execution", "transaction_memory_bytes": str(1 << 20)},
+    "forked": {
+        "slice_ms_max": "0",
+        "optimizations_off": "inline_plans,optimistic_execution",
+        "transaction_memory_bytes": str(1 << 20),
+    },
 }
 
 CASES = {  # statement: (bytes read, bytes written)
