@@ -60,7 +60,7 @@ CASES = {  # statement: (bytes read, bytes written)
     "SELECT v FROM t WHERE id BETWEEN 10 AND 29": (20 * ROW, 0),
     "SELECT v FROM t WHERE length(v) > 0 AND id % 10 = 6 ORDER BY id LIMIT 1": (7 * ROW, 0),
     "SELECT v FROM t WHERE k = 3": (max(4 * ENTRY, MINIMUM) + 4 * ROW, 0),
-    "SELECT v FROM t WHERE k >= 3 AND id % 10 = 4 ORDER BY k LIMIT 1": (MINIMUM + 3 * ROW, 0),  # rows 12 to 14
+    "SELECT v FROM t WHERE k >= 3 ORDER BY k LIMIT 1 OFFSET 2": (MINIMUM + 3 * ROW, 0),  # rows 12 to 14
     "SELECT v FROM t WHERE id IN (1, 2, 3)": (3 * ROW, 0),
     "SELECT v FROM late WHERE id = 5": (MINIMUM + ROW + 4, 0),  # the index entry, and a row with an 8-byte row id
     f"UPDATE t SET v = {V} WHERE id = 7": (ROW, ROW),
