@@ -94,7 +94,7 @@ class Meter:
                 self.written_padding += WRITTEN_BYTES_MIN - count
 
     def settle(self) -> None:
-        """Bring `transactions` and `read_padding` up to date, which costs less for many transactions at once."""
+        """Bring `transactions` and `read_padding` up to date, which costs less for many transactions together."""
         ends = self.read_at_ends
         if len(ends) > 1:
             self.transactions += len(ends) - 1

@@ -1,8 +1,8 @@
 """Delays the statements of a role that has exceeded its budget (`boreal.dpu_per_minute`).
 
 A statement waits before it starts, when it holds neither a forked worker nor locks of its own. Its transaction may hold
-locks from earlier statements. If a session of another role may be waiting for one of those, the statement runs at once
-and adds to the role's debt. Transaction control and SET never wait, because they do not call `Throttle.wait`.
+locks from earlier statements. If a session of another role may be waiting for one of those, the statement does not
+wait, and adds to the role's debt. Transaction control and SET never call `Throttle.wait`.
 """
 
 from __future__ import annotations
