@@ -30,6 +30,7 @@ nav:
       - docs/guides/secure.md
       - docs/guides/iam.md
       - docs/guides/monitor.md
+      - docs/guides/usage.md
       - docs/guides/backups.md
       - docs/guides/upgrade.md
       - docs/guides/troubleshoot.md
