@@ -30,6 +30,7 @@ from deploy.mcp.results import RESULT_CHARACTERS_MAX
 from deploy.mcp.server import build
 from loadtest.target import foreign_environment
 from tests.deploy.mcp.tasks import TOOLS, Agent, ToolFailed, run_all
+from tests.oracle import Oracle
 from tests.server import Server
 
 pytestmark = pytest.mark.long
@@ -230,6 +231,12 @@ def test_a_server_without_the_mode_gets_no_statement(node: Server) -> None:
     with connected(build(database)) as agent:
         assert "does not enforce" in failure(agent.query, sql="DELETE FROM item").notes[0]
         assert "does not enforce" in failure(agent.try_change, sql="DELETE FROM item").notes[0]
+
+
+def test_the_command_refuses_postgresql_which_stores_the_parameter_and_ignores_it(oracle: Oracle) -> None:
+    result = CliRunner().invoke(main, ["mcp", f"postgresql://postgres@127.0.0.1:{oracle.port}/postgres"])
+    assert result.exit_code == 1
+    assert "the server has no read-only mode" in result.output
 
 
 def test_the_role_has_only_its_privileges_and_its_imposed_mode(node: Server) -> None:
