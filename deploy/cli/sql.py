@@ -104,13 +104,11 @@ def sql(
 
     Exit status: 0 if all statements succeeded; 1 otherwise.
     """
-
     urls = [each for each in arguments if each.startswith(("postgresql://", "postgres://"))]
     texts = [each for each in arguments if each not in urls]
     if len(texts) > (0 if commands else 1):
         raise click.UsageError("put the SQL in quotes after -c, the database after -d, and postgresql:// before a URL")
-    target = find_target(urls, database, host, port, user, data, node, socket)
-    run_statements(target, commands or texts, plain)
+    run_statements(find_target(urls, database, host, port, user, data, node, socket), commands or texts, plain)
 
 
 def run_statements(target: Target, given: Sequence[str], plain: bool) -> NoReturn:
