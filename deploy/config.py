@@ -93,8 +93,17 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
         pg_port_shared: Share the PostgreSQL port with other nodes that the same user runs on this host. The kernel
             distributes connections among them.
         pg_socket_directory: Directory of the Unix socket `.s.PGSQL.PORT`. Empty means the data directory.
-        http_host, http_port: Address and port of the HTTP listener, which serves health checks, metrics and the change
-            stream.
+        http_host, http_port: Address and port of the HTTP listener, which serves health checks, metrics, the change
+            stream and SQL.
+        http_allowed_hosts: Host names by which clients reach the HTTP port, besides `localhost`, IP addresses and
+            `http_host`. To prevent DNS rebinding, `trust` does not apply to requests for other names, and they are
+            refused on loopback unless they use TLS.
+        http_allowed_origins: Origins, such as `https://app.example.com`, whose web pages may use the HTTP port.
+        http_sql_request_bytes_max: Maximum size of the body of a `POST /sql` request, and of a WebSocket message that
+            carries the PostgreSQL protocol.
+        http_sql_result_bytes_max, http_sql_rows_max: Maximum size of all results of a `POST /sql` request, in bytes of
+            the PostgreSQL protocol and in rows. A request that exceeds either fails and is rolled back.
+        http_sql_seconds_max: Time limit of a `POST /sql` request.
         tls_certificate_file, tls_key_file: PEM files for TLS on the PostgreSQL and HTTP ports. Set both or neither. If
             they are empty, a node that listens on a non-loopback address creates a self-signed certificate, which
             clients cannot verify.
@@ -189,6 +198,12 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     pg_socket_directory: str = ""
     http_host: str = "127.0.0.1"
     http_port: Port = 8433
+    http_allowed_hosts: tuple[Annotated[str, Meta(pattern=r"^[\w.-]+$")], ...] = ()
+    http_allowed_origins: tuple[Annotated[str, Meta(pattern=r"^[a-z-]+://[^/*\s]+$")], ...] = ()
+    http_sql_request_bytes_max: Annotated[int, Meta(ge=1 << 10, le=1 << 29)] = 10 << 20
+    http_sql_result_bytes_max: Positive = 10 << 20
+    http_sql_rows_max: Positive = 100_000
+    http_sql_seconds_max: Annotated[float, Meta(gt=0, le=86_400)] = 60.0
     tls_certificate_file: str = ""
     tls_key_file: str = ""
     tls_required: bool = True
@@ -315,7 +330,7 @@ def _check(values: dict[str, Any], source: str, *, strict: bool = True) -> dict[
 def _from_text(key: str, text: str, source: str) -> object:
     """Parse an environment variable's value. List settings are comma-separated; others are returned as text."""
     parts = [part.strip() for part in text.split(",") if part.strip()]
-    if key in ("roles", "optimizations_off"):
+    if key in ("roles", "optimizations_off", "http_allowed_hosts", "http_allowed_origins"):
         return parts
     if key != "members":
         return text

@@ -6,18 +6,25 @@ from __future__ import annotations
 
 import socket
 from collections.abc import Callable, Collection, Sequence
+from functools import partial
 from typing import Protocol
 
 from deploy import VERSION
 from deploy.admin.api import Control
 from deploy.admin.handlers import AdminHandlers
+from deploy.config import Config
 from deploy.monitoring import metrics
 from frontend.access.memberships import LoggedIn
+from frontend.errors import SqlError
 from frontend.http.app import HttpServer, NodeState
 from frontend.http.auth import Login
+from frontend.http.browsers import BrowserPolicy
+from frontend.http.sql import SqlEndpoint
+from frontend.http.sql_results import SqlLimits
 from frontend.http.streams import StreamEndpoint
 from frontend.wire.auth.admission import Authenticator
 from frontend.wire.cancellation import CancelRegistry
+from frontend.wire.listener import Listener
 from frontend.wire.tls import ServerTls
 from storage.view import StorageView
 
@@ -29,9 +36,17 @@ class Served(NodeState, metrics.Node, Protocol):
     def view(self) -> StorageView | None:
         """Return the storage view, or None on a witness."""
 
+    @property
+    def config(self) -> Config:
+        """Return the node's settings."""
+
+    @property
+    def listener(self) -> Listener | None:
+        """Return the PostgreSQL listener, or None on a witness and while the node is starting."""
+
 
 class NodeHttpServer:
-    """The node's HTTP server, with its status, metrics, admin and change stream endpoints.
+    """The node's HTTP server, with its status, metrics, admin, SQL and change stream endpoints.
 
     Args:
         others: Callback that returns all authenticated clients on both ports.
@@ -47,12 +62,21 @@ class NodeHttpServer:
         registry: CancelRegistry,
     ) -> None:
         login = Login(admission, node.view, others)
-        routes = AdminHandlers(control).routes
+        config = node.config
+        limits = SqlLimits(
+            config.http_sql_request_bytes_max,
+            config.http_sql_result_bytes_max,
+            config.http_sql_rows_max,
+            config.http_sql_seconds_max,
+        )
+        self._sql = SqlEndpoint(partial(_listener_of, node), limits)
+        routes = AdminHandlers(control).routes + self._sql.routes
         self._streams: StreamEndpoint | None = None
         if node.gateway is not None and node.gateway.stream is not None:
             self._streams = StreamEndpoint(node.gateway, node.gateway.stream, login, VERSION, registry)
             routes += self._streams.routes
-        self._server = HttpServer(node, login, metrics.NodeMetrics(node), routes)
+        browsers = BrowserPolicy([config.http_host, *config.http_allowed_hosts], config.http_allowed_origins)
+        self._server = HttpServer(node, login, metrics.NodeMetrics(node), browsers, routes)
         self.set_tls = self._server.set_tls
 
     async def start(self, sockets: Sequence[socket.socket], tls: ServerTls | None) -> None:
@@ -72,4 +96,14 @@ class NodeHttpServer:
     async def stop(self) -> None:
         """Close the change streams and stop the server."""
         await self.drain()
+        self._sql.close()
         await self._server.stop()
+
+
+def _listener_of(node: Served) -> Listener:
+    """Return the listener that serves the node's SQL sessions. Raise SqlError if there is none."""
+    if node.config.is_witness:
+        raise SqlError("0A000", "this node is a witness and does not run SQL", hint="Connect to another node.")
+    if node.listener is None:
+        raise SqlError("57P03", "the database system is starting up")
+    return node.listener

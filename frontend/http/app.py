@@ -6,8 +6,11 @@
     GET /status     the detailed status that `boreal status` prints, as one JSON object
     GET /metrics    Prometheus text format; the metrics are listed in deploy/monitoring/metrics.py
     GET /v1/stream  the change stream (CDC), for authenticated clients; see `frontend.http.streams`
+    POST /sql       one SQL statement or transaction; see `frontend.http.sql`
+    GET /v2         the PostgreSQL protocol over a WebSocket
 
 /, /status and /metrics require authentication (`frontend.http.auth`) unless the request comes from a loopback address.
+Pages of other origins are refused on all paths (`frontend.http.browsers`).
 """
 
 from __future__ import annotations
@@ -27,6 +30,7 @@ from prometheus_client import CollectorRegistry, generate_latest
 from prometheus_client.registry import Collector
 
 from frontend.http.auth import Login
+from frontend.http.browsers import BROWSERS, BrowserPolicy
 from frontend.http.connections import CONNECTIONS, HttpConnections
 from frontend.http.errors import HttpError
 from frontend.http.lazy_listener import BACKLOG
@@ -38,6 +42,8 @@ _ENDPOINTS = {
     "/status": "the node's status and problems, as JSON",
     "/metrics": "metrics in the Prometheus text format",
     "/v1/stream": "the change stream (CDC), for example /v1/stream?from=beginning&tables=orders",
+    "/v2": "the PostgreSQL protocol over a WebSocket",
+    "/sql": "one SQL statement or transaction, as JSON",
 }
 
 
@@ -67,10 +73,12 @@ def _request_logger() -> logging.Logger:
 
 _READ_HEADERS = (
     "accept",
+    "access-control-",
     "authorization",
     "connection",
     "host",
     "last-event-id",
+    "neon-",
     "origin",
     "sec-websocket-",
     "upgrade",
@@ -100,7 +108,7 @@ def _is_well_formed(name: str, value: str) -> bool:
 
 def _is_text(text: str) -> bool:
     """Check whether `text` was valid UTF-8. aiohttp decodes invalid bytes as surrogates."""
-    return not any("\ud800" <= character <= "\udfff" for character in text)
+    return text.isascii() or not any("\ud800" <= character <= "\udfff" for character in text)
 
 
 class HttpServer:
@@ -110,10 +118,14 @@ class HttpServer:
         node: Provides readiness and status.
         login: Authorizes requests for /, /status and /metrics.
         metrics: The collector behind /metrics.
+        browsers: The host names and origins to accept.
         routes: Additional routes to serve.
     """
 
-    def __init__(self, node: NodeState, login: Login, metrics: Collector, routes: Sequence[web.RouteDef] = ()) -> None:
+    def __init__(
+        self, node: NodeState, login: Login, metrics: Collector, browsers: BrowserPolicy, routes: Sequence[web.RouteDef]
+    ) -> None:
+        self._browsers = browsers
         self._node = node
         self._login = login
         self._routes = routes
@@ -132,8 +144,10 @@ class HttpServer:
         """Start serving on the listening `sockets`. If `tls` is set, clients can use either TLS or plain HTTP."""
         self._connections = connections = HttpConnections(tls)
         application = web.Application(
-            client_max_size=1 << 20, middlewares=[connections.track_request, _refuse_malformed]
+            client_max_size=1 << 20, middlewares=[connections.track_request, _refuse_malformed, self._browsers.refuse_foreign]
         )
+        application[BROWSERS] = self._browsers
+        application.on_response_prepare.append(self._browsers.add_cors_header)
         application[CONNECTIONS] = connections
         application.router.add_get("/", self._index)
         application.router.add_get("/health", self._health)
@@ -163,8 +177,10 @@ class HttpServer:
             await self._login.require_monitor(request)
         except HttpError as refusal:
             return refusal.response()
-        served = {resource.canonical for resource in request.app.router.resources()}  # a witness has no change stream
-        lines = [f"GET {path:11} {purpose}\n" for path, purpose in _ENDPOINTS.items() if path in served]
+        # A witness has no change stream.
+        methods = {route.resource.canonical: route.method for route in request.app.router.routes() if route.resource}
+        calls = {path: f"{methods[path]} {path}" for path in _ENDPOINTS if path in methods}
+        lines = [f"{call:15} {_ENDPOINTS[path]}\n" for path, call in calls.items()]
         return web.Response(text="".join(["This is the HTTP port of a Boreal node.\n\n", *lines]))
 
     async def _health(self, request: web.Request) -> web.Response:

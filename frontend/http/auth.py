@@ -10,25 +10,22 @@ HTTP Basic sends the password in clear text, so remote clients must use TLS.
 read status and metrics. Remote access to status and metrics is limited to superusers and members of `pg_monitor`. A
 witness has no roles, so a certificate or a token is sufficient there.
 
-**Browsers.** Any web page can make a browser send requests to a port on the user's machine, where `trust` accepts all
-clients. Two checks prevent this. Cross-origin requests are rejected. And `trust` applies only if the Host header is an
-IP address or localhost, which defeats DNS rebinding.
+`trust` applies only to requests for a known host name (`frontend.http.browsers`).
 """
 
 from __future__ import annotations
 
 import base64
 import binascii
-import ipaddress
 from collections.abc import Callable, Collection
 from dataclasses import replace
-from urllib.parse import urlsplit
 
 from aiohttp import web
 
 from frontend.access.audit import note
 from frontend.access.memberships import LoggedIn, has_privileges_of
 from frontend.errors import SqlError
+from frontend.http.browsers import BROWSERS
 from frontend.http.errors import HttpError
 from frontend.http.tls import CLIENT_CERTIFICATE
 from frontend.session.state.identity import require_login
@@ -96,7 +93,6 @@ class Login:
 
     async def _identify(self, request: web.Request, database: str) -> Startup:
         """Authenticate the client."""
-        _require_own_origin(request)
         assert request.transport is not None
         name, password = _credentials(request)
         address = _address(request)
@@ -112,7 +108,7 @@ class Login:
             client_port=request.transport.get_extra_info("peername")[1],
             authentication=rule.method,
         )
-        if rule.method == "cert" or (rule.method == "trust" and _is_called_by_address(request)):
+        if rule.method == "cert" or (rule.method == "trust" and request.app[BROWSERS].knows_host(request)):
             return startup
         if password is None:
             raise HttpError("28P01", "authentication required: send a role name and password with HTTP Basic")
@@ -150,22 +146,3 @@ def _credentials(request: web.Request) -> tuple[str, str | None]:
 def _address(request: web.Request) -> str:
     assert request.transport is not None
     return str(request.transport.get_extra_info("peername")[0])
-
-
-def _require_own_origin(request: web.Request) -> None:
-    origin = request.headers.get("Origin")
-    if origin is not None and urlsplit(origin).netloc.lower() != request.host.lower():
-        raise HttpError(
-            "28000", f"pages from {origin} may not read this database: send the request from your own server instead"
-        )
-
-
-def _is_called_by_address(request: web.Request) -> bool:
-    name = urlsplit(f"//{request.host}").hostname or ""
-    if name == "localhost":
-        return True
-    try:
-        ipaddress.ip_address(name)
-    except ValueError:
-        return False
-    return True

@@ -2,8 +2,9 @@
 
 Every accepted connection counts as a pending connection (`journal.pending_connections`), and each request resets its
 idle timeout. Most connections stay pending until they close. A connection that has authenticated for the change stream
-is exempted by `mark_authenticated` and can stay idle indefinitely. This is needed because aiohttp limits neither the
-number of connections nor the time until the first request.
+is exempted by `mark_authenticated` and can stay idle indefinitely. So is one that has a SQL session, for as long as the
+session lasts. This is needed because aiohttp limits neither the number of connections nor the time until the first
+request.
 """
 
 from __future__ import annotations
@@ -62,6 +63,18 @@ class HttpConnections:
         else:
             connection.mark_authenticated(on_lost)
 
+    def mark_unauthenticated(self, request: web.Request, response: web.StreamResponse) -> None:
+        """Undo `mark_authenticated`, because the request's session has ended and only `response` remains to be sent.
+
+        If few slots are left, the response closes the connection. The client would otherwise keep it, and could lose
+        its next request to an eviction.
+        """
+        connection = self.present.get(request.protocol)
+        if connection is not None:
+            connection.mark_unauthenticated()
+        if len(self.pending) > COUNT_MAX // 2:
+            response.force_close()
+
     @web.middleware
     async def track_request(self, request: web.Request, handler: Handler) -> web.StreamResponse:
         """Reset the connection's idle timeout on each request (aiohttp middleware)."""
@@ -96,6 +109,13 @@ class HttpConnection(asyncio.Protocol):
         self._connections.pending.leave(self._transport)
         self._on_lost = on_lost
         enable_keepalive(self._transport)
+
+    def mark_unauthenticated(self) -> None:
+        """Apply the limits on unauthenticated connections again."""
+        assert self._transport is not None
+        if self._on_lost is not None:
+            self._on_lost = None
+            self._connections.pending.enter(self._transport, self._transport.get_extra_info("peername")[0])
 
     # ── Transport callbacks ──────────────────────────────────────────────────────────────────────────────────────────
 

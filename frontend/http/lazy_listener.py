@@ -12,7 +12,7 @@ import socket
 from collections.abc import Sequence
 
 COUNT_MAX = 64
-"""Maximum number of HTTP connections, excluding authenticated change streams."""
+"""Maximum number of HTTP connections, excluding authenticated change streams and SQL sessions."""
 BACKLOG = 1024
 
 

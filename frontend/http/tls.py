@@ -9,6 +9,8 @@ from frontend.wire.tls import TlsChannel
 
 CLIENT_CERTIFICATE = "client_certificate"
 """The `get_extra_info` key for the verified client certificate: DER bytes, or None if the client sent none."""
+TLS_CHANNEL = "tls_channel"
+"""The `get_extra_info` key for the connection's `TlsChannel`."""
 
 
 class TlsTransport(asyncio.Transport):
@@ -20,7 +22,7 @@ class TlsTransport(asyncio.Transport):
     """
 
     def __init__(self, below: asyncio.Transport, channel: TlsChannel) -> None:
-        super().__init__({"sslcontext": channel.context, CLIENT_CERTIFICATE: channel.certificate})
+        super().__init__({"sslcontext": channel.context, CLIENT_CERTIFICATE: channel.certificate, TLS_CHANNEL: channel})
         self._below = below
         self._channel = channel
 

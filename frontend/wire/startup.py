@@ -234,9 +234,18 @@ class StartupHandler(asyncio.Protocol):
 
     # --- TLS ------------------------------------------------------------------------------------------------------
 
+    @property
+    def _encryption(self) -> TlsChannel | None:
+        """Return the TLS session that protects the connection, which in a tunnel is not this handler's own."""
+        return self._channel
+
+    @property
+    def _offered_tls(self) -> ServerTls | None:
+        return None if self._address()[0] is None else self._listener.tls
+
     def _begin_direct_tls(self) -> None:
-        tls = self._listener.tls
-        if tls is None or self._is_local():
+        tls = self._offered_tls
+        if tls is None:
             logger.info("received a direct TLS connection, but TLS is not configured")
             self._close()
             return
@@ -264,9 +273,6 @@ class StartupHandler(asyncio.Protocol):
                 severity="FATAL",
             )
         return plaintext
-
-    def _is_local(self) -> bool:
-        return self._address()[0] is None
 
     def _socket(self) -> socket.socket:
         assert self._transport is not None
@@ -296,8 +302,8 @@ class StartupHandler(asyncio.Protocol):
             self._startup_message(code, packet)
 
     def _ssl_request(self) -> None:
-        tls = self._listener.tls
-        if tls is None or self._is_local():
+        tls = self._offered_tls
+        if tls is None:
             self._refuse_encryption("SSL request")
             return
         self._refuse_early_bytes("SSL request")
@@ -349,7 +355,8 @@ class StartupHandler(asyncio.Protocol):
         settings.update((name, value) for name, value in parameters.items() if name not in extensions)
 
         address, port = self._address()
-        self._caller = Caller(user, database, address, self._channel is not None, replication == "true")
+        tls = self._encryption
+        self._caller = Caller(user, database, address, tls is not None, replication == "true")
         self._rule = self._listener.admission.rule_for(self._caller)
         self._startup = Startup(
             user=user,
@@ -358,10 +365,10 @@ class StartupHandler(asyncio.Protocol):
             replication=replication,
             client_address=address,
             client_port=port,
-            tls_version=self._channel.version if self._channel is not None else None,
-            tls_cipher=self._channel.cipher if self._channel is not None else None,
-            tls_cipher_bits=self._channel.cipher_bits if self._channel is not None else None,
-            client_certificate=self._channel.certificate if self._channel is not None else None,
+            tls_version=tls.version if tls is not None else None,
+            tls_cipher=tls.cipher if tls is not None else None,
+            tls_cipher_bits=tls.cipher_bits if tls is not None else None,
+            client_certificate=tls.certificate if tls is not None else None,
             authentication=self._rule.method,
         )
         if self._listener.awaits_roles(self._startup, self._roles_known):
@@ -399,9 +406,7 @@ class StartupHandler(asyncio.Protocol):
 
     def _begin_authentication(self, startup: Startup, rule: AccessRule) -> None:
         admission = self._listener.admission
-        admission.require_certificate(
-            rule, self._channel.certificate if self._channel is not None else None, startup.user
-        )
+        admission.require_certificate(rule, startup.client_certificate, startup.user)
         if rule.method == "peer" and not admission.is_peer(rule, user_of(self._socket()), startup.user):
             self._startup = replace(startup, authentication="scram-sha-256")
             self._offer_scram()

@@ -15,7 +15,6 @@ role that a user name map allows. All other roles require a password.
 
 from __future__ import annotations
 
-import asyncio
 import logging
 import os
 import pwd
@@ -30,7 +29,8 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 
 from frontend.errors import SqlError
 from frontend.wire.auth.hba import AccessRule, Caller, NameMapping, parse_address, parse_rules
-from frontend.wire.auth.scram import password_failure, password_proves
+from frontend.wire.auth.password_cache import PasswordCache
+from frontend.wire.auth.scram import password_failure
 from frontend.wire.auth.throttling import LoginThrottle
 
 logger = logging.getLogger(__name__)
@@ -136,6 +136,7 @@ class Authenticator:
         self._tls_required = tls_required
         self._cluster = cluster
         self._passwords = ThreadPoolExecutor(1, "passwords")
+        self._password_cache = PasswordCache(self._passwords)
 
     def close(self) -> None:
         """Shut down the password hashing thread and cancel pending checks."""
@@ -236,6 +237,7 @@ class Authenticator:
             SqlError: FATAL 28P01 if the secret is wrong; FATAL 53300 after too many failed attempts.
         """
         user = caller.user
+        await self._password_cache.wait_for_same_attempt(origin, user, secret)
         delay = self.throttle.begin_attempt(origin, user)
         if delay is not None:
             await delay
@@ -243,9 +245,8 @@ class Authenticator:
             is_revoked = self._require_token(caller, secret)
         else:
             # Hash in one background thread, which caps the CPU time that unauthenticated clients can consume.
-            loop = asyncio.get_running_loop()
             stored, is_revoked = self.roles.verifier(user), self.watch_password(user)
-            if not await loop.run_in_executor(self._passwords, password_proves, user, stored, secret):
+            if not await self._password_cache.proves(origin, user, stored, secret):
                 raise password_failure(user)
         self.throttle.record_success(origin, user)
         return is_revoked
