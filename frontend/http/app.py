@@ -144,7 +144,8 @@ class HttpServer:
         """Start serving on the listening `sockets`. If `tls` is set, clients can use either TLS or plain HTTP."""
         self._connections = connections = HttpConnections(tls)
         application = web.Application(
-            client_max_size=1 << 20, middlewares=[connections.track_request, _refuse_malformed, self._browsers.refuse_foreign]
+            client_max_size=1 << 20,
+            middlewares=[connections.track_request, _refuse_malformed, self._browsers.refuse_foreign],
         )
         application[BROWSERS] = self._browsers
         application.on_response_prepare.append(self._browsers.add_cors_header)

@@ -95,7 +95,7 @@ class HttpConnection(asyncio.Protocol):
         self._handler = handler
         self._transport: asyncio.Transport | None = None
         self._channel: TlsChannel | None = None
-        self._is_served = False
+        self._is_served = self._has_keepalive = False
         self._on_lost: Callable[[], object] | None = None
 
     def advance(self) -> None:
@@ -108,7 +108,9 @@ class HttpConnection(asyncio.Protocol):
         assert self._transport is not None
         self._connections.pending.leave(self._transport)
         self._on_lost = on_lost
-        enable_keepalive(self._transport)
+        if not self._has_keepalive:
+            self._has_keepalive = True
+            enable_keepalive(self._transport)
 
     def mark_unauthenticated(self) -> None:
         """Apply the limits on unauthenticated connections again."""

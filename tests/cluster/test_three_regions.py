@@ -18,6 +18,7 @@ import time
 import urllib.error
 import urllib.request
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
@@ -29,6 +30,7 @@ from deploy.data.verify import verify_directory
 from deploy.node.exit_status import EXIT_JOURNAL
 from deploy.sandbox.local_cluster import LocalCluster
 from frontend.wire.codec import messages
+from tests.frontend.http.sql_client import rows_of
 from tests.frontend.wire.serving import RawClient, closing_raw, error_fields
 from tests.stopwatch import stopwatch
 
@@ -127,6 +129,16 @@ def insert_until_committed(cluster: LocalCluster, name: str, number: int) -> flo
         except psycopg.OperationalError:
             assert time.monotonic() - began < WITHIN_SECONDS
             time.sleep(0.02)
+
+
+def test_sql_over_http(cluster: LocalCluster) -> None:
+    """Single statements that conflict across regions are repeated, as on the PostgreSQL port. A witness refuses."""
+    ports = [node.http_port for node in cluster.nodes if not node.witness]
+    assert rows_of(ports[0], "CREATE TABLE counter AS SELECT 0 AS n") == []
+    with ThreadPoolExecutor(4) as pool:
+        counts = pool.map(lambda port: rows_of(port, "UPDATE counter SET n = n + 1 RETURNING n"), ports * 20)
+        assert {str(rows) for rows in counts} == {str([[str(n)]]) for n in range(1, 41)}
+    assert rows_of(next(node.http_port for node in cluster.nodes if node.witness), "SELECT 1") == "0A000"
 
 
 def test_create_and_drop_database_apply_to_all_regions(cluster: LocalCluster) -> None:

@@ -109,6 +109,12 @@ WRONG_VALUES = {
     "faults_file": 7,
     "journal_segment_bytes": 1000,
     "journal_compressed": "perhaps",
+    "http_allowed_hosts": ["db.example.com:8433"],
+    "http_allowed_origins": ["https://app.example.com/"],
+    "http_sql_request_bytes_max": 0,
+    "http_sql_result_bytes_max": 0,
+    "http_sql_rows_max": 0,
+    "http_sql_seconds_max": 0,
 }
 
 

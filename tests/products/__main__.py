@@ -8,7 +8,6 @@ failure.
 from __future__ import annotations
 
 import sys
-from contextlib import ExitStack
 
 import click
 from rich.console import Console
@@ -28,7 +27,7 @@ def main(names: tuple[str, ...], postgresql: bool, verbose: bool) -> None:
     table = Table("product", "version", "", "what was done, or what failed")
     failed = 0
     for product in PRODUCTS:
-        if names and product.name not in names:
+        if (names and product.name not in names) or (postgresql and product.needs_http):
             continue
         outcome = _outcome(product, postgresql)
         failed += not outcome.right
@@ -40,13 +39,12 @@ def main(names: tuple[str, ...], postgresql: bool, verbose: bool) -> None:
 
 
 def _outcome(product: Product, postgresql: bool) -> Outcome:
-    with ExitStack() as stack:
+    if postgresql:
         port = free_port()
-        if postgresql:
-            stack.enter_context(Oracle(port=port))
-        else:
-            port = stack.enter_context(Server()).port
-        return try_out(product, port)
+        with Oracle(port=port):
+            return try_out(product, port)
+    with Server() as boreal:
+        return try_out(product, boreal.port, boreal.http_port)
 
 
 if __name__ == "__main__":

@@ -3,7 +3,7 @@
 Each product has a program in this directory that uses it as its documentation recommends, with production-like
 concurrency. The program finds the server through DATABASE_URL and libpq's environment variables, raises an exception on
 a wrong result, and prints a summary of what it verified as its last line. It contains nothing specific to Boreal and
-also runs on PostgreSQL.
+also runs on PostgreSQL, unless it needs the HTTP port, whose address is in HTTP_ADDRESS.
 """
 
 from __future__ import annotations
@@ -11,6 +11,7 @@ from __future__ import annotations
 import hashlib
 import json
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -33,6 +34,7 @@ class Product:
         compiled: npm packages that are built from source because no registry has their binaries.
         on_path: The product's executable, if neither pip nor npm provides it and it must already be installed.
             `packages` then lists only the dependencies of the test program.
+        needs_http: The program uses SQL over HTTP, which PostgreSQL does not have.
     """
 
     name: str
@@ -40,6 +42,7 @@ class Product:
     packages: tuple[str, ...]
     compiled: tuple[str, ...] = ()
     on_path: str = ""
+    needs_http: bool = False
 
     @property
     def is_python(self) -> bool:
@@ -63,6 +66,8 @@ PRODUCTS = (
     Product("postgraphile", "postgraphile_api.mjs", ("postgraphile@4", "pg")),
     Product("kysely", "kysely_crud.mjs", ("kysely", "pg")),
     Product("drizzle", "drizzle_crud.mjs", ("drizzle-orm", "drizzle-kit", "pg")),
+    Product("neon", "neon_driver.mjs", ("@neondatabase/serverless", "ws"), needs_http=True),
+    Product("drizzle_neon", "drizzle_neon.mjs", ("drizzle-orm", "@neondatabase/serverless", "ws"), needs_http=True),
     Product("typeorm", "typeorm_crud.mjs", ("typeorm", "pg", "reflect-metadata")),
     Product("sequelize", "sequelize_crud.mjs", ("sequelize", "pg", "pg-hstore")),
     Product("knex", "knex_crud.mjs", ("knex", "objection", "pg")),
@@ -126,7 +131,7 @@ def _run(command: list[str | Path], directory: Path | None = None) -> str:
 def _version(product: Product, directory: Path) -> str:
     if product.on_path:
         return _run([product.on_path, "--version"]).partition("version ")[2].split()[0]
-    package = product.packages[0].partition("@")[0]
+    package = re.sub(r"(?<=.)@.*", "", product.packages[0])  # a scoped npm package starts with @
     if product.is_python:
         ask = f"import importlib.metadata as m; print(m.version({package!r}))"
         return _run([directory / "bin" / "python", "-c", ask]).strip()
@@ -134,7 +139,7 @@ def _version(product: Product, directory: Path) -> str:
     return version
 
 
-def try_out(product: Product, port: int) -> Outcome:
+def try_out(product: Product, port: int, http_port: int = 0) -> Outcome:
     """Run the product's program against 127.0.0.1:`port`, whose database `postgres` must be empty."""
     if product.on_path and shutil.which(product.on_path) is None:
         return Outcome("", False, f"not installed: {product.on_path} is not on the PATH")
@@ -147,6 +152,7 @@ def try_out(product: Product, port: int) -> Outcome:
     variables = {
         "PATH": f"{binaries}{os.pathsep}{os.environ['PATH']}",
         "DATABASE_URL": f"postgresql://postgres:postgres@127.0.0.1:{port}/postgres",
+        "HTTP_ADDRESS": f"127.0.0.1:{http_port}",
         "PGHOST": "127.0.0.1",
         "PGPORT": str(port),
         "PGUSER": "postgres",

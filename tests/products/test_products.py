@@ -23,5 +23,5 @@ def test_product(product: Product) -> None:
     if product.on_path and shutil.which(product.on_path) is None:
         pytest.skip(f"needs {product.on_path}")
     with Server() as boreal:
-        outcome = try_out(product, boreal.port)
+        outcome = try_out(product, boreal.port, boreal.http_port)
     assert outcome.right, outcome.output

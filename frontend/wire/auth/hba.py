@@ -21,6 +21,7 @@ from __future__ import annotations
 import ipaddress
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field
+from functools import lru_cache
 from typing import Literal, NamedTuple, TypeVar, cast, get_args
 
 import re2
@@ -102,6 +103,7 @@ class AccessRule:
         return self.address is None or parse_address(caller.address) in self.address.network
 
 
+@lru_cache(maxsize=256)
 def parse_address(address: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address:
     """Parse a client's numeric address, converting an IPv4-mapped IPv6 address to IPv4."""
     client = ipaddress.ip_address(address.partition("%")[0])

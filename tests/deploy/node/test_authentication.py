@@ -20,6 +20,7 @@ import time
 import urllib.error
 import urllib.request
 from collections.abc import Callable, Iterator
+from contextlib import closing
 from pathlib import Path
 
 import asyncpg
@@ -35,6 +36,7 @@ from frontend.wire.auth.tokens import CLOCK_SECONDS_MAX, LIFE_SECONDS_MAX, sign
 from journal.frames import write_frame
 from journal.raft.transport import PROTOCOL_VERSION, Hello, _encode
 from loadtest.target import free_port
+from tests.frontend.http.sql_client import HttpSql, bridge, rows_of
 from tests.frontend.http.stream_client import Line, follow, run
 from tests.server import Server
 
@@ -301,6 +303,60 @@ def test_drivers(server: Server, keys: Keys, user: str) -> None:
         )
         assert connection.run("select current_user") == [[user]]
         connection.close()
+
+
+def tls_context(keys: Keys, options: dict[str, str]) -> ssl.SSLContext | None:
+    """Return the TLS configuration that corresponds to libpq's connection options."""
+    if options.get("sslmode") == "disable":
+        return None
+    context = ssl.create_default_context(cafile=str(keys.directory / "server" / "ca.pem"))
+    if "sslcert" in options:
+        context.load_cert_chain(options["sslcert"], options["sslkey"])
+    return context
+
+
+@pytest.mark.parametrize("way", OPEN)
+def test_sql_over_http_accepts_the_same_credentials(server: Server, keys: Keys, way: str) -> None:
+    user, options = OPEN[way][0], OPEN[way][1](keys)
+    password, tls = options.get("password", "unused"), tls_context(keys, options)
+    query = "select current_user, ssl::text from pg_stat_ssl where pid = pg_backend_pid()"
+    expected = [user, "true" if tls else "false"]
+    assert rows_of(server.http_port, query, user, password, tls=tls) == [expected]
+    with (
+        bridge(f"{'wss' if tls else 'ws'}://127.0.0.1:{server.http_port}/v2", tls) as dsn,
+        psycopg.connect(dsn, user=user, password=password) as connection,
+    ):
+        assert connection.execute(query).fetchall() == [tuple(expected)]
+
+
+@pytest.mark.parametrize("way", [way for way in CLOSED if "authority" not in way and CLOSED[way][0] != "app"])
+def test_sql_over_http_rejects_the_same_credentials(server: Server, keys: Keys, way: str) -> None:
+    """Wrong tokens are left out, because so many failures for one role would be throttled."""
+    user, options = CLOSED[way][0], CLOSED[way][1](keys)
+    with closing(
+        HttpSql(server.http_port, user, options.get("password", ""), tls=tls_context(keys, options))
+    ) as client:
+        assert CLOSED[way][2] in client.post({"query": "select 1"})["message"]
+
+
+def test_a_bearer_token_stops_working_when_it_is_revoked(server: Server, keys: Keys) -> None:
+    headers = {
+        "Neon-Connection-String": "postgresql://app@db/borne",
+        "Authorization": f"Bearer {token(keys.old, since=-60)['password']}",
+    }
+    with administrator(server) as connection, closing(HttpSql(server.http_port, tls=tls_context(keys, {}))) as client:
+        connection.execute("create database borne")
+        assert client.post({"query": "select current_user"}, headers)["rows"] == [["app"]]
+        (revoked_at,) = connection.execute("select now()").fetchone() or ("",)
+        connection.execute(f"alter database borne set boreal.tokens_valid_from = '{revoked_at}'")
+        assert "revoked" in client.post({"query": "select 1"}, headers)["detail"]
+
+
+@needs_external_address
+def test_sql_over_http_from_other_machines(server: Server, keys: Keys) -> None:
+    login, query = ("paul", "right"), "select host(inet_client_addr())"
+    assert rows_of(server.http_port, query, *login, host=ELSEWHERE, tls=tls_context(keys, {})) == [[ELSEWHERE]]
+    assert rows_of(server.http_port, query, *login, host=ELSEWHERE) == "28000"
 
 
 def test_a_stream_ends_when_its_token_is_revoked(server: Server, keys: Keys) -> None:
