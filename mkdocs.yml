@@ -31,6 +31,7 @@ nav:
       - docs/guides/backups.md
       - docs/guides/upgrade.md
       - docs/guides/troubleshoot.md
+      - docs/guides/http-sql.md
       - docs/guides/cdc.md
       - docs/guides/logical-replication.md
       - docs/guides/history.md

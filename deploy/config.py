@@ -203,7 +203,7 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     http_sql_request_bytes_max: Annotated[int, Meta(ge=1 << 10, le=1 << 29)] = 10 << 20
     http_sql_result_bytes_max: Positive = 10 << 20
     http_sql_rows_max: Positive = 100_000
-    http_sql_seconds_max: Annotated[float, Meta(gt=0, le=86_400)] = 60.0
+    http_sql_seconds_max: Annotated[float, Meta(ge=0.1, le=86_400)] = 60.0
     tls_certificate_file: str = ""
     tls_key_file: str = ""
     tls_required: bool = True

@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import resource
 
-from frontend.http import lazy_listener
 from journal.raft import listener
 
 _UNLIMITED = 1 << 20
@@ -35,6 +34,11 @@ def pending_connections_max(limit: int) -> int:
     return min(256, limit // 8)
 
 
+def http_connections_max(limit: int) -> int:
+    """Return how many connections without a SQL session or change stream the HTTP port may hold."""
+    return max(64, min(256, limit // 16))
+
+
 def clients_max(limit: int) -> int:
     """Return how many authenticated clients the node can serve, given `limit` descriptors."""
-    return limit // 2 - pending_connections_max(limit) - lazy_listener.COUNT_MAX - listener.PENDING_CONNECTIONS_MAX
+    return limit // 2 - pending_connections_max(limit) - http_connections_max(limit) - listener.PENDING_CONNECTIONS_MAX

@@ -14,6 +14,7 @@ from deploy.admin.api import Control
 from deploy.admin.handlers import AdminHandlers
 from deploy.config import Config
 from deploy.monitoring import metrics
+from deploy.node.file_limits import descriptor_limit, http_connections_max
 from frontend.access.memberships import LoggedIn
 from frontend.errors import SqlError
 from frontend.http.app import HttpServer, NodeState
@@ -81,7 +82,7 @@ class NodeHttpServer:
 
     async def start(self, sockets: Sequence[socket.socket], tls: ServerTls | None) -> None:
         """Start serving on the given listening sockets."""
-        await self._server.start(sockets, tls)
+        await self._server.start(sockets, tls, http_connections_max(descriptor_limit()))
 
     @property
     def readers(self) -> list[LoggedIn]:

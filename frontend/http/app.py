@@ -140,9 +140,12 @@ class HttpServer:
         if self._connections is not None:
             self._connections.tls = tls
 
-    async def start(self, sockets: Sequence[socket.socket], tls: ServerTls | None = None) -> None:
-        """Start serving on the listening `sockets`. If `tls` is set, clients can use either TLS or plain HTTP."""
-        self._connections = connections = HttpConnections(tls)
+    async def start(self, sockets: Sequence[socket.socket], tls: ServerTls | None, count_max: int) -> None:
+        """Start serving on the listening `sockets`, with at most `count_max` unauthenticated connections.
+
+        If `tls` is set, clients can use either TLS or plain HTTP.
+        """
+        self._connections = connections = HttpConnections(tls, count_max)
         application = web.Application(
             client_max_size=1 << 20,
             middlewares=[connections.track_request, _refuse_malformed, self._browsers.refuse_foreign],

@@ -18,10 +18,11 @@ from typing import cast
 
 from aiohttp import web
 
-from frontend.http.lazy_listener import COUNT_MAX
+from frontend.errors import SqlError
 from frontend.http.tls import TlsTransport
 from frontend.wire.handshakes import Handshakes
 from frontend.wire.keepalive import enable_keepalive
+from frontend.wire.partial_messages import LONG_BYTES, IncompleteMessages
 from frontend.wire.tls import FIRST_BYTE, ServerTls, TlsChannel
 from journal.pending_connections import PendingConnections
 
@@ -30,6 +31,8 @@ logger = logging.getLogger(__name__)
 ADDRESS_COUNT_MAX = 16
 SILENT_SECONDS_MAX = 120.0
 """Idle timeout. Prometheus keeps its connection open between scrapes, which are a minute apart by default."""
+INCOMPLETE_BYTES_MAX = 64 << 20
+"""Limit on the long WebSocket messages that aiohttp buffers for all clients that have not logged in yet."""
 
 Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 
@@ -42,9 +45,10 @@ class HttpConnections:
             always served.
     """
 
-    def __init__(self, tls: ServerTls | None = None) -> None:
+    def __init__(self, tls: ServerTls | None, count_max: int) -> None:
         self.tls = tls
-        self.pending = PendingConnections(COUNT_MAX, ADDRESS_COUNT_MAX, SILENT_SECONDS_MAX)
+        self.pending = PendingConnections(count_max, ADDRESS_COUNT_MAX, SILENT_SECONDS_MAX)
+        self.incomplete = IncompleteMessages(INCOMPLETE_BYTES_MAX)
         self.handshakes = Handshakes()
         self.present: dict[asyncio.Protocol, HttpConnection] = {}
 
@@ -72,7 +76,7 @@ class HttpConnections:
         connection = self.present.get(request.protocol)
         if connection is not None:
             connection.mark_unauthenticated()
-        if len(self.pending) > COUNT_MAX // 2:
+        if len(self.pending) > self.pending.count_max // 2:
             response.force_close()
 
     @web.middleware
@@ -96,17 +100,26 @@ class HttpConnection(asyncio.Protocol):
         self._transport: asyncio.Transport | None = None
         self._channel: TlsChannel | None = None
         self._is_served = self._has_keepalive = False
+        self._received_bytes = 0  # since the start of the last request, while unauthenticated
         self._on_lost: Callable[[], object] | None = None
 
     def advance(self) -> None:
         """Reset the idle timeout because a request has arrived."""
         if self._transport is not None:
             self._connections.pending.advance(self._transport)
+        self._forget_received()
+
+    def terminate(self, error: SqlError) -> None:
+        """Abort the connection, because unauthenticated clients together have sent too much."""
+        assert self._transport is not None
+        logger.info("closed an unauthenticated HTTP connection: %s", error.detail)
+        self._transport.abort()
 
     def mark_authenticated(self, on_lost: Callable[[], object]) -> None:
         """Exempt this connection from the limits on unauthenticated connections, and call `on_lost` when it closes."""
         assert self._transport is not None
         self._connections.pending.leave(self._transport)
+        self._forget_received()
         self._on_lost = on_lost
         if not self._has_keepalive:
             self._has_keepalive = True
@@ -130,6 +143,7 @@ class HttpConnection(asyncio.Protocol):
         """Unregister the connection after either side has closed it."""
         if self._transport is not None:
             self._connections.pending.leave(self._transport)
+        self._forget_received()
         self._connections.present.pop(self._handler, None)
         if self._on_lost is not None:
             self._on_lost()
@@ -139,6 +153,10 @@ class HttpConnection(asyncio.Protocol):
     def data_received(self, data: bytes) -> None:
         """Pass received bytes to aiohttp or to the TLS channel. Handshake work is queued."""
         assert self._transport is not None
+        if self._on_lost is None:
+            self._received_bytes += len(data)
+            if self._received_bytes > LONG_BYTES:
+                self._connections.incomplete.grow(self, self._received_bytes)
         tls = self._connections.tls
         if self._channel is None and not self._is_served and tls is not None and data[0] == FIRST_BYTE:
             self._channel = TlsChannel(tls.context)
@@ -165,6 +183,10 @@ class HttpConnection(asyncio.Protocol):
             self._handler.resume_writing()
 
     # ── Internals ────────────────────────────────────────────────────────────────────────────────────────────────────
+
+    def _forget_received(self) -> None:
+        self._received_bytes = 0
+        self._connections.incomplete.leave(self)
 
     def _serve(self, transport: asyncio.Transport, data: bytes) -> None:
         if not self._is_served:

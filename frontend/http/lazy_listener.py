@@ -11,8 +11,6 @@ import asyncio
 import socket
 from collections.abc import Sequence
 
-COUNT_MAX = 64
-"""Maximum number of HTTP connections, excluding authenticated change streams and SQL sessions."""
 BACKLOG = 1024
 
 

@@ -14,6 +14,7 @@ import asyncio
 import contextlib
 import random
 from collections.abc import Callable
+from time import perf_counter
 from typing import TYPE_CHECKING, cast
 
 import msgspec
@@ -24,6 +25,7 @@ from frontend.http.connections import CONNECTIONS
 from frontend.http.sql_request import Script, login_messages, parse_script
 from frontend.http.sql_results import ReplyReader, Result, ServerError, SqlLimits
 from frontend.http.tunnel import Tunnel
+from frontend.session.state.runner import RETRY_SECONDS_MAX
 from frontend.wire.codec import messages
 from frontend.wire.listener import Listener
 
@@ -33,7 +35,6 @@ if TYPE_CHECKING:
 
 CLOSE_SECONDS_MAX = 2.0
 """Time that a WebSocket client has to read the last messages of its session."""
-ATTEMPTS_MAX = 50
 RETRY_PAUSE_SECONDS_MAX = 0.02
 
 _CLEARTEXT_PASSWORD = messages.AUTHENTICATION_CLEARTEXT_PASSWORD[5:]
@@ -190,7 +191,7 @@ class _Request:
         A session repeats such a statement itself only as long as it has sent no results.
         """
         tunnel, replies = self._tunnel, self._replies
-        attempts_left = 1 if script.is_batch else ATTEMPTS_MAX
+        deadline = perf_counter() + RETRY_SECONDS_MAX
         while True:
             await tunnel.send(script.statements)
             results = await replies.results(script.count, as_arrays=script.rows_as_arrays)
@@ -199,9 +200,8 @@ class _Request:
             try:
                 await replies.until(b"Z")
             except ServerError:
-                attempts_left -= 1
                 session = cast("Client", cast("PostgresConnection", tunnel.protocol).session)
-                if not (attempts_left and session.block.may_retry) or tunnel.is_closing():
+                if script.is_batch or tunnel.is_closing() or not session.block.may_retry or perf_counter() > deadline:
                     raise
             else:
                 return results

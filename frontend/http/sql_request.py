@@ -139,7 +139,7 @@ def _statement(sql: str, parameters: list[msgspec.Raw]) -> bytes:
 
 
 def _parameter(raw: msgspec.Raw) -> bytes:
-    """Encode a parameter. A value other than a string or null is passed as its JSON text, so numbers keep all digits."""
+    """Encode a parameter. Anything but a string or null is passed as its JSON text, so numbers keep all digits."""
     text = bytes(raw)
     if text == b"null":
         return _INT32(-1)

@@ -12,18 +12,21 @@ from __future__ import annotations
 
 import asyncio
 import http.client
+import select
 import signal
+import socket
 import ssl
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
+from contextlib import ExitStack, closing, suppress
 from pathlib import Path
 
 import aiohttp
 import psycopg
 import pytest
 
+from frontend.http.connections import INCOMPLETE_BYTES_MAX
 from frontend.http.sql_request import login_messages
 from frontend.wire.codec.messages import message
 from tests.frontend.http.sql_client import HttpSql, bridge, rows_of
@@ -236,13 +239,13 @@ def test_changes_to_a_role_apply_to_the_next_request(server: Server, database: D
 def test_a_burst_of_first_logins_is_neither_throttled_nor_evicted(server: Server, database: Database) -> None:
     """More requests wait for a lock than the HTTP port has slots for unauthenticated connections."""
     database.execute("select pg_advisory_lock(7)")
-    clients = [HttpSql(server.http_port, "app", "p@ss/w") for _ in range(100)]
+    clients = [HttpSql(server.http_port, "app", "p@ss/w") for _ in range(300)]
     for sent, each in enumerate(clients, 1):
         each.send({"query": "select pg_advisory_xact_lock_shared(7)"})
         if sent % 50 == 0:
             wait_for_sessions(database, "usename = 'app'", sent)
     database.execute("select pg_advisory_unlock(7)")
-    assert [each.receive().get("rowCount") for each in clients] == [1] * 100
+    assert [each.receive().get("rowCount") for each in clients] == [1] * 300
     for each in clients:
         each.close()
 
@@ -282,8 +285,8 @@ def test_a_pipelined_login_and_a_client_that_stops_reading(server: Server, datab
 
     async def stall() -> int:
         async with aiohttp.ClientSession() as session:
-            socket = await session.ws_connect(f"ws://127.0.0.1:{server.http_port}/v2")
-            await socket.send_bytes(LOGIN + message(b"Q", endless))
+            websocket = await session.ws_connect(f"ws://127.0.0.1:{server.http_port}/v2")
+            await websocket.send_bytes(LOGIN + message(b"Q", endless))
             return rows_when_stalled()  # blocks the event loop, so nothing is read
 
     assert asyncio.run(stall()) < 50_000
@@ -298,12 +301,27 @@ def test_bad_websocket_messages_end_the_session(
 ) -> None:
     async def exchange() -> None:
         async with aiohttp.ClientSession() as session:
-            socket = await session.ws_connect(f"ws://127.0.0.1:{server.http_port}/v2")
-            await (socket.send_str(sent) if isinstance(sent, str) else socket.send_bytes(sent))
-            assert reply in b"".join([frame.data async for frame in socket if isinstance(frame.data, bytes)])
-            assert socket.close_code in (close_code, 1006)  # closing with unread input may reset the connection
+            websocket = await session.ws_connect(f"ws://127.0.0.1:{server.http_port}/v2")
+            await (websocket.send_str(sent) if isinstance(sent, str) else websocket.send_bytes(sent))
+            assert reply in b"".join([frame.data async for frame in websocket if isinstance(frame.data, bytes)])
+            assert websocket.close_code in (close_code, 1006)  # closing with unread input may reset the connection
 
     asyncio.run(exchange())
+
+
+def test_clients_that_have_not_logged_in_share_a_memory_limit(server: Server) -> None:
+    size = 1_900_000
+    head = "".join([f"{name}: {value}\r\n" for name, value in UPGRADE.items()])
+    with ExitStack() as stack:
+        clients = []
+        for _ in range(INCOMPLETE_BYTES_MAX // size + 2):
+            clients.append(stack.enter_context(socket.create_connection(("127.0.0.1", server.http_port), timeout=60)))
+            clients[-1].sendall(f"GET /v2 HTTP/1.1\r\nHost: localhost\r\n{head}\r\n".encode())
+            assert clients[-1].recv(1000).startswith(b"HTTP/1.1 101")
+            with suppress(ConnectionError):
+                clients[-1].sendall(b"\x82\xff" + size.to_bytes(8) + bytes(size))  # the frame lacks its last four bytes
+        select.select(clients, [], [], 60)
+        assert "closed an unauthenticated HTTP connection" in server.log.read_text()
 
 
 # ── Browsers ─────────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -407,8 +425,11 @@ def test_draining_lets_transactions_finish() -> None:
             node.process.send_signal(signal.SIGTERM)
             while rows_of(node.http_port, "select 1") != "57P03":
                 time.sleep(0.01)
-            with pytest.raises(psycopg.errors.AdminShutdown):
+            told: list[str | None] = []
+            idle.add_notice_handler(lambda notice: told.append(notice.sqlstate))
+            with pytest.raises(psycopg.OperationalError):
                 list(idle.notifies(timeout=60))
+            assert told == ["57P01"]
             busy.commit()
             assert client.receive()["rowCount"] == 1
             busy.close()
