@@ -49,6 +49,7 @@ CONDITIONS = {
     "01000": "warning",
     "01006": "privilege_not_revoked",
     "01007": "privilege_not_granted",
+    "08006": "connection_failure",
     "08P01": "protocol_violation",
     "0A000": "feature_not_supported",
     "0L000": "invalid_grantor",

@@ -12,7 +12,6 @@ from typing import Protocol
 from deploy import VERSION
 from deploy.admin.api import Control
 from deploy.admin.handlers import AdminHandlers
-from deploy.config import Config
 from deploy.monitoring import metrics
 from deploy.node.file_limits import descriptor_limit, http_connections_max
 from frontend.access.memberships import LoggedIn
@@ -36,10 +35,6 @@ class Served(NodeState, metrics.Node, Protocol):
     @property
     def view(self) -> StorageView | None:
         """Return the storage view, or None on a witness."""
-
-    @property
-    def config(self) -> Config:
-        """Return the node's settings."""
 
     @property
     def listener(self) -> Listener | None:

@@ -1,6 +1,6 @@
 """Keeps web pages of other origins away from every endpoint of the HTTP port.
 
-Any page can make its visitor's browser send requests to a port on the visitor's machine, where `trust` accepts all
+Any page can make a browser send requests to a port on the browser's own machine, where `trust` accepts all
 clients. The browser sets three headers that the page cannot change, and each reveals one kind of attack:
 
     Origin          a form post, fetch or WebSocket from another origin

@@ -4,8 +4,8 @@
     POST /sql   one statement or one transaction, as JSON
 
 Both run an ordinary session through a `frontend.http.tunnel.Tunnel`. Every POST logs in and gets a new session, so no
-state can pass from one request to the next, and a changed password, role or access rule applies at once. The commit is
-sent only after all results have been collected, so that a request that exceeds a limit has no effect.
+state can pass from one request to the next, and a changed password, role or access rule applies immediately. The commit
+is sent only after all results have been collected, so that a request that exceeds a limit has no effect.
 """
 
 from __future__ import annotations
@@ -155,7 +155,7 @@ class _Request:
         except TimeoutError:
             message = f"the request exceeded the time limit of {limits.seconds_max:g} s"
             if self._is_committing:
-                raise SqlError("08007", f"{message} during its commit", hint="It may have committed.") from None
+                raise SqlError("40003", f"{message} during its commit", hint="It may have committed.") from None
             hint = "The transaction was rolled back. Use a WebSocket, or raise the setting http_sql_seconds_max."
             raise SqlError("57014", message, hint=hint) from None
         finally:
@@ -194,7 +194,7 @@ class _Request:
         deadline = perf_counter() + RETRY_SECONDS_MAX
         while True:
             await tunnel.send(script.statements)
-            results = await replies.results(script.count, as_arrays=script.rows_as_arrays)
+            results = await replies.results(script.result_count, as_arrays=script.rows_as_arrays)
             self._is_committing = True
             await tunnel.send(script.commit)
             try:

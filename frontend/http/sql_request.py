@@ -56,14 +56,14 @@ class Script(NamedTuple):
     """The messages that run a request's statements.
 
     Attributes:
-        statements: Messages that run everything except the commit. The server sends `count` results for them.
+        statements: Messages that run everything except the commit. The server sends `result_count` results.
         commit: Messages that commit, and end with Sync.
         is_batch: The request is a transaction, whose first result is that of BEGIN.
         rows_as_arrays: The client wants each row as an array instead of an object.
     """
 
     statements: bytes
-    count: int
+    result_count: int
     commit: bytes
     is_batch: bool
     rows_as_arrays: bool

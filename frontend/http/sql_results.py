@@ -87,7 +87,8 @@ class ReplyReader:
     async def results(self, count: int, *, as_arrays: bool) -> list[Result]:
         """Read the results of `count` statements. Raise SqlError (0A000) for COPY and for text that is not UTF-8."""
         results: list[Result] = []
-        result, names, rows_left = Result(row_as_array=as_arrays), [], self._limits.rows_max
+        names: list[str] = []
+        result, rows_left = Result(row_as_array=as_arrays), self._limits.rows_max
         self._bytes_left = self._limits.result_bytes_max
         try:
             while len(results) < count:

@@ -47,4 +47,4 @@ await sql`notify news, 'hello'`
 assert.equal((await heard).payload, 'hello')
 assert.equal((await listener.query("select from pg_stat_activity where query ~ '^select pg_sleep'")).rowCount, 0)
 await Promise.all([listener.end(), pool.end()])
-console.log('HTTP: types, errors, transactions, 200 requests at once; WebSocket: a pool of 8, LISTEN')
+console.log('HTTP: types, errors, transactions, 200 concurrent requests; WebSocket: a pool of 8, LISTEN')
