@@ -13,6 +13,7 @@ import sys
 import time
 from collections.abc import Callable, Iterator
 from typing import Any
+from urllib.parse import quote
 
 import httpx2
 import psycopg
@@ -234,7 +235,9 @@ def test_a_server_without_the_mode_gets_no_statement(node: Server) -> None:
 
 
 def test_the_command_refuses_postgresql_which_stores_the_parameter_and_ignores_it(oracle: Oracle) -> None:
-    result = CliRunner().invoke(main, ["mcp", f"postgresql://postgres@127.0.0.1:{oracle.port}/postgres"])
+    parts = psycopg.conninfo.conninfo_to_dict(oracle.dsn)
+    url = f"postgresql://postgres@{quote(parts['host'], safe='')}:{parts.get('port', 5432)}/postgres"
+    result = CliRunner().invoke(main, ["mcp", url])
     assert result.exit_code == 1
     assert "the server has no read-only mode" in result.output
 
