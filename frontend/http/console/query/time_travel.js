@@ -1,0 +1,34 @@
+// The slider that chooses the time at which queries read (AS OF).
+
+import { duration, localInput } from "../format.js";
+import { html, useState } from "../vendor/preact.js";
+
+const MINUTES = [1440, 720, 360, 180, 120, 60, 45, 30, 20, 15, 10, 7, 5, 3, 2, 1];
+const AGES_MS = [...MINUTES.map((minutes) => minutes * 60_000), 30_000, 20_000, 10_000, 5000, 2000, 1000, 0];
+
+/** Return the clause for a moment: {ageMs}, which is relative to the server's clock, or {atMs}. */
+export function asOfClause({ ageMs, atMs }) {
+  return `AS OF SYSTEM TIME '${ageMs ? `-${ageMs / 1000} seconds` : new Date(atMs).toISOString()}'`;
+}
+
+/** `moment` is null for the present. */
+export function TimeTravel({ moment, onChange }) {
+  const [dragged, setDragged] = useState(null);
+  const ageMs = dragged ?? (moment ? (moment.ageMs ?? Date.now() - moment.atMs) : 0);
+  const label = ageMs > 0 ? `${duration(ageMs)} ago` : "Now";
+  function slide(event) {
+    const chosen = AGES_MS[event.target.value];
+    setDragged(null);
+    onChange(chosen ? { ageMs: chosen } : null);
+  }
+  return html`
+    <fieldset class="time-travel ${moment ? "past" : ""}" aria-label="Time travel">
+      <label for="as-of">As of</label>
+      <input id="as-of" type="range" max=${AGES_MS.length - 1} aria-valuetext=${label}
+        value=${AGES_MS.findIndex((each) => each <= Math.max(ageMs, 0))}
+        onInput=${(event) => setDragged(AGES_MS[event.target.value])} onChange=${slide} />
+      <output>${label}</output>
+      <input type="datetime-local" step="1" aria-label="Exact time" value=${moment?.atMs ? localInput(moment.atMs) : ""}
+        onChange=${({ target }) => onChange(target.value ? { atMs: new Date(target.value).getTime() } : null)} />
+    </fieldset>`;
+}
