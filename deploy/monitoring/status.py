@@ -29,6 +29,7 @@ class MemberStatus(msgspec.Struct, kw_only=True):
         clock_offset_us: How far the member's clock is ahead of the reporting node's, within ± `clock_offset_error_us`.
             None if unknown.
         disk_ms: The member's recent fsync latency. None if unknown.
+        region: The member's region label. Empty if unknown.
     """
 
     name: str
@@ -43,6 +44,7 @@ class MemberStatus(msgspec.Struct, kw_only=True):
     clock_offset_us: int | None = None
     clock_offset_error_us: int | None = None
     disk_ms: float | None = None
+    region: str = ""
 
 
 class ClusterStatus(msgspec.Struct, kw_only=True):
@@ -138,6 +140,7 @@ def cluster_status(
             clock_offset_us=each.clock_offset.offset_us if each.clock_offset else None,
             clock_offset_error_us=each.clock_offset.error_us if each.clock_offset else None,
             disk_ms=None if each.disk_seconds is None else round(each.disk_seconds * 1000, 1),
+            region=each.region,
         )
         for each in report.members
     ]

@@ -9,9 +9,12 @@ from collections.abc import Callable, Collection, Sequence
 from functools import partial
 from typing import Protocol
 
+from aiohttp import web
+
 from deploy import VERSION
 from deploy.admin.api import Control
 from deploy.admin.handlers import AdminHandlers
+from deploy.config import Config
 from deploy.monitoring import metrics
 from deploy.node.file_limits import descriptor_limit, http_connections_max
 from frontend.access.memberships import LoggedIn
@@ -22,6 +25,7 @@ from frontend.http.browsers import BrowserPolicy
 from frontend.http.sql import SqlEndpoint
 from frontend.http.sql_results import SqlLimits
 from frontend.http.streams import StreamEndpoint
+from frontend.http.web_console import Site, console_routes
 from frontend.wire.auth.admission import Authenticator
 from frontend.wire.cancellation import CancelRegistry
 from frontend.wire.listener import Listener
@@ -42,7 +46,7 @@ class Served(NodeState, metrics.Node, Protocol):
 
 
 class NodeHttpServer:
-    """The node's HTTP server, with its status, metrics, admin, SQL and change stream endpoints.
+    """The node's HTTP server, with its console and its status, metrics, admin, SQL and change stream endpoints.
 
     Args:
         others: Callback that returns all authenticated clients on both ports.
@@ -66,7 +70,7 @@ class NodeHttpServer:
             config.http_sql_seconds_max,
         )
         self._sql = SqlEndpoint(partial(_listener_of, node), limits)
-        routes = AdminHandlers(control).routes + self._sql.routes
+        routes = AdminHandlers(control).routes + self._sql.routes + console_routes(partial(_site, config, login))
         self._streams: StreamEndpoint | None = None
         if node.gateway is not None and node.gateway.stream is not None:
             self._streams = StreamEndpoint(node.gateway, node.gateway.stream, login, VERSION, registry)
@@ -94,6 +98,13 @@ class NodeHttpServer:
         await self.drain()
         self._sql.close()
         await self._server.stop()
+
+
+def _site(config: Config, login: Login, request: web.Request) -> Site:
+    site = Site(profile=config.profile, trusts=login.trusts(request), is_witness=config.is_witness)
+    if config.profile != "postgres":
+        site.region, site.endpoint = config.aws_region, config.endpoint_name
+    return site
 
 
 def _listener_of(node: Served) -> Listener:

@@ -2,8 +2,8 @@
 
     request ─▶ signature ─▶ validation (model.py) ─▶ permission and change (operations.py) ─▶ audit log ─▶ response
 
-Every request takes this path, including one for an unknown URL, so an unauthenticated caller learns nothing and every
-refusal is audited.
+Every request but those for the console (`console.py`) takes this path, including one for an unknown URL, so an
+unauthenticated caller learns nothing and every refusal is audited.
 """
 
 from __future__ import annotations
@@ -24,6 +24,7 @@ from aiohttp.http_exceptions import HttpProcessingError
 
 from deploy.service.audit import AuditLog, Entry, Identity
 from deploy.service.clusters import ClusterStore
+from deploy.service.console import ServiceConsole
 from deploy.service.lifecycle import Lifecycle
 from deploy.service.model import OPERATIONS, ApiError, decode_request, invalid
 from deploy.service.operations import Caller, Operations, Response
@@ -65,6 +66,9 @@ async def serve_api(
     lifecycle, connections = Lifecycle(store, supervisor), HttpConnections(tls, CONNECTIONS_MAX)
     handler = _Handler(settings, Operations(settings, store, lifecycle))
     application = web.Application(client_max_size=BODY_BYTES_MAX, middlewares=[connections.track_request])
+    console = ServiceConsole(settings, supervisor, connections)
+    application.router.add_routes(console.routes)
+    application.on_shutdown.append(console.close)
     for name, (method, path, _) in OPERATIONS.items():
         application.router.add_route(method, path, partial(handler.handle, name))
     application.router.add_route("*", "/{path:(?s:.*)}", partial(handler.handle, _UNKNOWN))

@@ -35,6 +35,13 @@ class Client(msgspec.Struct, frozen=True):
     is_direct: bool
 
 
+class RelayedClient(msgspec.Struct, frozen=True):
+    """Serve a client of the console through the attached socket; see `Listener.adopt_relayed`."""
+
+    address: str
+    port: int
+
+
 class Cancel(msgspec.Struct, frozen=True):
     """A client's CancelRequest."""
 
@@ -82,7 +89,7 @@ class Stopped(msgspec.Struct, frozen=True):
     wake_at: float | None
 
 
-Message = Start | Client | Cancel | Reload | Sleep | Forked | Status | Stopping | Stopped
+Message = Start | Client | RelayedClient | Cancel | Reload | Sleep | Forked | Status | Stopping | Stopped
 
 
 class Channel:

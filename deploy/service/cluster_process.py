@@ -26,7 +26,19 @@ import uvloop
 from deploy.data_directory import lock, wait_until_free
 from deploy.node.process import prepare_process, tune_garbage_collection
 from deploy.node.server import Node
-from deploy.service.channel import Cancel, Channel, Client, Forked, Reload, Sleep, Start, Status, Stopped, Stopping
+from deploy.service.channel import (
+    Cancel,
+    Channel,
+    Client,
+    Forked,
+    RelayedClient,
+    Reload,
+    Sleep,
+    Start,
+    Status,
+    Stopped,
+    Stopping,
+)
 from deploy.service.wake_file import write_wake_time
 from frontend.wire.listener import Listener
 from journal.errors import BorealError
@@ -178,6 +190,8 @@ class _ClusterProcess:
                     except OSError as error:
                         logger.info("a client left before it could be served: %s", error)
                         client.close()
+                case RelayedClient() if client is not None:
+                    await listener.adopt_relayed(client, (message.address, message.port))
                 case Cancel():
                     listener.registry.cancel(message.process_id, message.secret)
                 case Reload():

@@ -22,7 +22,19 @@ from collections.abc import AsyncIterator
 from dataclasses import dataclass, field
 from typing import Literal
 
-from deploy.service.channel import Cancel, Channel, Client, Forked, Reload, Sleep, Start, Status, Stopped, Stopping
+from deploy.service.channel import (
+    Cancel,
+    Channel,
+    Client,
+    Forked,
+    RelayedClient,
+    Reload,
+    Sleep,
+    Start,
+    Status,
+    Stopped,
+    Stopping,
+)
 from deploy.service.clusters import ClusterStore
 from deploy.service.fork_server import ForkServer
 from deploy.service.settings import ServiceSettings
@@ -132,7 +144,7 @@ class Supervisor:
             cluster.holds -= 1
             self._changed()
 
-    async def hand_over(self, identifier: str, client: socket.socket, message: Client) -> None:
+    async def hand_over(self, identifier: str, client: socket.socket, message: Client | RelayedClient) -> None:
         """Pass a client to a cluster. The caller closes its own copy of the socket. Raise SqlError like `awake`."""
         deadline = time.monotonic() + self._settings.wake_seconds_max
         async with self.awake(identifier):

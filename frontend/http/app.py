@@ -1,6 +1,6 @@
 """The node's HTTP server: liveness, readiness, status and metrics.
 
-    GET /           the list of endpoints
+    GET /           the web console (`frontend.http.web_console`) for browsers, otherwise the list of endpoints
     GET /health     200 while the process is running
     GET /ready      200 if the node serves clients; 503 while it is draining or cannot reach a quorum
     GET /status     the detailed status that `boreal status` prints, as one JSON object
@@ -9,7 +9,7 @@
     POST /sql       one SQL statement or transaction; see `frontend.http.sql`
     GET /v2         the PostgreSQL protocol over a WebSocket
 
-/, /status and /metrics require authentication (`frontend.http.auth`) unless the request comes from a loopback address.
+The list, /status and /metrics require authentication (`frontend.http.auth`), except from a loopback address.
 Pages of other origins are refused on all paths (`frontend.http.browsers`).
 """
 
@@ -34,6 +34,7 @@ from frontend.http.browsers import BROWSERS, BrowserPolicy
 from frontend.http.connections import CONNECTIONS, HttpConnections
 from frontend.http.errors import HttpError
 from frontend.http.lazy_listener import BACKLOG
+from frontend.http.web_console import front_page, is_browser
 from frontend.wire.tls import ServerTls
 
 _ENDPOINTS = {
@@ -178,6 +179,8 @@ class HttpServer:
             await self._runner.cleanup()
 
     async def _index(self, request: web.Request) -> web.Response:
+        if is_browser(request):
+            return front_page(request)
         try:
             await self._login.require_monitor(request)
         except HttpError as refusal:
@@ -186,7 +189,8 @@ class HttpServer:
         methods = {route.resource.canonical: route.method for route in request.app.router.routes() if route.resource}
         calls = {path: f"{methods[path]} {path}" for path in _ENDPOINTS if path in methods}
         lines = [f"{call:15} {_ENDPOINTS[path]}\n" for path, call in calls.items()]
-        return web.Response(text="".join(["This is the HTTP port of a Boreal node.\n\n", *lines]))
+        heading = "This is the HTTP port of a Boreal node. Open it in a browser for the console.\n\n"
+        return web.Response(text="".join([heading, *lines]))
 
     async def _health(self, request: web.Request) -> web.Response:
         return web.json_response({"status": "alive"})

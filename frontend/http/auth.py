@@ -92,6 +92,14 @@ class Login:
         if not has_privileges_of(self._view.catalogs.first, who.role, READ_ALL_STATS_ROLE_OID):
             raise HttpError("42501", "only superusers and members of the role pg_monitor can access this endpoint")
 
+    def trusts(self, request: web.Request) -> bool:
+        """Check whether the access rules let the client log in as `postgres` without a password."""
+        try:
+            rule = self._admission.rule_for(Caller(USER, USER, _address(request), request.secure))
+        except SqlError:  # the rules reject the client
+            return False
+        return rule.method == "trust" and request.app[BROWSERS].knows_host(request)
+
     async def _identify(self, request: web.Request, database: str) -> Startup:
         """Authenticate the client."""
         assert request.transport is not None

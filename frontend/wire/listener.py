@@ -20,7 +20,7 @@ from frontend.wire.handshakes import Handshakes
 from frontend.wire.keepalive import enable_keepalive
 from frontend.wire.partial_messages import IncompleteMessages
 from frontend.wire.session_contract import SessionFactory, Startup
-from frontend.wire.startup import StartupHandler
+from frontend.wire.startup import RelayedStartup, StartupHandler
 from frontend.wire.tls import ServerTls, TlsChannel
 from frontend.wire.write_batching import WriteBatcher
 from journal.pending_connections import PendingConnections
@@ -122,6 +122,10 @@ class Listener:
         """
         handler = StartupHandler(self, hello, is_direct=is_direct)
         await asyncio.get_running_loop().connect_accepted_socket(lambda: handler, client)
+
+    async def adopt_relayed(self, relay: socket.socket, peer: tuple[str, int]) -> None:
+        """Serve a client at `peer` (address, port), whose bytes another process copies to and from `relay`."""
+        await asyncio.get_running_loop().connect_accepted_socket(lambda: RelayedStartup(self, peer), relay)
 
     async def drain(self, seconds_max: float) -> int:
         """Shut down gracefully and return the number of connections that had to be interrupted.

@@ -76,6 +76,8 @@ class StartupHandler(asyncio.Protocol):
         hello, is_direct: For a connection that another process has accepted; see `Listener.adopt`.
     """
 
+    _is_private = False  # see `Caller`
+
     def __init__(self, listener: Endpoint, hello: bytes = b"", *, is_direct: bool = False) -> None:
         self._listener = listener
         self._hello = hello
@@ -374,7 +376,7 @@ class StartupHandler(asyncio.Protocol):
 
         address, port = self._address()
         tls = self._encryption
-        self._caller = Caller(user, database, address, tls is not None, replication == "true")
+        self._caller = Caller(user, database, address, tls is not None, replication == "true", self._is_private)
         self._rule = self._listener.admission.rule_for(self._caller)
         self._startup = Startup(
             user=user,
@@ -519,6 +521,19 @@ class StartupHandler(asyncio.Protocol):
         self._deadline.cancel()
         self._listener.pending_connections.leave(self._transport)
         self._listener.admit(self._transport, self._channel, self._startup, self._buffer)
+
+
+class RelayedStartup(StartupHandler):
+    """The login of a client at `peer` (address, port), whose WebSocket `boreal serve` relays through a socket pair."""
+
+    _is_private = True
+
+    def __init__(self, listener: Endpoint, peer: tuple[str, int]) -> None:
+        super().__init__(listener)
+        self._peer = peer
+
+    def _address(self) -> tuple[str, int]:
+        return self._peer
 
 
 def _truncate_name(name: str) -> str:

@@ -366,6 +366,10 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
         if self._started:
             self._dialers[peer.name] = asyncio.ensure_future(self._dial(peer))
 
+    def region_of(self, name: str) -> str:
+        """Return a peer's region label, or "" if it has not connected since this node started."""
+        return self._hellos[name].region if name in self._hellos else ""
+
     def is_multi_region(self) -> bool:
         """Check whether a peer that has connected since this node started has another region label."""
         return any(hello.region not in ("", self.region) for name, hello in self._hellos.items() if name in self._peers)

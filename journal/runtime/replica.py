@@ -492,6 +492,7 @@ class Replica:
                     heard_ms_ago=None if heard is None else round((now - heard) * 1000, 1),
                     clock_offset=reads.clock_watch.offset(member.name),
                     disk_seconds=self.disks.seconds(member.name),
+                    region=transport.region if is_self else transport.region_of(member.name),
                 )
             )
         has_lease_end = leads and not self.membership.is_alone

@@ -19,6 +19,7 @@ class MemberReport:
             acknowledged none.
         clock_offset: Offset of the member's clock from this node's; None if unknown.
         disk_seconds: The member's fsync latency; None if unknown.
+        region: The member's region label; empty if it has not connected since this node started.
     """
 
     member: Member
@@ -27,6 +28,7 @@ class MemberReport:
     heard_ms_ago: float | None
     clock_offset: ClockOffset | None = None
     disk_seconds: float | None = None
+    region: str = ""
 
 
 @dataclass(frozen=True)

@@ -211,6 +211,8 @@ class Authenticator:
         if rule is not None and rule.method != "reject":
             return rule
         if (encrypted := self._first_rule(caller._replace(is_encrypted=True))) and encrypted.method == "iam":
+            if caller.is_private:  # browsers do not know the local CA, so the console on localhost has no TLS
+                return encrypted
             message = "unable to accept connection, SSL is mandatory. AWS Authentication is required."
             raise SqlError("08P01", message, severity="FATAL")
         encryption = "SSL encryption" if is_encrypted else "no encryption"
