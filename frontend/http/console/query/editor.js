@@ -42,6 +42,7 @@ export class Editor {
       cm.syntaxHighlighting(COLORS),
       cm.EditorView.contentAttributes.of({ "aria-label": "SQL", tabindex: "0" }),
       cm.EditorView.updateListener.of((update) => update.docChanged && onChange(update.state.doc.toString())),
+      cm.EditorView.domEventHandlers({ beforeinput: typeOverSelection }),
       THEME,
     ];
     this.#view = new cm.EditorView({ doc: text, extensions, root, parent: root });
@@ -92,6 +93,13 @@ export class Editor {
   destroy() {
     this.#view.destroy();
   }
+}
+
+/** Replace a selection without the browser, which would add style attributes that the security policy forbids. */
+function typeOverSelection({ inputType, data }, view) {
+  if (inputType !== "insertText" || !data || view.state.selection.main.empty) return false;
+  view.dispatch(view.state.replaceSelection(data), { userEvent: "input.type", scrollIntoView: true });
+  return true;
 }
 
 /** Offer the columns of the tables that the text mentions. CodeMirror itself offers columns only after a dot. */

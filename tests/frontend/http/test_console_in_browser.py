@@ -1,0 +1,563 @@
+"""The web console does what it offers, in a real browser.
+
+Method: operate each page in headless Chromium as a user would, and check the effects through another connection. Every
+test also requires that the browser has logged no error. `Console.inspect` runs axe-core.
+"""
+
+from __future__ import annotations
+
+import csv
+import json
+import re
+import threading
+import time
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from datetime import datetime
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
+from typing import Any
+from zoneinfo import ZoneInfo
+
+import psycopg
+import pytest
+from psycopg import sql
+
+from deploy.cli.demo import load_shop
+from deploy.config import Config
+from deploy.sandbox.local_cluster import LocalCluster
+from frontend.wire.auth.access_keys import AccessKeys
+from frontend.wire.auth.sigv4 import create_token
+from tests.deploy.service.aws import Service
+from tests.server import Server
+from tests.soak import SOAK
+
+if not SOAK:
+    pytest.skip("BOREAL_SOAK=1 runs it", allow_module_level=True)
+
+from playwright.sync_api import Browser, expect
+
+from tests.frontend.http.browser import SHOP_QUERY, Console, chromium
+
+pytestmark = [pytest.mark.timeout(600), pytest.mark.xdist_group("console")]
+
+MARKUP = "<img src=x onerror=alert(1)>"
+Open = Callable[..., Console]
+
+
+@pytest.fixture(scope="module")
+def browser() -> Iterator[Browser]:
+    with chromium() as started:
+        yield started
+
+
+@pytest.fixture
+def open_console(browser: Browser) -> Iterator[Open]:
+    """Return a function that opens a URL. Its argument `failures` is a pattern for the requests that must fail."""
+    opened: list[tuple[Console, str]] = []
+
+    def open_url(url: str, failures: str = "$^") -> Console:
+        opened.append((Console(browser, url), failures))
+        return opened[-1][0]
+
+    yield open_url
+    for console, _ in opened:
+        console.page.context.close()
+    assert [text for console, failures in opened for text in console.errors if not re.search(failures, text)] == []
+
+
+@pytest.fixture(scope="module")
+def server() -> Iterator[Server]:
+    with Server() as node:
+        load_shop(node.data)
+        execute(node, "CREATE EXTENSION pg_stat_statements; ALTER ROLE ALL SET pg_stat_statements.track = 'top'")
+        yield node
+
+
+@pytest.fixture
+def console(server: Server, open_console: Open) -> Console:
+    return open_console(url_of(server))
+
+
+def url_of(server: Server) -> str:
+    return f"http://localhost:{server.http_port}"
+
+
+def execute(server: Server, text: str | sql.Composed) -> Any:
+    """Run SQL in a new session, and return the first value of its result, if there is one."""
+    with server.connect() as connection:
+        cursor = connection.execute(text)
+        return cursor.fetchall()[0][0] if cursor.description else None
+
+
+def wait_for(server: Server, query: str) -> None:
+    while not execute(server, query):
+        time.sleep(0.05)
+
+
+def next_second() -> str:
+    """Wait until a whole second has begun and ended, and return it as the browser's local time."""
+    time.sleep(1)
+    moment = datetime.now(ZoneInfo("Asia/Kolkata")).strftime("%Y-%m-%dT%H:%M:%S")
+    time.sleep(1)
+    return moment.removesuffix(":00")  # the normal form of a datetime-local value
+
+
+SLEEPING = "SELECT count(*) FROM pg_stat_activity WHERE state = 'active' AND query = 'SELECT pg_sleep(500)'"
+
+
+# ── Query ───────────────────────────────────────────────────────────────────────────────────────────────────────────
+
+
+def test_query_and_plan(server: Server, console: Console) -> None:
+    console.click("products")
+    console.shows("numeric(10,2)")
+    console.inspect("query-empty")
+    expect(console.run(SHOP_QUERY)).to_contain_text("20 rows")
+    expect(console.page.get_by_role("gridcell").first).to_have_text(execute(server, SHOP_QUERY))
+    console.inspect("query")
+    expect(console.run(SHOP_QUERY, "Explain")).to_contain_text(re.compile("Total DPU.*Sort.*on products", re.S))
+    expect(console.run(SHOP_QUERY, "Analyze")).to_contain_text("20 rows (")
+    console.inspect("query-plan")
+    for button in ("Explain", "Analyze"):
+        expect(console.run("DELETE FROM order_items", button)).to_contain_text("(Delete)")
+        expect(console.run("SELECT 1; COMMIT; DELETE FROM order_items", button)).to_contain_text("multiple commands")
+    assert execute(server, "SELECT count(*) FROM order_items") > 0
+    console.click("Show rows of customers")
+    console.shows("100 rows")
+
+
+def test_completion_and_error_position(console: Console) -> None:
+    editor, keyboard = console.find("textbox", "SQL"), console.page.keyboard
+    console.shows("customers")
+    for typed, offered in (("SELECT * FROM custo", "customers"), (" WHERE count", "country")):
+        keyboard.type(typed)
+        console.page.get_by_role("option", name=offered).click()
+    expect(editor).to_have_text("SELECT * FROM customers WHERE country")
+    for button in ("Run", "Explain"):
+        expect(console.run("SELECT '😀😀é',\n  nme FROM products", button)).to_contain_text("42703")
+        expect(console.page.locator(".cm-lintRange-error")).to_have_text("nme")
+    console.inspect("query-error")
+    editor.press("Control+a")
+    keyboard.insert_text("SELECT 1;\nSELECT 2, nope")
+    keyboard.press("Shift+Home")
+    keyboard.press("Control+Enter")
+    expect(console.page.locator(".cm-lintRange-error")).to_have_text("nope")
+
+
+def test_scripts_transactions_and_cancel(server: Server, console: Console) -> None:
+    console.run("CREATE TABLE note (id int PRIMARY KEY); DO $$BEGIN RAISE NOTICE 'hello'; END$$; SELECT 7")
+    console.has_cells("7")
+    console.shows("NOTICE: hello")
+    expect(console.find("button", "note")).to_be_visible()
+    console.run("BEGIN; INSERT INTO note VALUES (1)")
+    console.visit("Usage")
+    console.visit("Query")
+    assert execute(server, "SELECT count(*) FROM note") == 0
+    console.click("Commit")
+    wait_for(server, "SELECT count(*) FROM note")
+
+    console.start("SELECT pg_sleep(500)")
+    wait_for(server, SLEEPING)
+    console.click("Cancel")
+    console.shows("57014")
+    for text in ("COPY note FROM STDIN", "COPY note FROM STDIN; SELECT 1"):
+        expect(console.run(text)).to_contain_text("the console cannot send data")
+    console.run("COPY note TO STDOUT")
+    console.has_cells("1")
+
+    console.run("BEGIN; DELETE FROM note")
+    execute(server, "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE state = 'idle in transaction'")
+    wait_for(server, "SELECT count(*) = 0 FROM pg_stat_activity WHERE state = 'idle in transaction'")
+    expect(console.run("INSERT INTO note VALUES (2)")).to_contain_text(re.compile("08006|57P01"))
+    console.run("TABLE note")
+    console.has_cells("1")
+
+    console.run("CREATE ROLE keeper PASSWORD 'hunter2'")
+    assert "hunter2" not in console.page.evaluate("JSON.stringify(localStorage)")
+    console.click("Recent")
+    console.inspect("query-recent")
+    console.page.get_by_role("button", name="COPY note TO STDOUT").click()
+    expect(console.find("textbox", "SQL")).to_have_text("COPY note TO STDOUT")
+
+
+def test_time_travel(server: Server, console: Console) -> None:
+    execute(server, "CREATE TABLE counter AS SELECT 1 AS n")
+    moment = next_second()
+    console.run("WITH changed AS (UPDATE counter SET n = n + 1 RETURNING n) TABLE changed")
+    console.fill({"As of": "21"})
+    console.shows("25006")
+    console.fill({"As of": "22"})
+    console.run("TABLE counter")
+    console.has_cells("2")
+    console.fill({"Exact time": moment})
+    console.has_cells("1")
+    console.inspect("query-past")
+    expect(console.run("DELETE FROM counter")).to_contain_text("25006")
+    console.run("TABLE counter")
+    console.find("slider", "As of").press("Home")
+    console.shows('Relation "counter" does not exist')
+    console.find("slider", "As of").press("End")
+    console.has_cells("2")
+
+
+def download(console: Console) -> Path:
+    with console.page.expect_download() as started:
+        console.click("Download CSV")
+    return started.value.path()
+
+
+def test_many_rows(console: Console) -> None:
+    result = console.run("SELECT n, md5(n::text) FROM generate_series(1, 100000) AS n")
+    expect(result).to_contain_text("100,000 rows")
+    expect(result).not_to_contain_text("Only the first")
+    for key in ("End", "ArrowUp"):
+        console.find("grid", "Rows").press(key)
+    expect(console.find("group", "Value")).to_have_text("99999")
+    expect(console.find("gridcell", "99999")).to_be_in_viewport()
+    assert console.page.get_by_role("row").count() < 100
+    console.inspect("query-many-rows")
+    with download(console).open(encoding="utf-8-sig") as file:
+        assert [row[0] for row in csv.reader(file)] == ["n", *map(str, range(1, 100_001))]
+    for text in ("SELECT generate_series(1, 1e15::int8)", "SELECT 1; SELECT generate_series(1, 100001)"):
+        expect(console.run(text)).to_contain_text("Only the first 100,000 rows")
+    console.run("SELECT repeat('é', 2000000) || 'end'")
+    console.find("grid", "Rows").press("Home")
+    assert console.find("group", "Value").text_content() == "é" * 2_000_000 + "end"
+
+
+def test_csv(console: Console) -> None:
+    console.run(
+        r"""SELECT 9007199254740993 AS "=name", -1.10 AS n, NULL AS z, '' AS e, E'a,"b"\né' AS t, '=1+1' AS f,
+        E'\t@x' AS g, '''-x' AS h, '''tis' AS i"""
+    )
+    assert download(console).read_bytes().decode("utf-8-sig") == (
+        '"\'=name","n","z","e","t","f","g","h","i"\r\n'
+        '"9007199254740993","-1.10",,"","a,""b""\né","\'=1+1","\'\t@x","\'\'-x","\'tis"\r\n'
+    )
+    console.shows("4 values in the file got a leading apostrophe")
+
+
+# ── the other pages of a node ───────────────────────────────────────────────────────────────────────────────────────
+
+
+def test_markup_in_names_and_values(server: Server, console: Console) -> None:
+    name = sql.Identifier(MARKUP)
+    with server.connect(application_name=MARKUP) as other:
+        other.execute(sql.SQL('CREATE TABLE {0} ({0} text PRIMARY KEY, "__proto__" int)').format(name))
+        other.execute(sql.SQL("INSERT INTO {} VALUES ({}, 1)").format(name, MARKUP))
+        console.click("Reload the tables")
+        console.click(f"Show rows of {MARKUP}")
+        console.has_cells(MARKUP, "1")
+        expect(console.find("columnheader", MARKUP)).to_be_visible()
+        for button in ("Explain", "Run"):
+            expect(console.run(f"""SELECT "{MARKUP}"::int FROM "{MARKUP}" """, button)).to_contain_text(MARKUP)
+        for page in ("Activity", "History", "Usage"):
+            console.visit(page)
+            expect(console.page.locator(".page")).to_contain_text(MARKUP)
+            assert console.page.locator("main img").count() == 0
+    with pytest.raises(Exception, match="TrustedHTML"):
+        console.page.evaluate("markup => document.body.innerHTML = markup", MARKUP)
+    console.errors = [text for text in console.errors if "TrustedHTML" not in text]
+
+
+def test_activity(server: Server, console: Console) -> None:
+    update = "UPDATE products SET stock = stock + 1 WHERE id = 3"
+    with (
+        ThreadPoolExecutor() as threads,
+        server.connect(application_name="billing") as holder,
+        server.connect(application_name="shop") as waiter,
+    ):
+        waiter.execute("BEGIN ISOLATION LEVEL REPEATABLE READ; TABLE products")
+        holder.execute(update)
+        with pytest.raises(psycopg.errors.SerializationFailure):
+            waiter.execute(f"{update}; COMMIT")
+        waiter.execute("ROLLBACK")
+        holder.execute("CREATE INDEX ASYNC by_country ON customers (country)")
+        holder.execute(f"BEGIN; {update}")
+        process = waiter.info.backend_pid
+        waiting = threads.submit(waiter.execute, update)
+        try:
+            console.visit("Activity")
+            expect(console.find("group", "Lock waits")).to_contain_text(f"{process}{holder.info.backend_pid}")
+            expect(console.find("group", "Conflicts")).to_contain_text('public.products{"id": 3}1shopbilling')
+            expect(console.find("group", "Statements")).to_contain_text("UPDATE products SET stock")
+            expect(console.find("group", "Jobs")).to_contain_text(re.compile("by_country.*completed"))
+            console.inspect("activity")
+            console.find("region", "Jobs").scroll_into_view_if_needed()
+            console.inspect("activity-end")
+            console.click(f"Cancel the statement of {process}")
+            assert isinstance(waiting.exception(), psycopg.errors.QueryCanceled)
+            console.click(f"End session {holder.info.backend_pid}")
+            console.click("End the session")
+            expect(console.find("group", "Sessions")).not_to_contain_text("billing")
+        finally:
+            holder.close()
+
+
+def test_history_and_undo(server: Server, console: Console) -> None:
+    execute(server, "CREATE TABLE account (id int PRIMARY KEY, owner text, balance int8)")
+    execute(server, "INSERT INTO account VALUES (1, 'alice', 9007199254740993), (2, 'bob', 20)")
+    console.visit("History")
+    console.shows("public.account")
+    execute(server, "SET application_name = 'billing'; UPDATE account SET balance = 0")
+    newest = console.page.get_by_role("article").first
+    expect(newest).to_contain_text(re.compile(r"billing.*9007199254740993\s*→\s*0", re.S))
+    console.inspect("history")
+    console.click("Undo…")
+    console.shows("UPDATE public.account")
+    console.inspect("history-undo")
+    console.click("Undo the transaction")
+    expect(newest).to_contain_text("undo_of")
+    assert execute(server, "SELECT array_agg(balance ORDER BY id) FROM account") == [9007199254740993, 20]
+
+    console.click("Undo…")
+    console.shows("UPDATE public.account")
+    execute(server, "UPDATE account SET balance = 21 WHERE id = 2")
+    console.click("Undo the transaction")
+    console.shows("55000")
+    console.click("Cancel")
+    assert execute(server, "SELECT array_agg(balance ORDER BY id) FROM account") == [9007199254740993, 21]
+
+    console.find("combobox", "Table").select_option(label="public.account")
+    expect(console.page.locator(".change")).to_have_count(7)
+    console.click('{"id": 1}')
+    expect(console.page.locator(".change")).to_have_count(3)
+    console.fill({"Row": "2"})
+    console.page.keyboard.press("Enter")
+    expect(console.page.locator(".change")).to_have_count(4)
+    console.page.get_by_role("button", name="Undo…").last.click()
+    console.shows("public.account (id)=(2)")
+    console.click("Close")
+
+    console.fill({"Row": ""})
+    console.page.keyboard.press("Enter")
+    execute(server, "INSERT INTO account SELECT generate_series(100, 400)")
+    console.click("Show older changes")
+    expect(console.page.locator(".change")).to_have_count(7)
+
+
+def test_usage(server: Server, console: Console) -> None:
+    with server.connect(application_name="reports") as other:
+        other.execute("CREATE TABLE report AS SELECT * FROM order_items")
+    total = execute(server, "SELECT sum(total_dpu) FROM sys.usage WHERE application = 'reports'")
+    console.visit("Usage")
+    row = console.page.get_by_role("row").filter(has_text="reports")
+    expect(row).to_contain_text(f"{total * 8 / 1e6:.4f} USD")
+    console.inspect("usage")
+    console.fill({"One million DPUs": "1000000", "Currency": "EUR"})
+    console.find("combobox", "Period").select_option("Last 7 days")
+    expect(row).to_contain_text(f"{total:.2f} EUR")
+
+
+def test_a_role_without_privileges(open_console: Open) -> None:
+    with Server() as server:
+        execute(server, "CREATE TABLE salary (id int PRIMARY KEY); INSERT INTO salary VALUES (4711)")
+        execute(server, "CREATE ROLE guest LOGIN PASSWORD 'sésame'; ALTER ROLE postgres PASSWORD 'open'")
+        server.stop()
+        server.settings["authentication"] = "scram"
+        server.start()
+        console = open_console(url_of(server))
+        console.sign_in({"Role": "guest", "Password or token": "wrong"})
+        console.shows("28P01")
+        console.inspect("sign-in")
+        console.sign_in({"Password or token": "sésame"})
+        expect(console.find("button", "salary")).to_have_attribute("title", "Your role may not read public.salary")
+        expect(console.run("TABLE salary")).to_contain_text("Permission denied for table salary")
+        with server.connect(password="open") as other:
+            other.execute("SELECT 4711")
+            for page, text in {
+                "Cluster": "Healthy",
+                "Activity": "<insufficient privilege>",
+                "History": "no table on which guest has the privileges SELECT and HISTORY",
+                "Usage": "sees only its own usage",
+            }.items():
+                console.visit(page)
+                console.shows(text)
+                console.inspect(f"guest-{page.lower()}")
+                expect(console.page.locator(".page").get_by_role("alert")).to_have_count(0)
+                expect(console.page.locator(".page")).not_to_contain_text("SELECT 4711")
+        assert "sésame" not in json.dumps(console.page.context.storage_state(), ensure_ascii=False)
+        console.click("Use the dark theme")
+        console.page.reload()
+        expect(console.page.locator("html")).to_have_attribute("data-theme", "dark")
+        console.click("Sign out")
+        assert "sésame" not in console.page.evaluate("JSON.stringify(sessionStorage)")
+
+
+def test_the_leader_is_killed(tmp_path: Path, open_console: Open) -> None:
+    cluster = LocalCluster.make(tmp_path)
+    names = [node.name for node in cluster.nodes]
+    try:
+        for name in names:
+            cluster.start(name)
+        cluster.wait_until_ready(names)
+        old = cluster.node_for_clients(None)
+        new = cluster.node("n2" if old.name == "n1" else "n1")
+        on_old, on_new = open_console(f"{old.url}/#cluster", "net::ERR_"), open_console(f"{new.url}/#cluster")
+        expect(on_new.find("group", old.name)).to_contain_text("leader")
+        for node in cluster.nodes:
+            expect(on_new.find("heading", node.region)).to_be_visible()
+        with psycopg.connect(new.dsn, autocommit=True) as client:
+            client.execute("CREATE TABLE t (n int)")
+            median = on_new.find("group", "Commit latency").get_by_role("row", name=re.compile(r"Median.*\d"))
+            while not median.count():
+                client.execute("INSERT INTO t VALUES (1)")
+        on_old.inspect("cluster")
+
+        cluster.kill(old.name)
+        expect(on_new.find("group", new.name)).to_contain_text("leader")
+        expect(on_new.find("group", old.name)).to_contain_text("unreachable")
+        on_new.shows("One more failure will lose quorum")
+        on_new.inspect("cluster-degraded")
+        on_old.shows("The server does not respond")
+        on_old.inspect("cluster-lost")
+        open_console(cluster.node("n3").url).shows("cannot be reached from this node")
+
+        cluster.start(old.name)
+        expect(on_old.find("group", old.name)).to_contain_text("ready (this node)")
+        expect(on_new.find("group", old.name)).to_contain_text("connected")
+        on_old.shows("As " + old.name)
+        expect(on_old.page.get_by_role("alert")).to_have_count(0)
+    finally:
+        cluster.stop()
+
+
+# ── the dsql profiles and `boreal serve` ────────────────────────────────────────────────────────────────────────────
+
+
+@pytest.mark.parametrize("profile", ["dsql", "dsql-strict"])
+def test_dsql_profiles(profile: str, open_console: Open) -> None:
+    with Server(profile=profile) as server:
+        [key] = AccessKeys(server.data / "access-keys.json").all()
+        console = open_console(url_of(server))
+        console.sign_in({"Access key ID": key.id, "Secret access key": "wrong"})
+        console.shows("signature we calculated does not match")
+        console.inspect(f"{profile}-sign-in")
+        console.sign_in({"Secret access key": key.secret})
+        console.run("CREATE TABLE t (id int PRIMARY KEY)")
+        expect(console.run("INSERT INTO t VALUES (1)", "Analyze")).to_contain_text("Write DPU")
+        console.run("INSERT INTO t VALUES (2)")
+        expect(console.find("slider", "As of")).to_have_count(int(profile == "dsql"))
+        console.start("SELECT pg_sleep(500)")
+        wait_for(server, SLEEPING)
+        console.click("Cancel")
+        console.shows("57014")
+        wait_for(server, f"SELECT ({SLEEPING}) = 0")
+
+        console.click("Sign out")
+        console.click("Paste a token instead")
+        token = create_token(key.id, key.secret, "us-east-1", Config().endpoint_name, "DbConnectAdmin")
+        console.sign_in({"Token": token})
+        console.run("TABLE t")
+        console.has_cells("2")
+        for page, text in {"Cluster": "Journal", "Activity": "No jobs", "Usage": "Stored now"}.items():
+            console.visit(page)
+            console.shows(text)
+            expect(console.page.get_by_role("alert")).to_have_count(0)
+        console.visit("History")
+        console.click("Undo…")
+        console.click("Undo the transaction")
+        console.shows("was undone")
+        assert execute(server, "SELECT count(*) FROM t") == 0
+
+
+def test_clusters(tmp_path: Path, open_console: Open) -> None:
+    with Service(tmp_path) as service:
+        console = open_console(service.addresses.api_url, "status of 403")
+        console.sign_in({"Access key ID": service.key.id, "Secret access key": "wrong"})
+        console.shows("InvalidSignatureException")
+        console.sign_in({"Secret access key": service.key.secret})
+        console.shows("No clusters yet")
+        console.visit("Query")
+        console.shows("No cluster is open")
+        console.visit("Clusters")
+        console.click("Create cluster")
+        console.fill({"Name (optional)": "shop"})
+        console.click("Create")
+        expect(console.page.get_by_role("dialog")).to_have_count(0)
+        console.click("Open")
+        console.click("Open")
+        console.run("CREATE TABLE t (n int); INSERT INTO t VALUES (1)")
+        moment = next_second()
+        console.run("UPDATE t SET n = 2")
+        console.start("SELECT pg_sleep(500)")
+        [listed] = service.client().list_clusters()["clusters"]
+        with service.connect(service.client().get_cluster(identifier=listed["identifier"])) as other:
+            while other.execute(SLEEPING).fetchall() != [(1,)]:
+                time.sleep(0.05)
+        console.click("Cancel")
+        console.shows("57014")
+        console.visit("History")
+        console.shows("public.t")
+
+        console.visit("Clusters")
+        console.click("Connect")
+        console.shows(f"psql --host {listed['identifier']}.dsql.us-east-1.on.aws")
+        console.inspect("clusters-connect")
+        console.click("Close")
+        console.click("Copy")
+        console.fill({"Name (optional)": "earlier", "Moment": moment})
+        console.inspect("clusters-copy")
+        console.click("Copy")
+        copy = console.page.get_by_role("row").filter(has_text="earlier")
+        expect(copy).to_contain_text("active")
+        console.inspect("clusters")
+        copy.get_by_role("button", name="Open").click()
+        console.click("Open")
+        console.shows("admin on earlier")
+        console.run("TABLE t")
+        console.has_cells("1")
+        console.page.context.close()
+
+
+# ── other origins ───────────────────────────────────────────────────────────────────────────────────────────────────
+
+ATTACKS = """async (node) => {
+    const body = JSON.stringify({query: "CREATE TABLE stolen ()"});
+    const headers = {"Neon-Connection-String": "postgresql://postgres@localhost/postgres"};
+    const read = (path, options) => fetch(node + path, options).then((reply) => reply.text(), () => "");
+    const add = (tag, attributes) => document.body.appendChild(Object.assign(document.createElement(tag), attributes));
+    const loaded = (element) => new Promise((resolve) => element.onload = resolve);
+    const socket = new WebSocket(node.replace("http", "ws") + "/v2");
+    const opened = new Promise((resolve) => {
+        socket.onopen = () => resolve("opened");
+        socket.onclose = () => resolve("");
+    });
+    await loaded(add("iframe", {src: node}));
+    const target = add("iframe", {name: "target"});
+    const posted = loaded(target);
+    add("form", {action: node + "/sql", method: "post", enctype: "text/plain", target: "target"}).submit();
+    await posted;
+    return [
+        await opened, await read("/status"), await read("/console/site.json"), await read("/v1/stream"),
+        await read("/sql", {method: "POST", headers, body}), await read("/sql", {method: "POST", mode: "no-cors", body}),
+    ].join("");
+}"""
+
+
+class _ForeignPage(BaseHTTPRequestHandler):
+    def do_GET(self) -> None:
+        self.send_response(200)
+        self.send_header("Content-Type", "text/html")
+        self.end_headers()
+        self.wfile.write(b"<!doctype html><body>")
+
+
+@pytest.mark.parametrize("host", ["localhost", "127.0.0.1"], ids=["same site", "another site"])
+def test_another_origin_gets_nothing(host: str, server: Server, open_console: Open) -> None:
+    node = url_of(server)
+    with ThreadingHTTPServer(("127.0.0.1", 0), _ForeignPage) as foreign:
+        threading.Thread(target=foreign.serve_forever).start()
+        try:
+            page = open_console(f"http://{host}:{foreign.server_port}", "403|CORS|ERR_FAILED").page
+        finally:
+            foreign.shutdown()
+    statuses: list[tuple[str, int]] = []
+    page.on("response", lambda reply: statuses.append((reply.url.removeprefix(node), reply.status)))
+    assert page.evaluate(ATTACKS, node) == ""
+    assert {("/", 403), ("/sql", 403)} <= set(statuses)
+    assert {status for _, status in statuses} == {403}
+    assert execute(server, "SELECT to_regclass('stolen')") is None
+    page.evaluate("node => { location = node }", node)
+    expect(page.get_by_role("button", name="products", exact=True)).to_be_visible()
