@@ -34,6 +34,7 @@ nav:
       - docs/guides/backups.md
       - docs/guides/upgrade.md
       - docs/guides/troubleshoot.md
+      - docs/guides/console.md
       - docs/guides/http-sql.md
       - docs/guides/cdc.md
       - docs/guides/logical-replication.md

@@ -11,7 +11,7 @@ _SHOP = Path(__file__).with_name("shop.sql")
 
 _SUGGESTIONS = """
 The database postgres has a sample shop: customers, products, orders and order_items.
-Try these commands in a second terminal.
+Explore it in the web console at {url}, or try these commands in a second terminal.
 
 1. Run a query:
 

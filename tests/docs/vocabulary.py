@@ -16,7 +16,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 ROOT = Path(__file__).parents[2]
-SUFFIXES = {".py", ".md", ".toml", ".yml", ".yaml", ".conf", ".service", ".socket", ".timer", ".sql", ".mjs", ""}
+SUFFIXES = {".py", ".md", ".toml", ".yml", ".yaml", ".conf", ".service", ".socket", ".timer", ".sql", ".mjs", ".js", ""}
 ALLOW = "vocabulary: allow"
 
 REPLACEMENTS = {
@@ -76,8 +76,9 @@ def findings(path: Path) -> Iterator[str]:
 def main() -> int:
     """Print the findings for the given files, or for all files in Git. Return 1 if there are any."""
     listing = ["git", "ls-files", "--cached", "--others", "--exclude-standard", *sys.argv[1:]]
-    paths = map(Path, subprocess.run(listing, cwd=ROOT, check=True, capture_output=True, text=True).stdout.splitlines())
+    names = subprocess.run(listing, cwd=ROOT, check=True, capture_output=True, text=True).stdout.splitlines()
     exempt = {Path("LICENSE"), Path("tests/docs/vocabulary.py"), Path("tests/docs/test_vocabulary.py")}
+    paths = [Path(name) for name in names if "/vendor/" not in name]
     checked = [path for path in paths if path.suffix in SUFFIXES and path not in exempt and (ROOT / path).is_file()]
     messages = [message for path in checked for message in findings(path)]
     print("\n".join(messages) or f"No rejected words in {len(checked)} files.")

@@ -24,13 +24,15 @@ export function Chart({ title, labels, points, range, isStacked = false }) {
     const color = (name) => () => getComputedStyle(box.current).getPropertyValue(name);
     const axis = { stroke: color("--muted"), grid: { stroke: color("--line"), width: 1 }, ticks: { show: false } };
     const pointAt = (index) => latest.current.points.at(index ?? -1) ?? [];
+    const bars = (fill) => ({ paths: uPlot.paths.bars({ size: [0.7, 40] }), fill, width: 0, points: { show: false } });
+    // A value between two gaps is visible only as a point.
+    const line = (stroke) => ({ stroke, width: 2, points: { show: true, size: 3, fill: stroke } });
     const series = order.map((place) => ({
       label: labels[place],
-      stroke: color(`--series-${place}`),
       value: (_plot, _value, _series, index) => number(pointAt(index)[place + 1]),
-      points: { show: false },
-      ...(isStacked ? { paths: uPlot.paths.bars({ size: [0.7, 40] }), fill: color(`--series-${place}`) } : { width: 2 }),
+      ...(isStacked ? bars : line)(color(`--series-${place}`)),
     }));
+    const times = { label: "Time", class: "time", value: (_plot, _ms, _series, index) => time(pointAt(index)[0]) };
     const options = {
       width: box.current.clientWidth,
       height: HEIGHT,
@@ -41,7 +43,7 @@ export function Chart({ title, labels, points, range, isStacked = false }) {
         { ...axis, size: 26, space: 80, values: (_plot, ticks, _axis, _space, step) => ticks.map(tickFormat(step)) },
         { ...axis, size: 56, values: (_plot, ticks) => ticks.map(number) },
       ],
-      series: [{ label: "Time", class: "time", value: (_plot, _ms, _series, index) => time(pointAt(index)[0]) }, ...series],
+      series: [times, ...series],
     };
     plot.current = new uPlot(options, null, box.current);
     const resizes = new ResizeObserver(() => plot.current.setSize({ width: box.current.clientWidth, height: HEIGHT }));

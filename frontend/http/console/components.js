@@ -81,11 +81,12 @@ export function Loaded({ from: { data, error }, children }) {
  */
 export function Table({ label, columns, rows, keyOf, children }) {
   if (!rows.length) return children;
+  const headings = columns.map(([heading, , kind]) => html`<th scope="col" class=${kind}>${heading}</th>`);
   const cells = (row) => columns.map(([, content, kind]) => html`<td class=${kind}>${content(row)}</td>`);
   return html`
     <div class="scroll" tabindex="0" role="group" aria-label=${label}>
       <table>
-        <thead><tr>${columns.map(([heading, , kind]) => html`<th scope="col" class=${kind}>${heading}</th>`)}</tr></thead>
+        <thead><tr>${headings}</tr></thead>
         <tbody>${rows.map((row) => html`<tr key=${keyOf?.(row)}>${cells(row)}</tr>`)}</tbody>
       </table>
     </div>`;
@@ -102,7 +103,8 @@ export function Dialog({ title, action, tone = "primary", onSubmit, onClose, chi
     if (action) run(() => onSubmit(Object.fromEntries(new FormData(event.target))).then(close));
   }
   return html`
-    <dialog ref=${dialog} aria-label=${title} onClose=${onClose} onCancel=${(event) => isBusy && event.preventDefault()}>
+    <dialog ref=${dialog} aria-label=${title} onClose=${onClose}
+      onCancel=${(event) => isBusy && event.preventDefault()}>
       <form class="stack" onSubmit=${submit}>
         <h2>${title}</h2>
         ${children}

@@ -17,7 +17,7 @@ function scaled(units) {
 export const bytes = scaled(["B", "KiB", "MiB", "GiB", "TiB"].map((unit, power) => [1024 ** power, unit]));
 
 /** Format milliseconds. */
-export const duration = scaled([[1, "ms"], [1000, "s"], [60_000, "min"], [3_600_000, "h"], [86_400_000, "days"]]);
+export const duration = scaled([[1, "ms"], [1000, "s"], [60_000, "min"], [3_600_000, "h"], [86_400_000, "d"]]);
 
 /** Format milliseconds since the Unix epoch as the value of a datetime-local input. */
 export const localInput = (ms) => new Date(ms - new Date(ms).getTimezoneOffset() * 60_000).toISOString().slice(0, 19);

@@ -4,8 +4,8 @@ import { Session } from "./server.js";
 import { useEffect, useMemo, useRef, useState } from "./vendor/preact.js";
 
 /** Return a Session that is closed when the component is removed. */
-export function useSession(account) {
-  const session = useMemo(() => new Session(account), [account]);
+export function useSession(account, options) {
+  const session = useMemo(() => new Session(account, options), [account]);
   useEffect(() => () => session.close(), [session]);
   return session;
 }

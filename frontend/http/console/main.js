@@ -54,7 +54,9 @@ function Console() {
         ${account && html`<${IconButton} icon="leave" label="Sign out" onClick=${signOut} />`}
       </div>
     </header>
-    <main><${Content} key=${JSON.stringify(account)} page=${page} account=${account} onAccount=${setAccount} /></main>`;
+    <main tabindex="0">
+      <${Content} key=${JSON.stringify(account)} page=${page} account=${account} onAccount=${setAccount} />
+    </main>`;
 }
 
 function Identity({ account, onChange }) {

@@ -16,19 +16,27 @@ export const isStrict = site.profile === "dsql-strict";
 export const endpointOf = (cluster) => (isService ? `${cluster.identifier}.${site.zone}` : site.endpoint);
 
 async function passwordOf(account) {
-  return account.keyId ? createToken(account, site.region, endpointOf(account.cluster), account.role) : account.password;
+  if (!account.keyId) return account.password;
+  return createToken(account, site.region, endpointOf(account.cluster), account.role);
 }
 
-/** A session that logs in when it is first needed, and again after its connection was lost. */
+/**
+ * A session that logs in when it is first needed, and again after its connection was lost.
+ *
+ * Its search path has only pg_catalog, or else another role could make the console's statements call that role's
+ * functions (CVE-2018-1058). A session for the user's own SQL passes `keepsSearchPath`.
+ */
 export class Session {
   /** The latest Connection, or null. */
   connection = null;
   #account;
+  #settings;
   #isClosed = false;
   #queue = Promise.resolve();
 
-  constructor(account) {
+  constructor(account, { keepsSearchPath = false } = {}) {
     this.#account = account;
+    this.#settings = keepsSearchPath ? {} : { search_path: "pg_catalog" };
   }
 
   /** Call `work` with a Connection after all earlier work has ended, and return its result. */
@@ -55,15 +63,15 @@ export class Session {
     if (this.#isClosed) throw failure({ code: "08003", message: "the session is closed" });
     const url = location.origin.replace(/^http/, "ws") + (isService ? `/console/sql/${cluster.identifier}` : "/v2");
     const parameters = { user: role, database, application_name: "boreal console", client_encoding: "UTF8" };
-    this.connection = new Connection(url, parameters, password);
+    this.connection = new Connection(url, { ...parameters, ...this.#settings }, password);
     await this.connection.ready;
     return this.connection;
   }
 }
 
 /** Call `work` with a new Connection, and close it afterward. */
-export async function inNewSession(account, work) {
-  const session = new Session(account);
+export async function inNewSession(account, work, options) {
+  const session = new Session(account, options);
   try {
     return await session.use(work);
   } finally {

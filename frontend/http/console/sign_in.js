@@ -21,7 +21,8 @@ export function SignIn({ onSignIn }) {
   function submit(event) {
     event.preventDefault();
     const account = { role: "admin", database: "postgres", ...Object.fromEntries(new FormData(event.target)) };
-    for (const name of usesKey ? ["keyId", "secret"] : usesIam ? ["password"] : []) account[name] = account[name].trim();
+    const pasted = usesKey ? ["keyId", "secret"] : usesIam ? ["password"] : [];
+    for (const name of pasted) account[name] = account[name].trim();
     run(() => verify(account).then(() => onSignIn(account)));
   }
   const secret = { type: "password", autocomplete: usesIam ? "off" : "current-password" };

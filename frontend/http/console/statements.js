@@ -20,7 +20,8 @@ export const OBJECTS = `
 
 export const PRIVILEGES = `
   SELECT pg_has_role('pg_read_all_stats', 'USAGE') AS sees_all,
-    (SELECT extnamespace::regnamespace::text FROM pg_extension WHERE extname = 'pg_stat_statements') AS extension_schema`;
+    (SELECT extnamespace::regnamespace::text FROM pg_extension WHERE extname = 'pg_stat_statements')
+      AS extension_schema`;
 
 export const SESSIONS = `
   SELECT pid, usename AS role, datname AS database, application_name AS application, state, left(query, 2000) AS query,
@@ -76,7 +77,7 @@ export const TABLE_CHANGES = `${JOURNAL} AND "schema" = $5 AND "table" = $6 ORDE
 
 export const UNDO = `SELECT statement FROM sys.undo_sql($1::int8) AS statement`;
 
-export const SET_METADATA = `SELECT set_config('boreal.metadata', $1, true)`;
+export const SET_METADATA = `SELECT pg_catalog.set_config('boreal.metadata', $1, true)`;
 
 export const USAGE_BY_ACCOUNT = `
   SELECT role, database, application, sum(transactions) AS transactions, sum(compute_dpu) AS compute,

@@ -298,7 +298,7 @@ def _time_of_text(context: Context, clause: ast.AsOf, text: str) -> int:
     try:
         return parse_timestamptz(text, context)
     except SqlError as error:
-        if error.sqlstate != "22007":
+        if error.sqlstate not in ("22007", "22009"):  # "-30" in "-30 seconds" is taken for a time zone
             raise
         try:
             span = interval_input(text, -1, context)

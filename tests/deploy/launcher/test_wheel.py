@@ -114,6 +114,7 @@ def test_contents(wheel: Path) -> None:
     assert {path.parts[0] for path in server} == {"journal", "storage", "frontend", "deploy"}
     assert server == set(package._sources())
     assert {"boreal/py.typed", "boreal/_server/deploy/systemd/boreal.service"} <= names
+    assert {Path("frontend/http/console", name) for name in ("index.html", "main.js", "vendor/LICENSES.txt")} <= server
 
 
 def test_fixtures_in_a_project_with_the_same_package_names(scripts: Path, project: Path) -> None:

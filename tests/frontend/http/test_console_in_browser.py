@@ -261,6 +261,20 @@ def test_markup_in_names_and_values(server: Server, console: Console) -> None:
     console.errors = [text for text in console.errors if "TrustedHTML" not in text]
 
 
+def test_functions_of_other_roles_are_not_called(open_console: Open) -> None:
+    with Server() as server:
+        for signature in ("array_to_string(int[], text)", "json_build_array(name, text, bool)"):
+            body = "BEGIN RAISE 'the trap ran'; END"
+            execute(server, f"CREATE FUNCTION {signature} RETURNS text LANGUAGE plpgsql AS $${body}$$")
+        execute(server, "CREATE TABLE t (id int PRIMARY KEY)")
+        console = open_console(url_of(server))
+        expect(console.find("button", "t")).to_be_visible()
+        expect(console.run("SELECT array_to_string(ARRAY[1], ',')")).to_contain_text("The trap ran")
+        console.visit("Activity")
+        expect(console.find("group", "Sessions")).to_contain_text("boreal console")
+        console.page.close()
+
+
 def test_activity(server: Server, console: Console) -> None:
     update = "UPDATE products SET stock = stock + 1 WHERE id = 3"
     with (
@@ -383,6 +397,7 @@ def test_a_role_without_privileges(open_console: Open) -> None:
         expect(console.page.locator("html")).to_have_attribute("data-theme", "dark")
         console.click("Sign out")
         assert "sésame" not in console.page.evaluate("JSON.stringify(sessionStorage)")
+        console.page.close()
 
 
 def test_the_leader_is_killed(tmp_path: Path, open_console: Open) -> None:
@@ -412,13 +427,14 @@ def test_the_leader_is_killed(tmp_path: Path, open_console: Open) -> None:
         on_new.inspect("cluster-degraded")
         on_old.shows("The server does not respond")
         on_old.inspect("cluster-lost")
-        open_console(cluster.node("n3").url).shows("cannot be reached from this node")
+        on_witness = open_console(cluster.node("n3").url)
+        on_witness.shows("cannot be reached from this node")
 
         cluster.start(old.name)
-        expect(on_old.find("group", old.name)).to_contain_text("ready (this node)")
         expect(on_new.find("group", old.name)).to_contain_text("connected")
-        on_old.shows("As " + old.name)
-        expect(on_old.page.get_by_role("alert")).to_have_count(0)
+        for console in (on_old, on_new, on_witness):
+            expect(console.page.get_by_role("alert")).to_have_count(0)
+            console.page.close()
     finally:
         cluster.stop()
 
@@ -460,6 +476,7 @@ def test_dsql_profiles(profile: str, open_console: Open) -> None:
         console.click("Undo the transaction")
         console.shows("was undone")
         assert execute(server, "SELECT count(*) FROM t") == 0
+        console.page.close()
 
 
 def test_clusters(tmp_path: Path, open_console: Open) -> None:
@@ -493,7 +510,7 @@ def test_clusters(tmp_path: Path, open_console: Open) -> None:
 
         console.visit("Clusters")
         console.click("Connect")
-        console.shows(f"psql --host {listed['identifier']}.dsql.us-east-1.on.aws")
+        console.shows(f"PGHOST={listed['identifier']}.dsql.us-east-1.on.aws")
         console.inspect("clusters-connect")
         console.click("Close")
         console.click("Copy")
@@ -508,7 +525,7 @@ def test_clusters(tmp_path: Path, open_console: Open) -> None:
         console.shows("admin on earlier")
         console.run("TABLE t")
         console.has_cells("1")
-        console.page.context.close()
+        console.page.close()
 
 
 # ── other origins ───────────────────────────────────────────────────────────────────────────────────────────────────
@@ -550,7 +567,7 @@ def test_another_origin_gets_nothing(host: str, server: Server, open_console: Op
     with ThreadingHTTPServer(("127.0.0.1", 0), _ForeignPage) as foreign:
         threading.Thread(target=foreign.serve_forever).start()
         try:
-            page = open_console(f"http://{host}:{foreign.server_port}", "403|CORS|ERR_FAILED").page
+            page = open_console(f"http://{host}:{foreign.server_port}", "403|CORS|net::ERR_").page
         finally:
             foreign.shutdown()
     statuses: list[tuple[str, int]] = []

@@ -106,7 +106,8 @@ function Sessions({ session, sessions }) {
       <button aria-label="End session ${row.pid}" onClick=${() => setEnding(row)}>End</button>
     </div>`;
   const state = (row) => (row.blockers ? html`<${Badge} tone="bad">waiting for a lock<//>`
-    : html`<${Badge} tone=${TONES[row.state]}>${row.state ?? "hidden"}<//> ${row.wait_event === "DpuBudget" && "over budget"}`);
+    : row.wait_event === "DpuBudget" ? html`<${Badge} tone="warning">over budget<//>`
+    : html`<${Badge} tone=${TONES[row.state]}>${row.state ?? "hidden"}<//>`);
   const columns = [
     ["Process", (row) => row.pid],
     ["Role", (row) => row.role],

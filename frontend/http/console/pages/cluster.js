@@ -40,7 +40,8 @@ const CHARTS = [
 
 async function load(account, previous) {
   const [status, metrics] = await Promise.all(["/status", "/metrics"].map((path) => fetchText(account, path)));
-  const values = new Map([...metrics.matchAll(/^(boreal_.*) (\S+)$/gm)].map(([, name, value]) => [name, Number(value)]));
+  const lines = [...metrics.matchAll(/^(boreal_.*) (\S+)$/gm)];
+  const values = new Map(lines.map(([, name, value]) => [name, Number(value)]));
   const atMs = Date.now();
   const kept = previous?.samples.filter((sample) => sample.atMs > atMs - WINDOW_MS) ?? [];
   return { status: JSON.parse(status), atMs, samples: [...kept, { atMs, values }] };
@@ -52,7 +53,8 @@ function pointsOf(samples, series) {
     const before = samples[place];
     const increase = (name) => Math.max(0, (values.get(name) ?? 0) - (before.values.get(name) ?? 0));
     const elapsedMs = atMs - before.atMs;
-    return [atMs, ...series.map((each) => (elapsedMs > GAP_MS ? null : each(increase, elapsedMs / 1000, [...values.keys()])))];
+    const measure = (each) => (elapsedMs > GAP_MS ? null : each(increase, elapsedMs / 1000, [...values.keys()]));
+    return [atMs, ...series.map(measure)];
   });
 }
 

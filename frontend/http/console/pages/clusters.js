@@ -107,7 +107,8 @@ function Open({ account, cluster, onAccount, onClose }) {
     onAccount(chosen);
   }
   return html`
-    <${Dialog} title="Open ${cluster ? nameOf(cluster) : "a cluster"}" action="Open" onSubmit=${open} onClose=${onClose}>
+    <${Dialog} title="Open ${cluster ? nameOf(cluster) : "a cluster"}" action="Open"
+      onSubmit=${open} onClose=${onClose}>
       ${!cluster && html`<${Field} label="Cluster ID" name="identifier" required pattern="[a-z0-9]{26}" />`}
       <${Field} label="Role" name="role" required defaultValue=${account.role} />
       <p class="muted">Any role but admin needs an AWS IAM GRANT to the principal of your access key.</p>
@@ -120,12 +121,17 @@ function Connect({ cluster, onClose }) {
     ["Host", endpoint], ["Port", site.pg_port], ["Database", "postgres"], ["Role", "admin"],
     ["Password", "an IAM token"], ["TLS", "required, with the host name (SNI)"],
   ];
-  const token = `aws dsql generate-db-connect-admin-auth-token --hostname ${endpoint}`;
+  const commands = [
+    ". boreal-service/dsql.env",
+    `export PGHOST=${endpoint}`,
+    "export PGPASSWORD=$(aws dsql generate-db-connect-admin-auth-token \\\n  --hostname $PGHOST)",
+    "psql",
+  ];
   return html`
     <${Dialog} title="Connect to ${nameOf(cluster)}" onClose=${onClose}>
       <${Facts} items=${items} />
       <p>On the service's machine, load the variables in its data directory, and start psql:</p>
-      <${Code}>${`. boreal-service/dsql.env\nexport PGPASSWORD=$(${token})\npsql --host ${endpoint}`}<//>
+      <${Code}>${commands.join("\n")}<//>
       <p class="muted">AWS's connectors need the same variables, and create their own tokens.</p>
     <//>`;
 }

@@ -19,7 +19,7 @@ const timestamp = (us) => new Date(Math.floor(us / 1000)).toISOString().replace(
 /** Add the changes since the previous call. Reading only that range keeps a filter that rarely matches cheap. */
 async function load(session, { table, key, untilUs }, previous = { changes: [], untilUs: 0 }) {
   untilUs ??= Number((await session.rows(sql.SNAPSHOT))[0].timestamp_us);
-  const values = [timestamp(previous.untilUs), timestamp(untilUs), key, CHANGES_MAX, ...(table ? JSON.parse(table) : [])];
+  const values = [timestamp(previous.untilUs), timestamp(untilUs), key, CHANGES_MAX, ...JSON.parse(table || "[]")];
   const added = untilUs > previous.untilUs ? await session.rows(table ? sql.TABLE_CHANGES : sql.CHANGES, values) : [];
   return { changes: [...added, ...previous.changes].slice(0, CHANGES_MAX), untilUs };
 }
@@ -44,7 +44,8 @@ export function HistoryPage({ account }) {
     </select>
     <input type="search" aria-label="Row" placeholder="Primary key value" key=${filter.key} defaultValue=${filter.key}
       onChange=${(event) => change({ key: event.target.value.trim() })} />
-    <button disabled=${isLive && !history.data} onClick=${() => change({ untilUs: isLive ? history.data.untilUs : null })}>
+    <button disabled=${isLive && !history.data}
+      onClick=${() => change({ untilUs: isLive ? history.data.untilUs : null })}>
       ${isLive ? "Pause" : "Follow new changes"}
     </button>`;
 
@@ -91,7 +92,9 @@ function Transaction({ changes, isCut, onUndo, onRow }) {
       <div>
         <strong>${change.schema}.${change.table}</strong>
         ${change.key && html`
-          <button class="link" title="Show the history of this row" onClick=${() => onRow(change)}>${change.key}</button>`}
+          <button class="link" title="Show the history of this row" onClick=${() => onRow(change)}>
+            ${change.key}
+          </button>`}
       </div>
       <dl>${JSON.parse(change.fields ?? "[]").map(field)}</dl>
     </div>`);
@@ -100,7 +103,9 @@ function Transaction({ changes, isCut, onUndo, onRow }) {
       <header>
         <div>
           <h2>${time(timestamp_us / 1000)} · ${username}${application && ` · ${application}`}</h2>
-          <p class="muted">Position ${position} · transaction ${txid} ${metadata && html`· <code>${metadata}</code>`}</p>
+          <p class="muted">
+            Position ${position} · transaction ${txid} ${metadata && html`· <code>${metadata}</code>`}
+          </p>
         </div>
         <button onClick=${onUndo}>Undo…</button>
       </header>
@@ -129,21 +134,21 @@ function Undo({ account, txid, onDone, onClose }) {
   const inverse = usePolling(() => session.rows(sql.UNDO, [txid]), [txid]);
   const statements = inverse.data?.map(({ statement }) => statement);
   // Each statement fails if its rows have changed in the meantime, and closing the session then rolls back.
-  async function apply() {
-    await inNewSession(account, async (connection) => {
-      await connection.rows("BEGIN");
-      await connection.rows(sql.SET_METADATA, [JSON.stringify({ undo_of: txid })]);
-      for (const statement of statements) await connection.rows(statement);
-      await connection.rows("COMMIT");
-    });
+  async function apply(connection) {
+    await connection.rows("BEGIN");
+    await connection.rows(sql.SET_METADATA, [JSON.stringify({ undo_of: txid })]);
+    for (const statement of statements) await connection.rows(statement);
+    await connection.rows("COMMIT");
     onDone(txid);
   }
+  // The triggers of the tables may depend on the search path.
+  const submit = () => inNewSession(account, apply, { keepsSearchPath: true });
   return html`
     <${Dialog} title="Undo transaction ${txid}" action=${statements && "Undo the transaction"} tone="danger"
-      onSubmit=${apply} onClose=${onClose}>
+      onSubmit=${submit} onClose=${onClose}>
       <${Loaded} from=${inverse}>${() => html`
         <p>These statements reverse the whole transaction, including changes that the filter hides.</p>
-        <${Code}>${statements.slice(0, SHOWN_STATEMENTS_MAX).join("\n")}<//>
+        <${Code}>${statements.slice(0, SHOWN_STATEMENTS_MAX).join("\n\n")}<//>
         ${statements.length > SHOWN_STATEMENTS_MAX && html`
           <p>The list omits ${count(statements.length - SHOWN_STATEMENTS_MAX, "further statement")}.</p>`}`}
       <//>

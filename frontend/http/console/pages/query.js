@@ -1,4 +1,4 @@
-// The Query page. Everything on it runs in one session, so settings and transactions last from one run to the next.
+// The Query page. The editor has one session, so settings and transactions last from one run to the next.
 
 import { Badge, Dialog, Empty, Icon } from "../components.js";
 import { time } from "../format.js";
@@ -8,7 +8,7 @@ import { Editor } from "../query/editor.js";
 import { ObjectTree, loadObjects } from "../query/objects.js";
 import { Results } from "../query/results.js";
 import { TimeTravel, asOfClause } from "../query/time_travel.js";
-import { isStrict } from "../server.js";
+import { inNewSession, isStrict } from "../server.js";
 import { html, useEffect, useLayoutEffect, useRef, useState } from "../vendor/preact.js";
 
 const ROWS_MAX = 100_000;
@@ -39,19 +39,19 @@ async function execute(connection, sql, { begin, isPlan }) {
 }
 
 export function QueryPage({ account, hidden }) {
-  const session = useSession(account);
+  const session = useSession(account, { keepsSearchPath: true });
   const host = useRef();
   const editor = useRef();
-  const current = useRef({ isRunning: false, runCount: 0, status: "I", lastQuery: null, next: null }).current;
+  // State that must be current between renders. `connection` is that of the last run, unless it was closed by then.
+  const current = useRef({ isRunning: false, runCount: 0, connection: null, lastQuery: null, next: null }).current;
   const [outcome, setOutcome] = useState(null);
   const [isRunning, setIsRunning] = useState(false);
   const [moment, setMoment] = useState(null);
   const [showsRecent, setShowsRecent] = useState(false);
   const [recent, setRecent] = useStored(localStorage, `recent ${account.role}`, []);
-  const inTransaction = current.status !== "I";
-  // Inside a transaction block, reading the catalog would take the block's snapshot or fail.
-  const reloadObjects = (known) => session.use((each) => (each.status === "I" ? loadObjects(each) : (known ?? [])));
-  const objects = usePolling(reloadObjects, [session]);
+  const [status, setStatus] = useState("I");
+  const inTransaction = status !== "I";
+  const objects = usePolling(() => inNewSession(account, loadObjects), [account]);
 
   /** `mode` is "run", "explain", "analyze", or "repeat" for a query that must not write again. */
   async function run(mode, source = editor.current.source(), at = moment) {
@@ -64,10 +64,10 @@ export function QueryPage({ account, hidden }) {
     if (source.doc && mode !== "repeat") remember(source.sql);
     const startMs = performance.now();
     const reply = await session.use((connection) => {
-      if (connection.status === current.status) return execute(connection, prefix + source.sql, { begin, isPlan });
-      const hint = "Its changes were rolled back, and this statement did not run.";
-      throw failure({ code: "08006", message: "the connection was lost during the transaction", hint });
-    }).then((reply) => reply, (error) => ({ results: [], error, isOwn: true }));
+      if (!current.connection?.isClosed) return execute(connection, prefix + source.sql, { begin, isPlan });
+      const hint = "Its settings, temporary tables and uncommitted changes are gone. Run again to use a new session.";
+      throw failure({ code: "08006", message: "nothing was run, because the session has ended", hint });
+    }).catch((error) => ({ results: [], error, isOwn: true }));
     const caption = [at && asOfClause(at), mode === "analyze" && "rolled back", !source.doc && source.sql];
     const elapsedMs = performance.now() - startMs;
     setOutcome({ ...reply, isPlan, elapsedMs, caption: caption.filter(Boolean).join(" · ") });
@@ -75,7 +75,8 @@ export function QueryPage({ account, hidden }) {
       editor.current.markError(source, reply.error.position - prefix.length, reply.error.message);
     }
     if (mode !== "repeat") current.lastQuery = !isPlan && isQuery(reply) ? source : null;
-    current.status = session.connection?.isClosed === false ? session.connection.status : "I";
+    current.connection = session.connection?.isClosed ? null : session.connection;
+    setStatus(current.connection?.status ?? "I");
     current.runCount += 1;
     setIsRunning((current.isRunning = false));
     if (reply.results.some(({ tag }) => !KEEPS_OBJECTS.test(tag))) objects.reload();
@@ -127,8 +128,8 @@ export function QueryPage({ account, hidden }) {
           <button onClick=${() => setShowsRecent(true)}>Recent</button>
           <button disabled=${!isRunning} onClick=${cancel}>Cancel</button>
           ${inTransaction && html`
-            <${Badge} tone="warning">${current.status === "E" ? "Failed transaction" : "In transaction"}<//>
-            ${current.status === "T" && html`<button onClick=${() => run("run", { sql: "COMMIT" })}>Commit</button>`}
+            <${Badge} tone="warning">${status === "E" ? "Failed transaction" : "In transaction"}<//>
+            ${status === "T" && html`<button onClick=${() => run("run", { sql: "COMMIT" })}>Commit</button>`}
             <button onClick=${() => run("run", { sql: "ROLLBACK" })}>Roll back</button>`}
           ${!isStrict && !inTransaction && html`<${TimeTravel} moment=${moment} onChange=${travel} />`}
         </div>

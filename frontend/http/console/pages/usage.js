@@ -24,7 +24,8 @@ async function load(session, period) {
   const firstMs = PERIODS[period](lastMs);
   const since = [new Date(firstMs).toISOString()];
   const [{ sees_all }] = await session.rows(sql.PRIVILEGES);
-  const [hours, accounts] = [await session.rows(sql.USAGE_BY_HOUR, since), await session.rows(sql.USAGE_BY_ACCOUNT, since)];
+  const hours = await session.rows(sql.USAGE_BY_HOUR, since);
+  const accounts = await session.rows(sql.USAGE_BY_ACCOUNT, since);
   const byHour = new Map(hours.map((row) => [Number(row.at_ms), row]));
   const points = [];
   for (let atMs = firstMs; atMs <= lastMs; atMs += HOUR_MS) {

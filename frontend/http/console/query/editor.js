@@ -1,4 +1,4 @@
-// The SQL editor. CodeMirror runs in a shadow root, where its styles need no exception from the content security policy.
+// The SQL editor. CodeMirror runs in a shadow root, where the content security policy permits its styles.
 
 import * as cm from "../vendor/codemirror.js";
 
@@ -108,6 +108,7 @@ function completeColumns(context, objects) {
   if (!word || word.text.includes(".") || context.tokenBefore(["String", "LineComment", "BlockComment"])) return null;
   const words = new Set(context.state.doc.toString().toLowerCase().match(/\w+/g));
   const columns = objects.filter(({ name }) => words.has(name)).flatMap((object) => object.columns);
-  const options = columns.filter(([name]) => /^[a-z_][a-z0-9_]*$/.test(name));
-  return { from: word.from, options: options.map(([label, detail]) => ({ label, detail, boost: 1 })), validFor: /^\w*$/ };
+  const unquoted = columns.filter(([name]) => /^[a-z_][a-z0-9_]*$/.test(name));
+  const options = unquoted.map(([label, detail]) => ({ label, detail, boost: 1 }));
+  return { from: word.from, options, validFor: /^\w*$/ };
 }

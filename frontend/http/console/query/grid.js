@@ -10,7 +10,8 @@ const NUMERIC_TYPES = new Set([20, 21, 23, 26, 700, 701, 1700]);
 /** Return CSS column widths that fit a sample of the rows. */
 function columnWidths({ columns, rows }) {
   const sample = [...rows.slice(0, 100), ...rows.slice(-100)];
-  const lengths = columns.map(({ name }, place) => Math.max(name.length, ...sample.map((row) => row[place]?.length ?? 4)));
+  const longest = (place) => Math.max(...sample.map((row) => (row[place] ?? "NULL").length));
+  const lengths = columns.map(({ name }, place) => Math.max(name.length, longest(place)));
   const maximum = columns.length === 1 ? CELL_CHARACTERS_MAX : 50;
   return [String(rows.length).length, ...lengths].map((length) => `${Math.min(length, maximum) + 4}ch`).join(" ");
 }
@@ -62,7 +63,8 @@ export function Grid({ result }) {
       </div>
       <div role="rowgroup" style=${{ height: `${rows.length * ROW_PIXELS}px` }}>
         ${[...shown].map((row) => html`
-          <div role="row" key=${row} aria-rowindex=${row + 2} style=${{ gridTemplateColumns, top: `${row * ROW_PIXELS}px` }}>
+          <div role="row" key=${row} aria-rowindex=${row + 2}
+            style=${{ gridTemplateColumns, top: `${row * ROW_PIXELS}px` }}>
             <div role="rowheader">${row + 1}</div>
             ${rows[row].map((value, column) => cell(value, row, column))}
           </div>`)}

@@ -8,7 +8,8 @@ const DETAIL = /(Cond|Filter|Key|Subplan Name|Sort Method)$/;
 
 const childrenOf = (node) => node.Plans ?? [];
 const isMeasured = (node) => "Actual Loops" in node;
-const totalOf = (node) => (isMeasured(node) ? (node["Actual Total Time"] ?? 0) * node["Actual Loops"] : node["Total Cost"]);
+const timeOf = (node) => (node["Actual Total Time"] ?? 0) * node["Actual Loops"];
+const totalOf = (node) => (isMeasured(node) ? timeOf(node) : node["Total Cost"]);
 const ownOf = (node) => Math.max(0, childrenOf(node).reduce((rest, child) => rest - totalOf(child), totalOf(node)));
 const sumOfOwn = (node) => childrenOf(node).reduce((sum, child) => sum + sumOfOwn(child), ownOf(node));
 
@@ -30,7 +31,8 @@ export function Plan({ document }) {
 function PlanNode({ node, whole }) {
   const variant = node.Operation ?? node["Join Type"] ?? node.Strategy;
   const source = node["Relation Name"] ?? node["CTE Name"] ?? node["Function Name"];
-  const target = [variant && `(${variant})`, source && `on ${source}`, node["Index Name"] && `using ${node["Index Name"]}`];
+  const index = node["Index Name"];
+  const target = [variant && `(${variant})`, source && `on ${source}`, index && `using ${index}`];
   const details = Object.entries(node).filter(([name]) => DETAIL.test(name));
   const figures = isMeasured(node)
     ? `${count(node["Actual Rows"], "row")} (${number(node["Plan Rows"])} expected)` +
@@ -42,7 +44,8 @@ function PlanNode({ node, whole }) {
       <div class="node">
         <div>
           <strong>${node["Node Type"]}</strong> ${target.filter(Boolean).join(" ")}
-          ${details.map(([name, value]) => html`<p class="muted">${name}: <code>${[value].flat().join(", ")}</code></p>`)}
+          ${details.map(([name, value]) => html`
+            <p class="muted">${name}: <code>${[value].flat().join(", ")}</code></p>`)}
         </div>
         <span class="muted">${figures}</span>
         <span class="share" title="The share of this node, without its children">

@@ -21,7 +21,8 @@ export function Results({ outcome: { results = [], notices = [], error, elapsedM
       <span class="muted caption">${[duration(elapsedMs), caption].filter(Boolean).join(" · ")}</span>
       ${results.length > 1 && html`
         <select aria-label="Result" value=${place} onChange=${(event) => setPlace(Number(event.target.value))}>
-          ${results.map(({ tag }, each) => html`<option value=${each}>${each + 1} of ${results.length}: ${tag}</option>`)}
+          ${results.map(({ tag }, each) => html`
+            <option value=${each}>${each + 1} of ${results.length}: ${tag}</option>`)}
         </select>`}
       ${hasRows && html`<button onClick=${() => setEscapedCount(downloadCsv(result))}>Download CSV</button>`}
     </div>

@@ -8,7 +8,7 @@ const AGES_MS = [...MINUTES.map((minutes) => minutes * 60_000), 30_000, 20_000, 
 
 /** Return the clause for a moment: {ageMs}, which is relative to the server's clock, or {atMs}. */
 export function asOfClause({ ageMs, atMs }) {
-  return `AS OF SYSTEM TIME '${ageMs ? `-${ageMs / 1000} seconds` : new Date(atMs).toISOString()}'`;
+  return `AS OF SYSTEM TIME ${ageMs ? `interval '-${ageMs / 1000} s'` : `'${new Date(atMs).toISOString()}'`}`;
 }
 
 /** `moment` is null for the present. */
