@@ -117,7 +117,7 @@ class Console:
 def main() -> None:
     with Server() as server, chromium() as browser:
         load_shop(server.data)
-        console = Console(browser, f"http://localhost:{server.http_port}", viewport={"width": 1120, "height": 660})
+        console = Console(browser, f"http://localhost:{server.http_port}", viewport={"width": 1200, "height": 680})
         console.click("products")
         console.run(SHOP_QUERY)
         console.page.mouse.move(0, 0)

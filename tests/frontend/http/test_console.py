@@ -159,7 +159,7 @@ async def log_in(stack: AsyncExitStack, url: str, token: str, address: str = "12
         (len(startup) + 4).to_bytes(4) + startup + b"p" + (len(password) + 4).to_bytes(4) + password
     )
     received = b""
-    while not (found := re.search(rb"\0C(\w{5})\0M|Z\0\0\0\5I", received)):
+    while not (found := re.search(rb"\0C(\w{5})\0M|Z\0\0\0\x05I", received)):
         received += await socket.receive_bytes()
     return (found[1] or b"").decode()
 
@@ -188,14 +188,11 @@ def test_the_service_relays_sessions_with_the_address_of_the_client(tmp_path: Pa
                 assert await log_in(stack, url, "") == "08006"
                 assert await log_in(stack, url + "x", token) == "08004"
                 outcomes = [await log_in(stack, url, token) for _ in range(SESSIONS_MAX + 1)]
-                assert (outcomes[0], outcomes[-1]) == ("", "53300")
+                # The session of psycopg may still be closing.
+                assert (set(outcomes[: SESSIONS_MAX - 1]), outcomes[-1]) == ({""}, "53300")
+            async with AsyncExitStack() as stack:
+                while (outcome := await log_in(stack, url, token)) == "53300":  # until the closed sessions are released
+                    pass
+                assert outcome == ""
 
         asyncio.run(attempts())
-        assert asyncio.run(_eventually_logs_in(url, token))
-
-
-async def _eventually_logs_in(url: str, token: str) -> bool:
-    async with AsyncExitStack() as stack:
-        while (outcome := await log_in(stack, url, token)) == "53300":
-            await asyncio.sleep(0.05)
-    return outcome == ""

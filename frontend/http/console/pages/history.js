@@ -54,7 +54,7 @@ export function HistoryPage({ account }) {
       return html`
         <${Empty} title="No history to show">
           <p>This database has no table on which ${account.role} has the privileges SELECT and HISTORY.</p>
-          <p>The owner of a table can run <code>GRANT SELECT, HISTORY ON</code> it.</p>
+          <p>A table's owner can give them with <code>GRANT SELECT, HISTORY</code>.</p>
         <//>`;
     }
     if (!changes.length) {
