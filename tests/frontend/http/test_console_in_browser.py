@@ -548,7 +548,8 @@ ATTACKS = """async (node) => {
     await posted;
     return [
         await opened, await read("/status"), await read("/console/site.json"), await read("/v1/stream"),
-        await read("/sql", {method: "POST", headers, body}), await read("/sql", {method: "POST", mode: "no-cors", body}),
+        await read("/sql", {method: "POST", headers, body}),
+        await read("/sql", {method: "POST", mode: "no-cors", body}),
     ].join("");
 }"""
 
