@@ -28,7 +28,7 @@ _CONTENT_TYPES = {
     ".txt": "text/plain",
 }
 _HEADERS = {
-    # Rows and names are text from strangers. With Trusted Types required, the browser itself refuses `innerHTML`.
+    # Rows and names are untrusted text. With Trusted Types required, the browser itself refuses `innerHTML`.
     "Content-Security-Policy": "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; "
     "connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; "
     "require-trusted-types-for 'script'",

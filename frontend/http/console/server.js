@@ -16,6 +16,8 @@ export const isStrict = site.profile === "dsql-strict";
 export const endpointOf = (cluster) => (isService ? `${cluster.identifier}.${site.zone}` : site.endpoint);
 
 async function passwordOf(account) {
+  // The password is sent without waiting for the server, whose refusal would come too late.
+  if (!isSecureContext) throw failure({ code: "28000", message: "signing in from another machine requires https://" });
   if (!account.keyId) return account.password;
   return createToken(account, site.region, endpointOf(account.cluster), account.role);
 }
@@ -23,8 +25,8 @@ async function passwordOf(account) {
 /**
  * A session that logs in when it is first needed, and again after its connection was lost.
  *
- * Its search path has only pg_catalog, or else another role could make the console's statements call that role's
- * functions (CVE-2018-1058). A session for the user's own SQL passes `keepsSearchPath`.
+ * Its search path has only pg_catalog, so that objects of other roles cannot take the place of built-in ones in the
+ * console's statements (CVE-2018-1058). A session for the user's own SQL passes `keepsSearchPath`.
  */
 export class Session {
   /** The latest Connection, or null. */

@@ -16,7 +16,6 @@ function encodeQuery(query) {
 }
 
 async function signature(key, date, region, { method, path, query, headers, body }) {
-  if (!crypto.subtle) throw new Error("the browser signs with an access key only on https:// or localhost");
   const lines = Object.entries(headers).map(([name, value]) => `${name}:${value}\n`).join("");
   const request = [method, path, encodeQuery(query), lines, Object.keys(headers).join(";"), await sha256(body)];
   const scope = scopeOf(date, region);

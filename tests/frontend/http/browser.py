@@ -32,13 +32,17 @@ GROUP BY p.name, p.stock
 ORDER BY revenue DESC"""
 
 
+def program() -> str:
+    found = shutil.which("chromium") or shutil.which("chromium-browser")
+    assert found, "install Chromium, for example with `apt-get install chromium`"
+    return found
+
+
 @contextmanager
 def chromium() -> Iterator[Browser]:
-    program = shutil.which("chromium") or shutil.which("chromium-browser")
-    assert program, "install Chromium, for example with `apt-get install chromium`"
     expect.set_options(timeout=WAIT_MS_MAX)
     with sync_playwright() as playwright:
-        yield playwright.chromium.launch(executable_path=program)
+        yield playwright.chromium.launch(executable_path=program())
 
 
 class Console:

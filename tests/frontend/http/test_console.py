@@ -141,10 +141,10 @@ def test_the_statements_run(profile: str, request: pytest.FixtureRequest) -> Non
         assert rows["CHANGES"] == rows["HISTORY_TABLES"] == []
 
 
-def test_the_moments_of_the_slider_are_valid(server: Server) -> None:
+def test_the_times_of_the_slider_are_valid(server: Server) -> None:
     with server.connect() as connection:
-        for moment in ("interval '-86400 s'", "'-30 seconds'", "'2020-01-31T12:00:00.000Z'"):
-            assert connection.execute(f"SELECT 1 AS OF SYSTEM TIME {moment}").fetchall() == [(1,)]
+        for point in ("interval '-86400 s'", "'-30 seconds'", "'2020-01-31T12:00:00.000Z'"):
+            assert connection.execute(f"SELECT 1 AS OF SYSTEM TIME {point}").fetchall() == [(1,)]
 
 
 # ── under `boreal serve` ────────────────────────────────────────────────────────────────────────────────────────────

@@ -13,6 +13,7 @@ import threading
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 from datetime import datetime
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
@@ -37,7 +38,7 @@ if not SOAK:
 
 from playwright.sync_api import Browser, expect
 
-from tests.frontend.http.browser import SHOP_QUERY, Console, chromium
+from tests.frontend.http.browser import SHOP_QUERY, Console, chromium, program
 
 pytestmark = [pytest.mark.timeout(600), pytest.mark.xdist_group("console")]
 
@@ -98,9 +99,9 @@ def wait_for(server: Server, query: str) -> None:
 def next_second() -> str:
     """Wait until a whole second has begun and ended, and return it as the browser's local time."""
     time.sleep(1)
-    moment = datetime.now(ZoneInfo("Asia/Kolkata")).strftime("%Y-%m-%dT%H:%M:%S")
+    point = datetime.now(ZoneInfo("Asia/Kolkata")).strftime("%Y-%m-%dT%H:%M:%S")
     time.sleep(1)
-    return moment.removesuffix(":00")  # the normal form of a datetime-local value
+    return point.removesuffix(":00")  # the normal form of a datetime-local value
 
 
 SLEEPING = "SELECT count(*) FROM pg_stat_activity WHERE state = 'active' AND query = 'SELECT pg_sleep(500)'"
@@ -183,14 +184,14 @@ def test_scripts_transactions_and_cancel(server: Server, console: Console) -> No
 
 def test_time_travel(server: Server, console: Console) -> None:
     execute(server, "CREATE TABLE counter AS SELECT 1 AS n")
-    moment = next_second()
+    point = next_second()
     console.run("WITH changed AS (UPDATE counter SET n = n + 1 RETURNING n) TABLE changed")
     console.fill({"As of": "21"})
     console.shows("25006")
     console.fill({"As of": "22"})
     console.run("TABLE counter")
     console.has_cells("2")
-    console.fill({"Exact time": moment})
+    console.fill({"Exact time": point})
     console.has_cells("1")
     console.inspect("query-past")
     expect(console.run("DELETE FROM counter")).to_contain_text("25006")
@@ -261,15 +262,13 @@ def test_markup_in_names_and_values(server: Server, console: Console) -> None:
     console.errors = [text for text in console.errors if "TrustedHTML" not in text]
 
 
-def test_functions_of_other_roles_are_not_called(open_console: Open) -> None:
+def test_the_search_path_applies_only_to_the_editor(open_console: Open) -> None:
     with Server() as server:
-        for signature in ("array_to_string(int[], text)", "json_build_array(name, text, bool)"):
-            body = "BEGIN RAISE 'the trap ran'; END"
-            execute(server, f"CREATE FUNCTION {signature} RETURNS text LANGUAGE plpgsql AS $${body}$$")
-        execute(server, "CREATE TABLE t (id int PRIMARY KEY)")
+        execute(server, "CREATE TABLE pg_stat_activity AS SELECT 'planted' AS trap")
+        execute(server, "ALTER ROLE postgres SET search_path = public, pg_catalog")
         console = open_console(url_of(server))
-        expect(console.find("button", "t")).to_be_visible()
-        expect(console.run("SELECT array_to_string(ARRAY[1], ',')")).to_contain_text("The trap ran")
+        console.run("TABLE pg_stat_activity")
+        console.has_cells("planted")
         console.visit("Activity")
         expect(console.find("group", "Sessions")).to_contain_text("boreal console")
         console.page.close()
@@ -400,6 +399,18 @@ def test_a_role_without_privileges(open_console: Open) -> None:
         console.page.close()
 
 
+def test_no_password_is_sent_over_an_insecure_connection(browser: Browser) -> None:
+    with Server(http_allowed_hosts="db.test", authentication="scram") as server:
+        other = browser.browser_type.launch(executable_path=program(), args=["--host-resolver-rules=MAP * 127.0.0.1"])
+        with closing(other):
+            console = Console(other, f"http://db.test:{server.http_port}")
+            sockets: list[object] = []
+            console.page.on("websocket", lambda socket: sockets.append(socket))
+            console.sign_in({"Password or token": "secret"})
+            console.shows("requires https://")
+            assert sockets == []
+
+
 def test_the_leader_is_killed(tmp_path: Path, open_console: Open) -> None:
     cluster = LocalCluster.make(tmp_path)
     names = [node.name for node in cluster.nodes]
@@ -496,7 +507,7 @@ def test_clusters(tmp_path: Path, open_console: Open) -> None:
         console.click("Open")
         console.click("Open")
         console.run("CREATE TABLE t (n int); INSERT INTO t VALUES (1)")
-        moment = next_second()
+        point = next_second()
         console.run("UPDATE t SET n = 2")
         console.start("SELECT pg_sleep(500)")
         [listed] = service.client().list_clusters()["clusters"]
@@ -514,7 +525,7 @@ def test_clusters(tmp_path: Path, open_console: Open) -> None:
         console.inspect("clusters-connect")
         console.click("Close")
         console.click("Copy")
-        console.fill({"Name (optional)": "earlier", "Moment": moment})
+        console.fill({"Name (optional)": "earlier", "Point in time": point})
         console.inspect("clusters-copy")
         console.click("Copy")
         copy = console.page.get_by_role("row").filter(has_text="earlier")

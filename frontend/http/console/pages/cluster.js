@@ -114,6 +114,7 @@ function Member({ member, status }) {
   const { cluster } = status;
   const isOwn = member.name === status.name;
   const isUp = isOwn || member.connected;
+  const isLeader = member.role === "leader";
   const behind = isOwn && cluster ? cluster.committed_index - cluster.applied_index : member.entries_behind;
   const items = [
     ["State", isOwn ? (status.ready ? "ready (this node)" : "not ready") : isUp ? "connected" : "unreachable"],
@@ -125,10 +126,10 @@ function Member({ member, status }) {
     ] : []),
   ];
   return html`
-    <div class="member ${isUp ? member.role : "down"}" role="group" aria-label=${member.name}>
+    <div class="member ${!isUp ? "down" : isLeader ? "leader" : ""}" role="group" aria-label=${member.name}>
       <header>
         <strong>${member.name}</strong>
-        <${Badge} tone=${!isUp ? "bad" : member.role === "leader" ? "accent" : ""}>${member.role}<//>
+        <${Badge} tone=${!isUp ? "bad" : isLeader ? "accent" : ""}>${member.role}<//>
       </header>
       <${Facts} items=${items} />
     </div>`;

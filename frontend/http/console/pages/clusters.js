@@ -75,8 +75,8 @@ export function ClustersPage({ account, onAccount }) {
 function Create({ account, cluster, onCreated, onClose }) {
   // With the same token, submitting again after a lost response creates no second cluster.
   const [clientToken, openedMs] = useMemo(() => [crypto.randomUUID(), Date.now()], []);
-  async function create({ name, moment, isProtected }) {
-    const target = { timestamp: new Date(moment).getTime() / 1000 };
+  async function create({ name, point, isProtected }) {
+    const target = { timestamp: new Date(point).getTime() / 1000 };
     await callApi(account, "POST", "/cluster", {
       clientToken,
       deletionProtectionEnabled: Boolean(isProtected),
@@ -91,9 +91,9 @@ function Create({ account, cluster, onCreated, onClose }) {
       onSubmit=${create} onClose=${onClose}>
       <${Field} label="Name (optional)" name="name" maxlength="256" />
       ${cluster && html`
-        <${Field} label="Moment" name="moment" type="datetime-local" step="1" required min=${localInput(earliestMs)}
+        <${Field} label="Point in time" name="point" type="datetime-local" step="1" required min=${localInput(earliestMs)}
           defaultValue=${localInput(openedMs)} />
-        <p class="muted">The copy has the data of this moment, which can be as early as ${time(earliestMs)}.</p>`}
+        <p class="muted">The copy has the data of this time, which can be as early as ${time(earliestMs)}.</p>`}
       <label><input type="checkbox" name="isProtected" defaultChecked /> Protect the cluster from deletion</label>
     <//>`;
 }

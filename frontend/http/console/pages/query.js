@@ -46,7 +46,7 @@ export function QueryPage({ account, hidden }) {
   const current = useRef({ isRunning: false, runCount: 0, connection: null, lastQuery: null, next: null }).current;
   const [outcome, setOutcome] = useState(null);
   const [isRunning, setIsRunning] = useState(false);
-  const [moment, setMoment] = useState(null);
+  const [asOf, setAsOf] = useState(null);
   const [showsRecent, setShowsRecent] = useState(false);
   const [recent, setRecent] = useStored(localStorage, `recent ${account.role}`, []);
   const [status, setStatus] = useState("I");
@@ -54,7 +54,7 @@ export function QueryPage({ account, hidden }) {
   const objects = usePolling(() => inNewSession(account, loadObjects), [account]);
 
   /** `mode` is "run", "explain", "analyze", or "repeat" for a query that must not write again. */
-  async function run(mode, source = editor.current.source(), at = moment) {
+  async function run(mode, source = editor.current.source(), at = asOf) {
     if (current.isRunning || !source.sql.trim()) return;
     const prefix = PREFIXES[mode] ?? "";
     const isPlan = prefix !== "";
@@ -91,7 +91,7 @@ export function QueryPage({ account, hidden }) {
   }
 
   function travel(at) {
-    setMoment(at);
+    setAsOf(at);
     const repeat = () => current.lastQuery && run("repeat", current.lastQuery, at);
     if (current.isRunning) current.next = repeat;
     else repeat();
@@ -131,7 +131,7 @@ export function QueryPage({ account, hidden }) {
             <${Badge} tone="warning">${status === "E" ? "Failed transaction" : "In transaction"}<//>
             ${status === "T" && html`<button onClick=${() => run("run", { sql: "COMMIT" })}>Commit</button>`}
             <button onClick=${() => run("run", { sql: "ROLLBACK" })}>Roll back</button>`}
-          ${!isStrict && !inTransaction && html`<${TimeTravel} moment=${moment} onChange=${travel} />`}
+          ${!isStrict && !inTransaction && html`<${TimeTravel} asOf=${asOf} onChange=${travel} />`}
         </div>
         <div class="editor" ref=${host}></div>
         <section class="results" aria-label="Result" aria-busy=${isRunning}>

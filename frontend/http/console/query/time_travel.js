@@ -6,15 +6,15 @@ import { html, useState } from "../vendor/preact.js";
 const MINUTES = [1440, 720, 360, 180, 120, 60, 45, 30, 20, 15, 10, 7, 5, 3, 2, 1];
 const AGES_MS = [...MINUTES.map((minutes) => minutes * 60_000), 30_000, 20_000, 10_000, 5000, 2000, 1000, 0];
 
-/** Return the clause for a moment: {ageMs}, which is relative to the server's clock, or {atMs}. */
+/** Return the clause for a time: {ageMs}, which is relative to the server's clock, or {atMs}. */
 export function asOfClause({ ageMs, atMs }) {
   return `AS OF SYSTEM TIME ${ageMs ? `interval '-${ageMs / 1000} s'` : `'${new Date(atMs).toISOString()}'`}`;
 }
 
-/** `moment` is null for the present. */
-export function TimeTravel({ moment, onChange }) {
+/** `asOf` is null for the present. */
+export function TimeTravel({ asOf, onChange }) {
   const [dragged, setDragged] = useState(null);
-  const ageMs = dragged ?? (moment ? (moment.ageMs ?? Date.now() - moment.atMs) : 0);
+  const ageMs = dragged ?? (asOf ? (asOf.ageMs ?? Date.now() - asOf.atMs) : 0);
   const label = ageMs > 0 ? `${duration(ageMs)} ago` : "Now";
   function slide(event) {
     const chosen = AGES_MS[event.target.value];
@@ -22,13 +22,13 @@ export function TimeTravel({ moment, onChange }) {
     onChange(chosen ? { ageMs: chosen } : null);
   }
   return html`
-    <fieldset class="time-travel ${moment ? "past" : ""}" aria-label="Time travel">
+    <fieldset class="time-travel ${asOf ? "past" : ""}" aria-label="Time travel">
       <label for="as-of">As of</label>
       <input id="as-of" type="range" max=${AGES_MS.length - 1} aria-valuetext=${label}
         value=${AGES_MS.findIndex((each) => each <= Math.max(ageMs, 0))}
         onInput=${(event) => setDragged(AGES_MS[event.target.value])} onChange=${slide} />
       <output>${label}</output>
-      <input type="datetime-local" step="1" aria-label="Exact time" value=${moment?.atMs ? localInput(moment.atMs) : ""}
+      <input type="datetime-local" step="1" aria-label="Exact time" value=${asOf?.atMs ? localInput(asOf.atMs) : ""}
         onChange=${({ target }) => onChange(target.value ? { atMs: new Date(target.value).getTime() } : null)} />
     </fieldset>`;
 }
