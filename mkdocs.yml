@@ -23,6 +23,7 @@ nav:
       - docs/tutorial/failover.md
       - docs/tutorial/history-and-cdc.md
       - docs/tutorial/testing.md
+      - docs/tutorial/dsql.md
   - Guides:
       - docs/guides/install.md
       - docs/guides/deploy.md

@@ -11,6 +11,7 @@ from __future__ import annotations
 import hashlib
 import json
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -126,7 +127,7 @@ def _run(command: list[str | Path], directory: Path | None = None) -> str:
 def _version(product: Product, directory: Path) -> str:
     if product.on_path:
         return _run([product.on_path, "--version"]).partition("version ")[2].split()[0]
-    package = product.packages[0].partition("@")[0]
+    package = re.sub(r"(?<=.)@.*", "", product.packages[0])  # a scoped npm package starts with @
     if product.is_python:
         ask = f"import importlib.metadata as m; print(m.version({package!r}))"
         return _run([directory / "bin" / "python", "-c", ask]).strip()
@@ -136,6 +137,19 @@ def _version(product: Product, directory: Path) -> str:
 
 def try_out(product: Product, port: int) -> Outcome:
     """Run the product's program against 127.0.0.1:`port`, whose database `postgres` must be empty."""
+    variables = {
+        "DATABASE_URL": f"postgresql://postgres:postgres@127.0.0.1:{port}/postgres",
+        "PGHOST": "127.0.0.1",
+        "PGPORT": str(port),
+        "PGUSER": "postgres",
+        "PGPASSWORD": "postgres",
+        "PGDATABASE": "postgres",
+    }
+    return run_program(product, variables)
+
+
+def run_program(product: Product, variables: dict[str, str]) -> Outcome:
+    """Install the product if needed, and run its program with these additional environment variables."""
     if product.on_path and shutil.which(product.on_path) is None:
         return Outcome("", False, f"not installed: {product.on_path} is not on the PATH")
     try:
@@ -144,15 +158,6 @@ def try_out(product: Product, port: int) -> Outcome:
         output = getattr(error, "output", None) or str(error)
         return Outcome("", False, f"not installed: {_last_line(output)}", output)
     binaries = installed / ("bin" if product.is_python else "node_modules/.bin")
-    variables = {
-        "PATH": f"{binaries}{os.pathsep}{os.environ['PATH']}",
-        "DATABASE_URL": f"postgresql://postgres:postgres@127.0.0.1:{port}/postgres",
-        "PGHOST": "127.0.0.1",
-        "PGPORT": str(port),
-        "PGUSER": "postgres",
-        "PGPASSWORD": "postgres",
-        "PGDATABASE": "postgres",
-    }
     with tempfile.TemporaryDirectory(prefix=f"boreal-{product.name}-") as scratch:
         program = Path(shutil.copy(PROGRAMS / product.program, scratch))
         if not product.is_python:  # Node.js looks for packages next to the program.
@@ -161,7 +166,7 @@ def try_out(product: Product, port: int) -> Outcome:
         done = subprocess.run(
             ["python" if product.is_python else "node", program.name],
             cwd=scratch,
-            env={**foreign_environment(), **variables},
+            env={**foreign_environment(), **variables, "PATH": f"{binaries}{os.pathsep}{os.environ['PATH']}"},
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
             text=True,

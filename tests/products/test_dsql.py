@@ -1,0 +1,31 @@
+"""AWS's clients for Aurora DSQL run unmodified, with verified tokens and certificates.
+
+All of them run against a node with the profile dsql-strict. They also run against a cluster of `boreal serve`, which
+has the profile dsql. These tests are part of `make soak` because they install the clients first.
+"""
+
+from __future__ import annotations
+
+import shutil
+import subprocess
+import sys
+
+import pytest
+
+from tests.products.dsql import CLIENTS, UNSHARE
+from tests.products.products import PROGRAMS, Product, environment
+from tests.soak import soak
+
+
+@soak
+@pytest.mark.timeout(3600)
+@pytest.mark.parametrize("target", ["dsql-strict", "serve"])
+@pytest.mark.parametrize("client", CLIENTS, ids=lambda client: client.name)
+def test_client(client: Product, target: str) -> None:
+    if not client.is_python and shutil.which("npm") is None:
+        pytest.skip("needs Node.js with npm")
+    if not all(map(shutil.which, ("unshare", "ip"))) or subprocess.run([*UNSHARE, "true"]).returncode:
+        pytest.skip("needs the commands unshare and ip, and permission to create user namespaces")
+    environment(client)  # the namespace cannot reach a registry
+    command = [*UNSHARE, sys.executable, "-m", "tests.products.dsql", client.name, target]
+    assert subprocess.run(command, cwd=PROGRAMS.parents[1]).returncode == 0
