@@ -34,7 +34,9 @@ for driver in ("psycopg", "psycopg2"):
         first.add(Owner(pets=[Pet(name="Rex"), Pet(name="Tom")]))
         first.commit()
         for session in (first, second):
-            session.scalars(select(Owner).join(Pet).where(Pet.name == "Tom").with_for_update(of=Owner)).one().visits += 1
+            session.scalars(
+                select(Owner).join(Pet).where(Pet.name == "Tom").with_for_update(of=Owner)
+            ).one().visits += 1
             session.flush()
         second.commit()
         try:
