@@ -31,9 +31,11 @@ nav:
       - docs/guides/secure.md
       - docs/guides/iam.md
       - docs/guides/monitor.md
+      - docs/guides/usage.md
       - docs/guides/backups.md
       - docs/guides/upgrade.md
       - docs/guides/troubleshoot.md
+      - docs/guides/http-sql.md
       - docs/guides/cdc.md
       - docs/guides/logical-replication.md
       - docs/guides/history.md

@@ -30,6 +30,8 @@ from deploy.cli.hosts import hosts
 from deploy.cli.serve import serve
 from deploy.cli.service import service
 from deploy.cli.sql import sql
+from deploy.cli.undo import undo
+from deploy.cli.usage import usage
 from deploy.node.exit_status import EXIT_AGAIN, EXIT_ERROR, exit_status
 from deploy.node.process import keep_watchdog, prepare_process, tune_garbage_collection
 from journal.errors import BorealError, NodeFatal
@@ -382,4 +384,6 @@ main.add_command(serve)
 main.add_command(service)
 main.add_command(sql)
 main.add_command(token)
+main.add_command(undo)
+main.add_command(usage)
 report_errors(main)

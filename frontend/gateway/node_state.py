@@ -16,6 +16,7 @@ from itertools import count
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, Protocol
 
+from frontend.builtin.effects import first_with_effects
 from frontend.errors import SqlError, unsupported
 from frontend.evaluation.context import Context
 from frontend.evaluation.safepoints import PLANNING
@@ -28,9 +29,12 @@ from frontend.gateway.notifications import Notifications
 from frontend.gateway.plan_cache import NO_ARGUMENTS, PLANS_MAX, Arguments, BoundedCache, LiftedPlan, PlannedStatement
 from frontend.gateway.plan_variants import plan_statement
 from frontend.gateway.statement_statistics import StatementStatistics
+from frontend.gateway.usage import Usage
 from frontend.offload.watchdog import Watchdog
 from frontend.offload.worker_pool import WorkerPool
+from frontend.settings import read_only
 from frontend.settings.profiles import PROFILES, Profile
+from frontend.settings.settings import READ_ONLY_SESSION
 from frontend.sql import functions
 from frontend.sql.binder import bind
 from frontend.sql.binder.types import Types
@@ -42,7 +46,7 @@ from frontend.sql.parser import ast
 from frontend.sql.parser.bulk_values import LongValues, parse_template
 from frontend.sql.parser.fingerprint import LIFTED_CHARACTERS_MAX, fingerprint
 from frontend.sql.parser.statements import Parsed, parse
-from frontend.sql.plan.logical import ApplyTypmod
+from frontend.sql.plan.logical import ApplyTypmod, BoundStatement
 from frontend.sql.plan.required_privileges import Snapshot, denial_message, history_denial
 from frontend.sql.plan.walk import walk
 from frontend.sql.planner.optimizer import plan
@@ -238,6 +242,7 @@ class Gateway:
         overflow: Spill storage for post-images beyond that limit.
         temporary_bytes_max: Memory limit for all temporary tables together (53400 if exceeded).
         temporary_directory: Directory for the spill files of statements. None: the system's default.
+        usage_directory: Directory for the usage records. None: they are not saved.
         reads: The method by which strong reads ensure a recent snapshot.
         monotonic: A monotonic clock, in seconds; virtual in simulations.
         workers: The pool of forked workers for long or expensive statements. None: never offload.
@@ -265,6 +270,7 @@ class Gateway:
         overflow: Overflow | None = None,
         temporary_bytes_max: int = 512 << 20,
         temporary_directory: Path | None = None,
+        usage_directory: Path | None = None,
         reads: StrongReads | None = None,
         monotonic: Callable[[], float] = time.monotonic,
         workers: WorkerPool | None = None,
@@ -308,6 +314,7 @@ class Gateway:
         self.slots = Slots(self)
         self.notifications = Notifications(view)
         self.statement_statistics = StatementStatistics()
+        self.usage = Usage(node_id, next_transaction_id, view, journal, usage_directory, monotonic, is_alone=is_alone)
         self.locks = (
             AdvisoryLocks(node_id, next_transaction_id)
             if is_alone
@@ -371,6 +378,7 @@ class Gateway:
             settings.get("datestyle"),
             settings.get("intervalstyle"),
             settings.get("row_security"),
+            settings.get(READ_ONLY_SESSION),
             settings.get("restrict_nonsystem_relation_kind"),
         )
         found = self._scopes.get(key)
@@ -476,6 +484,7 @@ class Gateway:
         *,
         lifted: bool,
         stored: bool = False,
+        runs: bool = True,
     ) -> PlannedStatement:
         if self.profile.is_strict:
             check_syntax(node)
@@ -490,6 +499,8 @@ class Gateway:
             lifted=lifted,
             stored=stored,
         )
+        if context.is_read_only_session and runs:
+            _require_no_effects(bound)
         for notice in bound.notices:
             context.notice("00000", notice)
         refused = denial_message(context.principal, bound.required_privileges, bound.functions)
@@ -508,18 +519,24 @@ class Gateway:
         return plan_statement(bound, catalog, self.statistics)
 
     def plan_node(
-        self, context: PlanningContext, node: ast.Statement, parameter_types: Sequence[int] = ()
+        self, context: PlanningContext, node: ast.Statement, parameter_types: Sequence[int] = (), *, runs: bool = True
     ) -> PlannedStatement:
-        """Plan a statement that is nested in another one, without caching the plan."""
-        return self._plan(context, node, parameter_types, lifted=False)
+        """Plan a statement that is nested in another one, without caching the plan.
 
-    def plan_inner(self, context: PlanningContext, node: ast.Statement, arguments: Arguments) -> PlannedStatement:
+        Args:
+            runs: False if the plan is only described. A read-only session may then plan a statement with effects.
+        """
+        return self._plan(context, node, parameter_types, lifted=False, runs=runs)
+
+    def plan_inner(
+        self, context: PlanningContext, node: ast.Statement, arguments: Arguments, *, runs: bool = True
+    ) -> PlannedStatement:
         """Plan a nested statement that runs immediately (DECLARE, EXPLAIN, CREATE TABLE AS, COPY).
 
         Raises:
             SqlError: 42P02 if the statement uses a parameter for which `arguments` has no value.
         """
-        planned = self.plan_node(context, node, arguments.types)
+        planned = self.plan_node(context, node, arguments.types, runs=runs)
         _check_given(planned, node, len(arguments.values))
         return planned
 
@@ -639,6 +656,15 @@ class Gateway:
         else:
             chunks = transaction.chunks(FRAGMENT_BYTES, LARGE_TRANSACTION_WRITES, metadata)
             self.journal.propose_large(transaction.header(provenance), chunks, callback)
+
+
+def _require_no_effects(bound: BoundStatement) -> None:
+    """Raise 25006 if the statement writes, locks rows or calls a function with effects."""
+    if bound.writes:
+        what = "a SELECT that changes or locks rows" if bound.command == "SELECT" else bound.command
+        raise read_only.refused(f"execute {what}")
+    if (function := first_with_effects(bound.functions)) is not None:
+        raise read_only.refused(f"execute {function}")
 
 
 def _is_unpopulated(relation: object) -> bool:

@@ -18,6 +18,7 @@ import time
 import urllib.error
 import urllib.request
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
@@ -29,6 +30,7 @@ from deploy.data.verify import verify_directory
 from deploy.node.exit_status import EXIT_JOURNAL
 from deploy.sandbox.local_cluster import LocalCluster
 from frontend.wire.codec import messages
+from tests.frontend.http.sql_client import rows_of
 from tests.frontend.wire.serving import RawClient, closing_raw, error_fields
 from tests.stopwatch import stopwatch
 
@@ -127,6 +129,16 @@ def insert_until_committed(cluster: LocalCluster, name: str, number: int) -> flo
         except psycopg.OperationalError:
             assert time.monotonic() - began < WITHIN_SECONDS
             time.sleep(0.02)
+
+
+def test_sql_over_http(cluster: LocalCluster) -> None:
+    """Single statements that conflict across regions are repeated, as on the PostgreSQL port. A witness refuses."""
+    ports = [node.http_port for node in cluster.nodes if not node.witness]
+    assert rows_of(ports[0], "CREATE TABLE counter AS SELECT 0 AS n") == []
+    with ThreadPoolExecutor(4) as pool:
+        counts = pool.map(lambda port: rows_of(port, "UPDATE counter SET n = n + 1 RETURNING n"), ports * 20)
+        assert {str(rows) for rows in counts} == {str([[str(n)]]) for n in range(1, 41)}
+    assert rows_of(next(node.http_port for node in cluster.nodes if node.witness), "SELECT 1") == "0A000"
 
 
 def test_create_and_drop_database_apply_to_all_regions(cluster: LocalCluster) -> None:
@@ -580,6 +592,31 @@ def test_draining_the_leader_hands_over(cluster: LocalCluster) -> None:
     cluster.start(leader)
     cluster.wait_until_ready([leader])
     assert [row for row in rows(cluster, leader) if row >= 6000] == list(range(6000, 6040))
+
+
+def test_usage_covers_a_stopped_node(cluster: LocalCluster) -> None:
+    lead(cluster)
+    first, second = full_nodes(cluster)
+    changes = "SELECT count(*) FROM sys.journal"
+    with connect(cluster, second) as connection:
+        connection.execute("CREATE TABLE metered (id int PRIMARY KEY); SET application_name = 'metered'")
+        plan = connection.execute("EXPLAIN ANALYZE VERBOSE INSERT INTO metered VALUES (1)").fetchall()
+        assert plan[-2] == ("  Multi-Region Write: 0.00625 DPU (Transaction minimum: 0.05000)",)
+        connection.execute("RESET application_name")
+        changes_before = value(connection, changes)
+    process = cluster.process(second)
+    assert process is not None
+    os.kill(process, signal.SIGTERM)
+    assert exit_status(cluster, second) == 0
+    try:
+        lead(cluster)
+        with connect(cluster, first) as connection:
+            used = "SELECT max(multi_region_write_dpu) FROM sys.usage WHERE application = 'metered'"
+            assert value(connection, used) >= 1024 * 0.00004883
+            assert value(connection, changes) == changes_before
+    finally:
+        cluster.start(second)
+        cluster.wait_until_ready([second])
 
 
 def test_a_follower_without_a_vote(cluster: LocalCluster) -> None:

@@ -3,7 +3,7 @@
 Each product has a program in this directory that uses it as its documentation recommends, with production-like
 concurrency. The program finds the server through DATABASE_URL and libpq's environment variables, raises an exception on
 a wrong result, and prints a summary of what it verified as its last line. It contains nothing specific to Boreal and
-also runs on PostgreSQL.
+also runs on PostgreSQL, unless it needs the HTTP port, whose address is in HTTP_ADDRESS.
 """
 
 from __future__ import annotations
@@ -34,6 +34,7 @@ class Product:
         compiled: npm packages that are built from source because no registry has their binaries.
         on_path: The product's executable, if neither pip nor npm provides it and it must already be installed.
             `packages` then lists only the dependencies of the test program.
+        needs_http: The program uses SQL over HTTP, which PostgreSQL does not have.
     """
 
     name: str
@@ -41,6 +42,7 @@ class Product:
     packages: tuple[str, ...]
     compiled: tuple[str, ...] = ()
     on_path: str = ""
+    needs_http: bool = False
 
     @property
     def is_python(self) -> bool:
@@ -64,6 +66,8 @@ PRODUCTS = (
     Product("postgraphile", "postgraphile_api.mjs", ("postgraphile@4", "pg")),
     Product("kysely", "kysely_crud.mjs", ("kysely", "pg")),
     Product("drizzle", "drizzle_crud.mjs", ("drizzle-orm", "drizzle-kit", "pg")),
+    Product("neon", "neon_driver.mjs", ("@neondatabase/serverless", "ws"), needs_http=True),
+    Product("drizzle_neon", "drizzle_neon.mjs", ("drizzle-orm", "@neondatabase/serverless", "ws"), needs_http=True),
     Product("typeorm", "typeorm_crud.mjs", ("typeorm", "pg", "reflect-metadata")),
     Product("sequelize", "sequelize_crud.mjs", ("sequelize", "pg", "pg-hstore")),
     Product("knex", "knex_crud.mjs", ("knex", "objection", "pg")),
@@ -135,10 +139,11 @@ def _version(product: Product, directory: Path) -> str:
     return version
 
 
-def try_out(product: Product, port: int) -> Outcome:
+def try_out(product: Product, port: int, http_port: int = 0) -> Outcome:
     """Run the product's program against 127.0.0.1:`port`, whose database `postgres` must be empty."""
     variables = {
         "DATABASE_URL": f"postgresql://postgres:postgres@127.0.0.1:{port}/postgres",
+        "HTTP_ADDRESS": f"127.0.0.1:{http_port}",
         "PGHOST": "127.0.0.1",
         "PGPORT": str(port),
         "PGUSER": "postgres",

@@ -30,13 +30,15 @@ from frontend.errors import SqlError
 from frontend.evaluation.context import Context
 from frontend.session.state.clock import postgres_now
 from frontend.session.state.lock_release import LARGE_BYTES, IncrementalRelease, free_temporary_rows, release_locks
-from frontend.settings.settings import COMMIT_FAILURE_SHARE
+from frontend.settings.read_only import refused
+from frontend.settings.settings import COMMIT_FAILURE_SHARE, READ_ONLY_SESSION
 from frontend.sql.compiler.foreign_keys import check_deferred, check_no_longer_deferred
 from frontend.sql.ddl.draft import CatalogDraft
 from frontend.sql.dsql.transaction import StrictTransaction
 from frontend.transaction.commit_errors import OC000, resolve_conflict_key, verdict_error
 from frontend.transaction.conflict_log import Conflict
 from frontend.transaction.locks import LockConflict
+from frontend.transaction.meter import Meter
 from frontend.transaction.temporary import TemporaryObjects
 from frontend.transaction.transaction import UNDO_BATCH_SIZE, Transaction
 from journal.event import NO_PROVENANCE, Outcome, Verdict
@@ -162,6 +164,7 @@ class TransactionBlock:
         exported: (database OID, journal position) of each snapshot that this transaction has exported.
         may_retry: The last COMMIT failed for a transient reason, so a retry may succeed.
         counts: Activity counters of all sessions in this database.
+        meter: The session's CPU time and bytes read and written.
         has_participants: At least one of `participants` must be notified when the transaction ends
             (`enlist_participants`).
         context, participants: Set once, when the session is constructed, as are the following callbacks.
@@ -176,9 +179,9 @@ class TransactionBlock:
         "_participants_before", "_proposed_at", "_provenance", "_reader", "_settings", "_store", "_view", "as_of",
         "compounds", "constraints_deferred", "context", "counts", "default_modes", "deferred", "draft", "ended",
         "exported", "has_ended", "has_participants", "has_unstarted_plan", "implicit_several", "is_alone",
-        "is_committing", "is_historical", "is_used", "may_retry", "newest", "oldest_cursor", "participants",
-        "read_committed", "read_only", "restorers", "savepoints", "serializable", "snapshot_catalog", "status",
-        "temporary", "transaction",
+        "is_committing", "is_historical", "is_used", "may_retry", "meter", "newest", "oldest_cursor",
+        "participants", "read_committed", "read_only", "restorers", "savepoints", "serializable", "snapshot_catalog",
+        "status", "temporary", "transaction",
     )  # fmt: skip
 
     context: TransactionContext
@@ -193,6 +196,7 @@ class TransactionBlock:
         self._settings = settings
         self.newest = gateway.view.current_catalog(database)
         self.counts = gateway.counts_of(database)
+        self.meter = Meter()
         self.snapshot_catalog = self.newest.catalog
         self.temporary: TemporaryObjects | None = None
         self._read_from(gateway.view.store)
@@ -237,7 +241,9 @@ class TransactionBlock:
     def _read_from(self, store: AnyStore) -> None:
         """Set the store that future transactions read from."""
         self._store = store
-        self._reader = Transaction(store, self._view.snapshot, self._gateway.next_transaction_id, read_only=True)
+        self._reader = Transaction(
+            store, self._view.snapshot, self._gateway.next_transaction_id, read_only=True, meter=self.meter
+        )
 
     @property
     def in_block(self) -> bool:
@@ -306,6 +312,7 @@ class TransactionBlock:
                 bytes_max=self._gateway.transaction_bytes_max,
                 overflow=self._gateway.overflow,
                 several_ids=self._gateway.several_ids,
+                meter=self.meter,
             )
             self.snapshot_catalog = self.newest.catalog if self.temporary is None else self.newest_catalog
             if self._is_strict:
@@ -525,6 +532,7 @@ class TransactionBlock:
             read_only=True,  # temporary tables remain writable
             bytes_max=self._gateway.transaction_bytes_max,
             overflow=self._gateway.overflow,
+            meter=self.meter,
         )
 
     def current_draft(self) -> CatalogDraft:
@@ -589,6 +597,8 @@ class TransactionBlock:
             self.read_committed = wanted in ("read committed", "read uncommitted")
         elif name == "transaction_read_only":
             if wanted == "off":
+                if self._settings.get(READ_ONLY_SESSION) == "on":
+                    raise refused("set transaction read-write mode")
                 if nested:
                     raise SqlError("25001", "cannot set transaction read-write mode inside a read-only transaction")
                 if transaction is not None:
@@ -900,8 +910,10 @@ class TransactionBlock:
             self.has_ended = False  # COMMIT or ROLLBACK was already counted; nothing followed it in the message
         elif committed:
             self.counts.committed += 1
+            self.meter.end_transaction()
         else:
             self.counts.rolled_back += 1
+            self.meter.end_transaction()
         if self.temporary is not None and committed:
             free_temporary_rows(self.temporary.finish_commit(self.catalog))
         transaction, self.transaction = self.transaction, None

@@ -441,6 +441,21 @@ _SYS_COLUMNS: dict[str, tuple[tuple[str, int], ...]] = {
         ("grantor_pg_role_oid", 26),
         ("grantor_pg_role_name", 19),
     ),
+    "usage": (
+        ("hour", 1184),
+        ("role", 25),
+        ("database", 25),
+        ("application", 25),
+        ("transactions", 20),
+        ("bytes_read", 20),
+        ("bytes_written", 20),
+        ("compute_dpu", 701),
+        ("read_dpu", 701),
+        ("write_dpu", 701),
+        ("multi_region_write_dpu", 701),
+        ("total_dpu", 701),
+        ("stored_bytes", 20),
+    ),
 }
 
 
