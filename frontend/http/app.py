@@ -154,7 +154,7 @@ class HttpServer:
         application[BROWSERS] = self._browsers
         application.on_response_prepare.append(self._browsers.add_cors_header)
         application[CONNECTIONS] = connections
-        application.router.add_get("/", self._index)
+        application.router.add_get("/", self._root)
         application.router.add_get("/health", self._health)
         application.router.add_get("/ready", self._ready)
         application.router.add_get("/status", self._status)
@@ -197,6 +197,11 @@ class HttpServer:
         except HttpError as refusal:
             return refusal.response()
         return web.Response(body=msgspec.json.encode(self._node.status()), content_type="application/json")
+
+    async def _root(self, request: web.Request) -> web.StreamResponse:
+        if request.headers.get("Upgrade", "").lower() == "websocket":  # Aurora DSQL's connector has no path setting
+            return await next(route for route in self._routes if route.path == "/v2").handler(request)
+        return await self._index(request)
 
     async def _ready(self, request: web.Request) -> web.Response:
         ready = self._node.is_ready

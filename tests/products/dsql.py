@@ -2,9 +2,9 @@
 
 Usage: `python -m tests.products.dsql CLIENT TARGET`, inside the command `UNSHARE`, after the client has been installed.
 
-Several clients look up the endpoint's name or insist on port 5432. The server and the program therefore run in their
-own network and mount namespaces, with their own /etc/hosts. A program receives what it would on DSQL (an endpoint and
-an access key) and the local CA, but none of libpq's variables. CALLER_ARN is the key's principal.
+Several clients look up the endpoint's name or insist on DSQL's ports. The server and the program therefore run in
+their own network and mount namespaces, with their own /etc/hosts. A program receives what it would on DSQL (an endpoint
+and an access key) and the local CA, but none of libpq's variables. CALLER_ARN is the key's principal.
 """
 
 from __future__ import annotations
@@ -28,6 +28,7 @@ from tests.server import Server
 
 UNSHARE = ("unshare", "--map-root-user", "--net", "--mount")
 PORT = 5432
+HTTPS_PORT = 443
 
 _CONNECTOR = "aurora-dsql-python-connector"
 CLIENTS = (
@@ -35,7 +36,7 @@ CLIENTS = (
     Product("dsql_psycopg2", "dsql_psycopg2.py", (_CONNECTOR, "psycopg2-binary")),
     Product("dsql_asyncpg", "dsql_asyncpg.py", (_CONNECTOR, "asyncpg")),
     Product("dsql_node_postgres", "dsql_node_postgres.mjs", ("@aws/aurora-dsql-node-postgres-connector", "pg")),
-    Product("dsql_postgres_js", "dsql_postgres_js.mjs", ("@aws/aurora-dsql-postgresjs-connector", "postgres")),
+    Product("dsql_postgres_js", "dsql_postgres_js.mjs", ("@aws/aurora-dsql-postgresjs-connector", "postgres", "ws")),
     Product("dsql_django", "dsql_django.py", ("aurora-dsql-django", "django", "psycopg[binary,pool]")),
     Product(
         "dsql_sqlalchemy", "dsql_sqlalchemy.py", ("aurora-dsql-sqlalchemy", "psycopg[binary,pool]", "psycopg2-binary")
@@ -56,7 +57,7 @@ def _serving(target: str, directory: Path) -> Iterator[tuple[Path, str]]:
             yield service.directory, cluster["endpoint"]
         else:
             node = Server(directory, profile=target)
-            node.port = PORT
+            node.port, node.http_port = PORT, HTTPS_PORT
             stack.enter_context(node)
             yield node.data, _published(node.data)["CLUSTER_ENDPOINT"]
 

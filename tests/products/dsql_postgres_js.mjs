@@ -1,6 +1,7 @@
-// AWS's connector for postgres.js: a cursor, and transactions with retries.
+// AWS's connector for postgres.js: transactions with retries, a cursor, and a session over a WebSocket.
 import assert from 'node:assert/strict'
-import { auroraDSQLPostgres } from '@aws/aurora-dsql-postgresjs-connector'
+import { auroraDSQLPostgres, auroraDSQLWsPostgres } from '@aws/aurora-dsql-postgresjs-connector'
+import ws from 'ws'
 
 const sql = auroraDSQLPostgres({
   host: process.env.CLUSTER_ENDPOINT, username: 'admin', ssl: 'verify-full', max: 4, retry: { maxRetries: 100 } })
@@ -14,4 +15,12 @@ const values = []
 for await (const [{ value }] of sql`SELECT value FROM counter ORDER BY id`.cursor()) values.push(value)
 assert.deepEqual(values, [40, 2])
 await sql.end()
-console.log('40 conflicting increments; a cursor')
+
+const hasHttpPort = process.env.TARGET !== 'serve'
+if (hasHttpPort) {
+  globalThis.WebSocket ??= ws  // Node.js 20 has none
+  const tunnelled = auroraDSQLWsPostgres({ host: process.env.CLUSTER_ENDPOINT, username: 'admin' })
+  assert.equal((await tunnelled`SELECT value FROM counter WHERE id = ${1}`)[0].value, 40)
+  await tunnelled.end()
+}
+console.log(`40 conflicting increments; a cursor${hasHttpPort ? '; a WebSocket' : ''}`)

@@ -335,6 +335,7 @@ UPGRADE = {
 REQUESTS = [
     ("POST", "/sql", {"Neon-Connection-String": "postgres://postgres@db/postgres"}, 200),
     ("GET", "/v2", UPGRADE, 101),
+    ("GET", "/", UPGRADE, 101),
     ("GET", "/v1/stream", UPGRADE, 101),
     *[("GET", path, {}, 200) for path in ("/", "/v1/stream", "/status", "/metrics", "/health", "/ready")],
 ]
