@@ -113,7 +113,8 @@ def sql(
 
 def run_statements(target: Target, given: Sequence[str], plain: bool) -> NoReturn:
     """Run the given SQL, or else that on standard input, print the results, and exit with status 0 or 1."""
-    from deploy.cli.sql_client import PrintingClient, statements
+    from deploy.cli.sql_client import PrintingClient
+    from deploy.sql_scripts import statements
 
     is_interactive = not given and sys.stdin.isatty()
     has_failed = False
