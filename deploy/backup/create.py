@@ -217,13 +217,17 @@ class BackupWriter:
         Unlike `advance`, this waits for large transactions, which a node writes to its event log after acknowledging
         them. Raise BackupError if that takes longer than `BEHIND_SECONDS_MAX`.
         """
-        count = self.advance()
         try:
             position = fetch_position(self._directory)
         except ControlError:
-            return count  # no node is running, so nothing is being committed
+            position = 0  # no node is running, so nothing is being committed
+        return self.advance_to(position)
+
+    def advance_to(self, position: int) -> int:
+        """Back up the journal at least up to a position that is committed, like `advance_to_now`."""
+        count = self.advance()
         deadline = time.monotonic() + BEHIND_SECONDS_MAX
-        while position > (self.newest.last if self.newest is not None else 0):
+        while position > (self.newest.last if self.newest is not None else self._reader.first_position() - 1):
             if time.monotonic() > deadline:
                 raise BackupError(
                     f"the journal's files have not reached position {position} in {BEHIND_SECONDS_MAX:g} s"

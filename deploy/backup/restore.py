@@ -22,6 +22,7 @@ import msgspec
 
 from deploy.backup.create import read_mark
 from deploy.backup.encryption import EncryptingTarget
+from deploy.backup.journal_reader import JournalReader
 from deploy.backup.listing import Segment, read_listing, short_hash
 from deploy.backup.planning import Plan, RestorePoint, plan
 from deploy.backup.prefetch import prefetch_objects, read_base
@@ -109,6 +110,23 @@ def restore(
         journal = str(directory / "journal")
         begin_cluster(SystemDisk(), journal, log, mark.timelines, config.cluster, founders, config.name, used_us)
         return Restored(log.first_position, log.position, log.commit_ts, log.hash.hex(), log.timelines.number)
+
+
+def restore_base_only(base: Path, source: Path, config: Config) -> None:
+    """Create a single node's data directory from the base snapshot of a directory whose journal has no events yet.
+
+    Only a restore to the very position of a base snapshot leaves such a directory. Raise like `restore`.
+    """
+    directory, reader = Path(config.data_directory), JournalReader(source)
+    start = reader.boundary_before(reader.first_position())
+    directory.mkdir(0o700)
+    with _unfinished(directory):
+        for name in (VIEW_NAME, BASE_NAME):
+            copy_durably(base, directory / name)
+        log = _begin_log(config, SegmentHeader(0, 1, start.position + 1, start.commit_ts, start.hash, 0, 0, start.lsn))
+        log.close()
+        used_us = max(start.commit_ts, time.time_ns() // 1000)
+        begin_cluster(SystemDisk(), str(directory / "journal"), log, reader.timelines(), "", [], config.name, used_us)
 
 
 @contextmanager

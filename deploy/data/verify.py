@@ -124,9 +124,8 @@ def _verify(directory: Path) -> Report:
     log = EventLog(real_environment().disk, str(directory / "journal" / "events"), segment_bytes=0)
     for _ in log.verify():
         pass
-    RaftLog(
-        real_environment().disk, str(directory / "journal" / "raft")
-    ).abandon()  # opening reads and checks every record
+    # Opening the Raft log reads and checks every record.
+    RaftLog(real_environment().disk, str(directory / "journal" / "raft"), segment_bytes=0).abandon()
     view = StorageView(directory / "view")
     with tempfile.TemporaryDirectory(prefix="boreal-verify-", dir=directory) as temporary:
         fresh = Path(temporary) / "view"

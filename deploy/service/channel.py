@@ -63,7 +63,7 @@ class Status(msgspec.Struct, frozen=True):
 
     Attributes:
         sleep_at: When the cluster's idle time ends, on the monotonic clock. None while it has a session or work to do.
-        private_bytes: The memory that the process does not share with others.
+        private_bytes: The memory that the process and its forked workers do not share with other clusters.
         is_refusal: This is the answer to `Sleep`: the cluster stays awake.
     """
 

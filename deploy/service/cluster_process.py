@@ -29,6 +29,7 @@ from deploy.node.server import Node
 from deploy.service.channel import Cancel, Channel, Client, Forked, Reload, Sleep, Start, Status, Stopped, Stopping
 from deploy.service.wake_file import write_wake_time
 from frontend.wire.listener import Listener
+from journal.durable_files import replace_file
 from journal.errors import BorealError
 from journal.log.segment import release_unused_space
 from journal.runtime.host import SystemDisk
@@ -45,6 +46,8 @@ LOGIN_SECONDS = 4.0
 LOCK_SECONDS_MAX = 5.0
 """How long to wait for a killed predecessor to release the data directory."""
 OOM_SCORE_ADJUSTMENT = 500
+STATISTICS_NAME = "statistics"
+"""The file that keeps the planner's statistics during sleep. The first queries after a wake-up need them."""
 
 
 def run_cluster(start: Start, end: socket.socket) -> NoReturn:
@@ -70,6 +73,11 @@ async def _run(start: Start, channel: Channel) -> NoReturn:
         config = msgspec.structs.replace(start.config, pg_socket_directory=f"/proc/{os.getpid()}/cwd")
         node = Node(config, hosted_as=start.number)
         await node.start()
+        assert node.gateway is not None
+        try:
+            node.gateway.statistics.load((data / STATISTICS_NAME).read_bytes())
+        except (OSError, ValueError, msgspec.DecodeError) as error:
+            logger.debug("the planner's statistics will be collected again: %s", error)
         tune_garbage_collection()
         due_seconds = await _ClusterProcess(node, channel, start.idle_seconds).serve()
         wake_at = time.time() + due_seconds if due_seconds < math.inf else None
@@ -77,6 +85,7 @@ async def _run(start: Start, channel: Channel) -> NoReturn:
         with lock(data):
             for log in ("raft", "events"):
                 release_unused_space(SystemDisk(), str(data / "journal" / log))
+            replace_file(data / STATISTICS_NAME, node.gateway.statistics.dump())
         write_wake_time(data.parent, wake_at)
     except Exception as error:
         logger.critical("the cluster has failed: %s", error, exc_info=not isinstance(error, BorealError | OSError))
@@ -96,7 +105,7 @@ class _ClusterProcess:
         self._idle_seconds = idle_seconds
         self._linger_seconds = min(idle_seconds, LINGER_SECONDS)
         self._idle_until = time.monotonic() + self._linger_seconds
-        self._admitted_count = 0
+        self._admitted_count = self._own_bytes = 0
         self._login_at = time.monotonic()
         self._asked: Sleep | None = None
         self._must_stop = False
@@ -122,7 +131,7 @@ class _ClusterProcess:
             if self._asked is not None and not is_refusal and not listener.pending_connections:
                 break
             if time.monotonic() >= heartbeat_at:
-                private_bytes, heartbeat_at, sent = _private_bytes(), time.monotonic() + HEARTBEAT_SECONDS, None
+                private_bytes, heartbeat_at, sent = self._memory_bytes(), time.monotonic() + HEARTBEAT_SECONDS, None
             status = Status(sleep_at, private_bytes, is_refusal)
             if (status != sent or is_refusal) and self._channel.offer(status):
                 sent = status
@@ -143,6 +152,14 @@ class _ClusterProcess:
     def _stop(self) -> None:
         self._must_stop = True
         self._changed.set()
+
+    def _memory_bytes(self) -> int:
+        """Return the private memory of this process and its forked workers."""
+        assert self._node.gateway is not None
+        workers = self._node.gateway.workers.running
+        # Pages that are shared with a worker are private to neither process, so the earlier figure remains valid.
+        self._own_bytes = max(_private_bytes(os.getpid()), self._own_bytes if workers else 0)
+        return self._own_bytes + sum(_private_bytes(worker.pid) for worker in workers)
 
     def _sleep_at(self) -> float | None:
         listener = self._listener
@@ -187,7 +204,9 @@ class _ClusterProcess:
                     self._changed.set()
 
 
-def _private_bytes() -> int:
-    found = re.search(r"Private_Dirty: +(\d+) kB", Path("/proc/self/smaps_rollup").read_text())
-    assert found is not None
-    return int(found[1]) << 10
+def _private_bytes(pid: int) -> int:
+    try:
+        found = re.search(r"Private_Dirty: +(\d+) kB", Path(f"/proc/{pid}/smaps_rollup").read_text())
+    except (FileNotFoundError, ProcessLookupError, PermissionError):  # a worker that has exited
+        return 0
+    return int(found[1]) << 10 if found else 0

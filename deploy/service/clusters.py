@@ -4,6 +4,7 @@
                     policy.json    the record's policy alone, for the cluster's process; empty if there is none
                     wake-at        when the cluster must run again (`wake_file.py`)
                     data/          the node's data directory; a cluster that has never been awake has none
+    DIR/reserve                    disk space that is given up so that a cluster can be deleted when the disk is full
 
 Every change takes effect with one rename, and is durable before it is visible. Directories are built and removed under
 a name that ends in `.tmp`, so a crash leaves either a whole cluster or something that the next start can delete.
@@ -12,6 +13,8 @@ a name that ends in `.tmp`, so a crash leaves either a whole cluster or somethin
 from __future__ import annotations
 
 import asyncio
+import contextlib
+import errno
 import logging
 import os
 import shutil
@@ -31,6 +34,8 @@ RECORD_NAME = "cluster.json"
 POLICY_NAME = "policy.json"
 DATA_NAME = "data"
 DAY_SECONDS = 86_400
+RESERVE_BYTES = 2 << 20
+_RESERVE_STEP_BYTES = 64 << 10
 _TEMPORARY = ".tmp"
 
 Status = Literal["CREATING", "ACTIVE", "FAILED", "DELETING"]
@@ -114,6 +119,7 @@ class ClusterStore:
     def __init__(self, settings: ServiceSettings) -> None:
         self._settings = settings
         self._root = settings.directory / "clusters"
+        self._reserve = settings.directory / "reserve"
         self._clusters: dict[str, Cluster] = {}
         self._locks: weakref.WeakValueDictionary[str, asyncio.Lock] = weakref.WeakValueDictionary()
         self._root.mkdir(0o700, parents=True, exist_ok=True)
@@ -124,6 +130,7 @@ class ClusterStore:
                 self._load(directory)
             except (OSError, ValueError) as error:
                 logger.error("the cluster in %s is unavailable: %s", directory, error)
+        self._fill_reserve()
 
     def get(self, identifier: str) -> Cluster | None:
         """Return a cluster in any status, or None if it does not exist."""
@@ -159,13 +166,30 @@ class ClusterStore:
         if old is None:
             await asyncio.to_thread(_create, directory, cluster)
         else:
-            await asyncio.to_thread(_write, directory, cluster, with_policy=cluster.policy != old.policy)
+            await asyncio.to_thread(self._replace, directory, cluster, with_policy=cluster.policy != old.policy)
         self._clusters[cluster.identifier] = cluster
 
     async def erase(self, identifier: str) -> None:
         """Remove a cluster's record and files. Its process must have ended."""
         await asyncio.to_thread(_erase, self.directory(identifier))
         del self._clusters[identifier]
+        await asyncio.to_thread(self._fill_reserve)
+
+    def _fill_reserve(self) -> None:
+        # If there is no space yet, the next deletion or start tries again.
+        with contextlib.suppress(OSError), self._reserve.open("ab") as file:
+            os.posix_fallocate(file.fileno(), 0, RESERVE_BYTES)
+
+    def _replace(self, directory: Path, cluster: Cluster, *, with_policy: bool) -> None:
+        """Write a record. On a full disk, use the reserve if the record permits the cluster's deletion."""
+        while True:
+            try:
+                return _write(directory, cluster, with_policy=with_policy)
+            except OSError as error:
+                is_full = error.errno in (errno.ENOSPC, errno.EDQUOT)
+                if not is_full or cluster.deletion_protection or not (size := self._reserve.stat().st_size):
+                    raise
+                os.truncate(self._reserve, max(size - _RESERVE_STEP_BYTES, 0))
 
     def _load(self, directory: Path) -> None:
         if directory.suffix == _TEMPORARY:

@@ -1,8 +1,9 @@
 """Copies a running cluster as it was at a past time: a backup into a scratch directory, and a restore from there.
 
 This module runs as a process of its own, because replaying a journal would stall the event loop that routes
-connections. It reads a `CopyOrder` from standard input, and prints a `Failure` if the copy fails. It exits when
-standard input closes, so it never outlives the service.
+connections. It reads a `CopyOrder` from standard input, and prints a `Failure` if the copy fails. It exits with
+`os.EX_TEMPFAIL` if the source has stopped in the meantime, so that the service tries again. It also exits when standard
+input closes, so it never outlives the service.
 """
 
 from __future__ import annotations
@@ -16,11 +17,11 @@ from pathlib import Path
 
 import msgspec
 
-from deploy.admin.api import borrow_checkpoint
+from deploy.admin.api import ControlError, borrow_checkpoint, fetch_position, read_control_file
 from deploy.backup.create import BackupWriter
 from deploy.backup.encryption import EncryptingTarget
 from deploy.backup.planning import RestorePoint
-from deploy.backup.restore import restore
+from deploy.backup.restore import restore, restore_base_only
 from deploy.backup.target import BeforeFirstEvent, DirectoryTarget, Unreachable
 from deploy.config import Config
 from deploy.service.clusters import CopyOrder, Failure
@@ -33,22 +34,26 @@ def copy(order: CopyOrder) -> None:
 
     Raises:
         Unreachable: The source's journal no longer reaches back to that time.
-        BorealError, OSError: The source is damaged or not running, or the disk is full.
+        ControlError: The source did not run without interruption.
+        BorealError, OSError: The source is damaged, or the disk is full.
     """
     source = Path(order.source_directory)
     target = EncryptingTarget(DirectoryTarget(Path(order.scratch_directory) / "backup"))
+    config = Config(data_directory=order.data_directory, journal_segment_bytes=order.journal_segment_bytes)
+    control = read_control_file(source)
     # A checkpoint of the present tables is of no use for an earlier time, but the source's own base snapshot is.
     with borrow_checkpoint(source, oldest=True) as base:
         writer = BackupWriter(target, source)
-        writer.advance_to_now()
-        if base.exists():
-            writer.put_base(base)
+        writer.advance_to(fetch_position(source))
+        if base.exists() and writer.put_base(base).commit_ts > order.timestamp_us:
+            raise Unreachable("the source's base snapshot is later than that time")
+        if base.exists() and writer.newest is None:
+            restore_base_only(base, source, config)
+    if read_control_file(source) != control:  # the new process was free to change the base snapshot
+        raise ControlError("the source has restarted")
     if writer.newest is None:
-        if base.exists():
-            raise Unreachable("the source's journal holds no events")
         return
     point = RestorePoint(commit_ts=min(order.timestamp_us, writer.newest.commit_ts))
-    config = Config(data_directory=order.data_directory, journal_segment_bytes=order.journal_segment_bytes)
     try:
         restore(target, config, point, is_recent=False, progress=lambda *_: None)
     except BeforeFirstEvent:
@@ -69,6 +74,9 @@ def main() -> None:
     tempfile.tempdir = order.scratch_directory  # rows must not leave the service's directory
     try:
         copy(order)
+    except ControlError as error:
+        print(error, flush=True)
+        os._exit(os.EX_TEMPFAIL)
     except (BorealError, OSError) as error:
         failure = Failure(
             "SOURCE_TIME_OUT_OF_RANGE" if isinstance(error, Unreachable) else "INTERNAL_ERROR", str(error)

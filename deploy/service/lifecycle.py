@@ -20,9 +20,10 @@ from pathlib import Path
 import msgspec
 from msgspec.structs import replace
 
-from deploy.admin.api import RetentionOrder, send_admin_request
+from deploy.admin.api import ControlError, RetentionOrder, send_admin_request
 from deploy.service.clusters import DATA_NAME, Cluster, ClusterStore, CopyOrder, Failure, Source
 from deploy.service.supervisor import Supervisor
+from frontend.errors import SqlError
 from journal.errors import BorealError
 
 logger = logging.getLogger(__name__)
@@ -96,8 +97,8 @@ class Lifecycle:
                 await asyncio.to_thread((directory / SCRATCH_NAME).mkdir)
                 failure = await self._run_copy_process(cluster, cluster.source)
             except (BorealError, OSError) as error:
-                if isinstance(error, BorealError) and error.sqlstate == "53300":
-                    raise  # there is no room to wake the source now, so try again later
+                if isinstance(error, ControlError) or (isinstance(error, SqlError) and error.sqlstate != "08004"):
+                    raise  # the source exists but is not running now, so try again later
                 failure = Failure("INTERNAL_ERROR", str(error))
             await _remove(directory / SCRATCH_NAME)
         if failure is not None:
@@ -137,6 +138,8 @@ class Lifecycle:
                 with contextlib.suppress(ProcessLookupError):
                     process.kill()
                 await process.wait()
+        if status == os.EX_TEMPFAIL:
+            raise ControlError(output.decode().strip())
         if status:
             return Failure("INTERNAL_ERROR", f"the process that made the copy exited with status {status}")
         return msgspec.json.decode(output, type=Failure) if output else None

@@ -30,7 +30,7 @@ from frontend.wire.auth.policies import InvalidPolicy, is_allowed, parse_policy
 RECEIPTS_MAX = 16
 """How many of a cluster's latest changes can be retried with their client token."""
 _RECOVERY_ACTION = "UpdateClusterRecoveryConfiguration"
-_CREATION_LOCK = ""
+_CREATION_LOCK = "/"  # `_identifier` never returns this
 
 Response = dict[str, Any]
 Result = tuple[Cluster, Response]
@@ -85,11 +85,13 @@ class Operations:
         if isinstance(request, model.ListClusters):
             return self._list(request, caller)
         if isinstance(request, model.CreateCluster):
-            async with self._store.lock(_CREATION_LOCK):
+            # The source's lock keeps it from being deleted before the copy's record exists.
+            source = request.source.point_in_time.source_cluster_identifier if request.source else ""
+            async with self._store.lock(_CREATION_LOCK), self._store.lock(_identifier(source)):
                 return self._describe(await self._create(request, caller))
         assert isinstance(request, model.ById | model.ByArn)
         name = request.identifier if isinstance(request, model.ById) else request.resource_arn
-        async with self._store.lock(name.rpartition("/")[2]):
+        async with self._store.lock(_identifier(name)):
             old = self._find(name, type(request).__name__, caller)
             receipt = _receipt(request, caller)
             for earlier in old.receipts:
@@ -110,9 +112,9 @@ class Operations:
 
     def _find(self, name: str, action: str, caller: Caller) -> Cluster:
         """Return the cluster with this ID or ARN, if the caller may perform the action on it."""
-        cluster = self._store.get(name.rpartition("/")[2])
+        cluster = self._store.get(_identifier(name))
         if cluster is None or name not in (cluster.identifier, self._arn(cluster)):
-            caller.require(action, self._settings.cluster_arn(caller.key.account, name.rpartition("/")[2]))
+            caller.require(action, self._settings.cluster_arn(caller.key.account, _identifier(name)))
             raise _not_found(name, f"cluster {name} does not exist")
         caller.require(action, self._arn(cluster), cluster.policy)
         return cluster
@@ -161,6 +163,8 @@ class Operations:
         source = self._find(point.source_cluster_identifier, "CreateClusterFromSource", caller)
         if source.account != cluster.account:
             raise invalid("the source cluster must be in the same account as the new cluster")
+        if source.policy:  # the copy has the data without the policy, which would be a way around a Deny
+            caller.require("DeleteClusterPolicy", self._arn(source), source.policy)
         if source.status != "ACTIVE":
             raise _conflict(source, f"is {source.status} and cannot be a source")
         if not source.recovery_days:
@@ -280,6 +284,11 @@ class Operations:
         return replace(
             cluster, tags={key: text for key, text in cluster.tags.items() if key not in request.tag_keys}
         ), {}
+
+
+def _identifier(name: str) -> str:
+    """Return the cluster ID in an ARN, or `name` if it is an ID."""
+    return name.rpartition("/")[2]
 
 
 def _receipt(request: model.Shape, caller: Caller) -> Receipt | None:

@@ -27,8 +27,11 @@ from journal.pending_connections import PendingConnections
 
 logger = logging.getLogger(__name__)
 
-BUFFER_BYTES_MAX = 32 << 10
-"""Limit on a ClientHello with its record headers. Real ones have up to 2 kB."""
+INPUT_BYTES_MAX = 32 << 10
+"""Limit on all that the router reads from a client. A real ClientHello has up to 2 kB.
+
+It counts ciphertext, because TLS can consume any amount of input without producing plaintext.
+"""
 COUNT_MAX = 2048
 """Limit on the connections that the router is talking to, and also on those that wait for their cluster."""
 ADDRESS_COUNT_MAX = 32
@@ -47,6 +50,7 @@ class _Connection:
         self.buffer = b""
         self.tls: TlsChannel | None = None
         self._loop = asyncio.get_running_loop()
+        self._allowed_bytes = INPUT_BYTES_MAX
 
     def abort(self) -> None:
         """Make the pending read fail, which ends the connection's task."""
@@ -56,9 +60,9 @@ class _Connection:
     async def peek(self, count: int) -> bytes:
         """Wait for the first `count` unread bytes, and return them without consuming them."""
         while len(self.buffer) < count:
-            data = await self._loop.sock_recv(self.socket, BUFFER_BYTES_MAX - len(self.buffer))
-            if not data or count > BUFFER_BYTES_MAX:
+            if not self._allowed_bytes or not (data := await self._loop.sock_recv(self.socket, self._allowed_bytes)):
                 raise ConnectionAbortedError
+            self._allowed_bytes -= len(data)
             await self._received(data)
         return self.buffer[:count]
 
@@ -179,13 +183,15 @@ class Router:
                 hint=f"Connect to the host name {self._settings.endpoint('ID')}, not to an address, with a driver that "
                 "supports server name indication (SNI).",
             )
-        identifier = name.partition(".")[0]
-        if self._waiting_count >= self._count_max and not self._supervisor.is_ready(identifier):
+        identifier, client = name.partition(".")[0], Client(connection.buffer, is_direct)
+        if self._supervisor.offer(identifier, connection.socket, client):
+            return
+        if self._waiting_count >= self._count_max:
             message = "unable to accept connection, too many clients are waiting for their clusters"
             raise SqlError("53300", message, hint="Try again later.")
         self._waiting_count += 1
         try:
-            await self._supervisor.hand_over(identifier, connection.socket, Client(connection.buffer, is_direct))
+            await self._supervisor.hand_over(identifier, connection.socket, client)
         finally:
             self._waiting_count -= 1
 

@@ -64,6 +64,7 @@ class _Cluster:
 
     Attributes:
         holds: The number of callers that are inside `Supervisor.awake` or waiting in it.
+        handing_over: Held by the one client that polls a full channel. Thousands would use all CPU time.
         due_at: When the cluster must run even if it has no client.
         not_before: The end of the pause after a failure.
     """
@@ -72,6 +73,7 @@ class _Cluster:
     process: _Process | None = None
     holds: int = 0
     waiters: set[asyncio.Future[SqlError | None]] = field(default_factory=set)
+    handing_over: asyncio.Lock = field(default_factory=asyncio.Lock)
     due_at: float = math.inf
     not_before: float = 0.0
     failures: int = 0
@@ -108,10 +110,10 @@ class Supervisor:
         """Check whether the cluster has a process."""
         return identifier in self._clusters and self._clusters[identifier].process is not None
 
-    def is_ready(self, identifier: str) -> bool:
-        """Check whether a client of the cluster would be handed over without waiting for a process."""
+    def offer(self, identifier: str, client: socket.socket, message: Client) -> bool:
+        """Pass a client to a cluster if that needs no waiting, and return whether it was passed."""
         process = self._clusters[identifier].process if identifier in self._clusters else None
-        return process is not None and process.phase == "ready"
+        return process is not None and process.phase == "ready" and process.channel.offer(message, client)
 
     @contextlib.asynccontextmanager
     async def awake(self, identifier: str) -> AsyncIterator[None]:
@@ -137,10 +139,11 @@ class Supervisor:
         deadline = time.monotonic() + self._settings.wake_seconds_max
         async with self.awake(identifier):
             cluster = self._clusters[identifier]
-            while not (await self._wait_until_ready(cluster, deadline)).channel.offer(message, client):
-                if time.monotonic() > deadline:
-                    raise _cannot_connect("the cluster does not respond", "Try again later.")
-                await asyncio.sleep(_FULL_RETRY_SECONDS)
+            async with cluster.handing_over:
+                while not (await self._wait_until_ready(cluster, deadline)).channel.offer(message, client):
+                    if time.monotonic() > deadline:
+                        raise _cannot_connect("the cluster does not respond", "Try again later.")
+                    await asyncio.sleep(_FULL_RETRY_SECONDS)
 
     def cancel(self, process_id: int, secret: int) -> None:
         """Pass a CancelRequest to the cluster that issued its key, if that is awake."""

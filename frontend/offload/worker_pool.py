@@ -320,6 +320,11 @@ class Worker:
         self._cpu_ticks = -1
         self._silent_count = 0
 
+    @property
+    def pid(self) -> int:
+        """Return the ID of the process."""
+        return self._process
+
     def stop(self) -> None:
         """Stop the process with SIGSTOP until a slot is free."""
         self.is_stopped = True

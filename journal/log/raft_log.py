@@ -31,7 +31,9 @@ After a failed fsync the state of the disk is unknown, so the node must not resp
 
 from __future__ import annotations
 
+import _socket
 import errno
+import socket
 from array import array
 from bisect import bisect_right
 from collections import deque
@@ -53,6 +55,9 @@ from journal.log.segment import (
     read_record,
     scan,
 )
+
+# Importing pysyncobj replaces this function, on every platform, with one that works only on Windows.
+socket.inet_ntop = _socket.inet_ntop
 
 Entry = tuple[bytes, int, int]
 """(command, index, term)"""

@@ -7,6 +7,9 @@ whose start has been removed is tested on a node in this process.
 from __future__ import annotations
 
 import asyncio
+import contextlib
+import os
+import signal
 import time
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
@@ -15,12 +18,16 @@ from typing import Any
 import psycopg
 import pytest
 
-from deploy.admin.api import RetentionOrder, borrow_checkpoint, keep_awake, send_admin_request
+from deploy.admin.api import ControlError, RetentionOrder, borrow_checkpoint, keep_awake, send_admin_request
+from deploy.backup import create
 from deploy.backup.target import Unreachable
 from deploy.data import retention
+from deploy.data.verify import verify_directory
+from deploy.service import copy_process
 from deploy.service.clusters import Cluster, ClusterStore, CopyOrder
 from deploy.service.copy_process import copy
 from deploy.service.settings import ServiceSettings
+from storage.base_snapshot import open_base
 from tests.deploy.data.test_retention import Written, connect, running
 from tests.deploy.service.aws import QUICKLY, Dsql, Service, refused
 from tests.frontend.http.webhook_receiver import Receiver
@@ -114,8 +121,47 @@ def test_a_dropped_table_is_recovered(tmp_path: Path) -> None:
     control.close()
 
 
+@pytest.mark.timeout(600)
+def test_a_copy_survives_a_crash_of_its_source(tmp_path: Path) -> None:
+    with Service(tmp_path) as service:
+        dsql = service.client()
+        original = dsql.create_cluster()
+        with service.connect(original) as connection:
+            connection.execute("CREATE TABLE t AS SELECT 1 AS i")
+        data = service.directory / "clusters" / original["identifier"] / "data"
+        pid = int((data / "lock").read_text())
+
+        def descriptors() -> int:
+            return sum("socket:" in str(path.resolve()) for path in Path(f"/proc/{pid}/fd").iterdir())
+
+        with borrow_checkpoint(data, oldest=True):
+            count = descriptors()
+            created = dsql.create_cluster(source=source(original, datetime.now(UTC)))
+            while descriptors() <= count:  # until the copy has asked for the base snapshot
+                time.sleep(0.05)
+            os.kill(pid, signal.SIGKILL)
+        assert wait(dsql, created)["status"] == "ACTIVE"
+        with service.connect(created) as connection:
+            assert connection.execute("TABLE t").fetchall() == [(1,)]
+
+
+def test_no_copy_is_made_of_a_source_that_has_stopped(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Its event log may lack acknowledged commits until it has run again."""
+    with contextlib.ExitStack() as node:
+        node.enter_context(running(tmp_path / "source", crash=True))
+
+        def writer_then_crash(*arguments: Any) -> create.BackupWriter:
+            with node:
+                return create.BackupWriter(*arguments)
+
+        monkeypatch.setattr(copy_process, "BackupWriter", writer_then_crash)
+        with pytest.raises(ControlError):
+            copy(CopyOrder(f"{tmp_path}/source", 1 << 61, f"{tmp_path}/scratch", f"{tmp_path}/copy", 1 << 20))
+
+
 def test_a_copy_reaches_back_to_the_start_of_the_journal(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(retention, "CHECK_SECONDS", 0.2)
+    monkeypatch.setattr(create, "BEHIND_SECONDS_MAX", 30.0)
     written, directory = Written(), tmp_path / "source"
 
     def copy_at(name: str, seconds: float) -> None:
@@ -135,5 +181,17 @@ def test_a_copy_reaches_back_to_the_start_of_the_journal(tmp_path: Path, monkeyp
             copy_at("early", too_early)
         assert node.retention is not None
         assert node.retention._limits.age_us == 86_400_000_000
+        with borrow_checkpoint(directory, oldest=True) as path, contextlib.closing(open_base(path)) as base:
+            start_us = base.frontier.commit_ts
+        copy_at("start", start_us / 1e6)
     with running(tmp_path / "copy") as node:
         written.check(node)
+
+    directory = tmp_path / "start"  # its journal has no events
+    with running(directory) as node, connect(node) as connection:
+        rows = connection.execute("TABLE t ORDER BY i").fetchall()
+        copy_at("second", time.time())
+    with running(tmp_path / "second") as node, connect(node) as connection:
+        assert connection.execute("TABLE t ORDER BY i").fetchall() == rows != []
+        connection.execute("DELETE FROM t")
+    assert verify_directory(tmp_path / "second").ok

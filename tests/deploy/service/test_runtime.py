@@ -262,6 +262,42 @@ def test_an_index_build_finishes_without_a_client(service: Service) -> None:
     assert service.query(cluster, "SELECT status FROM sys.jobs") == [("completed",)]
 
 
+def test_the_planner_keeps_its_statistics_during_sleep(service: Service) -> None:
+    cluster, analyzed = service.create(), "SELECT count(*) FROM pg_stats WHERE tablename = 't'"
+    with service.connect(cluster) as connection:
+        connection.execute("CREATE TABLE t AS SELECT i FROM generate_series(1, 600) i")
+        wait_until(lambda: connection.execute(analyzed).fetchall() == [(1,)])
+    wait_until_asleep(service, cluster)
+    assert service.query(cluster, analyzed) == [(1,)]
+    wait_until_asleep(service, cluster)
+    (data_of(service, cluster) / "statistics").write_text("damaged")
+    assert service.query(cluster, "SELECT count(*) FROM t") == [(600,)]
+
+
+def test_forked_workers_count_as_the_memory_of_their_cluster(tmp_path: Path) -> None:
+    async def check(forks: ForkServer) -> None:
+        settings = ServiceSettings(data_directory=str(tmp_path), cluster_settings={"slice_ms_max": 0})  # always fork
+        _certificates(settings)
+        store = ClusterStore(settings)
+        await store.save(Cluster(identifier="a", account="0" * 12))
+        supervisor = supervision.Supervisor(settings, store, forks)
+        async with supervisor.awake("a"):
+            (process,) = supervisor._processes.values()
+            host = f"/proc/{process.pid}/cwd"
+            with contextlib.closing(psycopg.connect(host=host, port=5432, user="admin", dbname="postgres")) as client:
+                client.pgconn.send_query(
+                    b"SELECT pg_sleep(600), length(x) FROM (SELECT repeat('x', 100000000 + i) x "
+                    b"FROM generate_series(1, 1) i OFFSET 0) AS large"
+                )
+                await asyncio.to_thread(wait_until, lambda: process.private_bytes > 100_000_000)
+                assert Path(f"/proc/{process.pid}/task/{process.pid}/children").read_text()
+                client.cancel()
+        await supervisor.close()
+
+    with contextlib.closing(ForkServer()) as forks:
+        asyncio.run(check(forks))
+
+
 def test_webhooks_are_delivered_across_sleep_and_a_killed_service(service: Service) -> None:
     cluster = service.create()
     folder = data_of(service, cluster).parent
@@ -302,7 +338,10 @@ def test_local_commands_wake_a_cluster(service: Service, tmp_path: Path) -> None
         time.sleep(0.2)
         assert service.sleep_count(cluster) == count
     wait_until(lambda: service.sleep_count(cluster) > count)
+    wait_until_asleep(service, cluster)
+    sizes = {path: path.stat().st_size for path in data.glob("journal/*/*.log")}
     assert verify_directory(data).ok
+    assert sizes == {path: path.stat().st_size for path in sizes}
 
 
 # ── failures ──

@@ -10,6 +10,7 @@ serves as the model of the log, with crashes at random points.
 from __future__ import annotations
 
 import errno
+import socket
 from random import Random
 
 import pytest
@@ -379,3 +380,7 @@ def test_the_first_records_after_a_restart_may_be_torn(restarts: int) -> None:
         again = opened(disk)
         assert 10 <= again.last_index <= 30
         assert [entry[0][:1] for entry in contents(again)] == [b"a"] * 10 + [b"b"] * (again.last_index - 10)
+
+
+def test_importing_pysyncobj_leaves_the_socket_module_intact() -> None:
+    assert socket.inet_ntop(socket.AF_INET, bytes(4)) == "0.0.0.0"

@@ -1,0 +1,152 @@
+"""Hostile clients, races and a full disk neither hurt other clients nor lose anything.
+
+Method: the service's parts run in this process, so that the tests can choose the moment of each step. Tests that need
+a whole service are in test_runtime.py and test_api.py.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import errno
+import socket
+import ssl
+import time
+from pathlib import Path
+from typing import Any
+from unittest.mock import Mock
+
+import pytest
+from msgspec.structs import replace
+
+from deploy.service import clusters, model, router, supervisor
+from deploy.service.channel import Channel, Status
+from deploy.service.clusters import Cluster, ClusterStore
+from deploy.service.operations import Caller, Operations
+from deploy.service.server import _certificates
+from deploy.service.settings import ServiceSettings
+from frontend.wire.auth.access_keys import AccessKey
+from frontend.wire.tls import load_server_tls
+
+NAME = "a" * 26
+CLUSTER = Cluster(identifier=NAME, account="0" * 12, deletion_protection=False, recovery_days=1)
+ADMIN = Caller(AccessKey("id", "secret", f"arn:aws:iam::{'0' * 12}:user/admin", ("dsql:*",), 0), "127.0.0.1")
+
+
+def copy_request() -> model.CreateCluster:
+    target = model.PointInTimeTarget(time.time() - 1)
+    return model.CreateCluster(source=model.ClusterSource(model.PointInTimeSource(NAME, target)))
+
+
+def test_a_copy_is_no_way_around_a_policy(tmp_path: Path) -> None:
+    async def copy_under(denied: str) -> dict[str, Any]:
+        settings = ServiceSettings(data_directory=str(tmp_path))
+        store = ClusterStore(settings)
+        policy = f'{{"Statement": {{"Effect": "Deny", "Principal": "*", "Action": {denied}, "Resource": "*"}}}}'
+        await store.save(replace(CLUSTER, policy=policy))
+        return await Operations(settings, store, Mock()).call(copy_request(), ADMIN)
+
+    with pytest.raises(model.ApiError, match="not authorized to perform: dsql:DeleteClusterPolicy"):
+        asyncio.run(copy_under('["dsql:DbConnect*", "dsql:*ClusterPolicy"]'))
+    assert asyncio.run(copy_under('"dsql:DbConnect*"'))["status"] == "CREATING"
+
+
+def test_a_source_is_not_deleted_while_its_copy_is_being_recorded(tmp_path: Path) -> None:
+    async def race() -> None:
+        settings = ServiceSettings(data_directory=str(tmp_path))
+        store = ClusterStore(settings)
+        await store.save(CLUSTER)
+        operations = Operations(settings, store, Mock())
+        calls = (operations.call(each, ADMIN) for each in (copy_request(), model.DeleteCluster(NAME)))
+        created, deleted = await asyncio.gather(*calls, return_exceptions=True)
+        assert isinstance(created, dict)
+        assert "still CREATING" in str(deleted)
+
+    asyncio.run(race())
+
+
+def test_a_cluster_can_be_deleted_when_the_disk_is_full(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    def used_bytes() -> int:
+        return sum(path.stat().st_blocks * 512 for path in tmp_path.rglob("*"))
+
+    async def delete() -> None:
+        settings = ServiceSettings(data_directory=str(tmp_path))
+        store = ClusterStore(settings)
+        await store.save(replace(CLUSTER, deletion_protection=True))
+        capacity, write = used_bytes(), clusters._write
+
+        def write_if_it_fits(directory: Path, cluster: Cluster, *, with_policy: bool) -> None:
+            if used_bytes() >= capacity:
+                raise OSError(errno.ENOSPC, "No space left on device")
+            write(directory, cluster, with_policy=with_policy)
+
+        monkeypatch.setattr(clusters, "_write", write_if_it_fits)
+        operations = Operations(settings, store, Mock())
+        with pytest.raises(OSError, match="No space"):
+            await operations.call(model.UpdateCluster(NAME, recovery_period_in_days=2), ADMIN)
+        await operations.call(model.UpdateCluster(NAME, deletion_protection_enabled=False), ADMIN)
+        capacity = used_bytes()  # the running clusters have taken what was left
+        assert (await operations.call(model.DeleteCluster(NAME), ADMIN))["status"] == "DELETING"
+        await store.erase(NAME)
+        assert used_bytes() >= clusters.RESERVE_BYTES
+
+    asyncio.run(delete())
+
+
+async def attack_router(directory: Path, attack: Any) -> None:
+    """Call `attack(address)` in a thread, against a router whose only cluster is ready but takes no clients."""
+    settings = ServiceSettings(data_directory=str(directory), wake_seconds_max=600)
+    store, files = ClusterStore(settings), _certificates(settings)
+    await store.save(CLUSTER)
+    channel, theirs = Channel.pair()
+    channel.socket.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 1)
+    Channel(theirs).offer(Status(None, 0))
+    processes = supervisor.Supervisor(settings, store, Mock(fork=lambda _: channel))
+    routing = router.Router(settings, processes, load_server_tls(files.certificate_file, files.key_file))
+    with theirs, channel.socket, socket.create_server(("127.0.0.1", 0)) as listening:
+        listening.setblocking(False)
+        task = asyncio.create_task(routing.run([listening]))
+        async with processes.awake(NAME):
+            await asyncio.to_thread(attack, listening.getsockname())
+        task.cancel()
+
+
+def client_context() -> ssl.SSLContext:
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+    return context
+
+
+def test_input_after_the_end_of_tls_is_limited(tmp_path: Path) -> None:
+    """TLS reads nothing after close_notify, so all that follows would pile up in its buffer."""
+
+    def attack(address: tuple[str, int]) -> None:
+        with socket.create_connection(address) as plain:
+            with client_context().wrap_socket(plain.dup(), server_hostname="unknown") as client:
+                client.setblocking(False)
+                with contextlib.suppress(ssl.SSLWantReadError):
+                    client.unwrap()
+            plain.setblocking(True)
+            with pytest.raises(ConnectionError):
+                plain.sendall(bytes(32 << 20))
+
+    asyncio.run(attack_router(tmp_path, attack))
+
+
+def test_clients_that_wait_for_a_busy_cluster_are_limited(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(router, "COUNT_MAX", 50)
+
+    def attack(address: tuple[str, int]) -> None:
+        outgoing = ssl.MemoryBIO()
+        with contextlib.suppress(ssl.SSLWantReadError):
+            client_context().wrap_bio(ssl.MemoryBIO(), outgoing, server_hostname=NAME).do_handshake()
+        hello = outgoing.read()
+        with contextlib.ExitStack() as clients:
+            for _ in range(80):
+                clients.enter_context(socket.create_connection(address)).sendall(hello)
+            plain = socket.create_connection(address, timeout=30)
+            with client_context().wrap_socket(plain, server_hostname=NAME) as client:
+                client.sendall(b"\0\0\0\x09\0\3\0\0\0")
+                assert b"too many clients are waiting" in client.recv(1000)
+
+    asyncio.run(attack_router(tmp_path, attack))
