@@ -68,7 +68,10 @@ async def serve_api(
     for name, (method, path, _) in OPERATIONS.items():
         application.router.add_route(method, path, partial(handler.handle, name))
     application.router.add_route("*", "/{path:(?s:.*)}", partial(handler.handle, _UNKNOWN))
-    runner = web.AppRunner(application, access_log=None, logger=request_logger(), shutdown_timeout=DRAIN_SECONDS)
+    # With decompression, a few megabytes from an unauthenticated client would cost seconds of CPU time.
+    runner = web.AppRunner(
+        application, access_log=None, logger=request_logger(), shutdown_timeout=DRAIN_SECONDS, auto_decompress=False
+    )
     await runner.setup()
     protocols = runner.server
     assert protocols is not None  # created by setup()
@@ -126,7 +129,7 @@ class _Handler:
             body = await asyncio.wait_for(request.read(), BODY_SECONDS_MAX)
         except web.HTTPRequestEntityTooLarge:
             raise invalid(f"the body is larger than {BODY_BYTES_MAX} bytes", "cannotParse") from None
-        except (OSError, HttpProcessingError, web.RequestPayloadError):
+        except (OSError, HttpProcessingError, web.RequestPayloadError, RuntimeError):  # the last: the client has left
             raise invalid("the body is malformed or did not arrive in time", "cannotParse") from None
         key = verify_request(request.method, request.raw_path, request.headers, body, self._keys, self._settings.region)
         entry.user_identity = Identity(key.id, key.principal, key.account)

@@ -10,6 +10,7 @@ tells the service that the process has exited.
 from __future__ import annotations
 
 import pickle
+import select
 import socket
 
 import msgspec
@@ -105,6 +106,12 @@ class Channel:
         except OSError:
             return False
         return True
+
+    def has_input(self) -> bool:
+        """Check whether a message or the end of file is waiting to be read."""
+        poll = select.poll()
+        poll.register(self.socket, select.POLLIN)
+        return bool(poll.poll(0))
 
     def read(self) -> tuple[Message | None, socket.socket | None]:
         """Return the next message, or None at end of file, and its socket. Raise BlockingIOError if none is there."""

@@ -214,7 +214,8 @@ class Supervisor:
         idle: list[_Process] = []
         for cluster in list(self._clusters.values()):
             if (process := cluster.process) is not None:
-                if now >= process.kill_at:
+                # An unread heartbeat means that it was the service that stalled, for example after Ctrl-Z.
+                if now >= process.kill_at and not process.channel.has_input():
                     self._kill(cluster.identifier, process)
                 times.append(process.kill_at)
                 if process.phase == "ready" and process.sleep_at is not None and not cluster.holds:

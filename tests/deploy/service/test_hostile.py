@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import errno
+import gzip
 import socket
 import ssl
 import time
@@ -20,6 +21,7 @@ import pytest
 from msgspec.structs import replace
 
 from deploy.service import clusters, model, router, supervisor
+from deploy.service.api import serve_api
 from deploy.service.channel import Channel, Status
 from deploy.service.clusters import Cluster, ClusterStore
 from deploy.service.operations import Caller, Operations
@@ -150,3 +152,47 @@ def test_clients_that_wait_for_a_busy_cluster_are_limited(tmp_path: Path, monkey
                 assert b"too many clients are waiting" in client.recv(1000)
 
     asyncio.run(attack_router(tmp_path, attack))
+
+
+def test_a_stall_of_the_service_does_not_kill_its_clusters(tmp_path: Path) -> None:
+    async def stall() -> None:
+        settings = ServiceSettings(data_directory=str(tmp_path))
+        store, (channel, theirs) = ClusterStore(settings), Channel.pair()
+        await store.save(CLUSTER)
+        processes = supervisor.Supervisor(settings, store, Mock(fork=lambda _: channel))
+        with theirs, channel.socket:
+            Channel(theirs).offer(Status(None, 0))
+            async with processes.awake(NAME):
+                (process,) = processes._processes.values()
+                Channel(theirs).offer(Status(None, 0))  # this heartbeat arrives while the service is suspended
+                process.kill_at = 0.0
+                processes._schedule()
+                assert process.phase == "ready"
+
+    asyncio.run(stall())
+
+
+def test_unauthenticated_requests_cause_no_large_work(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A compressed body is not expanded, and an evicted client causes no error in the log."""
+    monkeypatch.setattr("deploy.service.api.CONNECTIONS_MAX", 3)
+    body = gzip.compress(bytes(1 << 20))
+    head = b"POST /cluster HTTP/1.1\r\nHost: x\r\nContent-Encoding: gzip\r\nContent-Length: %d\r\n\r\n" % len(body)
+
+    async def attack() -> bytes:
+        settings = ServiceSettings(data_directory=str(tmp_path))
+        listening = socket.create_server(("127.0.0.1", 0))
+        async with serve_api(settings, ClusterStore(settings), Mock(), [listening], Mock()):
+            with contextlib.ExitStack() as evicted:
+                for _ in range(20):
+                    evicted.enter_context(socket.create_connection(listening.getsockname())).sendall(head)
+                    await asyncio.sleep(0)
+                await asyncio.sleep(0.1)
+            reader, writer = await asyncio.open_connection(*listening.getsockname())
+            writer.write(head + body)
+            with contextlib.closing(writer):
+                return await reader.readline()
+
+    answer = asyncio.run(attack())
+    assert (answer, caplog.text) == (b"HTTP/1.1 403 Forbidden\r\n", "")
