@@ -1,6 +1,6 @@
 """Hostile clients, races and a full disk neither hurt other clients nor lose anything.
 
-Method: the service's parts run in this process, so that the tests can choose the moment of each step. Tests that need
+Method: the service's parts run in this process, so that the tests can choose the order of the steps. Tests that need
 a whole service are in test_runtime.py and test_api.py.
 """
 
