@@ -128,18 +128,20 @@ class LockTable:
         held: The exclusive holder of each key.
         shares: The shared holders of each key, with their strengths.
         queues: The waiters for each key, in order of arrival.
+        ended: Transactions that have ended, and whose many locks are still being released in steps.
         ask_node: Set only in a forked worker, whose lock table dates from the fork. Makes the node call `take` for the
             worker's transaction.
         waits_count: The number of lock waits since the node started, for monitoring. Includes advisory locks.
         deadlocks: The number of deadlocks since the node started, by database OID. Includes advisory locks.
     """
 
-    __slots__ = ("ask_node", "deadlocks", "held", "queues", "shares", "waits_count")
+    __slots__ = ("ask_node", "deadlocks", "ended", "held", "queues", "shares", "waits_count")
 
     def __init__(self) -> None:
         self.held: dict[LockKey, LockOwner] = {}
         self.shares: dict[LockKey, dict[LockOwner, int]] = {}
         self.queues: dict[LockKey, deque[Waiter]] = {}
+        self.ended: set[LockOwner] = set()
         self.waits_count = 0
         self.deadlocks: Counter[int] = Counter()
         self.ask_node: Callable[[LockKey, int], bool] | None = None

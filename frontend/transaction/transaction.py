@@ -892,6 +892,9 @@ class Transaction(Reader):
         wanted += [(oid, locking.UPDATE) for oid in self.catalog_changes]
         wanted += [(oid, locking.KEY_SHARE) for oid in self.dependencies]
         keeps = len(self.writes) + len(self.locks) <= LOCKS_MAX
+        for ended in lock_manager.ended:  # Its client may have been told that it has ended, so it must not conflict.
+            if any(lock_manager.has(key, ended) for key, _ in wanted):
+                lock_manager.release(ended)
         for key, strength in wanted:
             if lock_manager.blockers(key, self, strength) if not keeps else not lock_manager.take(key, self, strength):
                 raise LockConflict(key, strength)

@@ -60,12 +60,19 @@ def release_locks(row_locks: LockTable, transaction: Transaction) -> None:
 
     A large number of locks is released over several event loop iterations, so their waiters wait slightly longer.
     """
-    count = len(transaction.locked_keys)
-    if count <= LOCKS_PER_ITERATION:
+    if len(transaction.locked_keys) <= LOCKS_PER_ITERATION:
         row_locks.release(transaction)
-        return
-    row_locks.release(transaction, count - LOCKS_PER_ITERATION)
-    asyncio.get_running_loop().call_soon(release_locks, row_locks, transaction)
+    else:
+        row_locks.ended.add(transaction)
+        _release_some(row_locks, transaction)
+
+
+def _release_some(row_locks: LockTable, transaction: Transaction) -> None:
+    row_locks.release(transaction, max(len(transaction.locked_keys) - LOCKS_PER_ITERATION, 0))
+    if transaction.locked_keys:
+        asyncio.get_running_loop().call_soon(_release_some, row_locks, transaction)
+    else:
+        row_locks.ended.discard(transaction)
 
 
 def free_temporary_rows(tables: Iterable[dict[bytes, Any]]) -> None:

@@ -23,7 +23,8 @@ from hypothesis import strategies as st
 from rocksdict import Options, Rdict, RdictIter
 
 from frontend.errors import SqlError
-from frontend.session.state.lock_release import IncrementalRelease
+from frontend.session.state.lock_release import LOCKS_PER_ITERATION, IncrementalRelease, release_locks
+from frontend.transaction.locks import LockTable
 from frontend.transaction.transaction import (
     DELETE,
     EXCLUSIVE,
@@ -385,3 +386,22 @@ def test_work_does_not_grow_with_the_write_buffer(store: VersionedStore) -> None
     finally:
         tracemalloc.stop()
     assert peak_bytes < 50_000  # A list of all keys would take 400,000 bytes.
+
+
+def test_the_locks_of_an_ended_transaction_cause_no_conflict(store: VersionedStore) -> None:
+    """The locks of a large transaction are released in steps, and its client can commit again before the last one."""
+
+    async def commit_twice() -> None:
+        locks = LockTable()
+        first, second = (Transaction(store, SNAPSHOT, count(1).__next__, lock_manager=locks) for _ in range(2))
+        for number in range(LOCKS_PER_ITERATION + 1):
+            first.put(b"n%d" % number, b"", INSERT)
+        first.lock_for_commit()
+        release_locks(locks, first)
+        assert locks.held == {b"n0": first}
+        second.put(b"n0", b"", UPDATE)
+        second.lock_for_commit()
+        await asyncio.sleep(0)
+        assert (locks.held, locks.ended) == ({b"n0": second}, set())
+
+    asyncio.run(commit_twice())
