@@ -30,13 +30,16 @@ nav:
       - docs/guides/secure.md
       - docs/guides/iam.md
       - docs/guides/monitor.md
+      - docs/guides/usage.md
       - docs/guides/backups.md
       - docs/guides/upgrade.md
       - docs/guides/troubleshoot.md
+      - docs/guides/http-sql.md
       - docs/guides/cdc.md
       - docs/guides/logical-replication.md
       - docs/guides/history.md
       - docs/guides/as-of.md
+      - docs/guides/mcp.md
   - Concepts:
       - docs/concepts/transactions.md
       - docs/concepts/regions.md

@@ -27,9 +27,12 @@ from deploy.cli.cluster import cert, cluster, member, token
 from deploy.cli.debug import debug
 from deploy.cli.errors import CommandError, NumberRange, describe, explain, hint, print_error, report_errors
 from deploy.cli.hosts import hosts
+from deploy.cli.mcp import mcp
 from deploy.cli.serve import serve
 from deploy.cli.service import service
 from deploy.cli.sql import sql
+from deploy.cli.undo import undo
+from deploy.cli.usage import usage
 from deploy.node.exit_status import EXIT_AGAIN, EXIT_ERROR, exit_status
 from deploy.node.process import keep_watchdog, prepare_process, tune_garbage_collection
 from journal.errors import BorealError, NodeFatal
@@ -377,9 +380,12 @@ main.add_command(cert)
 main.add_command(cluster)
 main.add_command(debug)
 main.add_command(hosts)
+main.add_command(mcp)
 main.add_command(member)
 main.add_command(serve)
 main.add_command(service)
 main.add_command(sql)
 main.add_command(token)
+main.add_command(undo)
+main.add_command(usage)
 report_errors(main)

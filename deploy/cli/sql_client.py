@@ -1,16 +1,15 @@
-"""The PostgreSQL client behind `boreal sql`: connects with pg8000, splits scripts, and prints results as psql does."""
+"""The PostgreSQL client behind `boreal sql`: connects with pg8000, and prints results as psql does."""
 
 from __future__ import annotations
 
 import contextlib
 import os
-import re
 import socket
 import ssl
 import struct
 import sys
-from collections.abc import Iterable, Iterator, Sequence
-from typing import Any
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Any, BinaryIO
 
 import click
 from pg8000.core import Context
@@ -33,9 +32,15 @@ _LOGIN_HINTS = {
 
 
 class Client(Connection):  # type: ignore[misc]  # pg8000 has no type annotations
-    """A connection that returns all values as text. Raises CommandError if it cannot be opened."""
+    """A connection that returns all values as text. Raises CommandError if it cannot be opened.
 
-    def __init__(self, target: Target) -> None:
+    Args:
+        parameters: Configuration parameters for the start-up message.
+    """
+
+    def __init__(
+        self, target: Target, *, application: str = "boreal sql", parameters: Mapping[str, str] | None = None
+    ) -> None:
         self._target = target
         self._cancel_key = b""
         place = f"{target.host}, port {target.port}"
@@ -55,7 +60,8 @@ class Client(Connection):  # type: ignore[misc]  # pg8000 has no type annotation
                 host=target.host,
                 database=target.database,
                 password=target.password or os.environ.get("PGPASSWORD", ""),
-                application_name="boreal sql",
+                application_name=application,
+                startup_params=parameters,
                 sock=connected,
                 ssl_context=tls,
             )
@@ -76,9 +82,26 @@ class Client(Connection):  # type: ignore[misc]  # pg8000 has no type annotation
         self._usock.settimeout(None)  # statement_timeout and Ctrl-C limit a statement
         self.pg_types.clear()
 
-    def __exit__(self, *_: object) -> None:
+    @property
+    def stream(self) -> BinaryIO:
+        """Return the buffered stream, for a caller that writes and reads protocol messages itself."""
+        stream: BinaryIO = self._sock
+        return stream
+
+    def close(self) -> None:
+        """Close the connection, if it is still open."""
+        stream = getattr(self, "_sock", None)
         with contextlib.suppress(InterfaceError, OSError):  # the server has already closed the connection
-            self.close()
+            super().close()
+        with contextlib.suppress(OSError):  # likewise; pg8000 leaves the stream, which keeps the socket open
+            if stream is not None:
+                stream.close()
+
+    def shut_down(self) -> None:
+        """Make reads and writes fail, including one that another thread is blocked in."""
+        if (connected := self._usock) is not None:
+            with contextlib.suppress(OSError):  # the connection has already ended
+                socket.socket.shutdown(connected, socket.SHUT_RDWR)  # SSLSocket's method is not thread-safe
 
     def handle_BACKEND_KEY_DATA(self, data: bytes, context: Context) -> None:
         """Keep the key that `cancel` needs."""
@@ -233,34 +256,3 @@ def aligned(columns: Sequence[dict[str, Any]], rows: Sequence[Sequence[str | Non
             )
     lines.append(f"({len(rows)} row{'' if len(rows) == 1 else 's'})\n")
     return "\n".join(line.rstrip(" ") for line in lines)
-
-
-_TOKEN = re.compile(
-    r"""--[^\n]* | /\* | [();]
-    | [eE]'(?:[^'\\]|\\.|'')*+' | '[^']*' | "[^"]*" | (?P<tag>\$(?:[^\W\d]\w*)?\$).*?(?P=tag)
-    | (?P<unclosed>[eE]?' | " | \$(?:[^\W\d]\w*)?\$)
-    | \w[\w$]*""",
-    re.VERBOSE | re.DOTALL,
-)
-_COMMENT_TOKEN = re.compile(r"/\*|\*/")
-
-
-def statements(lines: Iterable[str]) -> Iterator[str]:
-    """Split a script at the semicolons outside quotes, comments and parentheses.
-
-    Each statement is yielded before the next line is read, so the data of a COPY can follow in the same input.
-    """
-    text, position, comments, parentheses = "", 0, 0, 0
-    for line in lines:
-        text += line
-        while found := (_COMMENT_TOKEN if comments else _TOKEN).search(text, position):
-            if found.lastgroup == "unclosed":
-                break
-            token, position = found[0], found.end()
-            comments += (token == "/*") - (token == "*/")
-            parentheses += (token == "(") - (token == ")")
-            if token == ";" and parentheses <= 0:
-                yield text[:position].strip()
-                text, position, parentheses = text[position:], 0, 0
-    if text.strip():
-        yield text.strip()

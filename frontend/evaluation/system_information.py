@@ -7,10 +7,11 @@ fetched only when a relation that shows it is read.
 from __future__ import annotations
 
 import enum
-from collections.abc import Generator, Iterable, Iterator, Sequence
+from collections.abc import Generator, Iterable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, TypeVar
 
 if TYPE_CHECKING:
+    from storage.catalog.catalog import Catalog
     from storage.catalog.objects import Sequence as SequenceRecord
     from storage.catalog.objects import Table
 
@@ -55,6 +56,7 @@ class SessionRow(NamedTuple):
     lock_awaited: str = ""  # Type of the awaited lock, as named in pg_locks
     certificate: bytes | None = None  # Client certificate in DER format
     awaits_worker: bool = False  # The statement is waiting for a forked worker slot
+    awaits_budget: bool = False  # The statement is delayed because its role has exceeded its budget
 
 
 class WebhookRow(NamedTuple):
@@ -229,7 +231,8 @@ class JobRow(NamedTuple):
 class StatementRow(NamedTuple):
     """A row of pg_stat_statements: call count and timing of one statement for a role and database (OIDs).
 
-    `number` is the query ID, which is derived from the statement's text.
+    `number` is the query ID, which is derived from the statement's text. `dpus` is (compute, read, write, multi-region
+    write), without transaction minima.
     """
 
     role: int
@@ -242,6 +245,24 @@ class StatementRow(NamedTuple):
     max_ms: float
     mean_ms: float
     deviation_ms: float
+    bytes_read: int
+    bytes_written: int
+    dpus: tuple[float, float, float, float]
+
+
+class UsageHour(NamedTuple):
+    """The usage of all nodes in one hour, for sys.usage.
+
+    Attributes:
+        start: Unix time in seconds.
+        rows: (role OID, role, database, application, transactions, bytes read, bytes written, and the compute, read,
+            write and multi-region write DPUs).
+        stored: The last measured bytes of each database, by name. None for the current hour.
+    """
+
+    start: int
+    rows: list[tuple[Any, ...]]
+    stored: dict[str, int] | None
 
 
 class SlotRow(NamedTuple):
@@ -463,6 +484,12 @@ class SystemInformation(Protocol):
     def wait_for_job(self, job_id: str) -> Generator[float, None, None]:
         """Wait for a job to complete, yielding seconds to wait. Raise the job's error if it failed."""
 
+    def usage(self) -> Iterable[UsageHour]:
+        """Return the usage of each hour that has any, oldest first, and always that of the current hour."""
+
+    def stored_bytes(self) -> Generator[None, None, dict[str, int]]:
+        """Measure the logical size of each database, by name. Yields every few milliseconds."""
+
     def statements(self) -> Iterable[StatementRow]:
         """Return the rows of pg_stat_statements."""
 
@@ -477,11 +504,17 @@ class SystemInformation(Protocol):
     def column_values(self, table: Table) -> Iterable[ColumnValues]:
         """Return the statistics of the table's columns, or no rows if the table has not been analyzed."""
 
-    def relation_bytes(self, storage_id: int, index_id: int | None) -> int:
-        """Return the approximate size of a table's rows (`index_id` 0), of one index, or of rows and indexes (None)."""
+    def measure_sizes(self, table: Table | None = None) -> Generator[None, None, Mapping[bytes, int]]:
+        """Start measuring the logical sizes of `table` and its indexes, or of all permanent tables and indexes.
 
-    def database_bytes(self, database: int) -> int:
-        """Return the approximate size of all tables in the database with this OID."""
+        The caller runs the measurement (`storage.mvcc.logical_sizes.finish`), so that it can be preempted.
+        """
+
+    def unarchived_bytes(self, table: Table) -> int:
+        """Return the logical size of a table's rows plus that of its recently superseded rows, without any read."""
+
+    def database_catalog(self, database: int) -> Catalog | None:
+        """Return the newest catalog of the database with this OID, or None if it has been dropped."""
 
     def sequence_position(self, sequence: SequenceRecord) -> tuple[int, bool]:
         """Return (last_value, is_called) of a sequence. If is_called is true, nextval continues after last_value."""
@@ -506,6 +539,12 @@ class SystemInformation(Protocol):
             columns: The `JournalColumn` values to fill in. All other columns are None.
             is_reversed: Start with the newest transaction.
         """
+
+    def undo_statements(self, txid: int) -> Steps[list[str]]:
+        """Return the statements that reverse a committed transaction (sys.undo_sql)."""
+
+    def suspends_referential_actions(self) -> bool:
+        """Check whether SET CONSTRAINTS ALL DEFERRED NO ACTION is in effect."""
 
     def conflicts(self) -> Iterator[list[tuple[Any, ...]]]:
         """Yield the rows of sys.conflicts (recent transaction conflicts) that the role may see, in batches.

@@ -268,6 +268,7 @@ def _metadata(value: str, definition: Definition) -> str:
     raise SqlError("22023", f'invalid value for parameter "{definition.name}"', detail=detail)
 
 
+READ_ONLY_SESSION = "boreal.read_only_session"
 TOKENS_VALID_FROM = "boreal.tokens_valid_from"
 """Parameter that revokes signed tokens issued before a given time (see frontend/wire/auth/tokens.py).
 
@@ -276,6 +277,15 @@ It can be set for a role, for a database or for all.
 
 
 TRACK_STATEMENTS = "pg_stat_statements.track"
+
+DPU_PER_MINUTE = "boreal.dpu_per_minute"
+"""Parameter that gives a role a budget. It is read from the role's catalog record, never from a session's settings."""
+
+
+def _budget(value: str, definition: Definition) -> str:
+    if float(_real(value, definition)) < 0:
+        raise _invalid(definition, value, "Use a positive number of DPUs, or 0 for no limit.")
+    return _real(value, definition)
 
 
 COMMIT_FAILURE_SHARE = "boreal.commit_failure_share"
@@ -452,8 +462,16 @@ EFFECTIVE: tuple[Definition, ...] = (
     Definition("boreal.metadata", "", _metadata, (
         "A JSON object stored in the events of this session's transactions, e.g. the reason for a change."
     )),
+    Definition(READ_ONLY_SESSION, "off", _boolean_or_choice, (
+        "With on, the session can only read; with rollback, it can also write, but not commit. It cannot leave the "
+        "mode. Set it when connecting, or with ALTER ROLE."
+    ), values=("off", "on", "rollback")),
     Definition(TOKENS_VALID_FROM, "", _timestamp, (
         "Signed tokens issued before this time are rejected. Superusers set it with ALTER ROLE or ALTER DATABASE."
+    )),
+    Definition(DPU_PER_MINUTE, "0", _budget, (
+        "The login role's budget on each node, beyond which its statements are delayed; 0 is no limit. The role's "
+        "administrators set it with ALTER ROLE."
     )),
     Definition("bytea_output", "hex", _choice, "Text form of bytea.", values=("escape", "hex")),
     Definition(

@@ -1,7 +1,7 @@
 """Code generation for table access: full scans, point reads, range scans and index scans.
 
 Hot path: a point read is `transaction.get(pack(storage, 0, value + bias))`, a decode and the consumer's code, all in a
-plain function. A full scan is one loop over `Scan.fetch_rows`. Benchmarked by tests/frontend/bench_statements.py.
+plain function. A full scan is one loop over `MeteredScan.fetch`. Benchmarked by tests/frontend/bench_statements.py.
 """
 
 from __future__ import annotations
@@ -264,10 +264,13 @@ def _walk(reader: _Reader, path: AccessPath | None, scope: Scope, bounds: str | 
     reverse = ", reverse=True" if path is not None and path.reverse else ""
     # If only a few rows are needed, read by row: a columnar read decodes a whole page.
     columns = reader.columns() if path is None and bounds is None and goal is None else None
+    # Metering a whole batch is faster, but would count rows that a loop which stops early never reaches.
+    fetch = "fetch" if goal is None and not function.may_stop else "each"
     is_counted = bool(counters) and not indexed and bounds is None and not (reader.with_row or reader.with_key)
     if is_counted:
         known = module.fresh("n")
-        function.line(f"{known} = {reader.reads}.count_rows({reader.table.storage})")
+        count = module.bind(operators.count_rows, "count_rows")
+        function.line(f"{known} = {count}({reader.reads}, {reader.table.storage})")
         function.line(f"if {known} is not None: {' = '.join(counters)} = {counters[0]} + {known}")
         function.line(f"{scan} = {reader.reads}.scan({between}{reverse}) if {known} is None else None")
     elif columns is not None:
@@ -278,36 +281,27 @@ def _walk(reader: _Reader, path: AccessPath | None, scope: Scope, bounds: str | 
         if counters and not reader.with_row and not reader.with_key:
             function.line(f"{' = '.join(counters)} = {counters[0]} + len({scan}.fetch(1024))")
         elif indexed and reader.with_row:
-            entry, value, keys = module.fresh("e"), module.fresh("v"), module.fresh("keys")
+            value = module.fresh("v")
             rows = module.bind(prefix(reader.table.storage, 0), "rows_at")
-            function.line(f"{keys} = [{rows} + {entry} for _, {entry} in {scan}.fetch({chunk})]")
-            read_ahead = "" if goal is None else f", {READ_AHEAD_ROWS}"
-            with function.block(
-                f"for {reader.key}, {value} in zip({keys}, {reader.reads}.get_each({keys}{read_ahead})):"
-            ):
+            arguments = f"{chunk}, {rows}, {reader.reads}.peek_each, {0 if goal is None else READ_AHEAD_ROWS}"
+            with function.block(f"for {reader.key}, {value} in {scan}.{fetch}_indexed({arguments}):"):
                 function.line(f"if {value} is None: continue")
                 reader.decode_value(value)
                 reader.emit(scope)
         elif indexed:
             entry = module.fresh("e")
             rows = module.bind(prefix(reader.table.storage, 0), "rows_at")
-            with function.block(f"for _, {entry} in {scan}.fetch({chunk}):"):
+            with function.block(f"for _, {entry} in {scan}.{fetch}({chunk}):"):
                 if reader.with_key:
                     function.line(f"{reader.key} = {rows} + {entry}")
-                reader.emit(scope)
-        elif reader.with_key:
-            value = module.fresh("v")
-            with function.block(f"for {reader.key}, {value} in {scan}.fetch({chunk}):"):
-                reader.decode_value(value)
                 reader.emit(scope)
         elif columns is not None:
             with function.block(f"for {reader.row} in {scan}.fetch():"):
                 reader.emit(scope)
-        elif reader.with_row:
-            with function.block(f"for {reader.row} in {scan}.fetch_rows({chunk}, {reader.decode}):"):
-                reader.emit(scope)
         else:
-            with function.block(f"for _ in {scan}.fetch({chunk}):"):
+            value = module.fresh("v")
+            with function.block(f"for {reader.key}, {value} in {scan}.{fetch}({chunk}):"):
+                reader.decode_value(value)
                 reader.emit(scope)
         if goal is not None:  # More rows are needed, because filters or joins dropped some.
             function.line(f"if {chunk} < {whole}: {chunk} *= 2")
