@@ -42,7 +42,7 @@ class ServiceConsole:
         self._supervisor = supervisor
         self._connections = connections
         self._browsers = BrowserPolicy([settings.api_host])
-        self._relays: set[asyncio.Future[object]] = set()
+        self._relays: set[asyncio.Task[None]] = set()
         self._sessions: set[web.WebSocketResponse] = set()
 
     @property

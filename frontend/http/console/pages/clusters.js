@@ -91,8 +91,8 @@ function Create({ account, cluster, onCreated, onClose }) {
       onSubmit=${create} onClose=${onClose}>
       <${Field} label="Name (optional)" name="name" maxlength="256" />
       ${cluster && html`
-        <${Field} label="Point in time" name="point" type="datetime-local" step="1" required min=${localInput(earliestMs)}
-          defaultValue=${localInput(openedMs)} />
+        <${Field} label="Point in time" name="point" type="datetime-local" step="1" required
+          min=${localInput(earliestMs)} defaultValue=${localInput(openedMs)} />
         <p class="muted">The copy has the data of this time, which can be as early as ${time(earliestMs)}.</p>`}
       <label><input type="checkbox" name="isProtected" defaultChecked /> Protect the cluster from deletion</label>
     <//>`;
