@@ -196,7 +196,7 @@ def test_the_root_lists_the_endpoints(server: Server) -> None:
     status, text = get(server, "/")
     assert status == 200
     paths = [line.split()[1] for line in text.splitlines() if line.startswith("GET ")]
-    assert paths == ["/health", "/ready", "/status", "/metrics", "/v1/stream"]
+    assert paths == ["/health", "/ready", "/status", "/metrics", "/v1/stream", "/v2"]
 
 
 def test_data_directory_in_use(server: Server) -> None:

@@ -131,10 +131,14 @@ def test_query_and_plan(server: Server, console: Console) -> None:
 def test_completion_and_error_position(console: Console) -> None:
     editor, keyboard = console.find("textbox", "SQL"), console.page.keyboard
     console.shows("customers")
-    for typed, offered in (("SELECT * FROM custo", "customers"), (" WHERE count", "country")):
+    for typed, offered in (("SELECT * FROM custo", "customers"), (" WHERE countr", "country")):
         keyboard.type(typed)
-        console.page.get_by_role("option", name=offered).click()
+        expect(console.page.get_by_role("option", name=offered)).to_be_visible()
+        console.page.wait_for_timeout(200)  # CodeMirror ignores keys just after the list has opened
+        keyboard.press("Tab")
     expect(editor).to_have_text("SELECT * FROM customers WHERE country")
+    expect(console.run("TABLE products ORDER BY id DESC")).to_contain_text("20 rows")
+    expect(console.page.get_by_role("listbox")).to_have_count(0)
     for button in ("Run", "Explain"):
         expect(console.run("SELECT '😀😀é',\n  nme FROM products", button)).to_contain_text("42703")
         expect(console.page.locator(".cm-lintRange-error")).to_have_text("nme")

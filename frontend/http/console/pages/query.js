@@ -60,7 +60,7 @@ export function QueryPage({ account, hidden }) {
     const isPlan = prefix !== "";
     const begin = at ? `BEGIN ${asOfClause(at)}` : { analyze: "BEGIN", repeat: "BEGIN READ ONLY" }[mode];
     setIsRunning((current.isRunning = true));
-    editor.current.clearError();
+    editor.current.clearMarks();
     if (source.doc && mode !== "repeat") remember(source.sql);
     const startMs = performance.now();
     const reply = await session.use((connection) => {

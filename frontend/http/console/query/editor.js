@@ -29,12 +29,12 @@ export class Editor {
   constructor(host, text, keys, onChange) {
     const bindings = Object.entries(keys).map(([key, action]) => ({ key, run: () => (action(), true) }));
     // Tab only accepts a completion, so that it can still move the focus.
-    bindings.push({ key: "Tab", run: cm.acceptCompletion }, ...cm.defaultKeymap, ...cm.historyKeymap);
+    bindings.push({ key: "Tab", run: acceptCompletion }, ...cm.defaultKeymap, ...cm.historyKeymap);
     const root = host.attachShadow({ mode: "open" });
     const extensions = [
       cm.keymap.of(bindings),
       this.#language.of(cm.sql({ dialect: cm.PostgreSQL })),
-      cm.autocompletion({ icons: false }),
+      cm.autocompletion({ icons: false, selectOnOpen: false }), // so that Enter still starts a new line
       cm.bracketMatching(),
       cm.history(),
       cm.lineNumbers(),
@@ -76,7 +76,9 @@ export class Editor {
     this.#view.dispatch({ effects: this.#language.reconfigure([sql, columns]) });
   }
 
-  clearError() {
+  /** Remove the error mark and the list of completions. */
+  clearMarks() {
+    cm.closeCompletion(this.#view);
     this.#view.dispatch(cm.setDiagnostics(this.#view.state, []));
   }
 
@@ -93,6 +95,12 @@ export class Editor {
   destroy() {
     this.#view.destroy();
   }
+}
+
+/** Accept the selected completion, or else the first one. */
+function acceptCompletion(view) {
+  if (!cm.selectedCompletion(view.state)) cm.moveCompletionSelection(true)(view);
+  return cm.acceptCompletion(view);
 }
 
 /** Replace a selection without the browser, which would add style attributes that the security policy forbids. */
