@@ -2,8 +2,8 @@
 
     request ─▶ signature ─▶ validation (model.py) ─▶ permission and change (operations.py) ─▶ audit log ─▶ response
 
-Every request takes this path, including one for an unknown URL, so an unauthenticated caller learns nothing and every
-refusal is audited.
+Every request but those for the console (`console.py`) takes this path, including one for an unknown URL, so an
+unauthenticated caller learns nothing and every refusal is audited.
 """
 
 from __future__ import annotations
@@ -24,6 +24,7 @@ from aiohttp.http_exceptions import HttpProcessingError
 
 from deploy.service.audit import AuditLog, Entry, Identity
 from deploy.service.clusters import ClusterStore
+from deploy.service.console import ServiceConsole
 from deploy.service.lifecycle import Lifecycle
 from deploy.service.model import OPERATIONS, ApiError, decode_request, invalid
 from deploy.service.operations import Caller, Operations, Response
@@ -65,10 +66,16 @@ async def serve_api(
     lifecycle, connections = Lifecycle(store, supervisor), HttpConnections(tls, CONNECTIONS_MAX)
     handler = _Handler(settings, Operations(settings, store, lifecycle))
     application = web.Application(client_max_size=BODY_BYTES_MAX, middlewares=[connections.track_request])
+    console = ServiceConsole(settings, supervisor, connections)
+    application.router.add_routes(console.routes)
+    application.on_shutdown.append(console.close)
     for name, (method, path, _) in OPERATIONS.items():
         application.router.add_route(method, path, partial(handler.handle, name))
     application.router.add_route("*", "/{path:(?s:.*)}", partial(handler.handle, _UNKNOWN))
-    runner = web.AppRunner(application, access_log=None, logger=request_logger(), shutdown_timeout=DRAIN_SECONDS)
+    # With decompression, a few megabytes from an unauthenticated client would cost seconds of CPU time.
+    runner = web.AppRunner(
+        application, access_log=None, logger=request_logger(), shutdown_timeout=DRAIN_SECONDS, auto_decompress=False
+    )
     await runner.setup()
     protocols = runner.server
     assert protocols is not None  # created by setup()
@@ -126,7 +133,7 @@ class _Handler:
             body = await asyncio.wait_for(request.read(), BODY_SECONDS_MAX)
         except web.HTTPRequestEntityTooLarge:
             raise invalid(f"the body is larger than {BODY_BYTES_MAX} bytes", "cannotParse") from None
-        except (OSError, HttpProcessingError, web.RequestPayloadError):
+        except (OSError, HttpProcessingError, web.RequestPayloadError, RuntimeError):  # the last: the client has left
             raise invalid("the body is malformed or did not arrive in time", "cannotParse") from None
         key = verify_request(request.method, request.raw_path, request.headers, body, self._keys, self._settings.region)
         entry.user_identity = Identity(key.id, key.principal, key.account)

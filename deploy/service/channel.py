@@ -10,6 +10,7 @@ tells the service that the process has exited.
 from __future__ import annotations
 
 import pickle
+import select
 import socket
 
 import msgspec
@@ -33,6 +34,13 @@ class Client(msgspec.Struct, frozen=True):
 
     hello: bytes
     is_direct: bool
+
+
+class RelayedClient(msgspec.Struct, frozen=True):
+    """Serve a client of the console through the attached socket; see `Listener.adopt_relayed`."""
+
+    address: str
+    port: int
 
 
 class Cancel(msgspec.Struct, frozen=True):
@@ -63,7 +71,7 @@ class Status(msgspec.Struct, frozen=True):
 
     Attributes:
         sleep_at: When the cluster's idle time ends, on the monotonic clock. None while it has a session or work to do.
-        private_bytes: The memory that the process does not share with others.
+        private_bytes: The memory that the process and its forked workers do not share with other clusters.
         is_refusal: This is the answer to `Sleep`: the cluster stays awake.
     """
 
@@ -82,7 +90,7 @@ class Stopped(msgspec.Struct, frozen=True):
     wake_at: float | None
 
 
-Message = Start | Client | Cancel | Reload | Sleep | Forked | Status | Stopping | Stopped
+Message = Start | Client | RelayedClient | Cancel | Reload | Sleep | Forked | Status | Stopping | Stopped
 
 
 class Channel:
@@ -105,6 +113,12 @@ class Channel:
         except OSError:
             return False
         return True
+
+    def has_input(self) -> bool:
+        """Check whether a message or the end of file is waiting to be read."""
+        poll = select.poll()
+        poll.register(self.socket, select.POLLIN)
+        return bool(poll.poll(0))
 
     def read(self) -> tuple[Message | None, socket.socket | None]:
         """Return the next message, or None at end of file, and its socket. Raise BlockingIOError if none is there."""

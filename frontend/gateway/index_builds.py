@@ -33,16 +33,19 @@ import asyncio
 import logging
 from collections.abc import Callable, Generator, Iterator
 from functools import partial
+from time import thread_time
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, cast
 
 import msgspec
 
 from frontend.errors import SqlError
 from frontend.evaluation.context import plain_context
+from frontend.gateway.usage import Account, Usage
 from frontend.sql.ddl import constraints, table_rewrite
 from frontend.sql.ddl.draft import CatalogDraft, IdentifierAllocator
 from frontend.transaction.locks import SHARE, LockConflict
 from frontend.transaction.locks import UPDATE as EXCLUSIVE
+from frontend.transaction.meter import Meter, MeteredScan
 from frontend.transaction.remote_locks import Requester
 from frontend.transaction.transaction import DELETE, ENTRY_PUT, INSERT, UNIQUE_PUT, UPDATE, Transaction
 from journal.errors import NodeFatal
@@ -104,6 +107,7 @@ class Node(Protocol):
     region_locks: RegionLocks
     identifiers: IdentifierAllocator
     node_id: int
+    usage: Usage
     next_transaction_id: Callable[[], int]
 
     def propose(
@@ -137,13 +141,14 @@ class _Work:
     """The state of a job that this node is running."""
 
     __slots__ = (
-        "batch_rows_max", "entries", "index", "is_cancelled", "is_parked", "made_for", "steps", "transaction",
-        "validation",
+        "batch_rows_max", "entries", "index", "is_cancelled", "is_parked", "made_for", "meter", "steps",
+        "transaction", "validation",
     )  # fmt: skip
 
     def __init__(self, index: int) -> None:
         self.index = index
         self.steps: Steps
+        self.meter = Meter()
         self.is_parked = False
         self.is_cancelled = False
         self.transaction: Transaction | None = None
@@ -249,11 +254,15 @@ class IndexBuilds:
 
     def _step(self, work: _Work) -> None:
         work.is_parked = False
+        work.meter.start(thread_time)
         try:
             seconds = next(work.steps)
         except StopIteration:
             del self._works[work.index]
+            self._node.usage.close(work.meter)
             return
+        finally:
+            work.meter.stop()
         if seconds is None:
             work.is_parked = True
         elif seconds:
@@ -277,6 +286,8 @@ class IndexBuilds:
             job = found.job
             if work.transaction is None:
                 work.transaction = self._transaction()
+                work.transaction.meter = work.meter
+                self._node.usage.open(work.meter, self._account(job))
             else:
                 work.transaction.restart(self._node.view.snapshot)
             transaction = work.transaction
@@ -291,6 +302,7 @@ class IndexBuilds:
                 yield from (self._wait_briefly if job.is_pending else self._wait)(busy, work)
                 continue
             verdict = yield from self._commit(transaction, job, work)
+            work.meter.end_transaction()
             if verdict.committed:
                 work.batch_rows_max = min(2 * work.batch_rows_max, ROWS_MAX)
             elif verdict.outcome in _RETRYABLE_OUTCOMES:
@@ -358,6 +370,11 @@ class IndexBuilds:
             yield None
         return decided[0]
 
+    def _account(self, job: Job) -> Account:
+        _, role, command = self._provenance(job)
+        catalog = self._node.view.catalogs.of(job.database)
+        return Account(job.role, role, "" if catalog is None else catalog.database.name, command)
+
     def _provenance(self, job: Job) -> Provenance:
         role = self._node.view.catalogs.find(job.role)
         return self._node.node_id, role.name if isinstance(role, Role) else "", job.command
@@ -410,7 +427,8 @@ class IndexBuilds:
         entries_of = _entries_of(environment, table, index, work)
         decode = table_decoder(table.columns)
         low = keys.prefix(table.storage, 0)
-        scan = transaction.store.scan(job.after or low, keys.successor(low), transaction.snapshot)
+        stored = transaction.store.scan(job.after or low, keys.successor(low), transaction.snapshot)
+        scan = MeteredScan(stored, work.meter)
         last, count, rows_max = job.after, 0, work.batch_rows_max
         while not scan.done and count < rows_max and transaction.bytes < BYTES_MAX:
             for key, value in scan.fetch(min(CHUNK_ROWS, rows_max - count)):
@@ -452,7 +470,7 @@ class IndexBuilds:
         tables = [table, catalog.table(constraint.foreign_table)] if constraint.kind == "f" else [table]
         versions = tuple([(item.oid, item.version) for item in tables])
         if work.validation is None or work.validation.versions != versions:
-            reader = Transaction(node.view.store, transaction.snapshot, node.next_transaction_id)
+            reader = Transaction(node.view.store, transaction.snapshot, node.next_transaction_id, meter=work.meter)
             environment = _Environment(reader, CatalogDraft(catalog, reader, node.identifiers), plain_context(catalog))
             chunks = table_rewrite.validate_constraint(cast("DdlEnvironment", environment), table, constraint)
             work.validation = _Validation(versions, reader, enumerate(chunks, 1))

@@ -164,19 +164,21 @@ class RemoteLocks(LockTable):
     """
 
     __slots__ = (
-        "_frontier", "_link", "_locked", "_modes", "_node_locks", "_open", "_owner", "_pending", "_requester",
-        "_strengthened",
+        "_frontier", "_has_ended", "_link", "_locked", "_modes", "_node_locks", "_open", "_owner", "_pending",
+        "_requester", "_strengthened",
     )  # fmt: skip
 
     def __init__(
         self, link: ManagerLink, frontier: Frontier, owner: int, requester: Requester, node_locks: LockTable
     ) -> None:
         self.held, self.shares, self.queues = {}, {}, {}
+        self.ended = set()
         self.ask_node = None
         self.is_remote = True
         self._link = link
         self._frontier = frontier
         self._owner = owner
+        self._has_ended = False
         self._requester = requester
         self._node_locks = node_locks
         self._pending: dict[Request, None] = {}  # an ordered set
@@ -377,9 +379,10 @@ class RemoteLocks(LockTable):
         for key in released:
             if key not in self.held:
                 self._modes.pop(key, None)
-        if released:
+        if released and not self._has_ended:
+            self._has_ended = transaction in self.ended  # the manager releases many locks in steps of its own
             snapshot = self._frontier.snapshot if transaction.proposed else 0
-            self._link.send(RELEASE, Release(self._owner, start, snapshot))
+            self._link.send(RELEASE, Release(self._owner, 0 if self._has_ended else start, snapshot))
 
     def grant_after_downgrade(self, transaction: LockOwner) -> None:
         """Tell the manager of the locks that the transaction holds at a lower strength after ROLLBACK TO."""

@@ -107,7 +107,7 @@ class Note(msgspec.Struct, array_like=True, tag=9):
 
 
 class RegionMessage(msgspec.Struct, array_like=True, tag=10):
-    """A message between the gateways of one region. It is sent only to peers whose hello names that region."""
+    """A message between the gateways of one region. A peer's hello says whether it accepts one."""
 
     data: bytes
 

@@ -84,7 +84,8 @@ class Hello(msgspec.Struct, array_like=True):
         identity: Identity of the sender's data directory; 0 for feeds, which any member may request.
         added: When the sender was added to the cluster, according to its own log (`journal.raft.identity`).
         host, port, witness: The sender's address and role, for peers that do not know it yet.
-        region: The region of the sender's gateway. Empty if it has none, or is too old to accept a `RegionMessage`.
+        region: The sender's region label; empty for feeds and from earlier releases.
+        has_gateway: Whether the sender accepts a `RegionMessage`. False from witnesses and earlier releases.
     """
 
     version: int
@@ -97,6 +98,7 @@ class Hello(msgspec.Struct, array_like=True):
     port: int = 0
     witness: bool = False
     region: str = ""
+    has_gateway: bool = False
 
 
 class OwnMembership(NamedTuple):
@@ -175,11 +177,13 @@ async def dial(
     identity: int = 0,
     own_membership: OwnMembership | None = None,
     region: str = "",
+    *,
+    has_gateway: bool = False,
 ) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
     """Connect to a peer and send the hello. Raises OSError, which includes TimeoutError."""
     async with asyncio.timeout(_CONNECT_SECONDS_MAX):
         reader, writer = await environment.network.connect(peer.host, peer.port, tls)
-    hello = Hello(PROTOCOL_VERSION, cluster, name, purpose, identity, region=region)
+    hello = Hello(PROTOCOL_VERSION, cluster, name, purpose, identity, region=region, has_gateway=has_gateway)
     if own_membership is not None:
         own = own_membership.peer
         hello.added, hello.host, hello.port, hello.witness = own_membership.added, own.host, own.port, own.witness
@@ -203,6 +207,7 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
         on_side_message: Called with (peer name, message) for each non-Raft message.
         on_feed: Serves connections that request a feed.
         identity: Identity of this node's data directory.
+        region: This node's region label.
         own_membership: Returns this node's membership record according to its log, or None.
         has_wrong_directory: Takes (name, identity, added) and returns whether this node's log records a different data
             directory for that member.
@@ -210,7 +215,6 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
         identity_refusal: Takes (name, identity, added) and returns the reason to reject that directory, or "".
         applied: Returns the index of the last Raft entry applied on this node.
         on_turned_away: Called with (peer name, reply) when a peer rejects this node.
-        region: The region of this node's gateway, or "".
         on_connection: Called with the peer's name whenever a connection to or from it is opened or closed.
     """
 
@@ -246,6 +250,7 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
         self._inbound: set[asyncio.StreamWriter] = set()
         self._inbound_of: dict[str, asyncio.StreamWriter] = {}
         self._hellos: dict[str, Hello] = {}
+        self.region = ""
         self._serving: set[asyncio.Task[None]] = set()
         self._writers: dict[str, asyncio.StreamWriter] = {}
         self._connections: dict[str, int] = {}
@@ -266,7 +271,6 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
         self.identity_refusal: Callable[[str, int, Added], str] = lambda name, identity, added: ""
         self.applied: Callable[[], int] = int
         self.on_turned_away: Callable[[str, TurnedAway], None] = lambda name, answer: None
-        self.region = ""
         self.on_connection: Callable[[str], None] = lambda name: None
         self._last_refusal = ""
         self.acknowledged: dict[str, float] = {}
@@ -369,6 +373,14 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
         if self._started:
             self._dialers[peer.name] = asyncio.ensure_future(self._dial(peer))
 
+    def region_of(self, name: str) -> str:
+        """Return a peer's region label, or "" if it has not connected since this node started."""
+        return self._hellos[name].region if name in self._hellos else ""
+
+    def is_multi_region(self) -> bool:
+        """Check whether a peer that has connected since this node started has another region label."""
+        return any(hello.region not in ("", self.region) for name, hello in self._hellos.items() if name in self._peers)
+
     # ---- called by pysyncobj ----------------------------------------------------------------------------------------
 
     def send(self, node: Node, message: Message) -> bool:
@@ -455,7 +467,8 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
 
     def is_in_region(self, name: str) -> bool:
         """Check whether the peer has a gateway in this node's region, and is connected in both directions."""
-        return name in self._writers and name in self._inbound_of and "" != self._hellos[name].region == self.region
+        hello = self._hellos[name] if name in self._writers and name in self._inbound_of else None
+        return hello is not None and hello.has_gateway and "" != hello.region == self.region
 
     def disconnect(self, name: str) -> None:
         """Close the outbound connection to the peer, if there is one. It is opened again shortly."""
@@ -485,6 +498,7 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
                     self.identity,
                     self.own_membership(),
                     self.region,
+                    has_gateway=not self._own.witness,
                 )
             except OSError:
                 await asyncio.sleep(_RETRY_SECONDS)

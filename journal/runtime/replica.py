@@ -199,6 +199,7 @@ class Replica:
             server_tls=self._server_tls,
             client_tls=self._client_tls,
         )
+        self.transport.region = settings.region
         self.consensus = Consensus(
             environment,
             self.log,
@@ -349,7 +350,6 @@ class Replica:
         consensus.replication.on_behind = self.feeds.notify_behind
         consensus.replication.awaits_commit_index = self.notification.is_awaited_by
         consensus.replication.on_waiting = self.notification.schedule
-        transport.region = self.settings.region
         transport.identity = members.identities.own
         transport.own_membership = members.own_membership
         transport.identity_refusal = members.identity_refusal
@@ -494,6 +494,7 @@ class Replica:
                     heard_ms_ago=None if heard is None else round((now - heard) * 1000, 1),
                     clock_offset=reads.clock_watch.offset(member.name),
                     disk_seconds=self.disks.seconds(member.name),
+                    region=transport.region if is_self else transport.region_of(member.name),
                 )
             )
         has_lease_end = leads and not self.membership.is_alone

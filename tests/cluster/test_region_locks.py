@@ -240,6 +240,16 @@ def test_a_large_statement_waits_and_holds_all_its_rows(sessions: Sessions) -> N
     assert sessions.value("SELECT sum(v) FROM t") == 2500 + 20 + 100
 
 
+@soak
+def test_the_locks_of_a_very_large_transaction_end_with_it(sessions: Sessions) -> None:
+    """So many locks are released in steps, the oldest last, and an optimistic COMMIT does not wait for them."""
+    sessions.second.execute("INSERT INTO t SELECT i, 0 FROM generate_series(4, 60000) i")
+    for session in (sessions.second, sessions.manager):
+        session.execute("UPDATE t SET v = v + 1")
+        sessions.second.execute("BEGIN ISOLATION LEVEL REPEATABLE READ; UPDATE t SET v = v + 1 WHERE id = 1; COMMIT")
+    assert sessions.value("SELECT sum(v) FROM t") == 120002
+
+
 @pytest.mark.parametrize("default", ["0", "random()"])  # rows are inserted in bulk, or one by one
 def test_copy_waits_for_an_uncommitted_key(sessions: Sessions, default: str) -> None:
     def copy() -> None:

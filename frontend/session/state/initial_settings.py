@@ -6,7 +6,9 @@ from typing import TYPE_CHECKING
 
 from frontend.errors import SqlError
 from frontend.session.state.identity import NO_ROLE, find_role
+from frontend.settings import read_only
 from frontend.settings.privileges import require_settable
+from frontend.settings.settings import READ_ONLY_SESSION
 from frontend.sql.dsql.checks import check_parameter
 from frontend.wire.session_contract import Startup
 from storage.catalog.objects import DATABASE_OID, Database, Role
@@ -39,13 +41,27 @@ def apply(context: SessionContext, startup: Startup) -> None:
                 error.severity = "WARNING"
                 context.send(error)
     settings.set_read_only_value("ssl", "on" if startup.tls_version else "off")
-    for name, value in startup.settings.items():
-        try:
-            require_settable(context.principal, name)
+    imposed = settings.get(READ_ONLY_SESSION)
+    try:
+        for name, value in startup.settings.items():
+            if imposed != "off":
+                read_only.require_harmless(name, value, is_rollback_only=imposed == "rollback")
+            if name.lower() != READ_ONLY_SESSION:  # any role may restrict its own session
+                require_settable(context.principal, name)
             _begin_with(context, role, name, value)
-        except SqlError as error:
-            error.severity = "FATAL"
-            raise
+        if (mode := settings.get(READ_ONLY_SESSION)) != "off":
+            if startup.replication:
+                raise read_only.refused("start a WAL sender")
+            context.is_read_only_session = True
+            if mode == "on":
+                settings.set_base("default_transaction_read_only", "on")
+            else:
+                settings.set_base("default_transaction_isolation", "repeatable read")
+                context.block.is_rollback_only = True
+                context.sequences.make_private()
+    except SqlError as error:
+        error.severity = "FATAL"
+        raise
     context.identity_changed()
 
 

@@ -30,13 +30,15 @@ from frontend.errors import SqlError
 from frontend.evaluation.context import Context
 from frontend.session.state.clock import postgres_now
 from frontend.session.state.lock_release import LARGE_BYTES, IncrementalRelease, free_temporary_rows, release_locks
-from frontend.settings.settings import COMMIT_FAILURE_SHARE
+from frontend.settings.read_only import refused, require_harmless
+from frontend.settings.settings import COMMIT_FAILURE_SHARE, READ_ONLY_SESSION
 from frontend.sql.compiler.foreign_keys import check_deferred, check_no_longer_deferred
 from frontend.sql.ddl.draft import CatalogDraft
 from frontend.sql.dsql.transaction import StrictTransaction
 from frontend.transaction.commit_errors import OC000, resolve_conflict_key, verdict_error
 from frontend.transaction.conflict_log import Conflict
 from frontend.transaction.locks import LockConflict, MustRetry
+from frontend.transaction.meter import Meter
 from frontend.transaction.remote_locks import Requester
 from frontend.transaction.temporary import TemporaryObjects
 from frontend.transaction.transaction import UNDO_BATCH_SIZE, Transaction
@@ -147,6 +149,7 @@ class TransactionBlock:
         temporary: The session's temporary objects; None until it creates one.
         serializable, read_only, read_committed: The transaction's modes.
         default_modes: Default values of (`serializable`, `read_committed`, `read_only`).
+        is_rollback_only: The session's transactions can write, but never commit or take locks, and stay in memory.
         is_used: Some state was set that the next transaction must not inherit (see `reset_state`).
         deferred: Constraint checks deferred until COMMIT.
         constraints_deferred: The modes from SET CONSTRAINTS. The dict is replaced, not modified, on each change.
@@ -163,6 +166,7 @@ class TransactionBlock:
         exported: (database OID, journal position) of each snapshot that this transaction has exported.
         may_retry: The last COMMIT failed for a transient reason, so a retry may succeed.
         counts: Activity counters of all sessions in this database.
+        meter: The session's CPU time and bytes read and written.
         has_participants: At least one of `participants` must be notified when the transaction ends
             (`enlist_participants`).
         context, participants, requester: Set once, when the session is constructed, as are the following callbacks.
@@ -177,9 +181,9 @@ class TransactionBlock:
         "_participants_before", "_proposed_at", "_provenance", "_reader", "_settings", "_store", "_view", "as_of",
         "compounds", "constraints_deferred", "context", "counts", "default_modes", "deferred", "draft", "ended",
         "exported", "has_ended", "has_participants", "has_unstarted_plan", "implicit_several", "is_alone",
-        "is_committing", "is_historical", "is_used", "may_retry", "newest", "oldest_cursor", "participants",
-        "read_committed", "read_only", "requester", "restorers", "savepoints", "serializable", "snapshot_catalog",
-        "status", "temporary", "transaction",
+        "is_committing", "is_historical", "is_used", "may_retry", "meter", "newest", "oldest_cursor",
+        "participants", "read_committed", "read_only", "requester", "restorers", "savepoints", "serializable",
+        "snapshot_catalog", "status", "temporary", "transaction", "is_rollback_only",
     )  # fmt: skip
 
     context: TransactionContext
@@ -195,6 +199,7 @@ class TransactionBlock:
         self._settings = settings
         self.newest = gateway.view.current_catalog(database)
         self.counts = gateway.counts_of(database)
+        self.meter = Meter()
         self.snapshot_catalog = self.newest.catalog
         self.temporary: TemporaryObjects | None = None
         self._read_from(gateway.view.store)
@@ -212,7 +217,7 @@ class TransactionBlock:
         self.default_modes = (False, False, False)
         self.may_retry = False
         self.has_participants = False
-        self.is_alone = False
+        self.is_alone = self.is_rollback_only = False
         self._draft_before: DraftMark | None = None
         self._deferred_before = 0
         self._participants_before: tuple[int, ...] | None = None
@@ -239,7 +244,9 @@ class TransactionBlock:
     def _read_from(self, store: AnyStore) -> None:
         """Set the store that future transactions read from."""
         self._store = store
-        self._reader = Transaction(store, self._view.snapshot, self._gateway.next_transaction_id, read_only=True)
+        self._reader = Transaction(
+            store, self._view.snapshot, self._gateway.next_transaction_id, read_only=True, meter=self.meter
+        )
 
     @property
     def in_block(self) -> bool:
@@ -309,8 +316,11 @@ class TransactionBlock:
                 bytes_max=gateway.transaction_bytes_max,
                 overflow=gateway.overflow,
                 several_ids=gateway.several_ids,
+                meter=self.meter,
             )
             self.snapshot_catalog = self.newest.catalog if self.temporary is None else self.newest_catalog
+            if self.is_rollback_only:
+                transaction.lock_manager = transaction.overflow = None  # NOWAIT locks rows at any isolation level
             if self._is_strict:
                 assert isinstance(transaction, StrictTransaction)
                 age_us = postgres_now() - self.context.transaction_timestamp if self.in_block else 0
@@ -528,6 +538,7 @@ class TransactionBlock:
             read_only=True,  # temporary tables remain writable
             bytes_max=self._gateway.transaction_bytes_max,
             overflow=self._gateway.overflow,
+            meter=self.meter,
         )
 
     def current_draft(self) -> CatalogDraft:
@@ -588,10 +599,14 @@ class TransactionBlock:
                 raise SqlError("25001", "SET TRANSACTION ISOLATION LEVEL must not be called in a subtransaction")
             if transaction is not None:
                 raise SqlError("25001", "SET TRANSACTION ISOLATION LEVEL must be called before any query")
+            if self.is_rollback_only:
+                require_harmless(name, wanted, is_rollback_only=True)
             self.serializable = wanted == "serializable"
             self.read_committed = wanted in ("read committed", "read uncommitted")
         elif name == "transaction_read_only":
             if wanted == "off":
+                if self._settings.get(READ_ONLY_SESSION) == "on":
+                    raise refused("set transaction read-write mode")
                 if nested:
                     raise SqlError("25001", "cannot set transaction read-write mode inside a read-only transaction")
                 if transaction is not None:
@@ -747,9 +762,11 @@ class TransactionBlock:
         Raises:
             SqlError: 40001 if this transaction is optimistic (not READ COMMITTED) and a READ COMMITTED transaction in
                 this region holds a conflicting lock, or by chance under `boreal.commit_failure_share`; 54000 at a
-                limit of the strict profile.
+                limit of the strict profile; 25006 in a rollback-only session.
         """
         transaction = self.transaction
+        if self.is_rollback_only and transaction is not None and (transaction.must_propose or self.draft is not None):
+            raise refused("commit a change")
         if self._is_strict and transaction is not None:
             transaction.check_commit()
         if transaction is not None and (self.temporary is not None or self.draft is not None):
@@ -932,8 +949,10 @@ class TransactionBlock:
             self.has_ended = False  # COMMIT or ROLLBACK was already counted; nothing followed it in the message
         elif committed:
             self.counts.committed += 1
+            self.meter.end_transaction()
         else:
             self.counts.rolled_back += 1
+            self.meter.end_transaction()
         if self.temporary is not None and committed:
             free_temporary_rows(self.temporary.finish_commit(self.catalog))
         transaction, self.transaction = self.transaction, None

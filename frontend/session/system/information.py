@@ -15,6 +15,7 @@ from frontend.evaluation.system_information import (
     DatabaseActivity,
     JobRow,
     JournalControlData,
+    JournalRange,
     LockRow,
     NameMappingRow,
     PreparedStatementRow,
@@ -25,6 +26,7 @@ from frontend.evaluation.system_information import (
     StatementRow,
     Steps,
     TableActivity,
+    UsageHour,
 )
 from frontend.session.commands import concurrent_index
 from frontend.session.state.client import clients_of
@@ -34,9 +36,11 @@ from frontend.session.system.hba_views import mapping_rows, rule_rows
 from frontend.session.system.slot_functions import SlotFunctions
 from frontend.settings.privileges import may_examine
 from frontend.settings.settings import definitions, postgresql_setting_row, without_unit
+from frontend.sql.compiler.foreign_keys import NO_ACTION
 from frontend.sql.ddl.index_jobs import dsql_identifier
 from frontend.stream.conflicts import conflict_rows
 from frontend.stream.journal_table import JournalScan
+from frontend.stream.undo import undo_statements
 from frontend.transaction.commit_errors import refusal
 from frontend.transaction.transaction import Transaction
 from frontend.types.datetime import UNIX_EPOCH_MICROSECONDS
@@ -45,14 +49,16 @@ from journal.log.lookup import author_of, positions_between, some_records
 from storage.catalog.objects import FIRST_USER_STORAGE_ID, Table, is_temporary
 from storage.encoding import keys
 from storage.encoding.messages import StoredMessage, StoredNotification
+from storage.mvcc.logical_sizes import Sizes, known
 
 if TYPE_CHECKING:
-    from frontend.evaluation.system_information import AdvisoryKey, JournalRange
+    from frontend.evaluation.system_information import AdvisoryKey
     from frontend.session.state.client import Client
     from frontend.session.state.walsender import WalSender
     from frontend.stream.slots import Done
     from journal.event import Provenance
     from journal.log.event_log import EventLog, LocatedRecord, RecordBoundary
+    from storage.catalog.catalog import Catalog
     from storage.catalog.objects import Sequence
 
 ALL_TABLES = keys.prefix(FIRST_USER_STORAGE_ID, 0), b"\xff" * keys.PREFIX_LENGTH
@@ -153,6 +159,21 @@ class SessionInformation:
         first, last = self.journal_span(wanted, transaction.snapshot)
         history = JournalScan(client.view, self.journal_records, client.context, wanted, columns)
         return history.batches(first, last, is_reversed=is_reversed)
+
+    def undo_statements(self, txid: int) -> Steps[list[str]]:
+        """Return the statements that reverse a committed transaction (sys.undo_sql)."""
+        client = self._client
+        transaction = client.block.current()
+
+        def span(first_us: int, last_us: int) -> tuple[int, int]:
+            wanted = JournalRange((0, 2**64), (0, 2**64), (first_us, last_us), None, None)
+            return self.journal_span(wanted, transaction.snapshot)
+
+        return undo_statements(client.view, self.journal_records, span, client.context, transaction, txid)
+
+    def suspends_referential_actions(self) -> bool:
+        """Check whether SET CONSTRAINTS ALL DEFERRED NO ACTION is in effect."""
+        return NO_ACTION in self._client.block.constraints_deferred
 
     def conflicts(self) -> Iterator[list[tuple[Any, ...]]]:
         """Return the rows of sys.conflicts, in batches."""
@@ -400,6 +421,7 @@ class SessionInformation:
             client.lock_wait.kind,
             startup.client_certificate,
             client.workers.is_waiting(client.tasks),
+            client.throttle.is_waiting,
         )
 
     def jobs(self) -> Iterator[JobRow]:
@@ -577,7 +599,16 @@ class SessionInformation:
 
     def statements(self) -> Iterator[StatementRow]:
         """Return the rows of pg_stat_statements."""
-        return self._client.gateway.statement_statistics.rows()
+        gateway = self._client.gateway
+        return gateway.statement_statistics.rows(is_multi_region=gateway.usage.is_multi_region())
+
+    def usage(self) -> Iterator[UsageHour]:
+        """Return the usage of all nodes, hour by hour."""
+        return self._client.gateway.usage.hours()
+
+    def stored_bytes(self) -> Generator[None, None, dict[str, int]]:
+        """Measure the logical size of each database, by name."""
+        return self._client.gateway.usage.measure_stored()
 
     def reset_statements(self, role: int, database: int, number: int) -> None:
         """Reset the pg_stat_statements entries that match a role, database and query ID; 0 matches all."""
@@ -608,23 +639,25 @@ class SessionInformation:
                 correlation,
             )
 
-    def relation_bytes(self, storage_id: int, index_id: int | None) -> int:
-        """Return RocksDB's size estimate for a table's rows, one index, or (`index_id` None) all of them."""
-        if storage_id >= keys.FIRST_TEMPORARY_STORAGE_ID:
-            return self._client.gateway.temporary.bytes_of(storage_id, index_id)
-        low = keys.prefix(storage_id, index_id or 0)
-        high = keys.prefix(storage_id + 1, 0) if index_id is None else keys.successor(low)
-        return self._client.gateway.view.approximate_bytes(low, high)
+    def measure_sizes(self, table: Table | None = None) -> Generator[None, None, Sizes]:
+        """Start measuring the logical sizes of `table` and its indexes, or of all permanent tables and indexes."""
+        if table is not None and table.storage >= keys.FIRST_TEMPORARY_STORAGE_ID:
+            return known(self._client.gateway.temporary.sizes(table.storage))
+        return self._client.view.measure_sizes()
 
-    def database_bytes(self, database: int) -> int:
-        """Return the estimated size in bytes of all tables in a database, including their indexes."""
-        catalog = self._client.view.catalogs.of(database)
-        tables = [] if catalog is None else [item for item in catalog.objects.values() if isinstance(item, Table)]
-        return sum([self.relation_bytes(table.storage, None) for table in tables])
+    def unarchived_bytes(self, table: Table) -> int:
+        """Return the logical size of a table's rows plus that of its recently superseded rows."""
+        if table.storage >= keys.FIRST_TEMPORARY_STORAGE_ID:
+            return self._client.gateway.temporary.sizes(table.storage).get(keys.prefix(table.storage, 0), 0)
+        return self._client.view.unarchived_bytes(table.storage)
+
+    def database_catalog(self, database: int) -> Catalog | None:
+        """Return the newest catalog of the database with this OID, or None if it has been dropped."""
+        return self._client.view.catalogs.of(database)
 
     def sequence_position(self, sequence: Sequence) -> tuple[int, bool]:
         """Return the sequence's (last_value, is_called) as known on this node."""
-        if is_temporary(sequence.oid):
+        if is_temporary(sequence.oid) or self._client.block.is_rollback_only:
             if (worker_side := self._client.replies.worker_side) is not None:
                 position: tuple[int, bool] = worker_side.ask("system", "sequence_position", sequence)
                 return position
@@ -633,7 +666,7 @@ class SessionInformation:
 
     def sequence_last_value(self, sequence: Sequence) -> int | None:
         """Return the last value that any session may have received, or None if the sequence is unused."""
-        if is_temporary(sequence.oid):
+        if is_temporary(sequence.oid) or self._client.block.is_rollback_only:
             last, is_called = self.sequence_position(sequence)
             return last if is_called else None
         return self._client.gateway.sequences.last_value(sequence)

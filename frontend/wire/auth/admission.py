@@ -16,7 +16,6 @@ role that a user name map allows. All other roles require a password.
 
 from __future__ import annotations
 
-import asyncio
 import logging
 import os
 import pwd
@@ -32,7 +31,8 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 from frontend.access.audit import note
 from frontend.errors import SqlError
 from frontend.wire.auth.hba import AccessRule, Caller, NameMapping, parse_address, parse_rules
-from frontend.wire.auth.scram import password_failure, password_proves
+from frontend.wire.auth.password_cache import PasswordCache
+from frontend.wire.auth.scram import password_failure
 from frontend.wire.auth.throttling import LoginThrottle
 
 logger = logging.getLogger(__name__)
@@ -188,6 +188,7 @@ class Authenticator:
         self._tls_required = tls_required
         self._cluster = cluster
         self._passwords = ThreadPoolExecutor(1, "passwords")
+        self._password_cache = PasswordCache(self._passwords)
 
     def close(self) -> None:
         """Shut down the password hashing thread and cancel pending checks."""
@@ -210,6 +211,8 @@ class Authenticator:
         if rule is not None and rule.method != "reject":
             return rule
         if (encrypted := self._first_rule(caller._replace(is_encrypted=True))) and encrypted.method == "iam":
+            if caller.is_private:  # browsers do not know the local CA, so the console on localhost has no TLS
+                return encrypted
             message = "unable to accept connection, SSL is mandatory. AWS Authentication is required."
             raise SqlError("08P01", message, severity="FATAL")
         encryption = "SSL encryption" if is_encrypted else "no encryption"
@@ -295,6 +298,7 @@ class Authenticator:
             assert self.access.iam is not None
             return self.access.iam.verify(caller, secret, self.roles)
         user = caller.user
+        await self._password_cache.wait_for_same_attempt(origin, user, secret)
         delay = self.throttle.begin_attempt(origin, user)
         if delay is not None:
             await delay
@@ -302,9 +306,8 @@ class Authenticator:
             is_revoked = self._require_token(caller, secret)
         else:
             # Hash in one background thread, which caps the CPU time that unauthenticated clients can consume.
-            loop = asyncio.get_running_loop()
             stored, is_revoked = self.roles.verifier(user), self.watch_password(user)
-            if not await loop.run_in_executor(self._passwords, password_proves, user, stored, secret):
+            if not await self._password_cache.proves(origin, user, stored, secret):
                 raise password_failure(user)
         self.throttle.record_success(origin, user)
         return Credential(is_revoked)

@@ -129,7 +129,9 @@ ODD_ZONES = (
 )  # fmt: skip
 DIFFERENT = {
     "boreal.commit_failure_share": "PostgreSQL has none",
+    "boreal.dpu_per_minute": "PostgreSQL has none",
     "boreal.metadata": "PostgreSQL has none",
+    "boreal.read_only_session": "PostgreSQL has none",
     "boreal.tokens_valid_from": "PostgreSQL has none",
     "client_encoding": "compared by the conversions of all characters",
     "disable_sync_create_index": "PostgreSQL has none",
