@@ -23,6 +23,7 @@ nav:
       - docs/tutorial/failover.md
       - docs/tutorial/history-and-cdc.md
       - docs/tutorial/testing.md
+      - docs/tutorial/dsql.md
   - Guides:
       - docs/guides/install.md
       - docs/guides/deploy.md
@@ -30,13 +31,17 @@ nav:
       - docs/guides/secure.md
       - docs/guides/iam.md
       - docs/guides/monitor.md
+      - docs/guides/usage.md
       - docs/guides/backups.md
       - docs/guides/upgrade.md
       - docs/guides/troubleshoot.md
+      - docs/guides/console.md
+      - docs/guides/http-sql.md
       - docs/guides/cdc.md
       - docs/guides/logical-replication.md
       - docs/guides/history.md
       - docs/guides/as-of.md
+      - docs/guides/mcp.md
   - Concepts:
       - docs/concepts/transactions.md
       - docs/concepts/regions.md

@@ -12,7 +12,7 @@ struct and with a default, because the nodes of a region may run different versi
 request replies None.
 
 **Transport.** Messages travel on the journal's peer connections (`journal.raft.transport`), whose first frame names the
-sender's region. Witnesses and older versions name none, so they never receive these messages.
+sender's region and says that it accepts them. Witnesses and older versions do not, and so never receive one.
 
 **Links.** While a link lasts, messages arrive in order and none is lost. It ends when a connection is closed, or after
 `SILENT_SECONDS` without a message; nodes send a heartbeat every second. Both nodes then learn that it has ended, its

@@ -50,7 +50,7 @@ LISTED_MAX = 1000
 """How many of the table's locks are searched for `Answer.locked`, newest first."""
 
 RELEASED_MAX = 10_000
-"""How many locks of a lost node's transaction are released in one event loop iteration."""
+"""How many locks of an ended transaction are released in one event loop iteration."""
 
 _HURRY_SECONDS = 0.5
 _WRITE = (b"", int(WriteKind.UPDATE))
@@ -146,7 +146,7 @@ class RemoteOwner:
 class _Peer:
     """The transactions of one other node, and its messages that have not been handled yet.
 
-    The queue is bounded by the node's sessions, each of which waits for an answer or a commit between its messages.
+    No message waits in the queue for much longer than `SILENT_SECONDS`, which bounds its length.
     """
 
     def __init__(self) -> None:
@@ -205,6 +205,10 @@ class RegionLocks:
             owner = peer.owners[message.owner] = owner or RemoteOwner(message.process_id, message.database)
             owner.txid = message.txid
             self._take(peer, owner, message, reply)
+        elif owner is not None and not message.kept_count:
+            del peer.owners[message.owner]
+            self._stop_waiting(owner)
+            self._release_all(owner)
         elif owner is not None:
             self._release(owner, message)
         _forget_if_unused(peer, message.owner)
@@ -215,6 +219,9 @@ class RegionLocks:
         table = self._table
         for place, (key, request) in enumerate(message.requests):
             strength = request & STRENGTH_MASK
+            if table.ended:  # their clients may have been told that they have ended, so they must not conflict
+                for ended in table.ended.intersection(table.blockers(key, owner, strength)):
+                    table.release(ended)
             if request & PROBE:
                 holders = table.blockers(key, owner, strength)
                 if not any(not request & WRITTEN or key in holder.writes for holder in holders):
@@ -259,8 +266,7 @@ class RegionLocks:
 
     def _release(self, owner: RemoteOwner, message: Release) -> None:
         table = self._table
-        if owner.waiter is not None:
-            table.cancel_wait(owner.waiter)
+        self._stop_waiting(owner)
         released = owner.locked_keys[message.kept_count :]
         table.release(owner, message.kept_count)
         for key, mode in message.weakened:
@@ -269,12 +275,15 @@ class RegionLocks:
                 released.append(key)
             elif isinstance(key, bytes):
                 owner.set_mode(key, mode)
-        if owner.locked_keys:
-            for key in released:
-                if isinstance(key, bytes) and table.held.get(key) is not owner:
-                    owner.locks.pop(key, None)
-                    owner.writes.pop(key, None)
-            table.grant_after_downgrade(owner)
+        for key in released:
+            if isinstance(key, bytes) and table.held.get(key) is not owner:
+                owner.locks.pop(key, None)
+                owner.writes.pop(key, None)
+        table.grant_after_downgrade(owner)
+
+    def _stop_waiting(self, owner: RemoteOwner) -> None:
+        if owner.waiter is not None:
+            self._table.cancel_wait(owner.waiter)
 
     def _on_lost(self, link: Link) -> None:
         peer = self._peers.pop(link, None)
@@ -282,15 +291,17 @@ class RegionLocks:
             return
         peer.queue.clear()
         for owner in list(peer.owners.values()):
-            if owner.waiter is not None:
-                self._table.cancel_wait(owner.waiter)
+            self._stop_waiting(owner)
         for owner in list(peer.owners.values()):
             self._release_all(owner)
 
     def _release_all(self, owner: RemoteOwner) -> None:
         self._table.release(owner, max(len(owner.locked_keys) - RELEASED_MAX, 0))
         if owner.locked_keys:
+            self._table.ended.add(owner)
             asyncio.get_running_loop().call_soon(self._release_all, owner)
+        else:
+            self._table.ended.discard(owner)
 
 
 def _forget_if_unused(peer: _Peer, number: int) -> None:

@@ -38,6 +38,8 @@ PREEMPTIBLE = frozenset(
         "frontend.evaluation.system_information", "frontend.settings", "frontend.sql", "frontend.types",
         "storage.catalog.catalog", "storage.catalog.objects", "storage.catalog.type_oids",
         "storage.encoding.ascii_case", "storage.encoding.keys", "storage.encoding.records", "storage.encoding.rows",
+        # Measuring sizes. The functions that write are called only by the storage view, which is not preemptible.
+        "storage.encoding.versions", "storage.mvcc.logical_sizes",
         # The path from a message to a plan and from rows to a reply, which changes only one session's state.
         "frontend.gateway.bulk_values", "frontend.gateway.node_state", "frontend.gateway.plan_cache",
         "frontend.gateway.plan_variants", "frontend.session.commands.bulk_values",
@@ -54,9 +56,9 @@ PREEMPTIBLE = frozenset(
         "frontend.sql.explain.plans", "frontend.wire.client_encoding", "frontend.wire.codec.copy_binary",
         "frontend.wire.codec.copy_in", "frontend.wire.codec.copy_options", "frontend.wire.codec.copy_out",
         "frontend.wire.codec.messages", "frontend.wire.codec.row_encoder",
-        # sys.journal and sys.conflicts.
+        # sys.journal, sys.conflicts and sys.undo_sql.
         "frontend.stream.changes", "frontend.stream.conflicts", "frontend.stream.decoder",
-        "frontend.stream.journal_table", "frontend.stream.relations",
+        "frontend.stream.journal_table", "frontend.stream.relations", "frontend.stream.undo",
         # Libraries that the modules above call, or that call back into them.
         "_collections_abc", "abc", "base64", "codecs", "collections", "contextlib", "copy", "copyreg", "cryptography",
         "dataclasses", "datetime", "decimal", "encodings", "enum", "functools", "hashlib", "heapq", "hmac", "ipaddress",

@@ -23,6 +23,7 @@ PUBLICLY_READABLE = {
     "sys.sessions": "process IDs, which pg_stat_activity shows every role, too, and their nodes",
     "sys.settings": "a role's own settings, without those that pg_settings hides",
     "sys.storage": "names and sizes, which pg_class and pg_relation_size show every role, too",
+    "sys.usage": "the roles whose sessions the role may see, and the size of the current database",
     "sys.webhooks": "has rows for superusers only",
     "sys.webhook_failures": "the same",
 }

@@ -24,6 +24,7 @@ from frontend.session.state import as_of, identity
 from frontend.session.state.clock import postgres_now
 from frontend.session.state.prepared import PreparedStatement, query_of_call
 from frontend.session.state.transaction_block import NESTING_MAX
+from frontend.settings import read_only
 from frontend.settings.privileges import may_examine, require_examinable
 from frontend.sql.ddl.setting_values import written_value
 from frontend.sql.dsql.checks import check_syntax
@@ -64,6 +65,13 @@ def text_column(name: str) -> Column:
     return Column(id=0, name=name, type=oids.TEXT)
 
 
+READING = frozenset({
+    ast.Call, ast.CloseCursor, ast.Deallocate, ast.DeclareCursor, ast.Discard, ast.Do, ast.Execute, ast.Explain,
+    ast.Fetch, ast.Listen, ast.Prepare, ast.Reset, ast.Set, ast.SetConstraints, ast.SetTransaction, ast.Show,
+    ast.Transaction, ast.Unlisten,
+})  # fmt: skip
+"""The utility statements that a read-only session may run. What they contain or set is checked separately."""
+
 _JOB_COLUMNS = (text_column("job_id"),)
 """Result columns of CREATE INDEX ASYNC and ALTER TABLE ASYNC."""
 
@@ -79,6 +87,9 @@ def run(client: Client, node: ast.Statement, text: str, arguments: Arguments = N
     Raises:
         SqlError: Any error of the statement; 0A000 if it is not supported.
     """
+    if client.context.is_read_only_session and type(node) not in READING and not _is_tried(client, node):
+        name = node.name if isinstance(node, ast.UnsupportedStatement) else command_name(node)
+        raise read_only.refused(f"execute {name}")
     if client.gateway.profile.is_strict:
         check_syntax(node)
     result: CommandResult
@@ -97,6 +108,14 @@ def run(client: Client, node: ast.Statement, text: str, arguments: Arguments = N
         raise unsupported(_spelled(type(node).__name__))
     note_ddl(client, node, text)
     return result
+
+
+def _is_tried(client: Client, node: ast.Statement) -> bool:
+    """Check whether a statement is DDL that a rollback-only session may run.
+
+    It must be in a transaction block, which excludes all that acts before COMMIT, such as DROP DATABASE … FORCE.
+    """
+    return client.block.is_rollback_only and client.block.in_block and isinstance(node, DDL_STATEMENTS)
 
 
 def command_name(node: ast.Statement) -> str:
@@ -379,6 +398,7 @@ def _declare(client: Client, node: ast.DeclareCursor, arguments: Arguments) -> S
 
 
 def _fetch(client: Client, node: ast.Fetch, arguments: Arguments) -> Steps:
+    yield from client.throttle.wait()
     portal, rows, count = yield from cursors.fetch(client, node)
     if node.move:
         return CommandResult(f"MOVE {count}")

@@ -12,6 +12,7 @@ from collections.abc import Iterable
 from time import perf_counter
 from typing import Any
 
+from frontend.transaction.locks import LockTable
 from frontend.transaction.transaction import Transaction
 from journal.pacing import OTHERS_SHARE
 from storage.local.write_spill import SpilledWrites, in_memory
@@ -59,13 +60,21 @@ def release_locks(transaction: Transaction) -> None:
 
     A large number of locks is released over several event loop iterations, so their waiters wait slightly longer.
     """
-    row_locks, count = transaction.lock_manager, len(transaction.locked_keys)
+    row_locks = transaction.lock_manager
     assert row_locks is not None
-    if count <= LOCKS_PER_ITERATION:
+    if len(transaction.locked_keys) <= LOCKS_PER_ITERATION:
         row_locks.release(transaction)
-        return
-    row_locks.release(transaction, count - LOCKS_PER_ITERATION)
-    asyncio.get_running_loop().call_soon(release_locks, transaction)
+    else:
+        row_locks.ended.add(transaction)
+        _release_some(row_locks, transaction)
+
+
+def _release_some(row_locks: LockTable, transaction: Transaction) -> None:
+    row_locks.release(transaction, max(len(transaction.locked_keys) - LOCKS_PER_ITERATION, 0))
+    if transaction.locked_keys:
+        asyncio.get_running_loop().call_soon(_release_some, row_locks, transaction)
+    else:
+        row_locks.ended.discard(transaction)
 
 
 def free_temporary_rows(tables: Iterable[dict[bytes, Any]]) -> None:

@@ -150,6 +150,7 @@ def session_row(client: Client, *, is_asking: bool) -> SessionRow:
         client.lock_wait.kind,
         startup.client_certificate,
         client.workers.is_waiting(client.tasks),
+        client.throttle.is_waiting,
     )
 
 

@@ -21,6 +21,7 @@ from __future__ import annotations
 import ipaddress
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field
+from functools import lru_cache
 from typing import Literal, NamedTuple, TypeVar, cast, get_args
 
 import re2
@@ -58,6 +59,7 @@ class Caller(NamedTuple):
     Attributes:
         address: The numeric IP address, or None on a Unix socket.
         is_sender: Whether this is a replication connection that is not bound to a database.
+        is_private: Whether the client came through an HTTP port, either on loopback or with TLS.
     """
 
     user: str
@@ -65,6 +67,7 @@ class Caller(NamedTuple):
     address: str | None
     is_encrypted: bool
     is_sender: bool = False
+    is_private: bool = False
 
 
 @dataclass(frozen=True)
@@ -103,6 +106,7 @@ class AccessRule:
         return self.address is None or parse_address(caller.address) in self.address.network
 
 
+@lru_cache(maxsize=256)
 def parse_address(address: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address:
     """Parse a client's numeric address, converting an IPv4-mapped IPv6 address to IPv4."""
     client = ipaddress.ip_address(address.partition("%")[0])

@@ -109,8 +109,8 @@ def test_a_request_that_a_node_does_not_understand_is_answered() -> None:
     assert found == [None, None, 3]
 
 
-def test_the_region_in_the_hello_is_compatible_with_older_versions() -> None:
+def test_an_older_version_reads_the_hello_and_announces_no_gateway() -> None:
     older = msgspec.defstruct("Older", Hello.__struct_fields__[:-1], array_like=True)
-    sent = msgspec.msgpack.encode(Hello(4, "cluster", "n1", region="north"))
+    sent = msgspec.msgpack.encode(Hello(4, "cluster", "n1", region="north", has_gateway=True))
     returned = msgspec.msgpack.encode(msgspec.msgpack.decode(sent, type=older))
-    assert msgspec.msgpack.decode(returned, type=Hello) == Hello(4, "cluster", "n1", region="")
+    assert msgspec.msgpack.decode(returned, type=Hello) == Hello(4, "cluster", "n1", region="north", has_gateway=False)
