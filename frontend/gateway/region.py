@@ -188,7 +188,7 @@ class Region:
     ) -> None:
         """Send a request to all other live nodes, and call `done` with the replies by node name.
 
-        Nodes that are lost meanwhile or reply None are left out. If there is no other node, `done` is called at once.
+        Nodes that are lost meanwhile or reply None are left out. Without other nodes, `done` is called immediately.
 
         Args:
             seconds_max: Leave out the nodes that have not replied after this time.
