@@ -43,6 +43,7 @@ CONSTANTS: dict[str, dict[str, float]] = {
     "frontend.sql.planner.joins": {"FEW_RELATIONS": 2, "SEARCHED_COST_MIN": 0.0},
     "frontend.sql.planner.statistics": {"FEW_ROWS": 4.0, "ANALYZED_ROWS_MIN": 10},
     "frontend.sql.system_catalog.registry": {"PARTIAL_LOOKUPS_MAX": 2},
+    "journal.adjudication.generations": {"GENERATION_RECORDS": 3, "GENERATION_KEYS": 40},
     "storage.cache.tombstone_skip": {"DELETED_MIN": 1, "STARTS_MAX": 2},
     "storage.mvcc.store": {"NEAR_ROWS": 3, "ITERATOR_EVENTS_MAX": 5},
     "storage.cache.pages": {"PAGE_ROWS": 6},
@@ -67,7 +68,7 @@ def shrink_constants() -> None:
         for name, value in constants.items()
     }
     for module_name, module in list(sys.modules.items()):
-        if module_name.startswith(("frontend.", "storage.")):
+        if module_name.startswith(("frontend.", "journal.", "storage.")):
             for (name, default), value in replacements.items():
                 if vars(module).get(name) is default:
                     setattr(module, name, value)

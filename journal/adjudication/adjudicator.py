@@ -3,19 +3,18 @@
     judge(proposal, timestamp) ──▶ Verdict        on every replica, in log order, using only the log
 
 For each key, the adjudicator stores the commit timestamps of the last *exclusive* change (insert, delete, key update,
-FOR UPDATE), the last *write* (exclusive or non-key update) and the last *share* lock (FOR KEY SHARE). A proposal with
-snapshot s conflicts if one of its keys was accessed after s with an incompatible strength (architecture §3). With the
-strengths share = 1, non-key update = 2 and exclusive = 3, two accesses conflict exactly when their strengths add up to
-4 or more.
+FOR UPDATE), the last non-key *update* and the last *share* lock (FOR KEY SHARE). A proposal with snapshot s conflicts
+if one of its keys was accessed after s with an incompatible strength (architecture §3). With the strengths share = 1,
+non-key update = 2 and exclusive = 3, two accesses conflict exactly when their strengths add up to 4 or more.
 
 **Conflict window.** Events older than the window (5 minutes of log time) are pruned. A proposal is rejected if an event
 after its snapshot has left the window, so pruned events never affect a verdict. (A snapshot does not expire with time
-alone: it stays valid as long as nothing else commits.) Pruning therefore only frees memory. It may run late (a few
-events per commit, to spread the cost) or early (to bound the number of keys), because missing state can be reloaded:
-the state is complete after the timestamp `known_since`, and a proposal with an older snapshot first loads the missing
-events from the event log. This also makes a restart immediate. The state starts empty, with `known_since` at the last
-event, and is filled only if a proposal with an older snapshot arrives. For the same reason, every check compares only
-with the snapshot, so that nothing older than the snapshot can change a verdict.
+alone: it stays valid as long as nothing else commits.) Pruning therefore only frees memory. It may run late (when a
+whole generation has left the window, see `journal.adjudication.generations`) or early (to bound the number of keys),
+because missing state can be reloaded: the state is complete after the timestamp `known_since`, and a proposal with an
+older snapshot first loads the missing events from the event log. This also makes a restart immediate. The state starts
+empty, with `known_since` at the last event, and is filled only if a proposal with an older snapshot arrives. For the
+same reason, every check compares only with the snapshot, so that nothing older than the snapshot can change a verdict.
 
 **Long transactions** would fail merely because of the window. The node that runs one therefore validates it against the
 local adjudicator before proposing it (`renew_snapshot`), and advances its snapshot to the newest event if there is no
@@ -33,17 +32,15 @@ transactions that each create and fill a table would conflict on the catalog.
 **Duplicates.** A transaction id that has already committed gets its original verdict again, so an entry that was
 ordered twice takes effect once.
 
-Hot path: about 4 µs for a proposal with three writes, two of them checked (tests/journal/bench_commit.py).
+Hot path: `judge`. tests/journal/bench_adjudicator.py measures its time, memory and pauses.
 """
 
 from __future__ import annotations
 
 from collections import Counter, deque
-from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
-from itertools import repeat
+from collections.abc import Callable, Collection, Generator, Iterable, Iterator, Mapping, Sequence
+from itertools import chain
 from typing import NamedTuple, Protocol
-
-import msgspec
 
 from journal.adjudication.conflict_keys import (
     CONFLICT_SUM,
@@ -54,9 +51,9 @@ from journal.adjudication.conflict_keys import (
     UPDATE,
     KeyAccesses,
     TouchedKeys,
-    by_strength,
     strengths_of,
 )
+from journal.adjudication.generations import FEW_KEYS, NEVER, Generations, LastAccesses, Touched
 from journal.event import RELATION_BYTES, Event, Lock, LockStrength, Outcome, Proposal, Verdict, Write, WriteKind
 from journal.settings import BULK_KEYS_MAX_DEFAULT, WINDOW_US_DEFAULT
 
@@ -66,13 +63,10 @@ LOCK_OF_STRENGTH = {
     EXCLUSIVE: int(LockStrength.EXCLUSIVE),
 }
 _RECALL_US_MIN = 1_000_000
-_PRUNE_PER_COMMIT = 4
-_TIMESTAMP_BITS = 64
-_TIMESTAMP_MASK = (1 << _TIMESTAMP_BITS) - 1
-_NEVER = 1 << 64
-"""A value greater than every timestamp."""
-_FEW_KEYS = 64
-"""Larger key sets are processed in bulk, which has a higher setup cost but takes a quarter of the time per key."""
+_PROPOSAL_KINDS = frozenset(range(WriteKind.PIECE))
+_PART_KINDS = frozenset(range(len(STRENGTH)))
+_KINDS_OUTSIDE_RANGES = frozenset(map(int, (WriteKind.UNCHECKED, LockStrength.KEY_SHARE, WriteKind.PIECE)))
+_COMMITTED = Outcome.COMMITTED
 
 _RENEWAL_STEP_KEYS = 30_000
 
@@ -114,101 +108,11 @@ class StagedFragments(Protocol):
         ...
 
 
-class _Touched(msgspec.Struct, gc=False):
-    """The keys that one event wrote or locked. Used for range checks, bulk checks and pruning."""
-
-    commit_ts: int
-    txid: int
-    keys: tuple[bytes, ...]
-    kinds: tuple[int, ...]
-    is_checked: bool = True
-    """False if none of the keys is checked for key conflicts, as in an index build."""
-    is_noted: bool = True
-    """False if the keys are stored in a `_Large` instead of the per-key dictionaries."""
-
-    @property
-    def is_in_tables(self) -> bool:
-        """Check whether the per-key dictionaries may contain any of these keys."""
-        return self.is_checked and self.is_noted
-
-
 class _Large(NamedTuple):
     """An event whose keys are not in the per-key dictionaries, because inserting them would delay every COMMIT."""
 
     commit_ts: int
-    txid: int
     keys: TouchedKeys
-
-
-class _Recent:
-    """A queue of `_Touched` records in log order.
-
-    A deque with hundreds of thousands of elements adds 40 ms to every full garbage collection. The collector skips a
-    dictionary that maps ints to untracked objects.
-
-    Attributes:
-        oldest_ts: Commit timestamp of the first record, or `_NEVER` if the queue is empty.
-    """
-
-    __slots__ = ("_first", "_items", "_next", "oldest_ts")
-
-    def __init__(self) -> None:
-        self._items: dict[int, _Touched] = {}
-        self._first = 0
-        self._next = 0
-        self.oldest_ts = _NEVER
-
-    def __iter__(self) -> Iterator[_Touched]:
-        for number in range(self._first, self._next):
-            yield self._items[number]
-
-    def __reversed__(self) -> Iterator[_Touched]:
-        for number in range(self._next - 1, self._first - 1, -1):
-            yield self._items[number]
-
-    @property
-    def newest(self) -> _Touched:
-        return self._items[self._next - 1]
-
-    def append(self, touched: _Touched) -> None:
-        if self._first == self._next:
-            self.oldest_ts = touched.commit_ts
-        self._items[self._next] = touched
-        self._next += 1
-
-    def pop_oldest(self) -> _Touched:
-        touched = self._items.pop(self._first)
-        self._first += 1
-        self.oldest_ts = self._items[self._first].commit_ts if self._items else _NEVER
-        return touched
-
-    def after(self, commit_ts: int, keys_count: int) -> list[_Touched]:
-        """Return the next records after `commit_ts`, in log order, until they cover `keys_count` keys.
-
-        An event is never split. The list is empty if nothing committed after `commit_ts`.
-        """
-        low, high = self._first, self._next
-        while low < high:
-            middle = (low + high) // 2
-            if self._items[middle].commit_ts > commit_ts:
-                high = middle
-            else:
-                low = middle + 1
-        found: list[_Touched] = []
-        for number in range(low, self._next):
-            touched = self._items[number]
-            if keys_count <= 0 and touched.commit_ts != found[-1].commit_ts:
-                break
-            found.append(touched)
-            keys_count -= 1 + len(touched.keys)
-        return found
-
-    def put_before(self, older: _Recent) -> None:
-        """Prepend all records of `older` to this queue."""
-        for touched in reversed(older):
-            self._first -= 1
-            self._items[self._first] = touched
-            self.oldest_ts = touched.commit_ts
 
 
 def relations_of(writes: Sequence[Write], locks: Iterable[Lock]) -> tuple[int, list[Lock]]:
@@ -276,20 +180,13 @@ class Adjudicator:
         self.bulk_keys_max = bulk_keys_max
         self.keys_max = keys_max
         self.known_since = commit_ts if history is not None else 0
-        self.kept_since = _NEVER
+        self.kept_since = NEVER
         self._history = history
         self._removed_through = removed_through
-        self._write: dict[bytes, int] = {}
-        self._exclusive: dict[bytes, int] = {}
-        self._share: dict[bytes, int] = {}
         self._catalog: dict[int, int] = {}
         self._catalog_order: deque[tuple[int, int]] = deque()
         self._catalog_since = 0  # schema changes are known after both this timestamp and `known_since`
-        self._recent = _Recent()
-        self._keys_count = 0
-        # Maps txid to position and commit timestamp, packed into one int. The garbage collector would scan tuples.
-        self._committed: dict[int, int] = {}
-        self._txid_of: dict[int, int] = {}
+        self._recent = Generations()
         self._large: deque[_Large] = deque()
         self._rare_ts = 0  # timestamp of the last event that the per-key dictionaries do not fully cover
 
@@ -309,9 +206,9 @@ class Adjudicator:
             return Verdict(Outcome.TOO_OLD)
         if snapshot < self.known_since:
             self._recall(snapshot)
-        known = self._committed.get(proposal.txid)
-        if known is not None:
-            return Verdict(Outcome.COMMITTED, known >> _TIMESTAMP_BITS, known & _TIMESTAMP_MASK)
+        known = self._recent.commit_of(proposal.txid)
+        if known is not None and known[1] > self.commit_ts - self.window_us:
+            return Verdict(_COMMITTED, *known)
         if snapshot > self.commit_ts and snapshot >= commit_ts:
             return Verdict(Outcome.MALFORMED, reason="the snapshot is ahead of the journal")
         bulk = self.is_bulk(proposal, staged)
@@ -330,7 +227,7 @@ class Adjudicator:
             return Verdict(Outcome.MALFORMED, reason="unknown kind of write or lock")
         self.position = position
         self.commit_ts = commit_ts
-        return Verdict(Outcome.COMMITTED, position, commit_ts)
+        return Verdict(_COMMITTED, position, commit_ts)
 
     def predict_conflict(
         self,
@@ -360,7 +257,7 @@ class Adjudicator:
         if conflict is not None:
             return conflict
         rare = snapshot < self._rare_ts
-        if rare or len(writes) + len(locks) <= _FEW_KEYS or not self._is_untouched(writes, locks, snapshot):
+        if rare or len(writes) + len(locks) <= FEW_KEYS or not self._is_untouched(writes, locks, snapshot):
             # The check uses only keys and kinds.
             touches = [(key, b"", kind) for key, (_, kind) in writes.items()]
             conflict = self._conflict_by_key(touches, locks.items(), snapshot, rare)
@@ -372,7 +269,7 @@ class Adjudicator:
         Also return False when looking up the keys individually would be faster than this scan.
         """
         left = len(writes) + len(locks)
-        for touched in self._since(snapshot):
+        for touched in self._recent.newest_first(snapshot):
             left -= len(touched.keys)
             if left < 0 or not (writes.keys().isdisjoint(touched.keys) and locks.keys().isdisjoint(touched.keys)):
                 return False
@@ -396,7 +293,7 @@ class Adjudicator:
         is_bulk = self.is_bulk(proposal, staged)
         relations = dict(self.bulk_relations(proposal, staged)) if is_bulk else {}
         while self._knows_all_since(reached) and (relations or proposal.ranges):
-            touched = self._recent.after(reached, _RENEWAL_STEP_KEYS)
+            touched = self._renewal_step(reached)
             if not touched:
                 break
             conflict = self._find_relation_conflict(relations, touched) or self._find_range_conflict(
@@ -413,6 +310,17 @@ class Adjudicator:
         if conflict is None and not is_bulk:
             conflict = self._conflict_of_keys(proposal, snapshot, staged)
         return max(snapshot, self.commit_ts) if conflict is None else snapshot
+
+    def _renewal_step(self, after_ts: int) -> list[Touched]:
+        """Return the records of the next whole events after `after_ts`, until they cover `_RENEWAL_STEP_KEYS` keys."""
+        found: list[Touched] = []
+        keys_left = _RENEWAL_STEP_KEYS
+        for touched in self._recent.oldest_first(after_ts):
+            if keys_left <= 0 and touched.commit_ts != found[-1].commit_ts:
+                break
+            found.append(touched)
+            keys_left -= 1 + len(touched.keys)
+        return found
 
     def is_bulk(self, proposal: Proposal, staged: StagedFragments | None) -> bool:
         """Check whether the transaction has more than `bulk_keys_max` keys, including those in its fragments.
@@ -433,8 +341,7 @@ class Adjudicator:
 
     def committed(self, txid: int) -> tuple[int, int] | None:
         """Return (position, commit_ts) if the transaction committed after `known_since`, otherwise None."""
-        known = self._committed.get(txid)
-        return None if known is None else (known >> _TIMESTAMP_BITS, known & _TIMESTAMP_MASK)
+        return self._recent.commit_of(txid)
 
     def given_up(self, txid: int) -> bool:
         """Check whether a known event has fenced the transaction, so that it can never commit.
@@ -466,10 +373,8 @@ class Adjudicator:
             if self._history is None or snapshot < self._removed_through():
                 return True
             return next(iter(self._history(snapshot, horizon)), None) is not None
-        for touched in self._recent:
-            if touched.commit_ts > snapshot:
-                return touched.commit_ts <= horizon
-        return False
+        touched = next(self._recent.oldest_first(snapshot), None)
+        return touched is not None and touched.commit_ts <= horizon
 
     # ---- checks -----------------------------------------------------------------------------------------------------
 
@@ -503,53 +408,65 @@ class Adjudicator:
     def _schema_conflict(self, txid: int, dependencies: Iterable[tuple[int, int]], snapshot: int) -> Verdict | None:
         catalog = self._catalog
         if catalog.get(txid, 0) > snapshot:
-            return Verdict(Outcome.GIVEN_UP, winner=self._txid_of.get(catalog[txid], 0))
+            return Verdict(Outcome.GIVEN_UP, winner=self._recent.txid_at(catalog[txid]))
         for oid, version in dependencies:
             changed = catalog.get(oid, 0)
             if changed > version and changed > snapshot:
-                return Verdict(Outcome.SCHEMA_CONFLICT, winner=self._txid_of.get(changed, 0), relation=oid)
+                return Verdict(Outcome.SCHEMA_CONFLICT, winner=self._recent.txid_at(changed), relation=oid)
         return None
 
+    def _last_accesses(self, keys: Iterable[bytes], snapshot: int) -> LastAccesses:
+        """Return tables that have at least the accesses after `snapshot` to `keys` and to their relations."""
+        if snapshot >= self._recent.sealed_ts:
+            return self._recent.young
+        wanted = set(keys)
+        if snapshot < self._rare_ts:
+            wanted.update([key[:RELATION_BYTES] for key in wanted])
+        return self._recent.last_accesses(wanted, snapshot)
+
     def _conflict_by_key(
-        self, writes: Iterable[Write], locks: Iterable[Lock], snapshot: int, rare: bool
+        self, writes: Collection[Write], locks: Collection[Lock], snapshot: int, rare: bool
     ) -> Verdict | None:
-        write, share = self._write, self._share
+        last = self._recent.young
+        if snapshot < self._recent.sealed_ts:  # Hot path: tested here to save the call.
+            last = self._last_accesses([key for key, _, _ in writes] + [key for key, _ in locks], snapshot)
+        share, update, exclusive, stamps = last
         strengths = STRENGTH
         for key, _, kind in writes:
             strength = strengths[kind]
             if strength and (
-                write.get(key, 0) > snapshot
-                or (strength == EXCLUSIVE and share and share.get(key, 0) > snapshot)
-                or (rare and self._newest_rare(key, strength, snapshot))
+                stamps[update.get(key, 0)] > snapshot
+                or stamps[exclusive.get(key, 0)] > snapshot
+                or (strength == EXCLUSIVE and share and stamps[share.get(key, 0)] > snapshot)
+                or (rare and self._newest_rare(last, key, strength, snapshot))
             ):
-                return self._conflict_verdict(key, strength, snapshot)
+                return self._conflict_verdict(last, key, strength, snapshot)
         for key, kind in locks:
             strength = strengths[kind]
-            last = self._exclusive if strength == SHARE else write
             if (
-                last.get(key, 0) > snapshot
-                or (strength == EXCLUSIVE and share and share.get(key, 0) > snapshot)
-                or (rare and self._newest_rare(key, strength, snapshot))
+                stamps[exclusive.get(key, 0)] > snapshot
+                or (strength != SHARE and stamps[update.get(key, 0)] > snapshot)
+                or (strength == EXCLUSIVE and share and stamps[share.get(key, 0)] > snapshot)
+                or (rare and self._newest_rare(last, key, strength, snapshot))
             ):
-                return self._conflict_verdict(key, strength, snapshot)
+                return self._conflict_verdict(last, key, strength, snapshot)
         return None
 
     def _has_staged_conflict(self, staged: StagedFragments, keys: TouchedKeys, snapshot: int) -> bool:
         """Check whether a large transaction has a conflict, without the slower search for the key and winner."""
+        relations = [(prefix[:RELATION_BYTES], STRENGTH[kind]) for prefix, kind in staged.relations.items()]
+        last = self._last_accesses(chain(dict(relations), keys.share, keys.update, keys.exclusive), snapshot)
+        share, update, exclusive, stamps = last
         return (
-            any(
-                self._newest_excluding(prefix[:RELATION_BYTES], STRENGTH[kind]) > snapshot
-                for prefix, kind in staged.relations.items()
-            )
+            any(_newest_excluding(last, prefix, strength) > snapshot for prefix, strength in relations)
             or any(
-                max(map(table.get, chosen, repeat(0)), default=0) > snapshot
-                for table, chosen in (
-                    (self._write, keys.exclusive),
-                    (self._share, keys.exclusive),
-                    (self._write, keys.update),
-                    (self._exclusive, keys.share),
+                max([stamps[table[key]] for key in table.keys() & chosen], default=0) > snapshot
+                for chosen, tables in (
+                    (keys.exclusive, (share, update, exclusive)),
+                    (keys.update, (update, exclusive)),
+                    (keys.share, (exclusive,)),
                 )
-                if table
+                for table in tables
             )
             or any(large.commit_ts > snapshot and large.keys.excludes(keys) for large in self._large)
         )
@@ -558,7 +475,7 @@ class Adjudicator:
         for touches in staged.writes():
             if strengths_of(touches.kinds) - {NONE}:
                 # The check uses only keys and kinds.
-                writes = zip(touches.keys, touches.keys, touches.kinds, strict=True)
+                writes = [*zip(touches.keys, touches.keys, touches.kinds, strict=True)]
                 conflict = self._conflict_by_key(writes, (), snapshot, rare)
                 if conflict is not None:
                     return conflict
@@ -568,44 +485,31 @@ class Adjudicator:
                 return conflict
         return None
 
-    def _newest_rare(self, key: bytes, strength: int, snapshot: int) -> int:
+    def _newest_rare(self, last: LastAccesses, key: bytes, strength: int, snapshot: int) -> int:
         """Return the timestamp of the last bulk or large event after `snapshot` that conflicts on `key`.
 
         The keys of such events are not in the per-key dictionaries. Return 0 if there is no such event.
         """
-        newest = self._newest_excluding(key[:RELATION_BYTES], strength)
+        newest = _newest_excluding(last, key[:RELATION_BYTES], strength)
         for large in self._large:
             if large.commit_ts > snapshot and large.keys.strength(key) + strength >= CONFLICT_SUM:
                 newest = max(newest, large.commit_ts)
         return newest if newest > snapshot else 0
 
-    def _newest_excluding(self, key: bytes, strength: int) -> int:
-        """Return the timestamp of the last access to `key` that conflicts with `strength`, or 0."""
-        if strength == SHARE:
-            return self._exclusive.get(key, 0)
-        newest = self._write.get(key, 0)
-        return max(newest, self._share.get(key, 0)) if strength == EXCLUSIVE else newest
-
-    def _conflict_verdict(self, key: bytes, strength: int, snapshot: int) -> Verdict:
+    def _conflict_verdict(self, last: LastAccesses, key: bytes, strength: int, snapshot: int) -> Verdict:
         # Check both sources even if the dictionaries have a match: a restarted member has more keys in them and must
         # report the same winner.
-        newest = max(self._newest_excluding(key, strength), self._newest_rare(key, strength, snapshot))
-        return Verdict(Outcome.CONFLICT, key=key, winner=self._txid_of.get(newest, 0))
-
-    def _since(self, snapshot: int) -> Iterator[_Touched]:
-        for touched in reversed(self._recent):
-            if touched.commit_ts <= snapshot:
-                return
-            yield touched
+        newest = max(_newest_excluding(last, key, strength), self._newest_rare(last, key, strength, snapshot))
+        return Verdict(Outcome.CONFLICT, key=key, winner=self._recent.txid_at(newest))
 
     def _conflict_by_relation(
         self, proposal: Proposal, snapshot: int, staged: StagedFragments | None
     ) -> Verdict | None:
-        conflict = self._find_relation_conflict(dict(self.bulk_relations(proposal, staged)), self._since(snapshot))
+        conflict = self._find_relation_conflict(dict(self.bulk_relations(proposal, staged)), self._recent.newest_first(snapshot))
         reads, ranges = proposal.reads, proposal.ranges
         return self._conflict_by_read(reads, ranges, snapshot) if conflict is None and (reads or ranges) else conflict
 
-    def _find_relation_conflict(self, relations: Mapping[bytes, int], events: Iterable[_Touched]) -> Verdict | None:
+    def _find_relation_conflict(self, relations: Mapping[bytes, int], events: Iterable[Touched]) -> Verdict | None:
         """Return a CONFLICT verdict for the first access in `events` that conflicts with a bulk transaction.
 
         Return None if there is no conflict. `relations` holds the pairs returned by `bulk_relations`.
@@ -627,17 +531,21 @@ class Adjudicator:
     def _conflict_by_read(
         self, reads: Sequence[bytes], ranges: Sequence[tuple[bytes, bytes]], snapshot: int
     ) -> Verdict | None:
-        write = self._write
+        _, update, exclusive, stamps = last = self._last_accesses(reads, snapshot)
         rare = snapshot < self._rare_ts
         for key in reads:
-            if write.get(key, 0) > snapshot or (rare and self._newest_rare(key, UPDATE, snapshot)):
-                return self._conflict_verdict(key, UPDATE, snapshot)
-        return self._find_range_conflict(ranges, self._since(snapshot))
+            if (
+                stamps[update.get(key, 0)] > snapshot
+                or stamps[exclusive.get(key, 0)] > snapshot
+                or (rare and self._newest_rare(last, key, UPDATE, snapshot))
+            ):
+                return self._conflict_verdict(last, key, UPDATE, snapshot)
+        return self._find_range_conflict(ranges, self._recent.newest_first(snapshot))
 
-    def _find_range_conflict(self, ranges: Sequence[tuple[bytes, bytes]], events: Iterable[_Touched]) -> Verdict | None:
+    def _find_range_conflict(self, ranges: Sequence[tuple[bytes, bytes]], events: Iterable[Touched]) -> Verdict | None:
         for touched in events if ranges else ():
             for key, kind in zip(touched.keys, touched.kinds, strict=True):
-                if kind in (WriteKind.UNCHECKED, LockStrength.KEY_SHARE, WriteKind.PIECE):
+                if kind in _KINDS_OUTSIDE_RANGES:
                     continue
                 for low, high in ranges:
                     # Only the relations of a bulk event are known, so it may have written to any range in them.
@@ -654,120 +562,63 @@ class Adjudicator:
         txid = proposal.txid
         if is_bulk:
             relations = self.bulk_relations(proposal, staged)
-            self._touch(_touched(commit_ts, txid, (), relations))
+            self._recent.add(position, _touched(commit_ts, txid, (), relations))
             self._rare_ts = commit_ts
         elif staged is None:
-            self._touch(_touched(commit_ts, txid, proposal.writes, proposal.locks))
+            self._recent.add(position, _touched(commit_ts, txid, proposal.writes, proposal.locks))
         else:
             # Build all records before storing the first, so that an unknown kind leaves the state unchanged.
             is_noted = staged.keys is None
             touched = [_touched(commit_ts, txid, proposal.writes, proposal.locks)]
             touched.extend(
-                _Touched(
+                Touched(
                     commit_ts, txid, touches.keys, touches.kinds, bool(strengths_of(touches.kinds) - {NONE}), is_noted
                 )
                 for touches in staged.writes()
             )
             touched.extend(_touched(commit_ts, txid, (), locks, is_noted=is_noted) for locks in staged.locks())
             for each in touched:
-                self._touch(each)
+                self._recent.add(position, each)
             if staged.keys is not None:
-                self._large.append(_Large(commit_ts, txid, staged.keys))
+                self._large.append(_Large(commit_ts, staged.keys))
                 self._rare_ts = commit_ts
-        self._conclude(position, commit_ts, txid, proposal.catalog_changes)
+        self._conclude(commit_ts, proposal.catalog_changes)
 
     def _remember_event(self, event: Event) -> None:
         if event.bulk:
-            if event.relations:
-                self._touch(_touched(event.commit_ts, event.txid, (), event.relations))
+            touched = _touched(event.commit_ts, event.txid, (), event.relations)
             self._rare_ts = max(self._rare_ts, event.commit_ts)
         else:
             is_part = bool(event.part) or event.more
-            self._touch(_touched(event.commit_ts, event.txid, event.writes, event.locks, has_pieces=is_part))
+            touched = _touched(event.commit_ts, event.txid, event.writes, event.locks, has_pieces=is_part)
+        self._recent.add(event.position, touched)
         if not event.part:
-            self._conclude(event.position, event.commit_ts, event.txid, event.catalog_changes)
+            self._conclude(event.commit_ts, event.catalog_changes)
 
-    def _conclude(self, position: int, commit_ts: int, txid: int, catalog_changes: list[int]) -> None:
-        self._committed[txid] = position << _TIMESTAMP_BITS | commit_ts
-        self._txid_of[commit_ts] = txid
+    def _conclude(self, commit_ts: int, catalog_changes: list[int]) -> None:
+        """Record an event's schema changes, and prune what has left the window or exceeds `keys_max`."""
         for oid in catalog_changes:
             self._catalog[oid] = commit_ts
             self._catalog_order.append((commit_ts, oid))
-        self._forget(commit_ts - self.window_us)
-
-    def _touch(self, touched: _Touched) -> None:
-        write, exclusive = self._write, self._exclusive
-        commit_ts = touched.commit_ts
-        if len(touched.keys) > _FEW_KEYS:
-            self._touch_many(touched)
-        else:
-            for key, kind in zip(touched.keys, touched.kinds, strict=True) if touched.is_in_tables else ():
-                strength = STRENGTH[kind]
-                if strength == EXCLUSIVE:
-                    write[key] = exclusive[key] = commit_ts
-                elif strength == UPDATE:
-                    write[key] = commit_ts
-                elif strength == SHARE:
-                    self._share[key] = commit_ts
-        self._recent.append(touched)
-        self._keys_count += len(touched.keys)
-
-    def _touch_many(self, touched: _Touched) -> None:
-        for strength, keys in by_strength(touched.keys, touched.kinds) if touched.is_in_tables else ():
-            noted = dict.fromkeys(keys, touched.commit_ts)
-            if strength == SHARE:
-                self._share.update(noted)
-            else:
-                self._write.update(noted)
-                if strength == EXCLUSIVE:
-                    self._exclusive.update(noted)
-
-    def _forget(self, horizon: int) -> None:
-        """Prune a few records that have left the window, and more if the state exceeds `keys_max`."""
-        horizon = min(horizon, self.kept_since)
-        recent = self._recent
-        for _ in range(_PRUNE_PER_COMMIT):
-            oldest_ts = recent.oldest_ts
-            if oldest_ts > horizon:
-                break
-            # A large event is pruned over several calls. Its remaining records are harmless, because no check looks
-            # back further than `known_since`.
-            self.known_since = max(self.known_since, oldest_ts)
-            self._drop(recent.pop_oldest())
-        if self._keys_count > self.keys_max and self._history is not None:
-            # Prune whole events, because `known_since` is a timestamp. The newest event is always kept.
-            newest = recent.newest.commit_ts
-            while self._keys_count > self.keys_max and recent.oldest_ts < newest:
-                self._forget_event(recent.oldest_ts)
+        horizon = commit_ts - self.window_us
+        if horizon > self.kept_since:
+            horizon = self.kept_since
+        # One generation per commit bounds the pause. If that leaves some records of a large event, they are harmless,
+        # because no check looks back further than `known_since`.
+        recent, dropped_ts = self._recent, 0
+        if recent.oldest_ts <= horizon:
+            dropped_ts = recent.drop_oldest()
+        while recent.keys_count > self.keys_max and recent.oldest_ts < commit_ts and self._history is not None:
+            dropped_ts = recent.drop_oldest()
+        if dropped_ts > self.known_since:
+            self.known_since = dropped_ts
+            while self._large and self._large[0].commit_ts <= dropped_ts:
+                self._large.popleft()
         while self._catalog_order and self._catalog_order[0][0] <= horizon:
-            commit_ts, oid = self._catalog_order.popleft()
-            self._catalog_since = commit_ts
-            if self._catalog.get(oid) == commit_ts:
+            changed_ts, oid = self._catalog_order.popleft()
+            self._catalog_since = changed_ts
+            if self._catalog.get(oid) == changed_ts:
                 del self._catalog[oid]
-
-    def _forget_event(self, commit_ts: int) -> None:
-        while self._recent.oldest_ts == commit_ts:
-            self._drop(self._recent.pop_oldest())
-        self.known_since = max(self.known_since, commit_ts)
-
-    def _drop(self, touched: _Touched) -> None:
-        commit_ts = touched.commit_ts
-        write, exclusive, share = self._write, self._exclusive, self._share
-        for key, kind in zip(touched.keys, touched.kinds, strict=True) if touched.is_in_tables else ():
-            strength = STRENGTH[kind]
-            if strength == SHARE:
-                if share.get(key) == commit_ts:
-                    del share[key]
-            elif strength:
-                if write.get(key) == commit_ts:
-                    del write[key]
-                if strength == EXCLUSIVE and exclusive.get(key) == commit_ts:
-                    del exclusive[key]
-        if self._large and self._large[0].commit_ts == commit_ts:
-            self._large.popleft()
-        self._keys_count -= len(touched.keys)
-        self._committed.pop(touched.txid, None)
-        self._txid_of.pop(commit_ts, None)
 
     def _recall(self, snapshot: int) -> None:
         """Load older events of the window from the event log, so that the state is complete after `snapshot`.
@@ -781,22 +632,21 @@ class Adjudicator:
             return
         older = Adjudicator(window_us=1 << 62, bulk_keys_max=self.bulk_keys_max, keys_max=1 << 62)
         older.restore(self._history(after, self.known_since))
-        for mine, theirs in (
-            (self._write, older._write),
-            (self._exclusive, older._exclusive),
-            (self._share, older._share),
-        ):
-            for key, commit_ts in theirs.items():
-                mine.setdefault(key, commit_ts)
         for oid, commit_ts in older._catalog.items():
             self._catalog.setdefault(oid, commit_ts)
         self._catalog_order.extendleft(reversed(older._catalog_order))
         self._recent.put_before(older._recent)
-        self._keys_count += older._keys_count
-        self._committed.update(older._committed)
-        self._txid_of.update(older._txid_of)
         self._rare_ts = max(self._rare_ts, older._rare_ts)
         self.known_since = after
+
+
+def _newest_excluding(last: LastAccesses, key: bytes, strength: int) -> int:
+    """Return the timestamp of the last access to `key` that conflicts with `strength`, or 0."""
+    share, update, exclusive, stamps = last
+    newest = stamps[exclusive.get(key, 0)]
+    if strength != SHARE:
+        newest = max(newest, stamps[update.get(key, 0)])
+    return max(newest, stamps[share.get(key, 0)]) if strength == EXCLUSIVE else newest
 
 
 def _touched(
@@ -807,14 +657,15 @@ def _touched(
     *,
     is_noted: bool = True,
     has_pieces: bool = False,
-) -> _Touched:
-    keys: tuple[bytes, ...] = ()
-    kinds: tuple[int, ...] = ()
-    if writes:
-        keys, _, kinds = zip(*writes, strict=True)
-    if locks:
-        lock_keys, strengths = zip(*locks, strict=True)
-        keys, kinds = keys + lock_keys, kinds + strengths
-    if kinds and not 0 <= min(kinds) <= max(kinds) < (len(STRENGTH) if has_pieces else WriteKind.PIECE):
+) -> Touched:
+    keys: list[bytes] = []
+    kinds: list[int] = []
+    for key, _, kind in writes:
+        keys.append(key)
+        kinds.append(kind)
+    for key, kind in locks:
+        keys.append(key)
+        kinds.append(kind)
+    if not (_PART_KINDS if has_pieces else _PROPOSAL_KINDS).issuperset(kinds):
         raise IndexError(f"unknown kind of write or lock: {min(kinds)} … {max(kinds)}")
-    return _Touched(commit_ts, txid, keys, kinds, is_noted=is_noted)
+    return Touched(commit_ts, txid, tuple(keys), tuple(kinds), True, is_noted)

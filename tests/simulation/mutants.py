@@ -22,6 +22,7 @@ from frontend.session.state.transaction_block import TransactionBlock
 from frontend.sql.ddl.sequence_allocator import SequenceState
 from journal.adjudication.adjudicator import Adjudicator
 from journal.adjudication.early_apply import EarlyApplyQueue
+from journal.adjudication.generations import Generations
 from journal.adjudication.state_machine import StateMachine
 from journal.event import Outcome, Verdict, WriteKind
 from journal.log.raft_log import RaftLog
@@ -113,7 +114,7 @@ def _skip_a_key(original: Callable[..., Any]) -> Callable[..., Any]:
 def _judge_too_new(original: Callable[..., Any]) -> Callable[..., Any]:
     def judge(self: Any, proposal: Any, timestamp: int, staged: Any = None) -> Any:
         """Adjudicate as if the transaction's snapshot included the newest event, although it did not."""
-        last = next(reversed(self._recent), None)
+        last = next(self._recent.newest_first(0), None)
         newest = last.commit_ts if last is not None else 0
         if 0 < newest - proposal.snapshot < 50_000:
             proposal = msgspec.structs.replace(proposal, snapshot=newest)
@@ -135,8 +136,8 @@ def _timestamps_as_they_come(original: Callable[..., Any]) -> Callable[..., Any]
 
 def _no_memory_of_ids(original: Callable[..., Any]) -> Callable[..., Any]:
     def judge(self: Any, proposal: Any, timestamp: int, staged: Any = None) -> Any:
-        self._committed.pop(proposal.txid, None)
-        return original(self, msgspec.structs.replace(proposal, snapshot=self.commit_ts), timestamp, staged)
+        with patch.object(self._recent, "commit_of", return_value=None):
+            return original(self, msgspec.structs.replace(proposal, snapshot=self.commit_ts), timestamp, staged)
 
     return judge
 
@@ -154,11 +155,16 @@ def _true(original: Callable[..., Any]) -> Callable[..., Any]:
 
 
 def _forget_shares(original: Callable[..., Any]) -> Callable[..., Any]:
-    def touch(self: Any, touched: Any) -> None:
-        original(self, touched)
-        self._share.clear()
+    def add(self: Any, position: int, touched: Any) -> None:
+        shares = self.young[0]
+        original(self, position, touched)
+        shares.clear()
 
-    return touch
+    return add
+
+
+def _ask_only_the_young(original: Callable[..., Any]) -> Callable[..., Any]:
+    return lambda self, keys, after_ts: self.young
 
 
 def _read_the_newest(original: Callable[..., Any]) -> Callable[..., Any]:
@@ -317,10 +323,9 @@ def _apply_twice(original: Callable[..., Any]) -> Callable[..., Any]:
     def apply(self: Any, index: int, timestamp: int, proposals: Any) -> Any:
         verdicts = original(self, index, timestamp, proposals)
         if index % 10 == 0:
-            for proposal in proposals:
-                self.adjudicator._committed.pop(proposal.txid, None)
             fresh = [msgspec.structs.replace(proposal, snapshot=self.adjudicator.commit_ts) for proposal in proposals]
-            original(self, index, timestamp, fresh)
+            with patch.object(self.adjudicator._recent, "commit_of", return_value=None):
+                original(self, index, timestamp, fresh)
         return verdicts
 
     return apply
@@ -440,7 +445,8 @@ MUTANTS: dict[str, Mutant] = {
     ),
     "no_recall": Mutant("a restarted adjudicator does not ask the event log", Adjudicator, "_recall", _nothing),
     "ignore_window": Mutant("a snapshot is never too old", Adjudicator, "_is_too_old", _false),
-    "ignore_shares": Mutant("FOR KEY SHARE is forgotten", Adjudicator, "_touch", _forget_shares),
+    "ignore_shares": Mutant("FOR KEY SHARE is forgotten", Generations, "add", _forget_shares),
+    "ignore_sealed": Mutant("sealed generations are not checked", Generations, "last_accesses", _ask_only_the_young),
     "ignore_reads": Mutant("SERIALIZABLE does not check reads", Adjudicator, "_conflict_by_read", _nothing),
     "append_truncates": Mutant(
         "a repeated AppendEntries truncates", RaftLog, "deleteEntriesFrom", _really_delete, 200, CRASHES

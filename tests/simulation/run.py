@@ -17,10 +17,12 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from random import Random
 from tempfile import TemporaryDirectory
+from unittest.mock import patch
 from zlib import crc32
 
 from pysyncobj.node import Node
 
+from journal.adjudication import generations
 from tests.simulation.checks import check_history, check_logs
 from tests.simulation.cluster import Cluster, SimulatedNode
 from tests.simulation.gateway import Gateways, virtual_slices
@@ -110,14 +112,15 @@ def deterministic_world() -> Iterator[None]:
     """Make pysyncobj deterministic and disable logging, which the trace replaces.
 
     pysyncobj keeps nodes in sets, whose order depends on hashes that Python salts per process. This installs a fixed
-    hash function.
+    hash function. The adjudicator's generations become so small that every run seals and drops many.
     """
     original = Node.__hash__
     Node.__hash__ = lambda self: crc32(str(self.id).encode())  # type: ignore[method-assign]
     level = logging.root.manager.disable
     logging.disable(logging.CRITICAL)
     try:
-        yield
+        with patch.multiple(generations, GENERATION_RECORDS=5, GENERATION_KEYS=30):
+            yield
     finally:
         logging.disable(level)
         Node.__hash__ = original  # type: ignore[method-assign]

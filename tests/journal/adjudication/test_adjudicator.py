@@ -20,6 +20,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from journal.adjudication import adjudicator as adjudication
+from journal.adjudication import generations
 from journal.adjudication.adjudicator import Adjudicator, relations_of
 from journal.adjudication.staging import StagedTransaction
 from journal.event import (
@@ -445,6 +446,7 @@ def test_renewed_snapshot_gets_the_same_verdict_as_the_original(
     timestamp = 0
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(adjudication, "_RENEWAL_STEP_KEYS", 1)
+        patch.setattr(generations, "GENERATION_RECORDS", 2)
         for proposal, timestamp in history:
             proposal.snapshot = min(proposal.snapshot, adjudicator.commit_ts)
             proposal.reads = []

@@ -1,0 +1,232 @@
+"""The adjudicator's memory of recent events, in generations that are filled, sealed and dropped whole.
+
+    add ──▶ young generation ──full──▶ sealed generations, oldest first ──outside the conflict window──▶ dropped
+
+No dictionary outgrows one generation, so none pauses the node when it is resized, and forgetting needs no work per key.
+Almost every snapshot falls within the young generation, which is then the only one that a check reads. A sealed
+generation holds only arrays, and tuples and dictionaries of bytes and integers, which the garbage collector skips.
+
+Hot path: `Generations.add` runs for every commit. Measured by tests/journal/bench_adjudicator.py.
+"""
+
+from __future__ import annotations
+
+from array import array
+from bisect import bisect_left, bisect_right
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Any
+
+import msgspec
+
+from journal.adjudication.conflict_keys import STRENGTH, by_strength
+
+GENERATION_RECORDS = 5_450
+"""Just under two thirds of a power of two, so that a dictionary with one, two or four keys per event is full."""
+
+GENERATION_KEYS = 32_000
+
+FEW_KEYS = 64
+"""Larger key sets are processed in bulk, which has a higher setup cost but takes a quarter of the time per key."""
+
+NEVER = 1 << 64
+"""A value greater than every timestamp."""
+
+_NUMBERS = tuple(range(GENERATION_RECORDS + 1))
+"""Record numbers, which all generations share. A timestamp as a dictionary value would cost 32 bytes per event."""
+
+LastAccesses = tuple[dict[bytes, int], dict[bytes, int], dict[bytes, int], Sequence[int]]
+"""Each key's last share lock, last non-key update and last exclusive change, followed by a list of commit timestamps.
+
+The dictionaries hold indexes into that list. It starts with 0, so `stamps[table.get(key, 0)]` is 0 for an absent key.
+"""
+
+
+class Touched(msgspec.Struct, gc=False):
+    """A record of keys that one event wrote or locked. An event has one record, or one for each of its fragments."""
+
+    commit_ts: int
+    txid: int
+    keys: Sequence[bytes]
+    kinds: Sequence[int]
+    is_checked: bool = True
+    """False if none of the keys is checked for key conflicts, as in an index build."""
+    is_noted: bool = True
+    """False if the keys are to be left out of `LastAccesses`, because the caller checks them by other means."""
+
+
+class _Generation:
+    """Consecutive records, numbered from 1 and stored by column. The columns are lists until the generation is sealed.
+
+    Attributes:
+        tables: The first three items of `LastAccesses`, with record numbers as values.
+        stamps, txids: The commit timestamp and transaction id of each record.
+        keys, kinds: The keys of all small records. Those of record n lie between `ends[n - 1]` and `ends[n]`.
+        large: By record number, the records that are too large to be copied into `keys`.
+        position: The position of the last record's event.
+        sorted_txids: The transaction ids in ascending order. Empty until the generation is sealed.
+    """
+
+    __slots__ = (
+        "ends", "keys", "keys_count", "kinds", "large", "position", "sorted_txids", "stamps", "tables", "txids",
+    )  # fmt: skip
+
+    def __init__(self) -> None:
+        self.tables: tuple[dict[bytes, int], dict[bytes, int], dict[bytes, int]] = ({}, {}, {})
+        self.stamps: Any = [0]
+        self.txids: Any = [0]
+        self.keys: Any = []
+        self.kinds: Any = []
+        self.ends: Any = [0]
+        self.large: dict[int, Touched] = {}
+        self.keys_count = self.position = 0
+        self.sorted_txids: Sequence[int] = ()
+
+    def seal(self) -> None:
+        self.sorted_txids = _packed(sorted(self.txids[1:]))
+        self.stamps, self.txids, self.ends = _packed(self.stamps), _packed(self.txids), array("I", self.ends)
+        self.keys, self.kinds = tuple(self.keys), bytes(self.kinds)
+
+    def records(self, numbers: Iterable[int]) -> Iterator[Touched]:
+        stamps, txids, keys, kinds, ends, large = self.stamps, self.txids, self.keys, self.kinds, self.ends, self.large
+        for number in numbers:
+            if number in large:
+                yield large[number]
+            else:
+                start, end = ends[number - 1], ends[number]
+                yield Touched(stamps[number], txids[number], keys[start:end], kinds[start:end])
+
+    def commit_of(self, txid: int) -> tuple[int, int]:
+        """Return (position, commit_ts) of a transaction that is in this generation. Positions have no gaps."""
+        stamps = self.stamps[-1 - self.txids[::-1].index(txid) :]
+        return self.position + 1 - len(set(stamps)), stamps[0]
+
+
+def _packed(numbers: list[int]) -> Sequence[int]:
+    try:
+        return array("q", numbers)
+    except OverflowError:  # No gateway makes such an id, but no proposal may raise an exception.
+        return tuple(numbers)
+
+
+def _newest_ts(generation: _Generation) -> int:
+    newest: int = generation.stamps[-1]
+    return newest
+
+
+class Generations:
+    """The records of consecutive events, in log order. All timestamps are commit timestamps in µs.
+
+    Attributes:
+        young: The last accesses within the young generation, which has all records after `sealed_ts`.
+        sealed_ts: Timestamp of the newest record that has been sealed, or 0.
+        oldest_ts: Timestamp of the last record of the oldest sealed generation, or `NEVER` if there is none.
+        keys_count: The number of keys in all records.
+    """
+
+    def __init__(self) -> None:
+        self._sealed: list[_Generation] = []
+        self._sealed_txid_max = -1 << 64
+        self.sealed_ts = self.keys_count = 0
+        self.oldest_ts = NEVER
+        self._start_generation()
+
+    def _start_generation(self) -> None:
+        self._young = _Generation()
+        self._young_txids: set[int] = set()
+        tables = self._young.tables
+        self.young: LastAccesses = (*tables, self._young.stamps)
+        self._table_of_kind = [tables[strength - 1] if strength else None for strength in STRENGTH]
+
+    def add(self, position: int, touched: Touched) -> None:
+        """Append a record of the event at `position`. Its kinds must be valid."""
+        young, keys = self._young, touched.keys
+        number = _NUMBERS[len(young.stamps)]
+        if len(keys) <= FEW_KEYS and touched.is_noted:
+            table_of_kind = self._table_of_kind
+            for place, kind in enumerate(touched.kinds):
+                table = table_of_kind[kind]
+                if table is not None:
+                    table[keys[place]] = number
+            young.keys += keys
+            young.kinds += touched.kinds
+        else:
+            for strength, chosen in by_strength(keys, touched.kinds) if touched.is_checked and touched.is_noted else ():
+                young.tables[strength - 1].update(dict.fromkeys(chosen, number))
+            young.large[number] = touched
+        young.ends.append(len(young.keys))
+        young.stamps.append(touched.commit_ts)
+        young.txids.append(touched.txid)
+        self._young_txids.add(touched.txid)
+        young.position = position
+        young.keys_count += len(keys)
+        self.keys_count += len(keys)
+        if number >= GENERATION_RECORDS or young.keys_count >= GENERATION_KEYS:
+            self._seal()
+
+    def _seal(self) -> None:
+        young = self._young
+        if self._young_txids:
+            young.seal()
+            self._sealed.append(young)
+            self._sealed_txid_max = max(self._sealed_txid_max, young.sorted_txids[-1])
+            self.oldest_ts, self.sealed_ts = self._sealed[0].stamps[-1], young.stamps[-1]
+            self._start_generation()
+
+    def put_before(self, older: Generations) -> None:
+        """Take over the records of `older`, which end where these begin."""
+        older._seal()
+        self._sealed[:0] = older._sealed
+        self.keys_count += older.keys_count
+        self.oldest_ts = min(self.oldest_ts, older.oldest_ts)
+        self._sealed_txid_max = max(self._sealed_txid_max, older._sealed_txid_max)
+        self.sealed_ts = max(self.sealed_ts, older.sealed_ts)
+
+    def drop_oldest(self) -> int:
+        """Drop the oldest sealed generation and return `oldest_ts`. Further records of that event may remain."""
+        dropped_ts = self.oldest_ts
+        self.keys_count -= self._sealed.pop(0).keys_count
+        self.oldest_ts = self._sealed[0].stamps[-1] if self._sealed else NEVER
+        return dropped_ts
+
+    def _after(self, commit_ts: int) -> list[_Generation]:
+        """Return the generations that may have records after `commit_ts`, oldest first."""
+        if commit_ts >= self.sealed_ts:
+            return [self._young]
+        return [*self._sealed[bisect_right(self._sealed, commit_ts, key=_newest_ts) :], self._young]
+
+    def oldest_first(self, after_ts: int) -> Iterator[Touched]:
+        """Yield the records after `after_ts` in log order. Nothing may be added or dropped meanwhile."""
+        for each in self._after(after_ts):
+            yield from each.records(range(bisect_right(each.stamps, after_ts, 1), len(each.stamps)))
+
+    def newest_first(self, after_ts: int) -> Iterator[Touched]:
+        """Yield the records after `after_ts` in reverse log order. Nothing may be added or dropped meanwhile."""
+        for each in reversed(self._after(after_ts)):
+            yield from each.records(reversed(range(bisect_right(each.stamps, after_ts, 1), len(each.stamps))))
+
+    def last_accesses(self, keys: set[bytes], after_ts: int) -> LastAccesses:
+        """Return the last accesses to `keys`. Those at or before `after_ts` may be missing."""
+        merged: tuple[dict[bytes, int], dict[bytes, int], dict[bytes, int]] = ({}, {}, {})
+        stamps = [0]
+        for generation in self._after(after_ts):
+            for place, table in enumerate(generation.tables):
+                for key in table.keys() & keys if table else ():
+                    merged[place][key] = len(stamps)
+                    stamps.append(generation.stamps[table[key]])
+        return (*merged, stamps)
+
+    def txid_at(self, commit_ts: int) -> int:
+        """Return the id of the transaction that committed at `commit_ts`, or 0 if there is no such record."""
+        touched = next(self.oldest_first(commit_ts - 1), None)
+        return touched.txid if touched is not None and touched.commit_ts == commit_ts else 0
+
+    def commit_of(self, txid: int) -> tuple[int, int] | None:
+        """Return (position, commit_ts) of the transaction's event, or None if there is no record of it."""
+        if txid in self._young_txids:
+            return self._young.commit_of(txid)
+        if txid <= self._sealed_txid_max:  # Rare, because ids grow with time.
+            for generation in reversed(self._sealed):
+                txids = generation.sorted_txids
+                if txid <= txids[-1] and txids[bisect_left(txids, txid)] == txid:
+                    return generation.commit_of(txid)
+        return None
