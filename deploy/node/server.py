@@ -70,7 +70,7 @@ from deploy.sandbox.faulty_disk import FaultyDisk, FaultySynchronizer
 from frontend.access.memberships import LoggedIn
 from frontend.evaluation import large_values
 from frontend.evaluation.strong_reads import LocalReads, StrongReads
-from frontend.gateway.auto_analyze import AutoAnalyze
+from frontend.gateway.auto_analyze import AutoAnalyze, Cluster
 from frontend.gateway.node_state import Gateway
 from frontend.http import lazy_listener
 from frontend.offload.watchdog import Watchdog
@@ -353,6 +353,7 @@ class Node:
             temporary_bytes_max=config.temporary_bytes_max,
             temporary_directory=temporary_directory,
             usage_directory=Path(config.data_directory) / "usage",
+            statistics_directory=Path(config.data_directory) / "statistics",
             reads=self.reads,
             facts={
                 **profile.facts,
@@ -716,7 +717,8 @@ class Node:
 
     async def _analyze(self, gateway: Gateway) -> None:
         """Keep the planner's table statistics up to date."""
-        analyst = AutoAnalyze(gateway.view, gateway.statistics, self.replica.lifetime.in_background)
+        cluster = Cluster(gateway.journal, gateway.next_transaction_id, self._leads) if self.config.members else None
+        analyst = AutoAnalyze(gateway.view, gateway.statistics, self.replica.lifetime.in_background, cluster)
         while True:
             await asyncio.sleep(ANALYZE_SECONDS)
             analyst.poll()

@@ -143,8 +143,8 @@ class TableActivity(NamedTuple):
         live: The current number of rows.
         inserted, updated, deleted: Rows changed by committed transactions of all nodes since this node started.
         changed: Rows written since the table was last analyzed, manually or automatically.
-        auto_analyzed_at: When this node last analyzed the table automatically.
-        auto_analyze_count: How often this node has analyzed the table automatically since it started.
+        auto_analyzed_at: When the table was last analyzed automatically.
+        auto_analyze_count: How often the table has been analyzed automatically since it was created or rewritten.
     """
 
     live: int

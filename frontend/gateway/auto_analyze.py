@@ -2,8 +2,12 @@
 
     poll every few seconds ──▶ table is due and idle ──▶ read a chunk of rows, yield, repeat ──▶ Statistics.note
 
-The statistics are local to the node and are collected again after a restart. Reading costs a third of a microsecond per
-row, far less than it cost to write the fifth of the rows that makes a table due.
+Reading costs a third of a microsecond per row, far less than it cost to write the fifth of the rows that makes a table
+due. The result is saved (`frontend.sql.planner.auto_statistics`).
+
+In a cluster the leader analyzes, and publishes the result through the journal with a write that is never checked for
+conflicts. Any other node does the same if no result arrives in time, because the leader may be a witness or run an
+older release.
 
 A table is not analyzed while it is being loaded. Reading it then takes several times as long, and the work is wasted
 because more rows arrive or the table is rewritten for its primary key.
@@ -12,16 +16,20 @@ because more rows arrive or the table is rewritten for its primary key.
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Iterator
-from typing import TYPE_CHECKING
+from collections.abc import Callable, Iterable, Iterator
+from itertools import chain
+from typing import TYPE_CHECKING, NamedTuple
 
 from frontend.sql.ddl.sampler import Sampler
+from frontend.sql.planner.auto_statistics import PUBLISHED_PREFIX, published_key
 from frontend.sql.planner.sampling import Analysis
+from journal.event import Proposal, Verdict, WriteKind
 from storage.catalog.objects import Table
 from storage.encoding import keys
 
 if TYPE_CHECKING:
     from frontend.sql.planner.statistics import Statistics
+    from frontend.transaction.proposer import Proposer
     from storage.view import StorageView
 
 CHUNK_ROWS = 1024
@@ -35,19 +43,40 @@ A bulk load often adds primary keys and indexes a few seconds after the rows.
 POLLS_MAX = 30
 """Number of polls after which a table that is due is analyzed even if it is not idle."""
 
+FOLLOWER_POLLS = 30
+"""Number of further polls for which a node that is not the leader waits for the leader's result."""
+
+PUBLISHED_BYTES_MAX = 512 << 10
+"""A larger result does not fit in a proposal, so each node computes its own."""
+
 logger = logging.getLogger(__name__)
 
 
+class Cluster(NamedTuple):
+    """What a member of a cluster needs to share statistics. `leads` returns whether this node is the leader."""
+
+    journal: Proposer
+    next_transaction_id: Callable[[], int]
+    leads: Callable[[], bool]
+
+
 class AutoAnalyze:
-    """The background job that keeps the planner statistics of one node up to date.
+    """The background job that keeps the planner statistics up to date.
 
     Args:
         run_in_background: Schedules a callback with background pacing (`journal.pacing`).
+        cluster: None if no other node shares the journal.
     """
 
     def __init__(
-        self, view: StorageView, statistics: Statistics, run_in_background: Callable[[Callable[[], None]], None]
+        self,
+        view: StorageView,
+        statistics: Statistics,
+        run_in_background: Callable[[Callable[[], None]], None],
+        cluster: Cluster | None = None,
     ) -> None:
+        self._cluster = cluster
+        self._storages: set[int] = set()  # those that tables used at the last poll
         self._view = view
         self._statistics = statistics
         self._run_in_background = run_in_background
@@ -63,13 +92,21 @@ class AutoAnalyze:
         self._statistics.check_row_count_drift()
         if self._work is None:
             tables = list(self._view.catalogs.tables())
-            self._statistics.forget({table.storage for table in tables})
-            due = [table for table in tables if self._statistics.needs_auto_analyze(table)]
+            before, self._storages = self._storages, {table.storage for table in tables}
+            self._statistics.forget(self._storages)
+            is_due = self._statistics.needs_auto_analyze
             seen, self._busy_tables = self._busy_tables, {}
-            due = [table for table in due if self._is_idle(table, *seen.get(table.storage, (-1, 0, 0)))]
-            if due:
-                self._work = self.analyze(due)
+            due = [each for each in tables if is_due(each) and self._is_idle(each, *seen.get(each.storage, (-1, 0, 0)))]
+            if due or (self._leads() and any(map(self._is_published, before - self._storages))):
+                # Another node may publish a result while earlier tables are being analyzed.
+                self._work = chain(self.analyze(filter(is_due, due)), self._unpublish_dropped())
                 self._run_in_background(self._step)
+
+    def _leads(self) -> bool:
+        return self._cluster is None or self._cluster.leads()
+
+    def _is_published(self, storage: int) -> bool:
+        return self._view.store.get(published_key(storage), self._view.snapshot) is not None
 
     def _is_idle(self, table: Table, changes_before: int, polls: int, quiet_polls: int) -> bool:
         """Check whether the table has had no recent writes and no staged writes remain in the store.
@@ -78,7 +115,8 @@ class AutoAnalyze:
         """
         changes = self._view.row_count(table.storage).changes
         quiet_polls = quiet_polls + 1 if changes == changes_before and not self._view.store.layers else 0
-        if quiet_polls >= IDLE_POLLS or polls >= POLLS_MAX:
+        delay = 0 if self._leads() else FOLLOWER_POLLS
+        if quiet_polls >= IDLE_POLLS + delay or polls >= POLLS_MAX + delay:
             return True
         self._busy_tables[table.storage] = changes, polls + 1, quiet_polls
         return False
@@ -90,12 +128,12 @@ class AutoAnalyze:
         else:
             self._run_in_background(self._step)
 
-    def analyze(self, tables: list[Table]) -> Iterator[None]:
+    def analyze(self, tables: Iterable[Table]) -> Iterator[None]:
         """Analyze the tables, yielding after every `CHUNK_ROWS` rows."""
         for table in tables:
-            changes = self._view.row_count(table.storage).changes
+            snapshot, changes = self._view.snapshot, self._view.row_count(table.storage).changes
             low = keys.prefix(table.storage, 0)
-            scan = self._view.store.scan(low, keys.successor(low), self._view.snapshot)
+            scan = self._view.store.scan(low, keys.successor(low), snapshot)
             catalogs = self._view.catalogs.by_database.values()
             sampler = Sampler(table, next((each for each in catalogs if each.objects.get(table.oid) is table), None))
             storage = self._storage(table)
@@ -109,7 +147,30 @@ class AutoAnalyze:
             except Exception:  # unforeseen values; the only consequence is worse plans
                 logger.exception('table "%s" cannot be analyzed', table.name)
                 analysis = Analysis(sampler.rows)
-            self._statistics.note(table, analysis, changes)
+            data = self._statistics.note(table, analysis, snapshot, changes)
+            if len(data) <= PUBLISHED_BYTES_MAX:
+                self._publish({published_key(table.storage): data})
+
+    def _unpublish_dropped(self) -> Iterator[None]:
+        """Delete the published results of storage ids that no table uses. They contain values from its rows."""
+        if self._cluster is not None:
+            used = {published_key(table.storage) for table in self._view.catalogs.tables()}
+            scan = self._view.store.scan(PUBLISHED_PREFIX, keys.successor(PUBLISHED_PREFIX), self._view.snapshot)
+            while not scan.done:
+                self._publish({key: b"" for key, _ in scan.fetch(16) if key not in used})
+                yield
+
+    def _publish(self, values: dict[bytes, bytes]) -> None:
+        """Write `values` to the journal. If that fails, the other nodes analyze for themselves in time."""
+
+        def decided(verdict: Verdict) -> None:
+            if not verdict.committed:
+                logger.info("could not publish statistics: %s", verdict.reason or verdict.outcome.name)
+
+        if self._cluster is not None and values:
+            writes = [(key, value, int(WriteKind.UNCHECKED)) for key, value in values.items()]
+            proposal = Proposal(self._cluster.next_transaction_id(), self._view.snapshot, writes)
+            self._cluster.journal.propose(proposal, decided)
 
     def _storage(self, table: Table) -> int:
         """Return the table's current storage id, or 0 if the table no longer exists."""

@@ -240,6 +240,7 @@ class Gateway:
         temporary_bytes_max: Memory limit for all temporary tables together (53400 if exceeded).
         temporary_directory: Directory for the spill files of statements. None: the system's default.
         usage_directory: Directory for the usage records. None: they are not saved.
+        statistics_directory: The same for the results of automatic ANALYZE.
         reads: The method by which strong reads ensure a recent snapshot.
         monotonic: A monotonic clock, in seconds; virtual in simulations.
         workers: The pool of forked workers for long or expensive statements. None: never offload.
@@ -268,6 +269,7 @@ class Gateway:
         temporary_bytes_max: int = 512 << 20,
         temporary_directory: Path | None = None,
         usage_directory: Path | None = None,
+        statistics_directory: Path | None = None,
         reads: StrongReads | None = None,
         monotonic: Callable[[], float] = time.monotonic,
         workers: WorkerPool | None = None,
@@ -302,7 +304,7 @@ class Gateway:
         self.prepared_plans: BoundedCache[Any, PlannedStatement] = BoundedCache(PLANS_MAX)
         self.parsed: BoundedCache[str, list[Parsed]] = BoundedCache(PLANS_MAX)
         self.identifiers = IdentifierAllocator(node_id)
-        self.statistics = Statistics(view, self.temporary)
+        self.statistics = Statistics(view, self.temporary, statistics_directory)
         self.sequences = SequenceAllocator(self, monotonic)
         self._scopes: BoundedCache[Any, int] = BoundedCache(10_000)
         self._scope_numbers = count(1)

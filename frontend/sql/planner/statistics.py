@@ -2,7 +2,7 @@
 
 Rows are counted as they are written (`storage.mvcc.row_counts`). Value distributions come from samples. ANALYZE stores
 its results as ordinary rows in a reserved statistics relation, so they are replicated through the journal. In addition,
-each node samples a table locally after many changes (`frontend.gateway.auto_analyze`). The newer result is used.
+one node samples a table after many changes (`frontend.gateway.auto_analyze`). The newer result is used.
 
 Cached plans suit the table sizes that they were made for. `version` changes when a table has grown or shrunk
 severalfold or its value distribution has changed. Each plan is then rebuilt on its next use.
@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Protocol
 import msgspec
 
 from frontend.evaluation.system_information import TableActivity
+from frontend.sql.planner.auto_statistics import AutoAnalysis, AutoStatistics
 from frontend.sql.planner.sampling import Analysis, IndexedExpression, KnownColumn
 from frontend.transaction.transaction import UNCHECKED
 from storage.catalog.objects import STATISTICS_STORAGE_ID, is_temporary
@@ -23,6 +24,8 @@ from storage.encoding.keys import prefix
 from storage.encoding.rows import encode_row, row_decoder
 
 if TYPE_CHECKING:
+    from pathlib import Path
+
     from frontend.transaction.transaction import Transaction
     from storage.catalog.objects import Table
     from storage.local.temporary_tables import TemporaryStore
@@ -75,15 +78,18 @@ def record(transaction: Transaction, table: Table, analysis: Analysis) -> None:
 class Statistics:
     """Statistics for the tables of one storage view and for the node's temporary tables.
 
+    Args:
+        directory: Where the results of automatic ANALYZE are saved. None keeps them only in memory.
+
     Attributes:
         version: Incremented when previously cached plans should be discarded.
     """
 
-    def __init__(self, view: StorageView, temporary: TemporaryStore) -> None:
+    def __init__(self, view: StorageView, temporary: TemporaryStore, directory: Path | None = None) -> None:
         self._view = view
         self._temporary = temporary
         self.version = 0
-        self._own: dict[int, Analysis] = {}  # by storage id: the result of this node's auto-analyze
+        self._automatic = AutoStatistics(view, directory)
         # by storage id: the result of ANALYZE, encoded and decoded
         self._stored: dict[int, tuple[bytes, Analysis]] = {}
         self._by_snapshot: dict[
@@ -91,9 +97,6 @@ class Statistics:
         ] = {}  # by storage id: (snapshot, analysis at that snapshot)
         # by storage id: the change count at the last analysis (`storage.mvcc.row_counts`)
         self._changes_at_analysis: dict[int, int] = {}
-        self._auto_analyze_runs: dict[
-            int, tuple[int, int]
-        ] = {}  # by storage id: (auto-analyze count, last auto-analyze in ns since the Unix epoch)
         self._columns: dict[tuple[int, int | IndexedExpression], tuple[Analysis, KnownColumn]] = {}
         self._planned_rows: dict[int, float] = {}  # by storage id: the row count that cached plans assumed
 
@@ -112,17 +115,24 @@ class Statistics:
         return found
 
     def _newest(self, table: Table, snapshot: int) -> Analysis | None:
-        data = self._temporary.get(statistics_key(table), snapshot)
+        key, storage = statistics_key(table), table.storage
+        data = self._temporary.get(key, snapshot)
+        automatic = [] if is_temporary(table.oid) else self._automatic.results(storage)
+        manual = self._temporary.get_version(key, snapshot) if automatic and data is not None else None
+        if automatic and (manual is None or manual[0] <= automatic[-1].snapshot):
+            # Nodes may count changes from different origins. With the maximum, they do not keep analyzing in turn.
+            self._changes_at_analysis[storage] = max([each.changes for each in automatic])
+            self._stored.pop(storage, None)
+            return automatic[-1].analysis
         if data is None:
-            return self._own.get(table.storage)
-        known = self._stored.get(table.storage)
+            return None
+        known = self._stored.get(storage)
         if known is None or known[0] != data:
             rows, encoded = _decode(data)
             known = data, Analysis(rows) if encoded is None else _decode_analysis(encoded)
-            self._stored[table.storage] = known
-            self._own.pop(table.storage, None)
-            self._changes_at_analysis[table.storage] = self._view.row_count(table.storage).changes
-        return self._own.get(table.storage) or known[1]
+            self._stored[storage] = known
+            self._changes_at_analysis[storage] = self._view.row_count(storage).changes
+        return known[1]
 
     def analyzed_rows(self, table: Table) -> int | None:
         """Return the row count to show in pg_class, or None if the table has never been analyzed."""
@@ -139,14 +149,14 @@ class Statistics:
         rows, changes = view.row_count(table.storage)
         self.analysis(table)  # pick up a new ANALYZE result, possibly from another node
         analyzed = view.store.get_version(statistics_key(table), view.snapshot)
-        count, looked_ns = self._auto_analyze_runs.get(table.storage, (0, 0))
+        automatic = self._automatic.results(table.storage)
         return TableActivity(
             rows,
             *view.row_writes(table.storage),
-            changes - self._changes_at_analysis.get(table.storage, 0),
+            max(changes - self._changes_at_analysis.get(table.storage, 0), 0),
             analyzed[0] if analyzed is not None and analyzed[1] else None,
-            looked_ns // 1000 if count else None,
-            count,
+            automatic[-1].finished_us if automatic else None,
+            automatic[-1].count if automatic else 0,
         )
 
     def needs_auto_analyze(self, table: Table) -> bool:
@@ -159,20 +169,26 @@ class Statistics:
         if rows < ANALYZED_ROWS_MIN:
             return False
         known = self.analysis(table)
-        return known is None or changes - self._changes_at_analysis.get(table.storage, 0) > rows * CHANGED_SHARE
+        if known is None:
+            return True
+        # ANALYZE does not store the change count, so only the row count reveals changes from before this node started.
+        changed = max(changes - self._changes_at_analysis.get(table.storage, 0), abs(rows - known.rows))
+        return changed > rows * CHANGED_SHARE
 
-    def note(self, table: Table, analysis: Analysis, changes: int) -> None:
-        """Record the result of a local auto-analyze. `changes` is the table's change count at that time."""
+    def note(self, table: Table, analysis: Analysis, snapshot: int, changes: int) -> bytes:
+        """Record the result of an automatic ANALYZE on this node, and return it encoded for publication.
+
+        Args:
+            snapshot, changes: The commit timestamp at which the table was read, and its change count at that time.
+        """
         before = self.analysis(table)
-        self._own[table.storage] = analysis
-        self._by_snapshot.pop(table.storage, None)
-        self._changes_at_analysis[table.storage] = changes
-        self._auto_analyze_runs[table.storage] = (
-            self._auto_analyze_runs.get(table.storage, (0, 0))[0] + 1,
-            time.time_ns(),
-        )
-        if _differs(before, analysis):
+        count = max([each.count for each in self._automatic.results(table.storage)], default=0) + 1
+        result = AutoAnalysis(analysis, snapshot, changes, time.time_ns() // 1000, count)
+        data = self._automatic.keep(table.storage, result)
+        del self._by_snapshot[table.storage]
+        if _differs(before, self.analysis(table)):
             self._renew()
+        return data
 
     def rows(self, table: Table) -> float:
         """Return the table's row count, at least 1, and remember it for detecting stale plans."""
@@ -214,14 +230,8 @@ class Statistics:
 
     def forget(self, storages: set[int]) -> None:
         """Discard the state of all storage ids except `storages`, the ones that tables still use."""
-        for kept in (
-            self._own,
-            self._stored,
-            self._by_snapshot,
-            self._changes_at_analysis,
-            self._auto_analyze_runs,
-            self._planned_rows,
-        ):
+        self._automatic.forget(storages)
+        for kept in (self._stored, self._by_snapshot, self._changes_at_analysis, self._planned_rows):
             for storage in kept.keys() - storages:
                 del kept[storage]
         for storage, attribute in list(self._columns):

@@ -63,7 +63,7 @@ def _pg_stat_tables(context: Context) -> Iterator[Row]:
 
 @rows_of("pg_catalog", "pg_stats", from_catalog=False)
 def _pg_stats(context: Context) -> Iterator[Row]:
-    """Yield the statistics collected by ANALYZE or by this node, for the columns that the role may select."""
+    """Yield the statistics collected by ANALYZE or automatically, for the columns that the role may select."""
     for schema, table in _tables(context):
         now = context.authority.objects.get(table.oid)
         if not isinstance(now, Table) or now.storage != table.storage:
