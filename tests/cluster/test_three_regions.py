@@ -607,6 +607,23 @@ def test_usage_covers_a_stopped_node(cluster: LocalCluster) -> None:
         cluster.wait_until_ready([second])
 
 
+def test_one_automatic_analysis_serves_all_nodes(cluster: LocalCluster) -> None:
+    lead(cluster)
+    first, second = full_nodes(cluster)
+    analyzed_at = "SELECT last_autoanalyze FROM pg_stat_user_tables WHERE relname = 'sampled'"
+    common = "SELECT min(most_common_vals::text) FROM pg_stats WHERE tablename = 'sampled'"
+    changes = "SELECT count(*) FROM sys.journal"
+    with connect(cluster, first) as one, connect(cluster, second) as other:
+        one.execute("CREATE TABLE sampled AS SELECT 42 AS a FROM generate_series(1, 600); CREATE ROLE stranger")
+        changes_before = value(one, changes)
+        eventually(lambda: value(one, analyzed_at) == value(other, analyzed_at) is not None, 100)
+        for connection in (one, other):
+            assert value(connection, common) == "{42}"
+            assert value(connection, changes) == changes_before
+            connection.execute("SET ROLE stranger")
+            assert value(connection, common) is None
+
+
 def test_a_follower_without_a_vote(cluster: LocalCluster) -> None:
     """It joins with an empty directory, reads current data, writes through the leader, and stops when removed."""
     began = time.monotonic()
