@@ -268,6 +268,7 @@ def _metadata(value: str, definition: Definition) -> str:
     raise SqlError("22023", f'invalid value for parameter "{definition.name}"', detail=detail)
 
 
+READ_ONLY_SESSION = "boreal.read_only_session"
 TOKENS_VALID_FROM = "boreal.tokens_valid_from"
 """Parameter that revokes signed tokens issued before a given time (see frontend/wire/auth/tokens.py).
 
@@ -461,6 +462,10 @@ EFFECTIVE: tuple[Definition, ...] = (
     Definition("boreal.metadata", "", _metadata, (
         "A JSON object stored in the events of this session's transactions, e.g. the reason for a change."
     )),
+    Definition(READ_ONLY_SESSION, "off", _boolean_or_choice, (
+        "With on, the session can only read; with rollback, it can also write, but not commit. It cannot leave the "
+        "mode. Set it when connecting, or with ALTER ROLE."
+    ), values=("off", "on", "rollback")),
     Definition(TOKENS_VALID_FROM, "", _timestamp, (
         "Signed tokens issued before this time are rejected. Superusers set it with ALTER ROLE or ALTER DATABASE."
     )),

@@ -15,6 +15,7 @@ from frontend.evaluation.system_information import (
     DatabaseActivity,
     JobRow,
     JournalControlData,
+    JournalRange,
     LockRow,
     NameMappingRow,
     PreparedStatementRow,
@@ -35,9 +36,11 @@ from frontend.session.system.hba_views import mapping_rows, rule_rows
 from frontend.session.system.slot_functions import SlotFunctions
 from frontend.settings.privileges import may_examine
 from frontend.settings.settings import definitions, postgresql_setting_row, without_unit
+from frontend.sql.compiler.foreign_keys import NO_ACTION
 from frontend.sql.ddl.index_jobs import dsql_identifier
 from frontend.stream.conflicts import conflict_rows
 from frontend.stream.journal_table import JournalScan
+from frontend.stream.undo import undo_statements
 from frontend.transaction.commit_errors import refusal
 from frontend.transaction.transaction import Transaction
 from frontend.types.datetime import UNIX_EPOCH_MICROSECONDS
@@ -49,7 +52,7 @@ from storage.encoding.messages import StoredMessage, StoredNotification
 from storage.mvcc.logical_sizes import Sizes, known
 
 if TYPE_CHECKING:
-    from frontend.evaluation.system_information import AdvisoryKey, JournalRange
+    from frontend.evaluation.system_information import AdvisoryKey
     from frontend.session.state.client import Client
     from frontend.session.state.walsender import WalSender
     from frontend.stream.slots import Done
@@ -156,6 +159,21 @@ class SessionInformation:
         first, last = self.journal_span(wanted, transaction.snapshot)
         history = JournalScan(client.view, self.journal_records, client.context, wanted, columns)
         return history.batches(first, last, is_reversed=is_reversed)
+
+    def undo_statements(self, txid: int) -> Steps[list[str]]:
+        """Return the statements that reverse a committed transaction (sys.undo_sql)."""
+        client = self._client
+        transaction = client.block.current()
+
+        def span(first_us: int, last_us: int) -> tuple[int, int]:
+            wanted = JournalRange((0, 2**64), (0, 2**64), (first_us, last_us), None, None)
+            return self.journal_span(wanted, transaction.snapshot)
+
+        return undo_statements(client.view, self.journal_records, span, client.context, transaction, txid)
+
+    def suspends_referential_actions(self) -> bool:
+        """Check whether SET CONSTRAINTS ALL DEFERRED NO ACTION is in effect."""
+        return NO_ACTION in self._client.block.constraints_deferred
 
     def conflicts(self) -> Iterator[list[tuple[Any, ...]]]:
         """Return the rows of sys.conflicts, in batches."""
@@ -634,7 +652,7 @@ class SessionInformation:
 
     def sequence_position(self, sequence: Sequence) -> tuple[int, bool]:
         """Return the sequence's (last_value, is_called) as known on this node."""
-        if is_temporary(sequence.oid):
+        if is_temporary(sequence.oid) or self._client.block.is_rollback_only:
             if (worker_side := self._client.replies.worker_side) is not None:
                 position: tuple[int, bool] = worker_side.ask("system", "sequence_position", sequence)
                 return position
@@ -643,7 +661,7 @@ class SessionInformation:
 
     def sequence_last_value(self, sequence: Sequence) -> int | None:
         """Return the last value that any session may have received, or None if the sequence is unused."""
-        if is_temporary(sequence.oid):
+        if is_temporary(sequence.oid) or self._client.block.is_rollback_only:
             last, is_called = self.sequence_position(sequence)
             return last if is_called else None
         return self._client.gateway.sequences.last_value(sequence)
