@@ -505,7 +505,8 @@ class Adjudicator:
     def _conflict_by_relation(
         self, proposal: Proposal, snapshot: int, staged: StagedFragments | None
     ) -> Verdict | None:
-        conflict = self._find_relation_conflict(dict(self.bulk_relations(proposal, staged)), self._recent.newest_first(snapshot))
+        relations = dict(self.bulk_relations(proposal, staged))
+        conflict = self._find_relation_conflict(relations, self._recent.newest_first(snapshot))
         reads, ranges = proposal.reads, proposal.ranges
         return self._conflict_by_read(reads, ranges, snapshot) if conflict is None and (reads or ranges) else conflict
 
