@@ -626,13 +626,13 @@ def test_one_automatic_analysis_serves_all_nodes(cluster: LocalCluster) -> None:
     common = "SELECT min(most_common_vals::text) FROM pg_stats WHERE tablename = 'sampled'"
     changes = "SELECT count(*) FROM sys.journal"
     with connect(cluster, first) as one, connect(cluster, second) as other:
-        one.execute("CREATE TABLE sampled AS SELECT 42 AS a FROM generate_series(1, 600); CREATE ROLE stranger")
+        one.execute("CREATE TABLE sampled AS SELECT 42 AS a FROM generate_series(1, 600); CREATE ROLE unprivileged")
         changes_before = value(one, changes)
         eventually(lambda: value(one, analyzed_at) == value(other, analyzed_at) is not None, 100)
         for connection in (one, other):
             assert value(connection, common) == "{42}"
             assert value(connection, changes) == changes_before
-            connection.execute("SET ROLE stranger")
+            connection.execute("SET ROLE unprivileged")
             assert value(connection, common) is None
 
 
