@@ -41,7 +41,6 @@ from deploy.service.channel import (
 )
 from deploy.service.wake_file import write_wake_time
 from frontend.wire.listener import Listener
-from journal.durable_files import replace_file
 from journal.errors import BorealError
 from journal.log.segment import release_unused_space
 from journal.runtime.host import SystemDisk
@@ -58,8 +57,6 @@ LOGIN_SECONDS = 4.0
 LOCK_SECONDS_MAX = 5.0
 """How long to wait for a killed predecessor to release the data directory."""
 OOM_SCORE_ADJUSTMENT = 500
-STATISTICS_NAME = "statistics"
-"""The file that keeps the planner's statistics during sleep. The first queries after a wake-up need them."""
 
 
 def run_cluster(start: Start, end: socket.socket) -> NoReturn:
@@ -85,11 +82,6 @@ async def _run(start: Start, channel: Channel) -> NoReturn:
         config = msgspec.structs.replace(start.config, pg_socket_directory=f"/proc/{os.getpid()}/cwd")
         node = Node(config, hosted_as=start.number)
         await node.start()
-        assert node.gateway is not None
-        try:
-            node.gateway.statistics.load((data / STATISTICS_NAME).read_bytes())
-        except (OSError, ValueError, msgspec.DecodeError) as error:
-            logger.debug("the planner's statistics will be collected again: %s", error)
         tune_garbage_collection()
         due_seconds = await _ClusterProcess(node, channel, start.idle_seconds).serve()
         wake_at = time.time() + due_seconds if due_seconds < math.inf else None
@@ -97,7 +89,6 @@ async def _run(start: Start, channel: Channel) -> NoReturn:
         with lock(data):
             for log in ("raft", "events"):
                 release_unused_space(SystemDisk(), str(data / "journal" / log))
-            replace_file(data / STATISTICS_NAME, node.gateway.statistics.dump())
         write_wake_time(data.parent, wake_at)
     except Exception as error:
         logger.critical("the cluster has failed: %s", error, exc_info=not isinstance(error, BorealError | OSError))

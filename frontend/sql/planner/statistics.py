@@ -48,7 +48,6 @@ _OID_INT8, _OID_BYTEA = 20, 17
 _decode = row_decoder([_OID_INT8, _OID_BYTEA], [None, None])
 _encode_analysis = msgspec.msgpack.Encoder().encode
 _decode_analysis = msgspec.msgpack.Decoder(Analysis).decode
-_Saved = tuple[dict[int, Analysis], dict[int, tuple[bytes, Analysis]], dict[int, int], dict[int, tuple[int, int]]]
 
 
 class TableStatistics(Protocol):
@@ -100,15 +99,6 @@ class Statistics:
         self._changes_at_analysis: dict[int, int] = {}
         self._columns: dict[tuple[int, int | IndexedExpression], tuple[Analysis, KnownColumn]] = {}
         self._planned_rows: dict[int, float] = {}  # by storage id: the row count that cached plans assumed
-
-    def dump(self) -> bytes:
-        """Return what a restart would lose: the results of auto-analyze, and when each table was last analyzed."""
-        return _encode_analysis((self._own, self._stored, self._changes_at_analysis, self._auto_analyze_runs))
-
-    def load(self, dumped: bytes) -> None:
-        """Adopt the `dump` of an earlier process of this node, before any planning. Raise ValueError if damaged."""
-        saved = msgspec.msgpack.decode(dumped, type=_Saved)
-        self._own, self._stored, self._changes_at_analysis, self._auto_analyze_runs = saved
 
     def analysis(self, table: Table) -> Analysis | None:
         """Return the table's newest analysis, or None if it has never been analyzed."""

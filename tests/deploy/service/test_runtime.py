@@ -270,7 +270,8 @@ def test_the_planner_keeps_its_statistics_during_sleep(service: Service) -> None
     wait_until_asleep(service, cluster)
     assert service.query(cluster, analyzed) == [(1,)]
     wait_until_asleep(service, cluster)
-    (data_of(service, cluster) / "statistics").write_text("damaged")
+    (saved,) = (data_of(service, cluster) / "statistics").iterdir()
+    saved.write_text("damaged")
     assert service.query(cluster, "SELECT count(*) FROM t") == [(600,)]
 
 
