@@ -56,8 +56,8 @@ from storage.encoding.rows import table_decoder
 from storage.mvcc.index_jobs import Job, StoredJob, all_jobs, encode_job, find_job, job_key
 
 if TYPE_CHECKING:
-    from frontend.sql.ddl.environment import DdlEnvironment
     from frontend.gateway.region_locks import RegionLocks
+    from frontend.sql.ddl.environment import DdlEnvironment
     from frontend.transaction.locks import LockTable
     from storage.catalog.catalog import Catalog
     from storage.view import StorageView

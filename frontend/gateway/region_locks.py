@@ -25,6 +25,7 @@ from frontend.errors import SqlError
 from frontend.gateway.region import SILENT_SECONDS, Link, Region, Reply
 from frontend.transaction.locks import LOOK, UPDATE, LockConflict, LockKey, LockTable, Waiter
 from frontend.transaction.remote_locks import (
+    AWAITED,
     LISTS_LOCKED,
     PROBE,
     QUEUES,
@@ -222,7 +223,10 @@ class RegionLocks:
             if table.ended:  # their clients may have been told that they have ended, so they must not conflict
                 for ended in table.ended.intersection(table.blockers(key, owner, strength)):
                     table.release(ended)
-            if request & PROBE:
+            if request & AWAITED:
+                if not table.is_awaited(owner):
+                    continue
+            elif request & PROBE:
                 holders = table.blockers(key, owner, strength)
                 if not any(not request & WRITTEN or key in holder.writes for holder in holders):
                     continue

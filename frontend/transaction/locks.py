@@ -184,6 +184,14 @@ class LockTable:
         """Check whether another transaction's lock on `key` conflicts with a lock of this strength."""
         return bool(self.blockers(key, transaction, strength))
 
+    def is_awaited(self, transaction: LockOwner) -> bool:
+        """Check whether another transaction waits for one of this transaction's locks."""
+        return any(
+            transaction in self.blockers(key, waiter.transaction, waiter.strength)
+            for key, queue in self.queues.items()
+            for waiter in queue
+        )
+
     def take(self, key: LockKey, transaction: LockOwner, strength: int) -> bool:
         """Try to acquire a lock without waiting. Return False if another transaction's lock conflicts with it.
 

@@ -47,12 +47,12 @@ TAKE, RELEASE = "take locks", "release locks"
 """The kinds of messages to the lock manager."""
 
 STRENGTH_MASK = 7
-PROBE, WRITTEN, LISTS_LOCKED, QUEUES = 8, 16, 32, 64
+PROBE, WRITTEN, LISTS_LOCKED, QUEUES, AWAITED = 8, 16, 32, 64, 128
 """Flags that a request adds to its lock strength.
 
 PROBE only checks for a conflict and takes no lock. WRITTEN says that the transaction has written the key; with PROBE,
 it says that only a holder that has written the key conflicts. LISTS_LOCKED asks for `Answer.locked`. QUEUES waits for
-the lock instead of being refused.
+the lock instead of being refused. A PROBE with AWAITED is refused if another transaction waits for this one.
 """
 
 REQUESTS_MAX = 1000
@@ -217,6 +217,10 @@ class RemoteLocks(LockTable):
     def is_blocked(self, key: LockKey, transaction: LockOwner, strength: int) -> bool:
         """Ask the manager now whether another transaction's lock conflicts with a lock of this strength."""
         return not self._ask_now(key, transaction, strength | PROBE)
+
+    def is_awaited(self, transaction: LockOwner) -> bool:
+        """Ask the manager now whether another transaction waits for one of this transaction's locks."""
+        return bool(transaction.locked_keys) and not self._ask_now(0, transaction, PROBE | AWAITED)
 
     def _ask_now(self, key: LockKey, transaction: LockOwner, request: int) -> bool:
         if _is_private(key):

@@ -696,7 +696,7 @@ class Transaction(Reader):
             self.lock_manager.confirm(self)
 
     def lock_table(self, oid: int, lock: TableLock) -> None:
-        """Record a table lock that LOCK TABLE acquired in this region, so that other regions' writes conflict with it."""
+        """Record a table lock that LOCK TABLE acquired, so that writes in other regions conflict with it."""
         if self.table_locks is None:
             self.table_locks = {}
         if oid not in self.table_locks:

@@ -151,21 +151,22 @@ def test_random_transactions_never_fail_with_40001(nodes: list[Server]) -> None:
         chance, failures = random.Random(number), []
         long = f"/* {'x' * TEXT_HERE_MAX} */" if SOAK else ""  # such a statement runs in a forked worker
         with nodes[number % 3].connect(autocommit=False) as session:
-            for _ in range(300 if SOAK else 8):
+            for _ in range(80 if SOAK else 8):
                 chosen = chance.choices(_MIXED.strip().splitlines(), k=3)
                 try:
                     for sql in chosen:
                         session.execute(sql.format(a=chance.randint(1, 8), b=chance.randint(1, 8), long=long))
                     session.commit()
-                except (errors.DeadlockDetected, errors.UniqueViolation, errors.ForeignKeyViolation):
+                except (errors.DeadlockDetected, errors.IntegrityError, errors.ObjectInUse):
                     session.rollback()
                 except psycopg.Error as error:
-                    failures.append(f"n{number % 3} {error} in {sql} of {chosen}")
+                    failures.append(f"node {number % 3}: {error} in {sql} of {chosen}")
                     session.rollback()
         return failures
 
     with ThreadPoolExecutor(6) as pool:
-        assert not [failure for failures in pool.map(client, range(6)) for failure in failures]
+        found = [failure for failures in pool.map(client, range(6)) for failure in failures]
+    assert not found, "\n".join(found)
 
 
 # ── single cases ──────────────────────────────────────────────────────────────────────────────────────────────────

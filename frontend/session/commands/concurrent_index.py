@@ -14,9 +14,9 @@ from typing import TYPE_CHECKING
 from frontend.errors import SqlError
 from frontend.offload.tasks import Signal
 from frontend.session.commands.ddl import SessionEnvironment, execute_ddl
+from frontend.session.commands.lock_table import has_writers
 from frontend.session.commands.transactions import require_outside_block
 from frontend.sql.ddl.index_jobs import defer
-from frontend.session.commands.lock_table import has_writers
 from frontend.sql.executor.state import Sleep
 from frontend.sql.executor.values import run_blocking
 from frontend.sql.parser import ast

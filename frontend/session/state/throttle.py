@@ -65,17 +65,18 @@ class Throttle:
 
         The second may be waiting behind the first. A role thus gains nothing by waiting for its own locks.
         """
-        context, row_locks, advisory = self._context, self._gateway.row_locks, self._gateway.locks.queues()
+        context, advisory = self._context, self._gateway.locks.queues()
         transaction, process_id = context.block.transaction, context.connection.startup.process_id
         held = {request.key for request in advisory if request.process_id == process_id}
         waiting = {request.process_id for request in advisory if request.key in held and advisory.blockers(request)}
-        is_awaited = transaction is not None and any(
-            transaction in row_locks.blockers(key, waiter.transaction, waiter.strength)
-            for key, queue in row_locks.queues.items()
-            for waiter in queue
-        )
+        row_locks = transaction.lock_manager if transaction is not None else None
+        is_awaited = transaction is not None and row_locks is not None and row_locks.is_awaited(transaction)
         if not (waiting or is_awaited):
             return False
+        if (row_locks is not None and row_locks.is_remote and is_awaited) or any(
+            owner.waiter is not None for owner in self._gateway.region_locks.owners()
+        ):
+            return True  # the roles of other nodes' sessions are not known here
         for peer in self._peers():
             if peer.context.login_role_oid == context.login_role_oid:
                 waiting.discard(peer.context.connection.startup.process_id)
