@@ -200,7 +200,7 @@ class StorageView:
             raise CorruptData(f"view {path}: {error}") from error
         self.snapshot = self.frontier.commit_ts
         self.store = VersionedStore(_UpToDate(self), self.snapshot, cache_bytes // 8, cache_bytes * 3 // 8)
-        self.store.count_rows, self.store.measure_sizes = self._rows_at, self.measure_sizes
+        self.store.count_rows, self.store.estimate_bytes = self._rows_at, self.estimate_bytes
         self.store.direct_loads = self.layers.store.direct_loads
         self.layers.store = self.store
         self._ahead = ReadAhead(self.store)
@@ -570,15 +570,14 @@ class StorageView:
     def _rows_at(self, storage: int, snapshot: int) -> int | None:
         return self.row_count(storage).rows if snapshot == self.snapshot else None
 
-    def measure_sizes(self, only: bytes | None = None) -> Generator[None, None, Sizes]:
+    def measure_sizes(self) -> Generator[None, None, Sizes]:
         """Start measuring the bytes in the keys and values of the live rows and index entries, as of this call.
 
         The generator yields every few milliseconds, and events may be applied in between. It reads each version that
-        has been superseded but not yet archived (`storage.mvcc.logical_sizes`), but no table. If `only` is given, the
-        result may omit all other key prefixes.
+        has been superseded but not yet archived (`storage.mvcc.logical_sizes`), but no table.
         """
         self.written_database()
-        return self._garbage.measure_sizes(self.snapshot, only)
+        return self._garbage.measure_sizes(self.snapshot)
 
     def measure_databases(self) -> Generator[None, None, dict[int, int]]:
         """Return the logical size in bytes of each database, by OID. Yields every few milliseconds."""
@@ -586,10 +585,10 @@ class StorageView:
         sizes = yield from self.measure_sizes()
         return {oid: database_bytes(catalog, sizes) for oid, catalog in catalogs.items()}
 
-    def unarchived_bytes(self, storage: int) -> int:
-        """Return the logical size of a table's rows plus that of its recently superseded rows, without any read."""
-        self.written_database()
-        return self._sizes.by_prefix.get(keys.prefix(storage, 0), 0)
+    def estimate_bytes(self, storage: int) -> int:
+        """Return the logical size of a table's rows without any read, from the mean size of its unarchived versions."""
+        rows = self.row_count(storage).rows
+        return self._sizes.estimate(keys.prefix(storage, 0), rows)
 
     # ── forked workers ─────────────────────────────────────────────────────────────────────────────────────────────
 

@@ -727,7 +727,8 @@ class Node:
         if not lifetime.running or view is None or gateway is None:
             return
         before_us = self.replica.environment.clock.wall_us() - ARCHIVE_AFTER_US
-        if view.archive(min(before_us, gateway.oldest_snapshot())):
+        # A snapshot does not read what its own commit has superseded. An idle node thus archives its last commit too.
+        if view.archive(min(before_us, gateway.oldest_snapshot() + 1)):
             lifetime.in_background(self._archive_versions)
         else:
             lifetime.later(ARCHIVE_INTERVAL_SECONDS, self._archive_versions)

@@ -12,6 +12,11 @@ if TYPE_CHECKING:
 
 SAVE_SECONDS = 10.0
 SAVES_PER_PUBLICATION = 6
+MEASURE_STEPS_MAX = 200
+"""Steps of about a millisecond that one save spends on database sizes.
+
+While an old snapshot holds back archiving, a whole measurement reads every row that has been changed since.
+"""
 
 logger = logging.getLogger(__name__)
 
@@ -38,19 +43,23 @@ class UsageSaver:
             usage.poll()
             if not usage.has_unsaved:
                 return
-            records = usage.take_unsaved(await self._measure())
+            stored = await self._measure()
+            records = usage.take_unsaved(stored)
+            if stored is None:  # measure again, even if the node is idle by then
+                usage.keep_unsaved([max(records)])
             try:
                 await asyncio.to_thread(usage.write_files, records)
             except OSError as error:
                 logger.warning("could not save the usage records: %s", error)
                 usage.keep_unsaved(records)
 
-    async def _measure(self) -> dict[str, int]:
+    async def _measure(self) -> dict[str, int] | None:
         measuring = self._usage.measure_stored()
         try:
-            while True:
+            for _ in range(MEASURE_STEPS_MAX):
                 next(measuring)
                 await asyncio.sleep(0)
         except StopIteration as end:
             stored: dict[str, int] = end.value
             return stored
+        return None

@@ -487,9 +487,6 @@ class SystemInformation(Protocol):
     def usage(self) -> Iterable[UsageHour]:
         """Return the usage of each hour that has any, oldest first, and always that of the current hour."""
 
-    def stored_bytes(self) -> Generator[None, None, dict[str, int]]:
-        """Measure the logical size of each database, by name. Yields every few milliseconds."""
-
     def statements(self) -> Iterable[StatementRow]:
         """Return the rows of pg_stat_statements."""
 
@@ -510,8 +507,8 @@ class SystemInformation(Protocol):
         The caller runs the measurement (`storage.mvcc.logical_sizes.finish`), so that it can be preempted.
         """
 
-    def unarchived_bytes(self, table: Table) -> int:
-        """Return the logical size of a table's rows plus that of its recently superseded rows, without any read."""
+    def estimate_bytes(self, table: Table) -> int:
+        """Estimate the logical size of a table's rows, without any read."""
 
     def database_catalog(self, database: int) -> Catalog | None:
         """Return the newest catalog of the database with this OID, or None if it has been dropped."""

@@ -17,7 +17,7 @@ from __future__ import annotations
 import logging
 import os
 import time
-from collections.abc import Callable, Generator, Iterator, Mapping
+from collections.abc import Callable, Generator, Iterable, Iterator, Mapping
 from heapq import merge
 from itertools import groupby
 from operator import itemgetter
@@ -302,9 +302,9 @@ class Usage:
             self._unpublished |= hours
         return {hour: _encode(self._records[hour]) for hour in hours}
 
-    def keep_unsaved(self, records: Mapping[int, bytes]) -> None:
-        """Take back the records that could not be written, unless they have expired."""
-        self._unsaved.update([hour for hour in records if hour > self._hour() - HOURS_KEPT])
+    def keep_unsaved(self, hours: Iterable[int]) -> None:
+        """Have the records of these hours, which `take_unsaved` has just returned, saved again unless they expire."""
+        self._unsaved.update([hour for hour in hours if hour > self._hour() - HOURS_KEPT])
 
     def write_files(self, records: Mapping[int, bytes]) -> None:
         """Replace the files of these hours, and delete expired ones. Any thread may call this.

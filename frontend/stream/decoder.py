@@ -327,7 +327,7 @@ class Decoder:
             raise HistoryRemoved(view.horizon)
         scan = view.store.scan(relation.prefix, keys.successor(relation.prefix), commit_ts - 1)
         while not scan.done:
-            yield scan.fetch_rows(CHANGES_PER_PART, relation.decode)
+            yield [relation.decode(value) for _, value in scan.fetch(CHANGES_PER_PART)]
 
     def _exchanges(
         self,

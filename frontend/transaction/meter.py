@@ -20,7 +20,7 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from operator import sub
 from time import perf_counter
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from frontend.transaction.dpu import ACCESS_BYTES_MIN, READ_BYTES_MIN, WRITTEN_BYTES_MIN
 from storage.cache.column_pages import size_of
@@ -108,6 +108,19 @@ class Meter:
         self.read += size if size > ACCESS_BYTES_MIN else ACCESS_BYTES_MIN
         return value
 
+    def count_lookups(self, keys: list[bytes], values: list[bytes | None]) -> None:
+        """Count the lookups of `keys`, of which there is at least one, that found `values`."""
+        found = [*filter(None, values)]
+        key_sizes, sizes = {*map(len, keys)}, {*map(len, found)}  # few in most tables, so `min` and `max` are fast
+        if max(key_sizes) + max(sizes, default=0) <= ACCESS_BYTES_MIN:
+            self.read += ACCESS_BYTES_MIN * len(keys)
+        elif len(found) == len(keys) and min(key_sizes) + min(sizes) >= ACCESS_BYTES_MIN:
+            self.read += sum(map(len, keys)) + sum(map(len, found))
+        else:
+            for key, value in zip(keys, values, strict=True):
+                size = len(key) + len(value) if value else 0
+                self.read += size if size > ACCESS_BYTES_MIN else ACCESS_BYTES_MIN
+
     def count_writes(self, sizes: list[int]) -> None:
         """Count rows and index entries of these sizes as written."""
         self.written += sum([size if size > ACCESS_BYTES_MIN else ACCESS_BYTES_MIN for size in sizes])
@@ -152,10 +165,6 @@ class MeteredScan(_ScanMeter):
         self._count(size_of(pairs))
         return pairs
 
-    def fetch_rows(self, limit: int, decode: Callable[[bytes], list[Any]]) -> list[list[Any]]:
-        """Return the values of up to `limit` more pairs, each decoded by `decode`."""
-        return [decode(value) for _, value in self.fetch(limit)]
-
     def each(self, limit: int) -> Iterator[Pair]:
         """Yield up to `limit` more (key, value) pairs, and count only those that the caller takes."""
         pairs = self._scan.fetch(limit)
@@ -179,10 +188,7 @@ class MeteredScan(_ScanMeter):
         if not keys:
             return ()
         values = [*look_up(keys, ahead)]
-        self._meter.read += ACCESS_BYTES_MIN * len(keys)
-        if max(map(len, keys)) + max(map(len, filter(None, values)), default=0) > ACCESS_BYTES_MIN:
-            sizes = [len(key) + len(value) for key, value in zip(keys, values, strict=True) if value]
-            self._meter.read += sum([size - ACCESS_BYTES_MIN for size in sizes if size > ACCESS_BYTES_MIN])
+        self._meter.count_lookups(keys, values)
         return zip(keys, values, strict=True)
 
     def each_indexed(self, limit: int, rows_at: bytes, look_up: LookUp, ahead: int) -> Iterator[Found]:

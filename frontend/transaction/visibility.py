@@ -18,14 +18,14 @@ Hot path: each UPDATE and DELETE opens a view. Guarded by tests/frontend/bench_s
 from __future__ import annotations
 
 from abc import abstractmethod
-from collections.abc import Generator, Iterable, Iterator, Mapping, MutableMapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, MutableMapping, Sequence
 from itertools import chain, islice
 from typing import Any, Protocol
 
 from frontend.transaction.dpu import ACCESS_BYTES_MIN
 from frontend.transaction.meter import Meter, MeteredColumns, MeteredScan
 from storage.cache.column_pages import RowScan
-from storage.encoding.keys import TEMPORARY_KEYS, prefix
+from storage.encoding.keys import TEMPORARY_KEYS
 from storage.local.temporary_tables import AnyScan, AnyStore
 from storage.local.write_spill import SpilledWrites, Write
 from storage.mvcc.scans import MergedScan
@@ -124,12 +124,14 @@ class Reader:
         pairs = zip(map(self.written, keys), found, strict=True)
         return (stored if written is None else written[0] or None for written, stored in pairs)
 
-    def count_rows(self, storage: int) -> tuple[int, Generator[None, None, Mapping[bytes, int]]] | None:
-        """Return the number of rows in a table and a measurement of their size, or None if that requires a scan."""
+    def count_rows(self, storage: int) -> int | None:
+        """Return the number of rows in a table and meter the scan that this saves, or None if the scan is needed."""
         if self.has_writes or self.serializable or not ENABLED.row_counts:
             return None
         count = self.store.count_rows(storage, self.snapshot)
-        return None if count is None else (count, self.store.measure_sizes(prefix(storage, 0)))
+        if count is not None:
+            self.meter.read += max(self.store.estimate_bytes(storage), ACCESS_BYTES_MIN)
+        return count
 
     def scan_columns(self, low: bytes, high: bytes, places: Sequence[int], added: Sequence[Any]) -> MeteredColumns:
         """Scan selected columns of all visible rows of the table whose keys lie between `low` and `high`.

@@ -10,8 +10,6 @@ Hot path. Guarded by tests/storage/bench_storage.py.
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Callable
-from typing import Any
 
 from storage.cache.pages import AFTER_VERSIONS, COLUMN_BYTES_MAX, PAGE_BYTES, PAGE_ROWS, Page, pack, unpack
 from storage.cache.read_cache import CachedStore, Scan
@@ -65,13 +63,6 @@ class EntryScan:
         self._newest = newest if newest <= self._snapshot and not store.layers else None
         self._rest = store.dedicated_scan(low, high, self._snapshot, reverse=reverse)
         return self._read(self._rest, limit)
-
-    def fetch_rows(self, limit: int, decode: Callable[[bytes], list[Any]]) -> list[list[Any]]:
-        """Return the values of up to `limit` more index entries in scan order, each decoded by `decode`.
-
-        A short or empty result does not mean that the scan has ended; check `done`.
-        """
-        return [decode(value) for _, value in self.fetch(limit)]
 
     def _read(self, rest: Scan, limit: int) -> list[tuple[bytes, bytes]]:
         """Read pairs from an uncached range, and cache them unless an event was applied since its scan began."""

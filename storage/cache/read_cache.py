@@ -26,7 +26,7 @@ tests/storage/bench_storage.py.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from typing import Any, NamedTuple, Protocol
 
 from journal.event import Event
@@ -263,7 +263,6 @@ class Scan(Protocol):
     done: bool
 
     def fetch(self, limit: int) -> list[tuple[bytes, bytes]]: ...
-    def fetch_rows(self, limit: int, decode: Callable[[bytes], list[Any]]) -> list[list[Any]]: ...
 
 
 class CachedStore(Protocol):

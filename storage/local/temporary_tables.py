@@ -19,7 +19,7 @@ can be preempted at any point and continue in a forked worker.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
+from collections.abc import Iterable, Sequence
 from typing import Any
 
 from sortedcontainers import SortedList
@@ -90,10 +90,6 @@ class TemporaryScan:
         else:
             self._low, self._is_after = key, True
         return found
-
-    def fetch_rows(self, limit: int, decode: Callable[[bytes], list[Any]]) -> list[list[Any]]:
-        """Return up to `limit` more rows, each decoded by `decode`. Only `done` signals the end of the scan."""
-        return [decode(value) for _, value in self.fetch(limit)]
 
 
 class TemporaryStore:
@@ -186,9 +182,11 @@ class TemporaryStore:
         """
         return self._shared.count_rows(storage, snapshot) if storage < FIRST_TEMPORARY_STORAGE_ID else None
 
-    def measure_sizes(self, only: bytes) -> Generator[None, None, Mapping[bytes, int]]:
-        """Start measuring the logical size of the permanent table or index with this key prefix."""
-        return self._shared.measure_sizes(only)
+    def estimate_bytes(self, storage: int) -> int:
+        """Return the logical size of a table's committed rows, which is an estimate for a permanent table."""
+        if storage < FIRST_TEMPORARY_STORAGE_ID:
+            return self._shared.estimate_bytes(storage)
+        return self.sizes(storage).get(prefix(storage, 0), 0)
 
     # ── writing, at COMMIT ─────────────────────────────────────────────────────────────────────────────────────────
 

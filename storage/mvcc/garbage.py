@@ -78,11 +78,11 @@ class GarbageCollector:
         """Return the commit timestamp (µs) up to which superseded versions may have been archived."""
         return version_archive.superseded_at(self._archived)
 
-    def measure_sizes(self, commit_ts: int, only: bytes | None) -> Generator[None, None, Sizes]:
+    def measure_sizes(self, commit_ts: int) -> Generator[None, None, Sizes]:
         """Start measuring the logical sizes at the frontier, whose commit timestamp (µs) is `commit_ts`."""
         staged = self._staged
         return self._sizes.measure(
-            commit_ts, lambda: staged.superseding(self._archived, commit_ts), staged.store.layers, only
+            commit_ts, lambda: staged.superseding(self._archived, commit_ts), staged.store.layers
         )
 
     def archive(self, limit: int, keys_max: int) -> int:

@@ -9,13 +9,13 @@ An event does not say how long the rows were that it replaces, and reading them 
 archive reads them anyway, about a second later. The storage view therefore maintains the bytes of all versions that
 have not been archived, in the same write batches as the versions themselves. `measure` subtracts the superseded ones,
 which the garbage queue lists. Its result depends only on the frontier, and its cost only on the archive's backlog.
+`estimate` reads nothing: it multiplies a number of rows by the mean size of those versions.
 
 Hot path: about 1 µs per single-row update, archiving included. Guarded by tests/storage/bench_storage.py.
 """
 
 from __future__ import annotations
 
-import struct
 from collections import defaultdict
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
 from typing import Any, TypeVar
@@ -46,7 +46,10 @@ Sizes = Mapping[bytes, int]
 Result = TypeVar("Result")
 
 _FIRST_USER_PREFIX = keys.prefix(FIRST_USER_STORAGE_ID, 0)
-_RECORD = struct.Struct(">q")
+_VERSION = 1 << 56
+"""A *total* is a number of bytes plus `_VERSION` for each version, so that one addition maintains both."""
+
+_TOTAL_BYTES = 16
 
 
 class VersionBytes:
@@ -57,7 +60,7 @@ class VersionBytes:
         stamped: The keys of the bookkeeping records that are passed to `save`.
 
     Attributes:
-        by_prefix: The bytes of each table and index, without tombstones and version suffixes.
+        by_prefix: The total (`_VERSION`) of each table and index, without tombstones and version suffixes.
         is_current: False if a release that does not maintain the sizes has written to the storage view since `recount`.
     """
 
@@ -72,11 +75,11 @@ class VersionBytes:
         for stored, value in database.items(from_key=SIZES_PREFIX):
             if not stored.startswith(SIZES_PREFIX):
                 return
-            self.by_prefix[stored[PREFIX_LENGTH:]] = _RECORD.unpack(value)[0]
+            self.by_prefix[stored[PREFIX_LENGTH:]] = int.from_bytes(value, signed=True)
         raise damage(database, SIZES_PREFIX)
 
     def begin(self, staged: Sizes) -> None:
-        """Start counting an event that is applied in parts, with the bytes that its transaction has `staged`."""
+        """Start counting an event that is applied in parts, with the totals that its transaction has `staged`."""
         self._unfinished = defaultdict(int, staged)
 
     def note(self, events: Sequence[Event]) -> None:
@@ -99,7 +102,7 @@ class VersionBytes:
         changes = self._changes
         for stored, value in versions.items():
             if value:
-                changes[stored[:PREFIX_LENGTH]] -= len(stored) - VERSION_LENGTH + len(value)
+                changes[stored[:PREFIX_LENGTH]] -= len(stored) - VERSION_LENGTH + len(value) + _VERSION
 
     def forget(self, dropped: bytes, batch: WriteBatch) -> None:
         """Discard the sizes under the key prefix of a storage id or index whose key range `batch` deletes."""
@@ -113,8 +116,8 @@ class VersionBytes:
         by_prefix = self.by_prefix
         for prefix, change in self._changes.items():
             if prefix >= _FIRST_USER_PREFIX:
-                size = by_prefix[prefix] = by_prefix.get(prefix, 0) + change
-                batch.put(SIZES_PREFIX + prefix, _RECORD.pack(size))
+                total = by_prefix[prefix] = by_prefix.get(prefix, 0) + change
+                batch.put(SIZES_PREFIX + prefix, total.to_bytes(_TOTAL_BYTES, signed=True))
         self._changes.clear()
         batch.put(key, value)
         if self.is_current:
@@ -131,7 +134,7 @@ class VersionBytes:
             if stored == SENTINEL:
                 break
             if value and stored[-VERSION_LENGTH:] >= suffix:
-                found[stored[:PREFIX_LENGTH]] += len(stored) - VERSION_LENGTH + len(value)
+                found[stored[:PREFIX_LENGTH]] += len(stored) - VERSION_LENGTH + len(value) + _VERSION
         else:
             raise damage(database, _FIRST_USER_PREFIX)
         batch = WriteBatch(raw_mode=True)
@@ -142,12 +145,16 @@ class VersionBytes:
                 self.save(batch, key, value)
         write_batch(database, batch)
 
+    def estimate(self, prefix: bytes, rows: int) -> int:
+        """Return the size of a table's `rows` live rows. It is exact once its superseded versions are archived."""
+        versions, size = divmod(self.by_prefix.get(prefix, 0), _VERSION)
+        return size * rows // max(versions, 1)
+
     def measure(
         self,
         commit_ts: int,
         superseded: Callable[[], Iterable[tuple[int, Sequence[bytes]]]],
         layers: Sequence[StagedLayer],
-        only: bytes | None = None,
     ) -> Generator[None, None, Sizes]:
         """Return a generator that yields every few milliseconds and returns the logical sizes as of this call.
 
@@ -157,19 +164,15 @@ class VersionBytes:
             commit_ts: The commit timestamp (µs) of the frontier.
             superseded: Lists (commit timestamp, keys) of the writes whose preceding versions are still counted.
             layers: The temporary key ranges of committed large transactions.
-            only: If given, the result may omit all other key prefixes.
         """
         if self._measured[0] == commit_ts:
             return known(self._measured[1])
-        if only is not None:
-            return self._subtract(
-                None, {only: self.by_prefix.get(only, 0)}, self._database.iter(), superseded(), layers
-            )
-        return self._subtract(commit_ts, dict(self.by_prefix), self._database.iter(), superseded(), layers)
+        sizes = {prefix: total % _VERSION for prefix, total in self.by_prefix.items()}
+        return self._subtract(commit_ts, sizes, self._database.iter(), superseded(), layers)
 
     def _subtract(
         self,
-        commit_ts: int | None,
+        commit_ts: int,
         sizes: dict[bytes, int],
         versions: Any,
         superseded: Iterable[tuple[int, Sequence[bytes]]],
@@ -191,8 +194,7 @@ class VersionBytes:
             if done >= KEYS_PER_STEP:
                 done = 0
                 yield
-        if commit_ts is not None:  # all prefixes were measured
-            self._measured = commit_ts, sizes
+        self._measured = commit_ts, sizes
         return sizes
 
 
@@ -202,11 +204,11 @@ def known(sizes: Sizes) -> Generator[None, None, Sizes]:
     return sizes
 
 
-def add_bytes(sizes: defaultdict[bytes, int], writes: Iterable[Write]) -> None:
-    """Add the keys and values of the writes that are not deletions to `sizes`, by key prefix."""
+def add_bytes(totals: defaultdict[bytes, int], writes: Iterable[Write]) -> None:
+    """Add the writes that are not deletions to `totals`, by key prefix."""
     for key, value, _ in writes:
         if value:
-            sizes[key[:PREFIX_LENGTH]] += len(key) + len(value)
+            totals[key[:PREFIX_LENGTH]] += len(key) + len(value) + _VERSION
 
 
 def finish(measuring: Generator[None, None, Result]) -> Result:

@@ -10,7 +10,7 @@ Hot path: `Scan.fetch` costs about 0.35 µs per visible row. Guarded by tests/st
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from operator import itemgetter
 from typing import Any, Protocol
 
@@ -142,13 +142,6 @@ class Scan:
                 self._first_live_keys = None
         return found
 
-    def fetch_rows(self, limit: int, decode: Callable[[bytes], list[Any]]) -> list[list[Any]]:
-        """Return up to `limit` more rows in scan order, each decoded from its stored value by `decode`.
-
-        A short or empty result does not mean that the scan has ended; check `done`.
-        """
-        return [decode(value) for _, value in self.fetch(limit)]
-
 
 class ReverseScan:
     """A scan of the rows visible at `snapshot` with low <= key < high, in batches and in descending key order."""
@@ -173,13 +166,6 @@ class ReverseScan:
         found, self._bound = backward(self._iterator, self._database, self._low, self._bound, self._suffix, limit)
         self.done = self._bound is None
         return found
-
-    def fetch_rows(self, limit: int, decode: Callable[[bytes], list[Any]]) -> list[list[Any]]:
-        """Return up to `limit` more rows in scan order, each decoded from its stored value by `decode`.
-
-        A short or empty result does not mean that the scan has ended; check `done`.
-        """
-        return [decode(value) for _, value in self.fetch(limit)]
 
 
 ScanBatch = tuple[list[tuple[bytes, bytes]], bytes | None]
@@ -311,13 +297,6 @@ class MergedScan:
         self._buffers = rest
         self.done = not ends and not rest[0]
         return lower
-
-    def fetch_rows(self, limit: int, decode: Callable[[bytes], list[Any]]) -> list[list[Any]]:
-        """Return up to `limit` more rows in scan order, each decoded from its stored value by `decode`.
-
-        A short or empty result does not mean that the scan has ended; check `done`.
-        """
-        return [decode(value) for _, value in self.fetch(limit)]
 
 
 class LayerScan:

@@ -237,7 +237,7 @@ class StagedWrites:
         return self._staged[txid].tally
 
     def sizes(self, txid: int) -> Sizes:
-        """Return the bytes in the keys and values passed to `stage`, by table or index."""
+        """Return the totals of the writes passed to `stage`, by table or index (`storage.mvcc.logical_sizes`)."""
         return self._staged[txid].sizes
 
     def superseding(self, record: bytes, commit_ts: int) -> Iterator[tuple[int, list[bytes]]]:

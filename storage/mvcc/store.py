@@ -17,7 +17,7 @@ which only reads at older snapshots consult.
 from __future__ import annotations
 
 import struct
-from collections.abc import Callable, Generator, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from itertools import takewhile
 from typing import Any
 
@@ -72,14 +72,14 @@ class VersionedStore:
         written_since_publish: Storage ids (4 bytes each) that events have written to while `layers` was not empty.
         direct_loads: Maps a table or index prefix to the commit timestamp of its rows that are stored with timestamp 0.
         count_rows: Callback that returns the row count of a storage id at a snapshot, or None if that requires a scan.
-        measure_sizes: The storage view's `measure_sizes`. It is set together with `count_rows`.
+        estimate_bytes: The storage view's `estimate_bytes`. It is set together with `count_rows`.
         archived_us: Commit timestamp (µs) up to which superseded versions may have been archived. Older snapshots must
             also read the version archive.
     """
 
     __slots__ = (
-        "_iterator", "_iterator_age", "archived_us", "cache", "count_rows", "database", "direct_loads", "measure_sizes",
-        "first_live_keys", "layers", "recent", "written_since_publish",
+        "_iterator", "_iterator_age", "archived_us", "cache", "count_rows", "database", "direct_loads",
+        "estimate_bytes", "first_live_keys", "layers", "recent", "written_since_publish",
     )  # fmt: skip
 
     def __init__(self, database: Any, commit_ts: int = 0, cache_bytes: int = 0, column_bytes: int = 0) -> None:
@@ -91,7 +91,7 @@ class VersionedStore:
         self.written_since_publish: set[bytes] = set()
         self.direct_loads: dict[bytes, int] = {}
         self.count_rows: Callable[[int, int], int | None] = _is_unknown
-        self.measure_sizes: Callable[[bytes], Generator[None, None, Mapping[bytes, int]]]
+        self.estimate_bytes: Callable[[int], int]
         self.archived_us = 0
         self._iterator: Any = None
         self._iterator_age = 0  # events applied since the iterator was created
@@ -387,18 +387,6 @@ class SharedIteratorScan:
         more = rest.fetch(limit)
         self.done = rest.done
         return found + more if found else more
-
-    def fetch_rows(self, limit: int, decode: Callable[[bytes], list[Any]]) -> list[list[Any]]:
-        """Return up to `limit` more rows in scan order, each decoded from its stored value by `decode`.
-
-        A short or empty result does not mean that the scan has ended; check `done`.
-        """
-        if self._after is None:
-            return [decode(value) for _, value in self.fetch(limit)]
-        rest = self._go_on()
-        rows = rest.fetch_rows(limit, decode)
-        self.done = rest.done
-        return rows
 
 
 StoredScan = SharedIteratorScan | Scan | ReverseScan | MergedScan | EntryScan

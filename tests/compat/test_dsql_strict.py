@@ -571,3 +571,10 @@ def test_failure_share_of_the_node_and_a_schema_from_another_profile(tmp_path: P
         connection.execute("BEGIN; SET LOCAL boreal.commit_failure_share = 0; DELETE FROM w; COMMIT")
         with pytest.raises(psycopg.errors.InvalidParameterValue):
             connection.execute("SET boreal.commit_failure_share = 1.5")
+
+
+def test_large_values_in_a_table_that_a_rollback_only_session_has_made(strict_node: Server) -> None:
+    with connect(strict_node, options="-c boreal.read_only_session=rollback") as connection:
+        connection.execute("BEGIN; CREATE TABLE tried (v text); INSERT INTO tried VALUES (repeat('x', 100000))")
+        with pytest.raises(psycopg.errors.ProgramLimitExceeded, match="not supported for text"):
+            connection.execute(f"INSERT INTO tried VALUES (repeat('x', {MIB + 1}))")

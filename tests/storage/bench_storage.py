@@ -47,7 +47,7 @@ def main() -> None:
             began = perf_counter()
             count = 0
             while not scan.done:
-                count += len(scan.fetch_rows(256, decode))
+                count += len([decode(value) for _, value in scan.fetch(256)])
             report("reverse scan, a row" if reverse else "full scan, a decoded four-column row", began, count)
         events = [
             event(2 + number, [(encode((number % 1000,)), value, 1), (encode((ROWS + number,)), value, 0)])

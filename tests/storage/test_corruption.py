@@ -74,9 +74,7 @@ def test_scans(damaged: StorageView, reverse: bool, high: bytes) -> None:
     "read",
     [
         lambda view: list(contents(view)),
-        lambda view: [
-            view.store.dedicated_scan(TABLE, keys.successor(TABLE), 2000).fetch_rows(ROWS, lambda value: [value])
-        ],
+        lambda view: [view.store.dedicated_scan(TABLE, keys.successor(TABLE), 2000).fetch(ROWS)],
     ],
 )
 def test_whole_contents(damaged: StorageView, read: Callable[[StorageView], object]) -> None:

@@ -98,7 +98,7 @@ class History:
         view, chance = self.view, self.random
         oldest = min([view.snapshot + 1, *[snapshot for snapshot, _ in self.reads]])
         view.move()
-        view.archive(oldest, keys_max=chance.choice([1, 100]))
+        view.archive(min(oldest, view.snapshot) + 1, keys_max=chance.choice([1, 100]))
         if chance.random() < 0.2:
             view.collect(oldest - chance.choice([0, 50]), keys_max=chance.choice([1, 100]))
         if chance.random() < 0.2:

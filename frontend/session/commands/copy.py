@@ -650,7 +650,7 @@ def _stored_rows(state: ExecutionState, table: Table) -> Iterator[list[Any]]:
     start = prefix(table.storage, 0)
     scan = state.transaction.scan(start, successor(start))
     while not scan.done:
-        yield scan.fetch_rows(COPY_TO_BATCH_ROWS, bytes)  # type: ignore[arg-type]
+        yield [value for _, value in scan.fetch(COPY_TO_BATCH_ROWS)]
 
 
 def _encoder_of(

@@ -186,7 +186,7 @@ def _run_strictly(environment: DdlEnvironment, statement: ast.Statement) -> Step
     tag = yield from run_statement(environment, statement)
     for _, error in checks.schema_refusals(environment.context.catalog, transaction.catalog_changes, before):
         raise error
-    transaction.has_ddl = not is_trial
+    transaction.end_ddl(environment.context.catalog, is_trial=is_trial)
     return tag
 
 

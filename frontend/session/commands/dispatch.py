@@ -92,6 +92,8 @@ def run(client: Client, node: ast.Statement, text: str, arguments: Arguments = N
         raise read_only.refused(f"execute {name}")
     if client.gateway.profile.is_strict:
         check_syntax(node)
+    if isinstance(node, ast.Fetch | ast.Notify | ast.Prepare):  # other statements that do work wait in `Runner.execute`
+        yield from client.throttle.wait()
     result: CommandResult
     if (handler := HANDLERS.get(type(node))) is not None:
         result = yield from handler(client, node, arguments)
@@ -398,7 +400,6 @@ def _declare(client: Client, node: ast.DeclareCursor, arguments: Arguments) -> S
 
 
 def _fetch(client: Client, node: ast.Fetch, arguments: Arguments) -> Steps:
-    yield from client.throttle.wait()
     portal, rows, count = yield from cursors.fetch(client, node)
     if node.move:
         return CommandResult(f"MOVE {count}")

@@ -378,6 +378,8 @@ class Runner:
         if planned.changes_shared and (transaction.read_only or transaction.is_strict):
             _require_writable(planned, transaction)
         self._block.begin_statement()
+        meter = transaction.meter
+        read, written = meter.read, meter.written
         try:
             transaction.depend(planned.relations)
             return self.run_short(planned, state)
@@ -385,6 +387,7 @@ class Runner:
             if self.session.replies.worker_side is not None:
                 raise
             self._block.undo_statement()
+        meter.read, meter.written = read, written  # the general path repeats this attempt before it waits
         raise TimeSliceExceeded
 
 

@@ -601,10 +601,6 @@ class SessionInformation:
         """Return the usage of all nodes, hour by hour."""
         return self._client.gateway.usage.hours()
 
-    def stored_bytes(self) -> Generator[None, None, dict[str, int]]:
-        """Measure the logical size of each database, by name."""
-        return self._client.gateway.usage.measure_stored()
-
     def reset_statements(self, role: int, database: int, number: int) -> None:
         """Reset the pg_stat_statements entries that match a role, database and query ID; 0 matches all."""
         if (worker_side := self._client.replies.worker_side) is not None:
@@ -640,11 +636,9 @@ class SessionInformation:
             return known(self._client.gateway.temporary.sizes(table.storage))
         return self._client.view.measure_sizes()
 
-    def unarchived_bytes(self, table: Table) -> int:
-        """Return the logical size of a table's rows plus that of its recently superseded rows."""
-        if table.storage >= keys.FIRST_TEMPORARY_STORAGE_ID:
-            return self._client.gateway.temporary.sizes(table.storage).get(keys.prefix(table.storage, 0), 0)
-        return self._client.view.unarchived_bytes(table.storage)
+    def estimate_bytes(self, table: Table) -> int:
+        """Estimate the logical size of a table's rows, without any read."""
+        return self._client.gateway.temporary.estimate_bytes(table.storage)
 
     def database_catalog(self, database: int) -> Catalog | None:
         """Return the newest catalog of the database with this OID, or None if it has been dropped."""

@@ -269,8 +269,7 @@ def _walk(reader: _Reader, path: AccessPath | None, scope: Scope, bounds: str | 
     is_counted = bool(counters) and not indexed and bounds is None and not (reader.with_row or reader.with_key)
     if is_counted:
         known = module.fresh("n")
-        count = module.bind(operators.count_rows, "count_rows")
-        function.line(f"{known} = {count}({reader.reads}, {reader.table.storage})")
+        function.line(f"{known} = {reader.reads}.count_rows({reader.table.storage})")
         function.line(f"if {known} is not None: {' = '.join(counters)} = {counters[0]} + {known}")
         function.line(f"{scan} = {reader.reads}.scan({between}{reverse}) if {known} is None else None")
     elif columns is not None:

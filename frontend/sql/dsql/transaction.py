@@ -65,6 +65,11 @@ class StrictTransaction(Transaction):
         if self.has_dml:
             raise rules.DDL_WITH_DML.error()
 
+    def end_ddl(self, catalog: Catalog, *, is_trial: bool) -> None:
+        """Note that DDL has produced `catalog`. After a trial, any statement may follow, also on the new tables."""
+        self._catalog = catalog
+        self.has_ddl = not is_trial
+
     def begin_dml(self) -> None:
         if self.has_ddl:
             raise rules.DDL_WITH_DML.error()

@@ -13,11 +13,8 @@ from typing import Any
 
 from frontend.errors import SqlError
 from frontend.sql.executor.values import flattened
-from frontend.transaction.dpu import ACCESS_BYTES_MIN
 from frontend.transaction.transaction import Transaction
 from frontend.transaction.visibility import Reader
-from storage.encoding.keys import prefix
-from storage.mvcc import logical_sizes
 
 __all__ = [
     "NULL_HIGH", "NULL_LOW", "Descending", "Stop", "flattened", "perf_counter", "quantified_rows",
@@ -154,16 +151,6 @@ def row_key_maker(keys: Sequence[Callable[[Any], Any] | None]) -> Callable[[tupl
     return lambda row: tuple(
         [value if key is None or value is None else key(value) for key, value in zip(keys, row, strict=True)]
     )
-
-
-def count_rows(reader: Reader, storage: int) -> int | None:
-    """Return a table's maintained row count, and meter the scan that it saves. Return None if the scan is needed."""
-    found = reader.count_rows(storage)
-    if found is None:
-        return None
-    size = logical_sizes.finish(found[1]).get(prefix(storage, 0), 0)
-    reader.meter.read += max(size, ACCESS_BYTES_MIN)
-    return found[0]
 
 
 def row_version(transaction: Transaction, reader: Reader, key: bytes) -> int:

@@ -34,6 +34,7 @@ from frontend.sql.system_catalog.relations import (
     default_oid,
     rule_oid,
 )
+from frontend.sql.system_catalog.sizes import database_size, table_sizes
 from frontend.sql.system_catalog.statistics import analyze_count, postgres_time
 from frontend.sql.system_catalog.updatability import writable_columns
 from frontend.types.arrays import flatten
@@ -56,7 +57,6 @@ from storage.catalog.objects import (
 from storage.catalog.type_oids import array_of
 from storage.encoding import keys
 from storage.encoding.records import Record, record_class
-from storage.mvcc import logical_sizes
 
 # ── definitions ─────────────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -282,27 +282,6 @@ def pg_get_functiondef(oid: int) -> str | None:
 # ── sizes ───────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def _relation_bytes(context: Context, table: Table, index: Index | None = None) -> int:
-    """Return the bytes in the keys and values of a table's committed rows, or of the entries of one of its indexes."""
-    if index is not None and index.holds_rows:
-        return 0
-    sizes = logical_sizes.finish(context.system.measure_sizes(table))
-    return sizes.get(keys.prefix(table.storage, 0 if index is None else index.index_id), 0)
-
-
-def _sizes_of(context: Context, table: Table) -> list[int]:
-    """Return the size of a table's rows, followed by the sizes of its indexes."""
-    sizes = logical_sizes.finish(context.system.measure_sizes(table))
-    return [sizes.get(prefix, 0) for prefix in logical_sizes.prefixes_of(context.catalog, table)]
-
-
-def _database_bytes(context: Context, oid: int) -> int:
-    catalog = context.system.database_catalog(oid)
-    if catalog is None:
-        return 0
-    return logical_sizes.database_bytes(catalog, logical_sizes.finish(context.system.measure_sizes()))
-
-
 @scalar("pg_relation_size(regclass)", "pg_relation_size(regclass,text)", context=True)
 def pg_relation_size(context: Context, oid: int, fork: str = "main") -> int | None:
     if fork not in ("main", "fsm", "vm", "init"):
@@ -313,8 +292,11 @@ def pg_relation_size(context: Context, oid: int, fork: str = "main") -> int | No
     if fork != "main":
         return 0
     if isinstance(item, Table):
-        return _relation_bytes(context, item)
-    return _relation_bytes(context, context.catalog.table(item.table), item) if isinstance(item, Index) else 0
+        return table_sizes(context, item)[keys.prefix(item.storage, 0)]
+    if not isinstance(item, Index) or item.holds_rows:
+        return 0
+    table = context.catalog.table(item.table)
+    return table_sizes(context, table)[keys.prefix(table.storage, item.index_id)]
 
 
 @scalar("pg_table_size(regclass)", context=True)
@@ -326,7 +308,7 @@ def pg_table_size(context: Context, oid: int) -> int | None:
 def pg_indexes_size(context: Context, oid: int) -> int | None:
     item = context.catalog.objects.get(oid)
     if isinstance(item, Table):
-        return sum(_sizes_of(context, item)[1:])
+        return sum([*table_sizes(context, item).values()][1:])
     return 0 if item is not None or oid < 16384 else None
 
 
@@ -334,7 +316,7 @@ def pg_indexes_size(context: Context, oid: int) -> int | None:
 def pg_total_relation_size(context: Context, oid: int) -> int | None:
     item = context.catalog.objects.get(oid)
     if isinstance(item, Table):
-        return sum(_sizes_of(context, item))
+        return sum(table_sizes(context, item).values())
     return pg_relation_size(context, oid)
 
 
@@ -349,12 +331,12 @@ def pg_database_size(context: Context, database: str | int) -> int | None:
     principal = context.principal
     if "c" not in principal.held(access_of(found)) and not principal.has_privileges_of(READ_ALL_STATS_ROLE_OID):
         raise denied("database", found.name)
-    return _database_bytes(context, found.oid)
+    return database_size(context, found.oid)
 
 
 @scalar("pg_tablespace_size(oid)", "pg_tablespace_size(name)", context=True)
 def pg_tablespace_size(context: Context, tablespace: object) -> int:
-    return sum([_database_bytes(context, database.oid) for database in context.catalog.databases])
+    return sum([database_size(context, database.oid) for database in context.catalog.databases])
 
 
 @scalar("pg_relation_filenode(regclass)", context=True)

@@ -164,7 +164,7 @@ def _with_statistics(row: Row, context: Context) -> Row:
     count = context.system.row_count(table)
     if count < 0:
         return row
-    pages = (context.system.unarchived_bytes(table) + 8191) // 8192
+    pages = (context.system.estimate_bytes(table) + 8191) // 8192
     return (*row[:_RELPAGES], pages, float(count), *row[_RELTUPLES + 1 :])
 
 

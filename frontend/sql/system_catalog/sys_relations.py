@@ -14,10 +14,10 @@ from frontend.sql.system_catalog.object_ddl import schema_name
 from frontend.sql.system_catalog.registry import Row, batches_of, rows_of
 from frontend.sql.system_catalog.relations import CLASS_OID
 from frontend.sql.system_catalog.sessions import sees_session_of
+from frontend.sql.system_catalog.sizes import database_size, table_sizes, whole_pages
 from frontend.types.datetime import UNIX_EPOCH_MICROSECONDS
 from storage.catalog.objects import READ_ALL_STATS_ROLE_OID, Table
 from storage.encoding import keys
-from storage.mvcc import logical_sizes
 
 
 @rows_of("sys", "settings", from_catalog=False)
@@ -52,7 +52,7 @@ def _storage(context: Context) -> Iterator[Row]:
     for item in catalog.objects.values():
         if isinstance(item, Table):
             schema = schema_name(catalog, item)
-            sizes = logical_sizes.finish(context.system.measure_sizes(item))
+            sizes = table_sizes(context, item)
             size = sizes.get(keys.prefix(item.storage, 0), 0)
             yield (schema, item.name, item.oid, item.storage, None, 0, size)
             for index in catalog.indexes_of(item):
@@ -142,12 +142,14 @@ def _usage(context: Context, reading: VirtualScanRequest) -> Iterator[list[Row]]
 
     A row without a role has the stored bytes of a database. A role sees the roles whose sessions it may see.
     """
-    sees_all = context.principal.has_privileges_of(READ_ALL_STATS_ROLE_OID)
+    sees_all, database = context.principal.has_privileges_of(READ_ALL_STATS_ROLE_OID), context.catalog.database
     for start, rows, stored in context.system.usage():
         hour = start * 1_000_000 + UNIX_EPOCH_MICROSECONDS
         found = [(hour, *row[1:], sum(row[-4:]), None) for row in rows if sees_session_of(context, row[0])]
-        sizes = logical_sizes.finish(context.system.stored_bytes()) if stored is None else stored
-        for name, size in sorted(sizes.items()):
-            if sees_all or name == context.catalog.database.name:
-                found.append((hour, None, name, None, 0, 0, 0, 0.0, 0.0, 0.0, 0.0, 0.0, size))
+        if stored is None:
+            shown = context.catalog.databases if sees_all else [database]
+            stored = {each.name: database_size(context, each.oid) for each in shown}
+        elif not sees_all:
+            stored = {name: whole_pages(size) for name, size in stored.items() if name == database.name}
+        found += [(hour, None, name, None, 0, 0, 0, 0.0, 0.0, 0.0, 0.0, 0.0, stored[name]) for name in sorted(stored)]
         yield found

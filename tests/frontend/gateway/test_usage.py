@@ -6,7 +6,8 @@ sets the clock and the meters.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+import asyncio
+from collections.abc import Callable, Generator, Iterator
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -14,6 +15,7 @@ from typing import Any
 import pytest
 
 from deploy.cli.usage import GIGABYTE, HOURS_PER_MONTH, storage_by_database
+from deploy.node.usage_saver import UsageSaver
 from frontend.gateway import usage as module
 from frontend.gateway.usage import HOURS_KEPT, OTHER, ROWS_MAX, Account, Usage
 from frontend.transaction.meter import Meter
@@ -148,3 +150,22 @@ def test_storage_is_carried_through_idle_hours() -> None:
         "a": (3 * GIGABYTE, (2 + 3 * 3) / HOURS_PER_MONTH),
         "dropped": (0, 2 / HOURS_PER_MONTH),
     }
+
+
+def test_a_long_measurement_does_not_hold_up_a_save(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    usage, steps = cluster.node(1), iter(range(10_000))
+
+    def measure() -> Generator[None, None, dict[str, int]]:
+        for _ in steps:
+            yield
+        return {"postgres": 7}
+
+    monkeypatch.setattr(usage, "measure_stored", measure)
+    work(usage, 5)
+    asyncio.run(UsageSaver(usage).save())
+    assert reads(cluster.node(1)) == {0: 5}
+    assert len([*steps]) > 9000
+    asyncio.run(UsageSaver(usage).save())  # the node is idle, and the backlog is gone
+    cluster.seconds += 3600
+    assert next(cluster.node(1).hours()).stored == {"postgres": 7}
+    assert not usage.has_unsaved

@@ -256,17 +256,46 @@ def test_killed_worker(nodes: Callable[[str], Server]) -> None:
         assert compute >= 0.2
 
 
-def test_waiting_is_free_and_a_retry_counts(server: Server) -> None:
-    update = f"UPDATE t SET v = {V} WHERE id = 7"
+@pytest.mark.parametrize("condition", ["id = 7", "id BETWEEN 7 AND 7"])
+def test_waiting_is_free_and_a_retry_counts(server: Server, condition: str) -> None:
+    update = f"UPDATE t SET v = {V} WHERE {condition}"
     with server.connect(application_name="measured") as connection, server.connect() as other:
+        for _ in range(3):  # so that the statement takes the fast path, for which a range needs a transaction block
+            with connection.transaction():
+                connection.execute(update, prepare=True)
         observer = Observer(other)
         connection.execute("SELECT pg_sleep(0.5)")
         assert observer.take()[-1] < 0.4
-        with ThreadPoolExecutor() as pool, other.transaction():
+        with connection.transaction(), ThreadPoolExecutor() as pool, other.transaction():
             other.execute(update)
-            pool.submit(connection.execute, update)
+            pool.submit(connection.execute, update, prepare=True)
             eventually(lambda: value(other, "SELECT count(*) FROM pg_locks WHERE NOT granted"))
         observer.check(2 * ROW, ROW)
+
+
+def test_count_needs_no_superseded_rows(server: Server) -> None:
+    """Under an old snapshot, the table's size is estimated from the mean of the old and new versions of its rows."""
+    with server.connect(application_name="measured") as connection, server.connect() as other:
+        other.execute("CREATE TABLE counted (id int PRIMARY KEY, k int, v text); INSERT INTO counted TABLE t")
+        with server.connect() as holder:
+            holder.execute("BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT FROM counted LIMIT 1")
+            other.execute("UPDATE counted SET v = v || repeat('y', 10); DELETE FROM counted WHERE id >= 50")
+            observer = Observer(other)
+            assert value(connection, "SELECT count(*) FROM counted") == 50
+            assert observer.take()[0] == 50 * (100 * ROW + 50 * (ROW + 10)) // 150
+        eventually(lambda: value(connection, "SELECT count(*) FROM counted") and observer.take()[0] == 50 * (ROW + 10))
+
+
+def test_rows_of_mixed_sizes_through_an_index(server: Server) -> None:
+    with server.connect(application_name="measured") as connection, server.connect() as other:
+        other.execute(f"""
+            CREATE TABLE mixed (id int PRIMARY KEY, k int, v text); CREATE INDEX ON mixed (k);
+            INSERT INTO mixed SELECT i, i / 4, CASE WHEN i = 1 THEN {V} END FROM generate_series(0, 99) i""")
+        other.execute("ANALYZE mixed")
+        observer = Observer(other)
+        for k, rows in ((0, ROW + 3 * MINIMUM), (1, 4 * MINIMUM)):
+            connection.execute(f"SELECT v FROM mixed WHERE k = {k}")
+            observer.check(MINIMUM + rows, 0)
 
 
 def test_background_index_build(server: Server) -> None:
@@ -357,9 +386,10 @@ def test_budget_delays_every_path(server: Server, admin: Connection) -> None:
             connection.execute(READ, prepare=prepare)
         limit(admin, connection)
         connection.execute("BEGIN; SET ROLE pg_read_all_data; COMMIT")
-        for statement, prepare in ((READ, True), (READ, False), ("FETCH held", False), ("COPY t TO STDOUT", False)):
+        others = ("FETCH held", "COPY t TO STDOUT", "NOTIFY channel, 'payload'", "PREPARE folded AS SELECT md5('x')")
+        for statement, prepare in ((READ, True), (READ, False), *[(each, False) for each in others]):
             running = pool.submit(connection.execute, statement, prepare=prepare)
-            eventually(lambda: value(admin, DELAYED))
+            eventually(lambda running=running: running.done() or value(admin, DELAYED))  # type: ignore[misc]
             assert value(admin, READ) == 1
             connection.cancel()
             assert isinstance(running.exception(), errors.QueryCanceled)

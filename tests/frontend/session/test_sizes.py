@@ -143,6 +143,24 @@ def test_each_database_has_its_own_size(node: Server) -> None:
             assert value(first, "SELECT pg_database_size('other')") == 0
 
 
+def test_sizes_do_not_reveal_the_length_of_hidden_rows(node: Server) -> None:
+    with node.connect() as admin:
+        admin.execute("CREATE DATABASE private")
+    with node.connect(dbname="private") as admin:
+        for name in ("open", "closed", "one_column", "secured"):
+            admin.execute(f"CREATE TABLE {name} (id int PRIMARY KEY, v text); INSERT INTO {name} VALUES (1, 'abc')")
+        admin.execute("""
+            CREATE ROLE curious LOGIN; CREATE INDEX by_v ON closed (v); ALTER TABLE secured ENABLE ROW LEVEL SECURITY;
+            GRANT SELECT ON open, secured TO curious; GRANT SELECT (id) ON one_column TO curious""")
+    with node.connect(dbname="private", user="curious") as connection:
+        for sizes in ("bytes", "pg_relation_size(coalesce(index_name, table_name)::text::regclass)"):
+            query = f"SELECT array_agg({sizes} ORDER BY table_name = 'open') FROM sys.storage"
+            assert value(connection, query) == [8192] * 4 + [16]
+        assert value(connection, "SELECT pg_total_relation_size('closed') - pg_indexes_size('closed')") == 8192
+        stored = "SELECT stored_bytes FROM sys.usage WHERE role IS NULL ORDER BY hour DESC"
+        assert value(connection, stored) == value(connection, "SELECT pg_database_size('private')") == 4 * 8192 + 16
+
+
 def test_relpages_follows_the_size(node: Server) -> None:
     with node.connect() as connection:
         connection.execute("CREATE TABLE paged AS SELECT repeat('x', 100) FROM generate_series(1, 3000)")

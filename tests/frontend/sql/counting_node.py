@@ -44,9 +44,6 @@ class _CountedScan:
     def fetch(self, *arguments: Any) -> list[Any]:
         return self._counted(self._scan.fetch, arguments)
 
-    def fetch_rows(self, *arguments: Any) -> list[Any]:
-        return self._counted(self._scan.fetch_rows, arguments)
-
 
 def main() -> None:
     """Patch the read methods of `Transaction` to count rows, then run the CLI."""

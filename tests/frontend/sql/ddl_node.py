@@ -328,8 +328,8 @@ class TestSession:
     def measure_sizes(self, table: Table | None = None) -> Generator[None, None, Sizes]:
         return self.node.view.measure_sizes()
 
-    def unarchived_bytes(self, table: Table) -> int:
-        return self.node.view.unarchived_bytes(table.storage)
+    def estimate_bytes(self, table: Table) -> int:
+        return self.node.view.estimate_bytes(table.storage)
 
     def sequence_position(self, sequence: Sequence) -> tuple[int, bool]:
         return self.node.sequences.position(sequence)[:2]

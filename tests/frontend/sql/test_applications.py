@@ -114,15 +114,13 @@ class Reads:
         patch.setattr(mvcc.VersionedStore, "get_known", lambda *_: [])  # simulate empty caches
         patch.setattr(mvcc.VersionedStore, "get_each", counted_get_each)
         for kind in (mvcc.SharedIteratorScan, scans.Scan, scans.ReverseScan):
-            fetch, fetch_rows = kind.fetch, kind.fetch_rows
-            patch.setattr(kind, "fetch", self._counted(fetch))
-            patch.setattr(kind, "fetch_rows", self._counted(fetch_rows))
+            patch.setattr(kind, "fetch", self._counted(kind.fetch))
 
     def _counted(self, fetch: Any) -> Any:
         def counted(scan: Any, *arguments: Any) -> Any:
             before = self.rows
             found = fetch(scan, *arguments)
-            self.rows = before + len(found)  # `fetch_rows` may call `fetch`
+            self.rows = before + len(found)  # one scan may fetch from another
             return found
 
         return counted
