@@ -6,7 +6,7 @@ written there. Unless the role may read the whole table, each size is therefore 
 
 from __future__ import annotations
 
-from frontend.access.privileges import is_secured
+from frontend.access.privileges import Principal, is_secured
 from frontend.evaluation.context import Context
 from storage.catalog.objects import READ_ALL_STATS_ROLE_OID, Table
 from storage.mvcc import logical_sizes
@@ -22,7 +22,7 @@ def whole_pages(size: int) -> int:
 def table_sizes(context: Context, table: Table) -> dict[bytes, int]:
     """Return the sizes of a table's rows and then of each index that has entries of its own, by key prefix."""
     sizes = logical_sizes.finish(context.system.measure_sizes(table))
-    shown = int if _sees_exact_size(context, table) else whole_pages
+    shown = int if _sees_exact_size(context.principal, table) else whole_pages
     return {prefix: shown(sizes.get(prefix, 0)) for prefix in logical_sizes.prefixes_of(context.catalog, table)}
 
 
@@ -35,15 +35,14 @@ def database_size(context: Context, oid: int) -> int:
     if catalog is None:
         return 0
     sizes = logical_sizes.finish(context.system.measure_sizes())
-    total = 0
+    principal, total = Principal(catalog, context.principal.role), 0  # pg_database_owner differs by database
     for table in [item for item in catalog.objects.values() if isinstance(item, Table)]:
-        shown = int if _sees_exact_size(context, table) else whole_pages
+        shown = int if _sees_exact_size(principal, table) else whole_pages
         total += sum([shown(sizes.get(prefix, 0)) for prefix in logical_sizes.prefixes_of(catalog, table)])
     return total
 
 
-def _sees_exact_size(context: Context, table: Table) -> bool:
-    principal = context.principal
+def _sees_exact_size(principal: Principal, table: Table) -> bool:
     return principal.has_privileges_of(READ_ALL_STATS_ROLE_OID) or (
         "r" in principal.relation_privileges(table) and not is_secured(table, principal)
     )
