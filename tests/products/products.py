@@ -141,16 +141,7 @@ def _version(product: Product, directory: Path) -> str:
 
 def try_out(product: Product, port: int, http_port: int = 0) -> Outcome:
     """Run the product's program against 127.0.0.1:`port`, whose database `postgres` must be empty."""
-    if product.on_path and shutil.which(product.on_path) is None:
-        return Outcome("", False, f"not installed: {product.on_path} is not on the PATH")
-    try:
-        installed = environment(product)
-    except (subprocess.CalledProcessError, FileNotFoundError) as error:
-        output = getattr(error, "output", None) or str(error)
-        return Outcome("", False, f"not installed: {_last_line(output)}", output)
-    binaries = installed / ("bin" if product.is_python else "node_modules/.bin")
     variables = {
-        "PATH": f"{binaries}{os.pathsep}{os.environ['PATH']}",
         "DATABASE_URL": f"postgresql://postgres:postgres@127.0.0.1:{port}/postgres",
         "HTTP_ADDRESS": f"127.0.0.1:{http_port}",
         "PGHOST": "127.0.0.1",
@@ -159,6 +150,19 @@ def try_out(product: Product, port: int, http_port: int = 0) -> Outcome:
         "PGPASSWORD": "postgres",
         "PGDATABASE": "postgres",
     }
+    return run_program(product, variables)
+
+
+def run_program(product: Product, variables: dict[str, str]) -> Outcome:
+    """Install the product if needed, and run its program with these additional environment variables."""
+    if product.on_path and shutil.which(product.on_path) is None:
+        return Outcome("", False, f"not installed: {product.on_path} is not on the PATH")
+    try:
+        installed = environment(product)
+    except (subprocess.CalledProcessError, FileNotFoundError) as error:
+        output = getattr(error, "output", None) or str(error)
+        return Outcome("", False, f"not installed: {_last_line(output)}", output)
+    binaries = installed / ("bin" if product.is_python else "node_modules/.bin")
     with tempfile.TemporaryDirectory(prefix=f"boreal-{product.name}-") as scratch:
         program = Path(shutil.copy(PROGRAMS / product.program, scratch))
         if not product.is_python:  # Node.js looks for packages next to the program.
@@ -167,7 +171,7 @@ def try_out(product: Product, port: int, http_port: int = 0) -> Outcome:
         done = subprocess.run(
             ["python" if product.is_python else "node", program.name],
             cwd=scratch,
-            env={**foreign_environment(), **variables},
+            env={**foreign_environment(), **variables, "PATH": f"{binaries}{os.pathsep}{os.environ['PATH']}"},
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
             text=True,
