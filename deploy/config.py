@@ -113,7 +113,7 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
         http_sql_request_bytes_max: Maximum size of the body of a `POST /sql` request, and of a WebSocket message that
             carries the PostgreSQL protocol.
         http_sql_result_bytes_max, http_sql_rows_max: Maximum size of all results of a `POST /sql` request, in bytes of
-            the PostgreSQL protocol and in rows. A request that exceeds either fails and is rolled back.
+            JSON and in rows. A request that exceeds either fails and is rolled back.
         http_sql_seconds_max: Time limit of a `POST /sql` request.
         tls_certificate_file, tls_key_file: PEM files for TLS on the PostgreSQL and HTTP ports. Set both or neither. If
             they are empty, a node that listens on a non-loopback address creates a self-signed certificate, which

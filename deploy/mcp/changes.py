@@ -9,7 +9,7 @@ from typing import Annotated
 
 from pydantic import Field, JsonValue
 
-from deploy.mcp.database import Call, Failure, Session, StatementError
+from deploy.mcp.database import MESSAGE_BYTES_MAX, Call, Failure, Session, StatementError
 from deploy.mcp.queries import Limit, Parameters, Sql, measure, shown
 from deploy.sql_scripts import statements
 
@@ -48,7 +48,9 @@ def run_script(call: Call, session: Session, sql: str, parameters: Sequence[Json
     results: list[dict[str, object]] = []
     for number, text in enumerate(texts, 1):
         try:
-            result = session.run(text, parameters, rows_max=RETURNED_ROWS_MAX, finishes=True)
+            result = session.run(
+                text, parameters, rows_max=RETURNED_ROWS_MAX, bytes_max=MESSAGE_BYTES_MAX // len(texts), finishes=True
+            )
         except StatementError as error:
             error.facts |= {"statement": number, "before_it": [str(each.get("result", "SELECT")) for each in results]}
             raise
@@ -154,7 +156,7 @@ def history(
         conditions: list[tuple[str, JsonValue]] = [("committed_at > now() - {}::interval", f"{minutes:f} min")]
         if table:
             names = "SELECT nspname, relname FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace"
-            (found,) = session.records(f"{names} WHERE c.oid = $1::regclass", table)
+            found = session.relation(names, table)
             conditions += [("schema = {}", found["nspname"]), ('"table" = {}', found["relname"])]
         optional: list[tuple[str, JsonValue]] = [
             ("key @> {}::jsonb", json.dumps(key) if key else None),

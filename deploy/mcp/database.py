@@ -34,7 +34,7 @@ OWN_MARK = "/* boreal mcp */ "
 
 ROWS_MAX = 1000
 MESSAGE_BYTES_MAX = 16 << 20
-"""The bound on one message from the node, and on the rows that are kept of one statement."""
+"""The bound on one message from the node, and on the rows and notices that are kept of one statement or script."""
 NOTICES_MAX = 10
 
 _ERROR_FIELDS = {"C": "sqlstate", "M": "message", "D": "detail", "H": "hint"}
@@ -156,7 +156,8 @@ class Call:
                 raise Failure("Writing is not allowed, because `boreal mcp` was started without --allow-writes.")
             parameters = {"boreal.metadata": self.metadata(reason)}
         try:
-            connection = self._connection = self.database.connect(parameters)
+            # The role or the database may have another default, under which `undo` would write damaged text.
+            connection = self._connection = self.database.connect({**parameters, "client_encoding": "UTF8"})
         except BorealError as error:
             if mode == "rollback" and ": 25006: " in str(error):
                 # The role must have read-only sessions. The tool can still do whatever needs no writes.
@@ -220,6 +221,12 @@ class Session:
             for row in result.rows
         ]
 
+    def relation(self, sql: str, name: str) -> Record:
+        """Run a query on `pg_class c` for the relation with this name, as written in SQL, and return its row."""
+        for found in self.records(f"{sql} WHERE c.oid = $1::regclass", name):
+            return found
+        raise Failure("There is no table of this name.", name=name)  # regclass takes any number for an OID
+
     def value(self, sql: str, *parameters: JsonValue) -> str | None:
         """Run a statement that a tool has composed, and return its first value, or None if it has no rows."""
         rows = self.run(OWN_MARK + sql, parameters).rows
@@ -232,8 +239,8 @@ class Session:
 
     @contextlib.contextmanager
     def rolled_back(self) -> Iterator[None]:
-        """Run a `with` block in a transaction, and roll that back."""
-        self.value("BEGIN")
+        """Run a `with` block in a transaction with one snapshot, and roll that back."""
+        self.value("BEGIN ISOLATION LEVEL REPEATABLE READ")
         try:
             yield
         finally:
@@ -241,7 +248,13 @@ class Session:
                 self.value("ROLLBACK")
 
     def run(
-        self, sql: str, parameters: Sequence[JsonValue] = (), *, rows_max: int = ROWS_MAX, finishes: bool = False
+        self,
+        sql: str,
+        parameters: Sequence[JsonValue] = (),
+        *,
+        rows_max: int = ROWS_MAX,
+        bytes_max: int = MESSAGE_BYTES_MAX,
+        finishes: bool = False,
     ) -> Result:
         """Run one statement.
 
@@ -260,13 +273,13 @@ class Session:
             (b"D", b"P\0"),
             (b"E", struct.pack("!xi", 0 if finishes else rows_max + 1)),
         ]
-        return self._exchange(sql, messages, rows_max)
+        return self._exchange(sql, messages, rows_max, bytes_max)
 
     def prepare(self, sql: str) -> None:
         """Let the node resolve the names and types of a statement without running it. Raises like `run`."""
-        self._exchange(sql, [_parse(sql)], 0)
+        self._exchange(sql, [_parse(sql)], 0, 0)
 
-    def _exchange(self, sql: str, messages: Iterable[tuple[bytes, bytes]], rows_max: int) -> Result:
+    def _exchange(self, sql: str, messages: Iterable[tuple[bytes, bytes]], rows_max: int, bytes_max: int) -> Result:
         result, error, kept_bytes = Result(), None, 0
         try:
             if self._call.is_aborted:
@@ -277,9 +290,10 @@ class Session:
             self._stream.flush()
             while (message := self._receive())[0] != b"Z":
                 kind, body = message
-                if kind == b"D":
+                if kind in b"DN":
                     kept_bytes += len(body)
-                    result.is_cut = len(result.rows) == rows_max or kept_bytes > MESSAGE_BYTES_MAX
+                if kind == b"D":
+                    result.is_cut = len(result.rows) == rows_max or kept_bytes > bytes_max
                     if not result.is_cut:
                         result.rows.append(_row(body))
                 elif kind == b"T":
@@ -290,7 +304,7 @@ class Session:
                     result.tag = body[:-1].decode()
                 elif kind == b"E":
                     error = _report(body, sql)
-                elif kind == b"N" and len(result.notices) < NOTICES_MAX:
+                elif kind == b"N" and len(result.notices) < NOTICES_MAX and kept_bytes <= bytes_max:
                     result.notices.append(str(_report(body, sql)["message"]))
                 elif kind in b"GH":
                     raise Failure("COPY is not supported. Use SELECT or INSERT.")

@@ -6,10 +6,14 @@
 pg_stat_statements has no values, and keeping some would show one role's data to another. Values are therefore drawn
 from the columns that they are compared with. Candidates come from the plan, in which the node has already resolved
 views, aliases and casts. Both steps are guesses, and neither has to be right: only a measurement makes a suggestion.
+
+Any role can put any text into the workload, and this tool runs it with its own privileges. A statement can pass on what
+it reads, for example in application_name or in its duration, so it must read nothing that its author cannot (`_Trial`).
 """
 
 from __future__ import annotations
 
+import contextlib
 import json
 import re
 from collections import defaultdict
@@ -40,7 +44,43 @@ _READERS = ("select", "with", "update", "delete")
 _LOWER_BOUNDS, _UPPER_BOUNDS = (exp.GT, exp.GTE), (exp.LT, exp.LTE)
 _PLACEHOLDER = re.compile(r"""'[^']*'|"[^"]*"|(?P<parameter>(?i:\b(?:interval|date|timestamp(?:tz)?)\s+)?\$\d+)""")
 
+_MAY_READ = """
+    SELECT has_schema_privilege($1::name, n.oid, 'USAGE') AND has_table_privilege($1::name, c.oid, 'SELECT')
+           AND NOT relrowsecurity
+    FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace WHERE nspname = $2 AND relname = $3 AND c.oid >= 16384"""
+
 PlanNode = dict[str, Any]
+
+
+class _Trial:
+    """Opens the transactions in which the parts of one statement run.
+
+    Args:
+        author: The role that has recorded the statement, or None if the agent has passed it.
+    """
+
+    def __init__(self, session: Session, author: str | None) -> None:
+        self.session = session
+        is_trusted = author is None or session.value("SELECT pg_has_role($1, current_user, 'USAGE')", author) == "t"
+        self._author = None if is_trusted else author
+
+    @contextlib.contextmanager
+    def of(self, query: str) -> Iterator[PlanNode]:
+        """Yield a query's plan in a transaction that is rolled back. Raise Failure if the author may not run it."""
+        with self.session.rolled_back():
+            plan = json.loads(self.session.value(f"EXPLAIN (VERBOSE, FORMAT JSON) {query}") or "")[0]["Plan"]
+            if self._author is not None and not all(map(self._is_permitted, _nodes(plan))):
+                raise Failure(
+                    "Not run, because the statement may read more here than its role can. If it is an ordinary query "
+                    "of the application, pass it in `statements`."
+                )
+            yield plan
+
+    def _is_permitted(self, node: PlanNode) -> bool:
+        # What system relations and set-returning functions show depends on who asks.
+        if "Relation Name" not in node:
+            return node["Node Type"] not in ("Function Scan", "ProjectSet")
+        return self.session.value(_MAY_READ, self._author, node.get("Schema"), node["Relation Name"]) == "t"
 
 
 @dataclass
@@ -83,7 +123,7 @@ def suggest_indexes(
             examined = [each for each in recorded if first_word(str(each["query"])) in _READERS][:limit]
         for each in examined:
             try:
-                index, proof = _best_index(call, session, str(each["query"]))
+                index, proof = _best_index(call, _Trial(session, each.get("role")), str(each["query"]))
                 proofs[index].append(each | proof)
             except (SqlglotError, RecursionError):
                 unimproved.append(each | {"reason": "The statement is outside the SQL that this tool can analyze."})
@@ -100,12 +140,11 @@ def suggest_indexes(
     }
 
 
-def _best_index(call: Call, session: Session, statement: str) -> tuple[str, dict[str, object]]:
+def _best_index(call: Call, trial: _Trial, statement: str) -> tuple[str, dict[str, object]]:
     """Return the index that saves the most reads for a statement, and the measurements. Raise Failure if none does."""
-    query = _with_values(session, statement)
-    with session.rolled_back():
+    session, query = trial.session, _with_values(trial, statement)
+    with trial.of(query) as plan:
         before = measure(session, query)
-        plan = json.loads(session.value(f"EXPLAIN (VERBOSE, FORMAT JSON) {query}") or "")[0]["Plan"]
     facts: dict[str, Any] = {"measured_query": query, "dpu_before": before.dpu}
     if before.dpu["read"] <= READ_DPU_MIN:
         raise Failure("The statement already reads very little.", **facts)
@@ -115,7 +154,7 @@ def _best_index(call: Call, session: Session, statement: str) -> tuple[str, dict
             call.cut("There was not enough time to try every index. Pass fewer statements.")
             break
         try:
-            with session.rolled_back():
+            with trial.of(query):
                 session.value(index)
                 after = measure(session, query)
         except StatementError as error:  # such as a type without an order, or a table that is too large
@@ -132,7 +171,7 @@ def _best_index(call: Call, session: Session, statement: str) -> tuple[str, dict
 # ── values ────────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def _with_values(session: Session, statement: str) -> str:
+def _with_values(trial: _Trial, statement: str) -> str:
     """Return a query without parameters that finds the rows that the statement reads or changes.
 
     Raises:
@@ -154,11 +193,11 @@ def _with_values(session: Session, statement: str) -> str:
             isinstance(parent, exp.Predicate | exp.AggFunc) or parent.find(exp.Column)
         ):
             operand = parent  # the largest expression without a column, such as now() - $1
-        operand.replace(_value_for(session, operand))
+        operand.replace(_value_for(trial, operand))
     return tree.sql("postgres")
 
 
-def _value_for(session: Session, operand: exp.Expr) -> exp.Expr:
+def _value_for(trial: _Trial, operand: exp.Expr) -> exp.Expr:
     """Return a plausible constant in the place of an expression with parameters."""
     parent = operand.parent
     if isinstance(parent, exp.Limit | exp.Fetch | exp.Offset):
@@ -170,7 +209,7 @@ def _value_for(session: Session, operand: exp.Expr) -> exp.Expr:
     if isinstance(comparison, (exp.EQ, exp.NEQ, exp.In, exp.Between, exp.Like, *_LOWER_BOUNDS, *_UPPER_BOUNDS)):
         is_mirrored = comparison.this is operand
         compared = comparison.expression if is_mirrored else comparison.this
-        if compared is not None and (value := _draw(session, compared, _rank(comparison, operand))) is not None:
+        if compared is not None and (value := _draw(trial, compared, _rank(comparison, operand))) is not None:
             if is_array:
                 return exp.paren(exp.Literal.string(f"{{{json.dumps(value, ensure_ascii=False)}}}"))
             return exp.Literal.string(value)
@@ -189,15 +228,15 @@ def _rank(comparison: exp.Expr, operand: exp.Expr) -> float:
     return 1.0 if has_lower_bound else 0.05
 
 
-def _draw(session: Session, compared: exp.Expr, rank: float) -> str | None:
+def _draw(trial: _Trial, compared: exp.Expr, rank: float) -> str | None:
     """Return a quantile of an expression over the first table of its query that has its columns, or None."""
     select = compared.find_ancestor(exp.Select)
     for table in select.find_all(exp.Table) if select is not None and compared.find(exp.Column) else ():
         source = exp.Table(**{name: table.args.get(name) for name in ("this", "db", "alias")}).sql("postgres")
+        query = f"SELECT percentile_disc({rank}) WITHIN GROUP (ORDER BY {compared.sql('postgres')}) FROM {source}"
         try:
-            return session.value(
-                f"SELECT percentile_disc({rank}) WITHIN GROUP (ORDER BY {compared.sql('postgres')}) FROM {source}"
-            )
+            with trial.of(query):
+                return trial.session.value(query)
         except StatementError as error:
             if error.facts["sqlstate"] not in ("42703", "42P01"):  # the column belongs to another table
                 raise

@@ -75,13 +75,13 @@ def top_statements(
 
 
 def workload(call: Call, session: Session, order: str, limit: int) -> list[Record]:
-    """Return the recorded statements with the greatest values in the column `order`. Each has a `query`.
+    """Return the recorded statements with the greatest values in the column `order`. Each has `query` and `role`.
 
     If none are recorded, return the latest statements of the open sessions, and note that in `call`.
     """
     schema = session.value("SELECT extnamespace::regnamespace FROM pg_extension WHERE extname = 'pg_stat_statements'")
     recorded = f"""
-        SELECT query, calls, round(total_exec_time::numeric, 1)::float8 AS total_ms,
+        SELECT query, pg_get_userbyid(userid) AS role, calls, round(total_exec_time::numeric, 1)::float8 AS total_ms,
                round(mean_exec_time::numeric, 3)::float8 AS mean_ms, round(total_dpu::numeric, 5)::float8 AS total_dpu,
                round(read_dpu::numeric, 5)::float8 AS read_dpu, round(write_dpu::numeric, 5)::float8 AS write_dpu
         FROM {schema}.pg_stat_statements s
@@ -91,9 +91,9 @@ def workload(call: Call, session: Session, order: str, limit: int) -> list[Recor
         return found
     call.notes.append(TRACKING_NOTE)
     latest = """
-        SELECT query, count(*)::int AS sessions FROM pg_stat_activity
+        SELECT query, usename AS role, count(*)::int AS sessions FROM pg_stat_activity
         WHERE datname = current_database() AND application_name <> $1 AND query NOT IN ('', '<insufficient privilege>')
-        GROUP BY query ORDER BY 2 DESC, 1 LIMIT $2"""
+          AND usename IS NOT NULL GROUP BY 1, 2 ORDER BY 3 DESC, 1 LIMIT $2"""
     return session.records(latest, APPLICATION, limit)
 
 

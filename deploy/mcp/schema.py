@@ -59,7 +59,7 @@ CHANGES_MAX = 20_000
 # OIDs below 16384 belong to the system. The text of `indkey` is a list of column numbers, with 0 for an expression.
 _CHECKS = {
     "missing_primary_key": (
-        "Rows without a primary key cannot be identified in the history or in change streams, and cannot be undone.",
+        "Rows without a primary key cannot be identified in the history or in change streams.",
         """SELECT oid::regclass::text AS table FROM pg_class WHERE relkind = 'r' AND oid >= 16384
              AND oid NOT IN (SELECT conrelid FROM pg_constraint WHERE contype = 'p') ORDER BY 1""",
     ),
@@ -130,7 +130,7 @@ def describe(
 
 
 def _relation(session: Session, name: str) -> Record:
-    (relation,) = session.records(f"{_RELATIONS} WHERE c.oid = $1::regclass", name)
+    relation = session.relation(_RELATIONS, name)
     for part, sql in _PARTS.items():
         if rows := session.records(sql, name):
             relation[part] = [row["text"] for row in rows]

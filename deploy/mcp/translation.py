@@ -115,6 +115,8 @@ def _parse(source: str, dialect: str) -> tuple[exp.Expr, list[str]]:
         if token.token_type == TokenType.PLACEHOLDER:
             source = f"{source[: token.start]} :_{token.start}{source[token.end + 1 :]}"
     tree = sqlglot.parse_one(source, read=dialect)
+    if _is_upsert(tree):
+        raise ParseError("rewrite this as INSERT … ON CONFLICT (key) DO UPDATE SET column = excluded.column")
     if isinstance(tree, exp.Command):
         raise ParseError("sqlglot does not know this statement")
     placeholders = list(tree.find_all(exp.Placeholder))
@@ -126,6 +128,12 @@ def _parse(source: str, dialect: str) -> tuple[exp.Expr, list[str]]:
             raise ParseError("a parameter must be written as ? or :name")
         each.replace(exp.Parameter(this=exp.Literal.number(numbers[each.name])))
     return tree, [] if all(name.startswith("_") for name in numbers) else list(numbers)
+
+
+def _is_upsert(tree: exp.Expr) -> bool:
+    """Check for REPLACE and ON DUPLICATE KEY UPDATE, which do not name the unique key that ON CONFLICT needs."""
+    verb = tree.this if isinstance(tree, exp.Command) else tree.args.get("alternative")
+    return str(verb).upper() == "REPLACE" or any(each.args.get("duplicate") for each in tree.find_all(exp.OnConflict))
 
 
 def _translated(tree: exp.Expr, dialect: str, lost: list[str]) -> list[str]:
@@ -141,10 +149,14 @@ def _translated(tree: exp.Expr, dialect: str, lost: list[str]) -> list[str]:
     ):
         tree.args |= {"ignore": None, "alternative": None}
         tree.set("conflict", exp.OnConflict(action=exp.var("DO NOTHING")))
+    is_table = isinstance(tree, exp.Create) and isinstance(tree.this, exp.Schema) and tree.kind == "TABLE"
+    for part in list(tree.this.expressions) if is_table else ():
+        if isinstance(part, exp.Identifier):  # a column with only a name
+            part.replace(exp.ColumnDef(this=part.copy()))
     for column in list(tree.find_all(exp.ColumnDef)):
         _adapt_column(column, dialect, lost)
     trees = [tree]
-    if isinstance(tree, exp.Create) and isinstance(tree.this, exp.Schema) and tree.kind == "TABLE":
+    if isinstance(tree, exp.Create) and is_table:
         trees += _adapt_table(tree, dialect, lost)
     texts = []
     for each in trees:
@@ -159,6 +171,8 @@ def _translated(tree: exp.Expr, dialect: str, lost: list[str]) -> list[str]:
 def _adapt_column(column: exp.ColumnDef, dialect: str, lost: list[str]) -> None:
     kind = column.kind
     if kind is None:
+        lost.append(f"{column.name}: values of any type")
+        column.set("kind", exp.DataType.build("text"))
         return
     if kind.this.name == "ENUM":
         labels = exp.In(this=exp.column(column.this.copy()), expressions=[each.copy() for each in kind.expressions])

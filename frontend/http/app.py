@@ -160,7 +160,8 @@ class HttpServer:
         application.router.add_get("/status", self._status)
         application.router.add_get("/metrics", self._metrics)
         application.router.add_routes(self._routes)
-        self._runner = web.AppRunner(application, access_log=None, logger=request_logger())
+        # aiohttp would also decompress the bodies of refused requests, at a thousand times the cost of sending them.
+        self._runner = web.AppRunner(application, access_log=None, logger=request_logger(), auto_decompress=False)
         await self._runner.setup()
         handlers = self._runner.server
         assert handlers is not None  # created by setup()

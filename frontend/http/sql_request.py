@@ -5,6 +5,7 @@ The request format is that of `@neondatabase/serverless` 1.x; docs/guides/http-s
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
 from struct import Struct
 from typing import NamedTuple
@@ -17,6 +18,14 @@ from frontend.wire.codec.messages import PROTOCOL_VERSION, STARTUP_BYTES_MAX, in
 
 PARAMETERS_MAX = 65535
 """The protocol's limit on the parameters of one statement."""
+BATCH_STATEMENTS_MAX, BATCH_PARAMETERS_MAX = 10_000, 200_000
+"""Limits on one transaction, whose messages are built without letting other sessions run."""
+
+_BLANK = r"(?:[\s;]+|--[^\n]*|/\*.*?\*/)*+"
+_ENDS_TRANSACTION = re.compile(
+    rf"{_BLANK}(?:commit|end|abort|rollback(?!{_BLANK}(?:work|transaction)?{_BLANK}to\b))\b", re.DOTALL | re.IGNORECASE
+)
+"""Finds a mistake in a batch. It need not resist evasion, because the transaction is the client's own."""
 
 _INT32 = Struct("!i").pack
 _DESCRIBE_EXECUTE = message(b"D", b"P\0") + message(b"E", b"\0" + _INT32(0))
@@ -101,8 +110,11 @@ def parse_script(headers: Mapping[str, str], body: bytes) -> Script:
 
     Raises:
         SqlError: 22023 for a malformed body or header; 22021 for a zero byte in a statement; 54023 for too many
-            parameters; 0A000 if the client asks for values that are not text.
+            parameters; 0A000 if the body is compressed or the client asks for values that are not text; 54000 or 2D000
+            for a batch that is too long or ends its transaction.
     """
+    if headers.get("Content-Encoding", "identity") != "identity":
+        raise SqlError("0A000", "Content-Encoding is not supported", hint="Send the body uncompressed.")
     if _choice(headers, "Neon-Raw-Text-Output", {"true": "", "false": "typed"}):
         raise SqlError("0A000", "Neon-Raw-Text-Output: false is not supported", hint="Values are always sent as text.")
     as_arrays = bool(_choice(headers, "Neon-Array-Mode", {"true": "arrays", "false": ""}))
@@ -115,11 +127,21 @@ def parse_script(headers: Mapping[str, str], body: bytes) -> Script:
             return Script(_statement(given.query, given.params) + _FLUSH, 1, _SYNC, False, as_arrays)
         if given.queries is None or given.query is not None or given.params:
             raise ValueError('it needs either "query" or "queries"')
+        _check_batch(given.queries)
         parts = [_statement(f"BEGIN {modes}", []), *[_statement(each.query, each.params) for each in given.queries]]
     except (ValueError, RecursionError) as error:  # msgspec's errors are ValueErrors
         hint = 'Send {"query": "SELECT $1", "params": ["a"]}, or {"queries": [...]} with several such objects.'
         raise SqlError("22023", f"the request body is malformed: {error}", hint=hint) from None
     return Script(b"".join(parts) + _FLUSH, len(parts), _statement("COMMIT", []) + _SYNC, True, as_arrays)
+
+
+def _check_batch(queries: list[_Query]) -> None:
+    if len(queries) > BATCH_STATEMENTS_MAX or sum(len(each.params) for each in queries) > BATCH_PARAMETERS_MAX:
+        limits = f"{BATCH_STATEMENTS_MAX} statements or {BATCH_PARAMETERS_MAX} parameters"
+        raise SqlError("54000", f"a request cannot have more than {limits}", hint="Send less, or use a WebSocket.")
+    if any(_ENDS_TRANSACTION.match(each.query) for each in queries):
+        hint = "Leave it out. The statements run in one transaction, which commits if all of them succeed."
+        raise SqlError("2D000", '"queries" cannot contain COMMIT or ROLLBACK', hint=hint)
 
 
 def _choice(headers: Mapping[str, str], name: str, choices: Mapping[str, str]) -> str:

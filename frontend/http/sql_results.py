@@ -45,14 +45,14 @@ class Field(msgspec.Struct):
 
 
 class Result(msgspec.Struct, rename="camel"):
-    """The result of one statement. `row_count` is None if the command tag has no count."""
+    """The result of one statement. `row_count` is None if the command tag has no count. The lists contain JSON."""
 
     command: str = ""
     row_count: int | None = None
-    fields: list[Field] = []
-    rows: list[list[str | None] | dict[str, str | None]] = []
+    fields: list[msgspec.Raw] = []
+    rows: list[msgspec.Raw] = []
     row_as_array: bool = False
-    notices: list[dict[str, str]] = []
+    notices: list[msgspec.Raw] = []
 
 
 class ServerError(Exception):
@@ -98,12 +98,12 @@ class ReplyReader:
                     if rows_left < 0:
                         raise _too_large(f"{self._limits.rows_max} rows", "http_sql_rows_max")
                     values = _values(body)
-                    result.rows.append(values if as_arrays else dict(zip(names, values, strict=True)))
+                    result.rows.append(self._json(values if as_arrays else dict(zip(names, values, strict=True))))
                 elif kind == b"T":
-                    result.fields = _fields(body)
-                    names = [field.name for field in result.fields]
+                    fields = _fields(body)
+                    names, result.fields = [field.name for field in fields], list(map(self._json, fields))
                 elif kind == b"N":
-                    result.notices.append(_report_fields(body))
+                    result.notices.append(self._json(_report_fields(body)))
                 elif kind in b"CI":  # CommandComplete, EmptyQueryResponse
                     words = body[:-1].decode().split(" ")
                     result.command, result.row_count = words[0], int(words[-1]) if words[-1].isdigit() else None
@@ -117,19 +117,28 @@ class ReplyReader:
         self._bytes_left = float("inf")  # the outcome of the commit must be reported in any case
         return results
 
+    def _json(self, part: object) -> msgspec.Raw:
+        """Encode a part of a result and count it against the limit. JSON can be a hundred times the message's size."""
+        text = msgspec.json.encode(part)
+        self._require_room(len(text))
+        self._bytes_left -= len(text)
+        return msgspec.Raw(text)
+
+    def _require_room(self, size: int) -> None:
+        if size > self._bytes_left:
+            raise _too_large(f"{self._limits.result_bytes_max} bytes", "http_sql_result_bytes_max")
+
     def _take(self) -> tuple[bytes, bytes] | None:
         """Return the type and body of the next message, or None if it has not arrived completely."""
         buffer, position = self._buffer, self._position
         if len(buffer) - position < 5:
             return None
         kind, length = _HEADER(buffer, position)
-        if length >= self._bytes_left:
-            raise _too_large(f"{self._limits.result_bytes_max} bytes", "http_sql_result_bytes_max")
+        self._require_room(length)
         end = position + 1 + length
         if end > len(buffer):
             return None
         self._position = end
-        self._bytes_left -= 1 + length
         if kind == b"E":
             raise ServerError(buffer[position + 5 : end])
         return kind, buffer[position + 5 : end]

@@ -8,7 +8,7 @@ there. When a slice ends, the connection is suspended and the rest is queued beh
     PARK        wait until `wake` is called (a verdict, a reserved sequence block)
     WRITABLE    wait until the client has read the pending output
     COPY_WAIT   return from the message handler; the next CopyData resumes the task
-    Sleep(s)    wait for s seconds (pg_sleep)
+    Sleep(s)    wait for s seconds (pg_sleep); with 0, only let other sessions run
 
 No asyncio task or future is involved, so waiting for a verdict costs one callback.
 
@@ -438,13 +438,13 @@ class TaskRunner:
                     return
                 if signal is WRITABLE:
                     self._writing = True
-                    self._park(0.0)
+                    self._park(None)
                     return
                 if signal is PARK:
                     if self._woken:
                         self._woken = False
                         continue
-                    self._park(0.0)
+                    self._park(None)
                     return
                 assert isinstance(signal, Sleep)
                 self._park(signal.seconds)
@@ -472,7 +472,7 @@ class TaskRunner:
             return statement_timeout()
         return None
 
-    def _park(self, seconds: float) -> None:
+    def _park(self, seconds: float | None) -> None:
         if self._cancelled is not None and not self.uninterruptible:
             error, self._cancelled = self._cancelled, None
             self._advance(error)
@@ -480,7 +480,7 @@ class TaskRunner:
         self._suspend()
         self._parked = True
         loop = self._connection.loop
-        if seconds:
+        if seconds is not None:
             remaining = self.deadline - perf_counter() if self.deadline else seconds
             if remaining < seconds:
                 self._scheduled = loop.call_later(max(remaining, 0.0), self.interrupt, statement_timeout())

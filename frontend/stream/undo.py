@@ -50,8 +50,6 @@ BYTES_MAX = 32 << 20
 """Limit on the stored size of a transaction's rows, before and after together."""
 BATCH_ROWS = 100
 """Rows in one INSERT, and in one step of a scan."""
-PAUSE_SECONDS = 1e-6
-"""Lets other sessions run. A wait of 0 would last until the task is woken."""
 KEYS_SHOWN_MAX = 20
 KEY_CHARACTERS_MAX = 200
 CLOCKS_CLOSE_US = 1_000_000
@@ -96,7 +94,7 @@ def undo_statements(
         if statement is not None:
             statements.append(statement)
         if perf_counter() > end:
-            yield PAUSE_SECONDS
+            yield 0.0
             end = perf_counter() + SLICE_SECONDS
     return statements
 

@@ -140,7 +140,8 @@ def finish_statement(state: ExecutionState, queue: list[Work]) -> Yields:
     """Run the referential actions and checks for the queued rows, and save deferred checks for COMMIT.
 
     Raises:
-        SqlError: 23503 or 23505 for a violation, 54001 if the queue exceeds `DEPTH_MAX` rows.
+        SqlError: 23503 or 23505 for a violation, 54001 if the queue exceeds `DEPTH_MAX` rows, 42501 if the role may not
+            suspend an action.
     """
     transaction, context = state.transaction, state.context
     acted_on: dict[int, ChildTable] = {}
@@ -155,7 +156,8 @@ def finish_statement(state: ExecutionState, queue: list[Work]) -> Yields:
                 if None in values or (new is not None and _is_same(values, _take(new, constraint.foreign_columns))):
                     continue
                 action = constraint.on_delete if new is None else constraint.on_update
-                if state.constraints_deferred and NO_ACTION in state.constraints_deferred:
+                if action != "a" and state.constraints_deferred and NO_ACTION in state.constraints_deferred:
+                    yield from _require_may_suspend(transaction, context, table, constraint, values)
                     action = "a"
                 if action not in "ar":
                     yield from _act(state, queue, acted_on, table, constraint, action, values, new)
@@ -187,6 +189,30 @@ def finish_statement(state: ExecutionState, queue: list[Work]) -> Yields:
                     parents.check(transaction, context, check)
         if not place % CHUNK:
             yield EMPTY
+
+
+def _require_may_suspend(
+    transaction: Transaction, context: Context, child: Table, constraint: Constraint, values: tuple[Any, ...]
+) -> Yields:
+    """Raise 42501 if rows reference the parent key `values`, unless the role may make them reference any key.
+
+    Without the declared action or RESTRICT, these rows pass to whichever parent has the key at COMMIT.
+    """
+    from frontend.access.privileges import is_secured
+
+    principal = context.principal
+    held = principal.relation_privileges(child)
+    if ("w" in held or held >= {"a", "d"}) and not is_secured(child, principal):
+        return
+    for row in children(transaction, context, child, constraint, values):
+        if row is not None:
+            raise SqlError(
+                "42501",
+                f'permission denied to suspend the action of foreign key constraint "{constraint.name}"',
+                hint=f'The role needs UPDATE, or INSERT and DELETE, on all rows of table "{child.name}".',
+                **_names(context, child, constraint),
+            )
+        yield EMPTY
 
 
 def check_no_longer_deferred(

@@ -11,6 +11,7 @@ import json
 import subprocess
 import sys
 import time
+import tracemalloc
 from collections.abc import Callable, Iterator
 from typing import Any
 from urllib.parse import quote
@@ -365,6 +366,73 @@ def test_open_sessions_stand_in_for_a_workload_that_is_not_recorded(node: Server
         application.execute("SELECT id FROM item WHERE name = 'n7'")
         assert reader.suggest_indexes()["suggestions"][0]["sql"].endswith("(name)")
         assert "pg_stat_statements.track" in reader.output["notes"][0]
+
+
+@pytest.mark.parametrize(
+    ("text", "is_run"),
+    [
+        ("SELECT id FROM item WHERE name = 'n7'", True),
+        ("SELECT set_config('application_name', word, false) FROM secret", False),
+        ("SELECT word FROM secured", False),
+        ("SELECT count(*) FILTER (WHERE name = (SELECT word FROM secret)) FROM item", False),
+        ("SELECT FROM item WHERE id + (SELECT length(word) FROM secret) = $1", False),
+        ("WITH gone AS (DELETE FROM secret RETURNING word) SELECT word FROM gone", False),
+        ("SELECT rolpassword FROM pg_authid", False),
+        ("SELECT after FROM sys.journal", False),
+        ("SELECT sys.undo_sql(1)", False),
+    ],
+)
+def test_another_roles_text_reads_only_what_that_role_may_read(
+    node: Server, reader: Agent, text: str, is_run: bool
+) -> None:
+    # A statement can pass on what it reads, for example in application_name, which every role sees.
+    with node.connect() as admin:
+        admin.execute(
+            "CREATE ROLE mallory LOGIN; CREATE TABLE secret AS SELECT 'x' AS word; CREATE TABLE secured (word text);"
+            "ALTER TABLE secured ENABLE ROW LEVEL SECURITY; GRANT SELECT ON item, secured TO mallory"
+        )
+    try:
+        with node.connect(user="mallory") as mallory:
+            with contextlib.suppress(psycopg.Error):  # pg_stat_activity keeps the text of a failed statement too
+                mallory.execute(text)
+            result = reader.suggest_indexes()
+    finally:
+        with node.connect() as admin:
+            admin.execute("DROP TABLE secret, secured; DROP OWNED BY mallory; DROP ROLE mallory")
+    assert bool(result["suggestions"]) == is_run
+    assert [each["reason"].startswith("Not run") for each in result["not_improved"]] == [True] * (not is_run)
+
+
+def test_undo_restores_text_whatever_the_roles_encoding(node: Server) -> None:
+    with node.connect() as admin, in_process(node, "latin", allows_writes=True) as agent:
+        admin.execute("CREATE ROLE latin SUPERUSER LOGIN; ALTER ROLE latin SET client_encoding = latin1")
+        admin.execute("CREATE TABLE word (id int PRIMARY KEY, text text); INSERT INTO word VALUES (1, 'café')")
+        agent.undo(txid=agent.execute(sql="DELETE FROM word", reason="a mistake")["txid"], apply=True)
+        assert admin.execute("TABLE word").fetchall() == [(1, "café")]
+
+
+def test_the_statements_of_a_script_share_one_limit_on_memory(reader: Agent) -> None:
+    tracemalloc.start()
+    try:
+        reader.try_change(sql="SELECT repeat('x', 1000000);" * 60)
+        assert tracemalloc.get_traced_memory()[1] < 40 << 20
+    finally:
+        tracemalloc.stop()
+    assert reader.output["truncated"]
+
+
+def test_a_number_is_not_taken_for_a_table(reader: Agent) -> None:
+    for failed in failure(reader.describe, tables=["0"]), failure(reader.history, table="0"):
+        assert "no table" in failed.notes[0]
+
+
+def test_translation_gives_untyped_columns_a_type_and_says_how_to_rewrite_an_upsert(reader: Agent) -> None:
+    source = "CREATE TABLE u (a PRIMARY KEY, b); REPLACE INTO u VALUES (1, 2); INSERT OR REPLACE INTO u VALUES (1, 2)"
+    table, *upserts = reader.translate(sql=source, dialect="sqlite")["statements"]
+    assert (table["sql"], len(table["lost"])) == (["CREATE TABLE u (a TEXT PRIMARY KEY, b TEXT)"], 2)
+    source = "INSERT INTO item (id) VALUES (1) ON DUPLICATE KEY UPDATE id = 2"
+    upserts += reader.translate(sql=source, dialect="mysql")["statements"]
+    assert ["ON CONFLICT" in each["error"]["message"] for each in upserts] == [True] * 3
 
 
 def test_review_tells_needed_indexes_from_duplicates_and_finds_hot_rows(node: Server, reader: Agent) -> None:

@@ -11,6 +11,7 @@ tests/deploy/node/test_authentication.py, and several nodes in tests/cluster/tes
 from __future__ import annotations
 
 import asyncio
+import gzip
 import http.client
 import select
 import signal
@@ -129,6 +130,9 @@ def test_errors_have_their_fields(client: HttpSql, database: Database) -> None:
         ({"query": "select 1", "other": 1}, {}, "22023"),
         ({"query": "select 1\0"}, {}, "22021"),
         ({"query": "select 1", "params": [0] * 65536}, {}, "54023"),
+        ({"queries": [{"query": ""}] * 10_001}, {}, "54000"),
+        ({"queries": [{"query": "select 1", "params": [0] * 60_000}] * 5}, {}, "54000"),
+        pytest.param(gzip.compress(b'{"query": "select 1"}'), {"Content-Encoding": "gzip"}, "0A000", id="gzip"),
         ({"query": "select $1"}, {}, "08P01"),
         ({"query": "select 1; select 2"}, {}, "42601"),
         ({"query": "copy t from stdin"}, {}, "0A000"),
@@ -164,6 +168,21 @@ def test_a_batch_is_one_transaction(client: HttpSql, database: Database) -> None
     shown = [f"show transaction_{name}" for name in ("isolation", "read_only", "deferrable")]
     assert client.batch(*shown, headers=modes) == [[["serializable"]], [["on"]], [["on"]]]
     assert client.batch("delete from t", headers=modes) == "25006"
+
+
+def test_a_batch_cannot_end_its_own_transaction(client: HttpSql, database: Database) -> None:
+    for end in "COMMIT", "; /* a */ -- b\n end work", "abort", "rollback transaction and chain":
+        assert client.batch("insert into t values (1)", end, "insert into t values (2)", "select 1 / 0") == "2D000"
+    assert client.rows("table t") == []
+    undone = "savepoint a", "insert into t values (1)", "rollback work /* a */ to a", "ROLLBACK TO SAVEPOINT a"
+    assert client.batch(*undone, "table t -- commit") == [[]] * 5
+
+
+def test_the_limit_on_a_result_counts_the_names_that_every_row_repeats(client: HttpSql) -> None:
+    columns = ", ".join(f"null as {'c' * 60}{number}" for number in range(20))
+    query = {"query": f"select {columns} from generate_series(1, 1000)"}
+    assert len(client.post(query)["rows"]) == 1000
+    assert client.post(query, {"Neon-Array-Mode": "false"}).get("code") == "54000"
 
 
 def test_an_error_at_commit_is_reported(client: HttpSql, database: Database) -> None:

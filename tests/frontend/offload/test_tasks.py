@@ -200,10 +200,11 @@ def test_a_proposed_commit_is_not_interrupted(bench: Bench) -> None:
     assert not bench.runner.uninterruptible
 
 
-@pytest.mark.parametrize("kind", ["work", "sleep"])
+@pytest.mark.parametrize("kind", ["work", "sleep", "no_sleep"])
 def test_deadline(bench: Bench, kind: str) -> None:
     def sleep() -> Steps:
-        yield Sleep(60)
+        while True:
+            yield Sleep(60 if kind == "sleep" else 0)
 
     bench.runner.deadline = time.perf_counter() + 0.2
     bench.runner.start(work([], 60) if kind == "work" else sleep())
@@ -211,11 +212,12 @@ def test_deadline(bench: Bench, kind: str) -> None:
     assert bench.error.message == "canceling statement due to statement timeout"
 
 
-def test_a_sleep_that_ends_before_the_deadline(bench: Bench) -> None:
+@pytest.mark.parametrize("seconds", [0.002, 0])
+def test_a_sleep_that_ends_before_the_deadline(bench: Bench, seconds: float) -> None:
     done: list[Any] = []
 
     def sleep() -> Steps:
-        yield Sleep(0.002)
+        yield Sleep(seconds)
         done.append("woke")
 
     bench.runner.deadline = time.perf_counter() + 60

@@ -362,6 +362,34 @@ def test_no_action_defers_foreign_keys_but_still_enforces_them(db: Connection, v
     assert db.execute("table card").fetchall() == []
 
 
+@pytest.mark.parametrize("action", ["cascade", "restrict", "set null"])
+def test_no_action_suspends_an_action_only_for_a_role_that_may_change_the_referencing_rows(
+    node: Server, db: Connection, action: str
+) -> None:
+    commit(
+        db,
+        ACCOUNTS,
+        f"create table card (account int references account on delete {action} on update {action})",
+        "insert into card values (1); create role teller login; grant all on account to teller",
+    )
+    suspend = "set constraints all deferred no action"
+    replace = "delete from account where id = 1; insert into account (id) values (1)"
+    exchange = "update account set id = -id; update account set id = id + 3 where id > -3"
+    with node.connect(user="teller") as teller:
+        commit(teller, suspend, replace.replace("1", "2"))  # no row references this one
+        for grant in "select, delete", "update":
+            commit(db, f"grant {grant} on card to teller")
+            if grant == "update":
+                commit(db, "alter table card enable row level security")
+            for change in replace, exchange:
+                with pytest.raises(errors.InsufficientPrivilege, match="card_account_fkey"):
+                    commit(teller, suspend, change)
+        commit(db, "alter table card disable row level security")
+        commit(teller, suspend, replace, exchange)
+    assert db.execute("table card").fetchall() == [(1,)]
+    commit(db, "drop owned by teller; drop role teller")
+
+
 def test_the_command(node: Server, db: Connection) -> None:
     commit(db, ACCOUNTS, "alter table account add note text default E'it''s :a \\\\'")
     before = contents(db)
