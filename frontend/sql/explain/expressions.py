@@ -59,7 +59,11 @@ class ExpressionFormatter:
 
     def subplan(self, expression: logical.Expression) -> int:
         """Return the SubPlan number of a subquery, assigning the next one on first use."""
-        return self._subplans.setdefault(id(expression), len(self._subplans) + 1)
+        # An Index Cond is shown as it was before its subqueries were planned. Their result columns stay the same.
+        key = id(expression)
+        if isinstance(expression, logical.ScalarSubquery | logical.ArraySubquery):
+            key = expression.plan.columns[0].id
+        return self._subplans.setdefault(key, len(self._subplans) + 1)
 
     def condition(self, expression: logical.Expression, own: frozenset[int] = _NO_COLUMNS) -> str:
         """Format a condition or key of a plan node.

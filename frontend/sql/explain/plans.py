@@ -2,7 +2,7 @@
 
 The tree shows the plan that actually runs. Filters appear as properties of their input node, projections are omitted,
 and the build side of a hash join appears under a Hash node. Costs and widths are the planner's rough estimates, in
-arbitrary units.
+arbitrary units. Every scan must appear, because the MCP server learns from the tree which relations a statement reads.
 """
 
 from __future__ import annotations
@@ -75,6 +75,7 @@ class PlanDescriber:
         self._texts = ExpressionFormatter(plan, catalog, context, is_verbose)
         self._cte_names = {item.id: item.name for item in walk.walk(plan) if isinstance(item, logical.CteDefinition)}
         self._work_tables: set[int] = set()
+        self._shown: set[int] = set()  # id() of the subqueries' plans; a bitmap scan and its recheck share them
         self._given: dict[int, int] = {}  # total rows over all loops, by id() of the node's dictionary
         for instrument in self._instruments or ():
             instrument.finish_loop()
@@ -111,8 +112,7 @@ class PlanDescriber:
                 self._texts.output_column(column) for column in plan.columns
             ]
         found["Plans"] = children
-        if not isinstance(plan, logical.Scan):
-            self._add_subplans(found, tuple(walk.expressions_of(plan)))
+        self._add_subplans(found, tuple(walk.expressions_of(plan)))
         if not found["Plans"]:
             del found["Plans"]
         return found
@@ -162,7 +162,8 @@ class PlanDescriber:
 
     def _add_subplans(self, node: Node, expressions: tuple[logical.Expression, ...]) -> None:
         for item in walk.walk_local(expressions):
-            if isinstance(item, walk.SUBQUERIES):
+            if isinstance(item, walk.SUBQUERIES) and id(item.plan) not in self._shown:
+                self._shown.add(id(item.plan))
                 number = self._texts.subplan(item)
                 is_repeated = walk.free_columns(item.plan) or isinstance(item, logical.QuantifiedSubquery)
                 kind = "SubPlan" if is_repeated else "InitPlan"

@@ -377,6 +377,8 @@ def test_open_sessions_stand_in_for_a_workload_that_is_not_recorded(node: Server
         ("SELECT count(*) FILTER (WHERE name = (SELECT word FROM secret)) FROM item", False),
         ("SELECT FROM item WHERE id + (SELECT length(word) FROM secret) = $1", False),
         ("WITH gone AS (DELETE FROM secret RETURNING word) SELECT word FROM gone", False),
+        ("SELECT FROM item WHERE id = ANY (ARRAY(SELECT length(word) FROM secret))", False),
+        ("SELECT FROM item WHERE id = (SELECT length(word) FROM secret)", False),
         ("SELECT rolpassword FROM pg_authid", False),
         ("SELECT after FROM sys.journal", False),
         ("SELECT sys.undo_sql(1)", False),

@@ -162,6 +162,13 @@ PLANS = [
         "Index Scan using big_pkey on big\n  Index Cond: (id = 7)",
     ),
     (
+        "select v from big where id = (select max(y) from loose)",
+        (
+            "Index Scan using big_pkey on big\n  Index Cond: (id = $0)\n  InitPlan 1 (returns $0)\n    ->  Aggregate\n"
+            "          ->  Seq Scan on loose"
+        ),
+    ),
+    (
         "select x from loose where z = (select max(v) from big)",
         (
             "Seq Scan on loose\n  Filter: (z = $0)\n  InitPlan 1 (returns $0)\n    ->  Aggregate\n          ->  Seq "
