@@ -105,6 +105,7 @@ CONDITIONS = {
     "28000": "invalid_authorization_specification",
     "28P01": "invalid_password",
     "2BP01": "dependent_objects_still_exist",
+    "2D000": "invalid_transaction_termination",
     "34000": "invalid_cursor_name",
     "3B001": "invalid_savepoint_specification",
     "39000": "external_routine_invocation_exception",

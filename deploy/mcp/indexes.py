@@ -46,8 +46,8 @@ _PLACEHOLDER = re.compile(r"""'[^']*'|"[^"]*"|(?P<parameter>(?i:\b(?:interval|da
 
 _MAY_READ = """
     SELECT has_schema_privilege($1::name, n.oid, 'USAGE') AND has_table_privilege($1::name, c.oid, 'SELECT')
-           AND NOT relrowsecurity
-    FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace WHERE nspname = $2 AND relname = $3 AND c.oid >= 16384"""
+           AND NOT relrowsecurity AND c.oid >= 16384
+    FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace WHERE nspname = $2 AND relname = $3"""
 
 PlanNode = dict[str, Any]
 
