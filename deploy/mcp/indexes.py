@@ -22,7 +22,7 @@ from dataclasses import dataclass, field
 from typing import Annotated, Any
 
 import sqlglot
-from pydantic import Field
+from pydantic import Field, JsonValue
 from sqlglot import exp
 from sqlglot.errors import SqlglotError
 
@@ -59,7 +59,7 @@ class _Trial:
         author: The role that has recorded the statement, or None if the agent has passed it.
     """
 
-    def __init__(self, session: Session, author: str | None) -> None:
+    def __init__(self, session: Session, author: JsonValue) -> None:
         self.session = session
         is_trusted = author is None or session.value("SELECT pg_has_role($1, current_user, 'USAGE')", author) == "t"
         self._author = None if is_trusted else author

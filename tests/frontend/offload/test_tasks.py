@@ -244,7 +244,7 @@ def test_wake_ends_a_sleep_once(bench: Bench) -> None:
     def steps() -> Steps:
         yield Sleep(0.005)
         done.append("first")
-        yield Sleep(0.02)
+        yield Sleep(60)
         done.append("second")
 
     bench.runner.start(steps())
@@ -252,7 +252,7 @@ def test_wake_ends_a_sleep_once(bench: Bench) -> None:
     assert done == ["first"]
     bench.run(0.01)
     assert done == ["first"]  # The first sleep's timer was canceled.
-    bench.run(0.2)
+    bench.runner.wake()
     assert done == ["first", "second"]
 
 
