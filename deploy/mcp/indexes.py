@@ -49,6 +49,10 @@ _MAY_READ = """
            AND NOT relrowsecurity AND c.oid >= 16384
     FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace WHERE nspname = $2 AND relname = $3"""
 
+_ROLE_DEPENDENT = r"(pg_[a-z0-9_]+|current_setting|set_config|nextval|setval|currval|lastval)\("
+"""Matches calls of the scalar functions that show more to a role with more privileges, or that publish a value."""
+_DOMAINS_CALLING = "SELECT count(*) FROM pg_constraint WHERE contypid <> 0 AND pg_get_constraintdef(oid) ~ $1"
+
 PlanNode = dict[str, Any]
 
 
@@ -69,7 +73,11 @@ class _Trial:
         """Yield a query's plan in a transaction that is rolled back. Raise Failure if the author may not run it."""
         with self.session.rolled_back():
             plan = json.loads(self.session.value(f"EXPLAIN (VERBOSE, FORMAT JSON) {query}") or "")[0]["Plan"]
-            if self._author is not None and not all(map(self._is_permitted, _nodes(plan))):
+            if self._author is not None and (
+                re.search(_ROLE_DEPENDENT, json.dumps(plan))
+                or self.session.value(_DOMAINS_CALLING, _ROLE_DEPENDENT) != "0"  # a plan does not show their checks
+                or not all(map(self._is_permitted, _nodes(plan)))
+            ):
                 raise Failure(
                     "Not run, because the statement may read more here than its role can. If it is an ordinary query "
                     "of the application, pass it in `statements`."

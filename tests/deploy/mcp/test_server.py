@@ -382,6 +382,8 @@ def test_open_sessions_stand_in_for_a_workload_that_is_not_recorded(node: Server
         ("SELECT rolpassword FROM pg_authid", False),
         ("SELECT after FROM sys.journal", False),
         ("SELECT sys.undo_sql(1)", False),
+        ("SELECT set_config('application_name', current_setting('hba_file'), false)", False),
+        ("SELECT id FROM item WHERE id = length(current_setting('hba_file'))", False),
     ],
 )
 def test_another_roles_text_reads_only_what_that_role_may_read(
