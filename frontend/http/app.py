@@ -1,6 +1,6 @@
 """The node's HTTP server: liveness, readiness, status and metrics.
 
-    GET /           the list of endpoints
+    GET /           the web console (`frontend.http.web_console`) for browsers, otherwise the list of endpoints
     GET /health     200 while the process is running
     GET /ready      200 if the node serves clients; 503 while it is draining or cannot reach a quorum
     GET /status     the detailed status that `boreal status` prints, as one JSON object
@@ -9,7 +9,7 @@
     POST /sql       one SQL statement or transaction; see `frontend.http.sql`
     GET /v2         the PostgreSQL protocol over a WebSocket
 
-/, /status and /metrics require authentication (`frontend.http.auth`) unless the request comes from a loopback address.
+The list, /status and /metrics require authentication (`frontend.http.auth`), except from a loopback address.
 Pages of other origins are refused on all paths (`frontend.http.browsers`).
 """
 
@@ -34,6 +34,7 @@ from frontend.http.browsers import BROWSERS, BrowserPolicy
 from frontend.http.connections import CONNECTIONS, HttpConnections
 from frontend.http.errors import HttpError
 from frontend.http.lazy_listener import BACKLOG
+from frontend.http.web_console import front_page, is_browser
 from frontend.wire.tls import ServerTls
 
 _ENDPOINTS = {
@@ -160,7 +161,8 @@ class HttpServer:
         application.router.add_get("/status", self._status)
         application.router.add_get("/metrics", self._metrics)
         application.router.add_routes(self._routes)
-        self._runner = web.AppRunner(application, access_log=None, logger=request_logger())
+        # aiohttp would also decompress the bodies of refused requests, at a thousand times the cost of sending them.
+        self._runner = web.AppRunner(application, access_log=None, logger=request_logger(), auto_decompress=False)
         await self._runner.setup()
         handlers = self._runner.server
         assert handlers is not None  # created by setup()
@@ -178,6 +180,8 @@ class HttpServer:
             await self._runner.cleanup()
 
     async def _index(self, request: web.Request) -> web.Response:
+        if is_browser(request):
+            return front_page(request)
         try:
             await self._login.require_monitor(request)
         except HttpError as refusal:
@@ -186,7 +190,8 @@ class HttpServer:
         methods = {route.resource.canonical: route.method for route in request.app.router.routes() if route.resource}
         calls = {path: f"{methods[path]} {path}" for path in _ENDPOINTS if path in methods}
         lines = [f"{call:15} {_ENDPOINTS[path]}\n" for path, call in calls.items()]
-        return web.Response(text="".join(["This is the HTTP port of a Boreal node.\n\n", *lines]))
+        heading = "This is the HTTP port of a Boreal node. Open it in a browser for the console.\n\n"
+        return web.Response(text="".join([heading, *lines]))
 
     async def _health(self, request: web.Request) -> web.Response:
         return web.json_response({"status": "alive"})
