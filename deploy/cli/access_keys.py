@@ -18,8 +18,6 @@ if TYPE_CHECKING:
 _data = click.option(
     "--data",
     type=click.Path(path_type=Path, file_okay=False),
-    default="./boreal-data",
-    show_default=True,
     metavar="DIR",
     help="Data directory of a node or of `boreal serve`.",
 )
@@ -37,6 +35,9 @@ def access_key() -> None:
     """Manage the access keys that sign IAM tokens and API requests.
 
     Changes take effect immediately. The node or service need not be running.
+
+    Without --data, the commands use the directory whose dsql.env has been sourced, or else the one of ./boreal-data and
+    ./boreal-service that exists.
     """
 
 
@@ -64,7 +65,7 @@ def access_key() -> None:
 @_json
 def create(
     name: str,
-    data: Path,
+    data: Path | None,
     file: Path | None,
     account: str,
     actions: tuple[str, ...],
@@ -81,9 +82,11 @@ def create(
     if as_exports and as_json:
         raise click.UsageError("--env and --json cannot be combined")
     key_id, secret = key_from_environment() if imports else (None, None)
-    if file is None:
-        data.mkdir(0o700, parents=True, exist_ok=True)
-    key = _open(data, file).create(name, account=account, actions=actions, key_id=key_id, secret=secret)
+    if imports and file is None:  # this precedes the first start
+        (data or _default_directory()).mkdir(0o700, parents=True, exist_ok=True)
+    keys = _open(data, file)
+    key = keys.create(name, account=account, actions=actions, key_id=key_id, secret=secret)
+    click.echo(f"the key is in {keys.path}", err=True)
     # The caller already has an imported secret, and the output may be the log of a CI job.
     fields = _fields(key) if imports else {**_fields(key), "secret": key.secret}
     if as_exports:
@@ -100,7 +103,7 @@ def create(
 @_data
 @_file
 @_json
-def list_keys(data: Path, file: Path | None, as_json: bool) -> None:
+def list_keys(data: Path | None, file: Path | None, as_json: bool) -> None:
     """List the access keys, without their secrets."""
     from deploy.text_tables import show, table
 
@@ -119,7 +122,7 @@ def list_keys(data: Path, file: Path | None, as_json: bool) -> None:
 @_data
 @_file
 @_json
-def revoke(key_id: str, data: Path, file: Path | None, as_json: bool) -> None:
+def revoke(key_id: str, data: Path | None, file: Path | None, as_json: bool) -> None:
     """Revoke an access key.
 
     Its tokens and requests are refused from now on, and change streams that it opened end. Other sessions stay open.
@@ -139,10 +142,20 @@ def key_from_environment() -> tuple[str, str]:
     return key_id, secret
 
 
-def _open(data: Path, file: Path | None) -> AccessKeys:
+def _default_directory() -> Path:
+    ca_file = Path(os.environ.get("PGSSLROOTCERT", ""))
+    if ca_file.match("tls/ca.pem") and (ca_file.parents[1] / "dsql.env").exists():
+        return ca_file.parents[1]
+    node, service = Path("boreal-data"), Path("boreal-service")
+    if node.is_dir() if service.is_dir() else os.environ.get("AWS_ENDPOINT_URL_DSQL"):
+        raise CommandError("it is not clear which node or service is meant", "Name its directory with --data.")
+    return service if service.is_dir() else node
+
+
+def _open(data: Path | None, file: Path | None) -> AccessKeys:
     from frontend.wire.auth.access_keys import FILE_NAME, AccessKeys
 
-    path = file or data / FILE_NAME
+    path = file or (data or _default_directory()) / FILE_NAME
     if not path.parent.is_dir():
         raise CommandError(f"there is no directory {path.parent}", "Name the data directory with --data.")
     return AccessKeys(path)

@@ -5,6 +5,7 @@ Each command imports its implementation when it runs, so that `boreal status` do
 
 from __future__ import annotations
 
+import os
 import signal
 import sys
 import threading
@@ -189,6 +190,8 @@ def token(role: str, seconds: int, key: Path, cluster: str, iam: bool, endpoint:
         if click.get_current_context().get_parameter_source(name) is ParameterSource.COMMANDLINE:
             raise click.UsageError(f"--{name} {'cannot be combined with' if iam else 'requires'} --iam")
     if not iam:
+        if os.environ.get("AWS_ACCESS_KEY_ID") and not key.exists():
+            raise CommandError(f"there is no signing key {key}", "To sign with AWS_ACCESS_KEY_ID instead, add --iam.")
         click.echo(sign(load_token_key(key), role, cluster, seconds))
         return
     from frontend.wire.auth.iam import action_for

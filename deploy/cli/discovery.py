@@ -6,6 +6,9 @@ Without a target, the search order is:
 2. the node in ./boreal-data or the cluster in ./boreal-cluster (it is an error if both are running);
 3. the default port, which finds `boreal demo`, and `boreal start` in another working directory.
 
+The variables of `boreal service env` count as a target. Other values of libpq's variables do not, because they may
+describe a PostgreSQL server.
+
 A running node records its address in the control file of its data directory (`deploy.admin.api`).
 """
 
@@ -59,13 +62,35 @@ class Target:
     is_guess: bool = False
 
 
+def at_host(host: str) -> Target:
+    """Return the defaults for a host. For an endpoint of a dsql profile, libpq's variables give them."""
+    if ".dsql." not in host:
+        return Target(host)
+    port, ca_file = os.environ.get("PGPORT", ""), os.environ.get("PGSSLROOTCERT", "")
+    return Target(
+        host,
+        int(port) if port.isdecimal() and int(port) < 1 << 16 else Target.port,
+        os.environ.get("PGUSER") or Target.user,
+        os.environ.get("PGDATABASE") or Target.database,
+        sslmode=os.environ.get("PGSSLMODE") or Target.sslmode,
+        sslrootcert="" if ca_file == "system" else ca_file,
+        hostaddr=os.environ.get("PGHOSTADDR", ""),
+    )
+
+
+def from_environment() -> Target | None:
+    """Return the cluster that libpq's variables name, if they have an endpoint and a token."""
+    host = os.environ.get("PGHOST", "")
+    return at_host(host) if ".dsql." in host and os.environ.get("PGPASSWORD") else None
+
+
 def local(node: str | None = None) -> Target:
     """Find the local node, or the node of ./boreal-cluster that has the name `node`."""
     if node is not None:
         return in_directory(CLUSTER_DIRECTORY, node)
     with contextlib.suppress(CommandError):  # no node is installed on this host
         return at_socket(INSTALLED_SOCKETS)
-    running = [directory for directory in (NODE_DIRECTORY, CLUSTER_DIRECTORY) if _is_running(directory)]
+    running = [directory for directory in (NODE_DIRECTORY, CLUSTER_DIRECTORY) if is_running(directory)]
     if len(running) > 1:
         raise CommandError(
             "both a single node and a local cluster are running here",
@@ -74,7 +99,8 @@ def local(node: str | None = None) -> Target:
     return in_directory(running[0]) if running else Target(is_guess=True)
 
 
-def _is_running(directory: Path) -> bool:
+def is_running(directory: Path) -> bool:
+    """Check whether a process uses the data directory."""
     return directory.is_dir() and holder(directory) is not None
 
 
@@ -98,6 +124,10 @@ def in_directory(directory: Path, node: str | None = None) -> Target:
         from deploy.sandbox.local_cluster import HOST, LocalCluster
 
         return Target(HOST, LocalCluster.open(directory).node_for_clients(node).pg_port)
+    if (directory / "clusters").is_dir():
+        raise CommandError(
+            f"{directory} belongs to `boreal serve`", f"Name one of its clusters: --data {directory}/clusters/ID/data"
+        )
     _UNTIL_EXIT.enter_context(keep_awake(directory))
     if holder(directory) is None:
         raise CommandError(f"no node is running in {directory}", START_HINT)
@@ -114,19 +144,20 @@ def from_url(url: str) -> Target:
     """Parse a postgresql:// URL. Raise CommandError, without repeating the password, if it is invalid."""
     try:
         parts = urlsplit(url)
-        host, port = unquote(parts.hostname or Target.host), parts.port or Target.port
+        default = at_host(unquote(parts.hostname or Target.host))
+        host, port = default.host, parts.port or default.port
         if not host.startswith("/"):
             host.encode("idna")
     except ValueError:
         raise CommandError("the URL has an invalid host or port", _URL_HINT) from None
     options = dict(parse_qsl(parts.query))
-    sslmode, sslrootcert = options.pop("sslmode", Target.sslmode), options.pop("sslrootcert", "")
+    sslmode, sslrootcert = options.pop("sslmode", default.sslmode), options.pop("sslrootcert", default.sslrootcert)
     if options:
         raise CommandError(f"the URL parameter {next(iter(options))} is not supported", _URL_HINT)
     if sslmode not in SSL_MODES:
         raise CommandError(f"sslmode {sslmode} is not supported", f"Use one of {', '.join(SSL_MODES)}.")
-    user, database = unquote(parts.username or Target.user), unquote(parts.path[1:] or Target.database)
-    return Target(host, port, user, database, unquote(parts.password or ""), sslmode, sslrootcert)
+    user, database = unquote(parts.username or default.user), unquote(parts.path[1:] or default.database)
+    return Target(host, port, user, database, unquote(parts.password or ""), sslmode, sslrootcert, default.hostaddr)
 
 
 def program() -> str:

@@ -159,8 +159,8 @@ def hint(error: BaseException) -> str:
     """Return advice on what the user should do about an error, or "" if its message already says so."""
     import ssl
 
-    if isinstance(error, CommandError) and error.next_step:
-        return error.next_step
+    if own := vars(error).get("next_step"):  # advice for this very error, and not just for its class
+        return str(own)
     if re.search("`boreal |pip install|apt-get install", str(error)):
         return ""
     for cause in reversed(list(_causes(error))):

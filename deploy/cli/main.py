@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any, NoReturn
 import click
 import msgspec
 import sdnotify
+from click.core import ParameterSource
 
 from deploy import VERSION, logs
 from deploy import config as configuration
@@ -25,6 +26,7 @@ from deploy.cli.access_keys import access_key
 from deploy.cli.backup import backup, restore
 from deploy.cli.cluster import cert, cluster, member, token
 from deploy.cli.debug import debug
+from deploy.cli.discovery import NODE_DIRECTORY, is_running
 from deploy.cli.errors import CommandError, NumberRange, describe, explain, hint, print_error, report_errors
 from deploy.cli.hosts import hosts
 from deploy.cli.mcp import mcp
@@ -125,6 +127,12 @@ def _serve(config: configuration.Config, prepare: Prepare | None = None) -> NoRe
     """Run a node in this process, and exit with its exit status."""
     prepare_process(config)
     _check_libraries()
+    if config.profile == "postgres" and os.path.exists(left := Path(config.data_directory, "dsql.env")):
+        logs.logger.warning(
+            "this directory last ran with a dsql profile, but the profile is now postgres, which by default trusts "
+            "local clients and uses READ COMMITTED. Restart with --profile, or delete %s if this is intended",
+            left,
+        )
     import uvloop
 
     sys.exit(uvloop.run(_run(config, prepare)))
@@ -281,12 +289,17 @@ def verify(data_directory: str, as_json: bool) -> None:
 def status(url: str, ca: str | None, data: Path | None, as_json: bool) -> None:
     """Show the status of a running node.
 
+    Without --url or --data, the command uses the node that runs in ./boreal-data, if there is one.
+
     Exit status: 0 if the node is ready; 1 if it is not ready or cannot be reached.
     """
     from deploy.monitoring.status import render
     from deploy.text_tables import show
 
+    has_url = click.get_current_context().get_parameter_source("url") is not ParameterSource.DEFAULT
     with _errors_as_json(as_json, {"ready": False}):
+        if data is None and not has_url and is_running(NODE_DIRECTORY):
+            data = NODE_DIRECTORY
         report = _fetch_status(url, ca) if data is None else _local_status(data)
     if as_json:
         click.echo(msgspec.json.encode(report))

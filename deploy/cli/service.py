@@ -25,16 +25,27 @@ POLL_SECONDS = 0.2
 _TIMES = ("creationTime", "earliestRecoverableTime")
 
 
+_data = click.option(
+    "--data",
+    type=click.Path(path_type=Path),
+    metavar="DIR",
+    help="Directory of a running service.",
+    callback=lambda context, _, given: given or (context.parent.params.get("data") if context.parent else None),
+)
+
+
 @click.group()
-def service() -> None:
+@_data
+def service(data: Path | None) -> None:
     """Manage the clusters of `boreal serve`, and connect to them.
 
     The commands find the service and an access key in --data DIR. Without it, they use AWS_ENDPOINT_URL_DSQL,
     AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_REGION if the first of these is set, or else ./boreal-service.
+
+    CLUSTER is the ID, the endpoint or the ARN of a cluster.
     """
 
 
-_data = click.option("--data", type=click.Path(path_type=Path), metavar="DIR", help="Directory of a running service.")
 _cluster = click.argument("identifier", metavar="CLUSTER")
 _user = click.option("-U", "--user", default="admin", show_default=True, metavar="ROLE", help="Role to connect as.")
 _database = click.option("-d", "--database", default="postgres", show_default=True, metavar="NAME", help="Database.")
@@ -107,6 +118,7 @@ def _source(identifier: str | None, at: str | None) -> Response | None:
         given = None
     if given is None or given.tzinfo is None:
         raise click.UsageError("--at must be `now` or a time with a time zone, such as 2026-01-31T12:00:00Z")
+    identifier = identifier and identifier.partition(".")[0]  # the API takes an ID or an ARN, but no endpoint
     return {"pointInTime": {"sourceClusterIdentifier": identifier, "target": {"timestamp": given.timestamp()}}}
 
 
@@ -255,7 +267,7 @@ def delete_cluster_policy(client: ServiceClient, identifier: str, expected_versi
 
 
 def _variables(client: ServiceClient, identifier: str, user: str, database: str) -> dict[str, str]:
-    endpoint, addresses = client.call("GetCluster", identifier=identifier)["endpoint"], client.addresses
+    endpoint, addresses = client.endpoint(identifier), client.addresses
     return {
         "PGHOST": endpoint,
         "PGHOSTADDR": addresses.pg_address,
@@ -297,7 +309,7 @@ def sql(identifier: str, commands: tuple[str, ...], user: str, database: str, pl
     from deploy.service.client import ServiceClient
 
     client = ServiceClient.find(data)
-    endpoint, addresses = client.call("GetCluster", identifier=identifier)["endpoint"], client.addresses
+    endpoint, addresses = client.endpoint(identifier), client.addresses
     token = client.token(endpoint, user)
     target = Target(
         endpoint, addresses.pg_port, user, database, token, "verify-full", addresses.ca_file, addresses.pg_address

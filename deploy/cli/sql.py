@@ -63,12 +63,16 @@ def find_target(
     if urls:
         target = discovery.from_url(urls[0])
     elif has_address:
-        target = discovery.Target(host or discovery.Target.host, port or discovery.Target.port)
+        target = discovery.at_host(host or discovery.Target.host)
     elif socket is not None:
         target = discovery.at_socket(socket)
+    elif data is not None:
+        target = discovery.in_directory(data, node)
     else:
-        target = discovery.local(node) if data is None else discovery.in_directory(data, node)
-    return dataclasses.replace(target, user=user or target.user, database=database or target.database)
+        target = (discovery.from_environment() if node is None else None) or discovery.local(node)
+    return dataclasses.replace(
+        target, port=port or target.port, user=user or target.user, database=database or target.database
+    )
 
 
 @click.command()
@@ -95,9 +99,10 @@ def sql(
       boreal sql -d shop < schema.sql
       boreal sql postgresql://mona@db.example.com:5433/shop -c "TABLE orders"
 
-    Without a URL, --host, --port, --data or --socket, the command uses the node that is installed on this host, or else
-    the one that runs in ./boreal-data or ./boreal-cluster, or else the one on port 5433. A password comes from the URL
-    or from PGPASSWORD.
+    Without a URL, --host, --port, --data or --socket, the command uses the cluster whose variables `boreal service env`
+    has set, or else the node that is installed on this host, or else the one that runs in ./boreal-data or
+    ./boreal-cluster, or else the one on port 5433. A password comes from the URL or from PGPASSWORD. For a host name
+    with `.dsql.` in it, libpq's other variables, such as PGHOSTADDR, also apply.
 
     The statements of one -c form one transaction. Without -c, statements are read from standard input and run one at a
     time. The first error ends the command, unless the input is a terminal.

@@ -22,6 +22,7 @@ from deploy.cli.errors import CommandError, describe
 
 CONNECT_SECONDS_MAX = 15.0
 _CANCEL_REQUEST = struct.pack("!ii", 16, 80877102)
+_SSL_REQUEST = struct.pack("!ii", 8, 80877103)
 _NUMERIC_TYPES = {20, 21, 23, 26, 28, 29, 700, 701, 790, 1700, 5069}
 """OIDs of the types that psql aligns to the right."""
 _LOGIN_HINTS = {
@@ -55,6 +56,10 @@ class Client(Connection):  # type: ignore[misc]  # pg8000 has no type annotation
                 ) from None
             raise CommandError(f"could not connect to {place}: {error}") from error
         try:
+            if tls is None:  # pg8000's own fallback would load the system's CAs, which takes 0.1 s, and not use them
+                connected.sendall(_SSL_REQUEST)
+                if connected.recv(1) == b"S":
+                    connected = _unverified_tls().wrap_socket(connected, server_hostname=target.host)
             super().__init__(
                 target.user,
                 host=target.host,
@@ -63,14 +68,15 @@ class Client(Connection):  # type: ignore[misc]  # pg8000 has no type annotation
                 application_name=application,
                 startup_params=parameters,
                 sock=connected,
-                ssl_context=tls,
+                ssl_context=tls or False,
             )
         except DatabaseError as error:
             fields = error.args[0]
             hint = fields.get("H") or _LOGIN_HINTS.get(fields.get("C", "")[:2], "Check the node with `boreal status`.")
             raise CommandError(f"{place} rejected the login: {fields.get('C')}: {fields.get('M')}", hint) from None
         except ssl.SSLCertVerificationError as error:
-            raise CommandError(f"could not connect to {place}: {error}") from error
+            hint = "Check the host name, and the CA's certificate in sslrootcert (for a DSQL endpoint, PGSSLROOTCERT)."
+            raise CommandError(f"could not connect to {place}: {error}", hint) from error
         except (InterfaceError, OSError, KeyError, ValueError, struct.error):  # pg8000 does not validate the reply
             raise CommandError(
                 f"the server on {place} did not complete a PostgreSQL login{' over TLS' if tls else ''}",
@@ -123,14 +129,20 @@ def _open_socket(target: Target) -> socket.socket:
         return connected.dup()
 
 
+def _unverified_tls() -> ssl.SSLContext:
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+    return context
+
+
 def _tls(target: Target) -> ssl.SSLContext | bool | None:
-    """Return pg8000's `ssl_context` for the target's sslmode."""
+    """Return pg8000's `ssl_context` for the target's sslmode, or None if TLS is optional."""
     if target.host.startswith("/") or target.sslmode == "disable":
         return False
     if target.sslmode == "prefer":
         return None
     if target.sslmode == "require" and not target.sslrootcert:
-        return True
+        return _unverified_tls()
     try:
         context = ssl.create_default_context(cafile=target.sslrootcert or None)
     except OSError as error:

@@ -6,13 +6,16 @@ import json
 from collections.abc import Iterable, Sequence
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import Annotated, Any
+from typing import TYPE_CHECKING, Annotated, Any
 
 import click
 import msgspec
 
 from deploy.cli.errors import CommandError
 from deploy.cli.sql import connection_options, find_target
+
+if TYPE_CHECKING:
+    from deploy.cli.discovery import Target
 
 HOURS_PER_MONTH = 730
 GIGABYTE = 1 << 30
@@ -29,6 +32,8 @@ _DPUS = ("compute_dpu", "read_dpu", "write_dpu", "multi_region_write_dpu", "tota
 _TIME = click.DateTime(("%Y-%m-%d", "%Y-%m-%dT%H:%M"))
 
 Price = Annotated[float, msgspec.Meta(ge=0, le=1e12)]
+Report = tuple[list[Sequence[Any]], dict[str, tuple[int, float]]]
+"""Rows of groups, `_COUNTS` and `_DPUS`, and storage in the form of `storage_by_database`."""
 
 
 class Prices(msgspec.Struct, forbid_unknown_fields=True):
@@ -100,35 +105,28 @@ def usage(
     A TIME is 2026-03-01 or 2026-03-01T14:00, in UTC; the period is widened to whole hours. The node is found as by
     `boreal sql`. The output covers the roles whose sessions the connecting role may see.
 
+    If --data names the directory of `boreal serve`, the output is by cluster, and no cluster is woken.
+
     Exit status: 0 if the usage was printed; 1 otherwise.
     """
-    from pg8000.exceptions import DatabaseError, InterfaceError
-
-    from deploy.cli.sql_client import Client
-
     price_list, now = read_prices(prices), datetime.now(UTC)
     start = (since or datetime(now.year, now.month, 1, tzinfo=UTC)).replace(tzinfo=UTC)
     end = now if until is None else min(until.replace(tzinfo=UTC), now)
     if start >= end:
         raise click.UsageError("--since must be in the past, and before --until")
     hours = range(int(start.timestamp() // 3600), -int(-end.timestamp() // 3600))
-    groups = tuple(dict.fromkeys(groups or ("role", "database")))
-    keys, sums = ", ".join(_GROUPS[each] for each in groups), ", ".join(f"sum({each})" for each in _COUNTS + _DPUS)
-    hour = "extract(epoch FROM hour)::int8 / 3600"
-    with Client(find_target([url] if url else [], **connection)) as client:
-        try:
-            work = client.run(
-                f"SELECT {keys}, {sums} FROM sys.usage WHERE role IS NOT NULL "
-                f"AND {hour} BETWEEN {hours.start} AND {hours.stop - 1} GROUP BY {keys} ORDER BY {keys}"
-            )
-            sizes = client.run(f"SELECT {hour}, database, stored_bytes FROM sys.usage WHERE role IS NULL")
-        except (DatabaseError, InterfaceError) as error:
-            reason = error.args[0]["M"] if isinstance(error, DatabaseError) else error
-            raise CommandError(f"could not read sys.usage: {reason}", "Check the node with `boreal status`.") from None
+    data = connection["data"]
+    if data is not None and (data / "clusters").is_dir():
+        if url or sum(each is not None for each in connection.values()) > 1:
+            raise click.UsageError("the directory of a service cannot be combined with other connection options")
+        groups, owner = tuple(dict.fromkeys(("cluster", *groups))), "cluster"
+        work, stored = _of_service(data, groups, hours)
+    else:
+        groups, owner = tuple(dict.fromkeys(groups or ("role", "database"))), "database"
+        work, stored = _of_node(find_target([url] if url else [], **connection), groups, hours)
     rows = [_work_row(groups, row, price_list) for row in work]
-    stored = storage_by_database([(int(at), name, int(size)) for at, name, size in sizes], hours)
     storage: list[dict[str, Any]] = [
-        {"database": name, "stored_bytes": size, "gigabyte_months": months, "cost": months * price_list.gigabyte_month}
+        {owner: name, "stored_bytes": size, "gigabyte_months": months, "cost": months * price_list.gigabyte_month}
         for name, (size, months) in sorted(stored.items())
         if months
     ]
@@ -143,7 +141,50 @@ def usage(
     click.echo(f"Total from {first} to {last}: {cost:,.4f} {price_list.currency}")
 
 
-def _work_row(groups: Sequence[str], values: Sequence[str], prices: Prices) -> dict[str, Any]:
+def _of_node(target: Target, groups: Sequence[str], hours: range) -> Report:
+    from pg8000.exceptions import DatabaseError, InterfaceError
+
+    from deploy.cli.sql_client import Client
+
+    keys, sums = ", ".join(_GROUPS[each] for each in groups), ", ".join(f"sum({each})" for each in _COUNTS + _DPUS)
+    hour = "extract(epoch FROM hour)::int8 / 3600"
+    with Client(target) as client:
+        try:
+            work = client.run(
+                f"SELECT {keys}, {sums} FROM sys.usage WHERE role IS NOT NULL "
+                f"AND {hour} BETWEEN {hours.start} AND {hours.stop - 1} GROUP BY {keys} ORDER BY {keys}"
+            )
+            sizes = client.run(f"SELECT {hour}, database, stored_bytes FROM sys.usage WHERE role IS NULL")
+        except (DatabaseError, InterfaceError) as error:
+            reason = error.args[0]["M"] if isinstance(error, DatabaseError) else error
+            raise CommandError(f"could not read sys.usage: {reason}", "Check the node with `boreal status`.") from None
+    return work, storage_by_database([(int(at), name, int(size)) for at, name, size in sizes], hours)
+
+
+def _of_service(directory: Path, groups: Sequence[str], hours: range) -> Report:
+    """Read the files that the clusters have saved. Each is a single node, so they hold all of its usage."""
+    from frontend.gateway.usage import Totals, read_saved
+
+    work: dict[tuple[str, ...], Totals] = {}
+    stored: dict[str, tuple[int, float]] = {}
+    for cluster in (directory / "clusters").iterdir():
+        try:
+            records = list(read_saved(cluster / "data" / "usage"))
+        except (OSError, msgspec.DecodeError) as error:
+            raise CommandError(f"could not read the usage of cluster {cluster.name}: {error}") from error
+        sizes = [(hour, cluster.name, sum(databases.values())) for hour, _, databases in records if databases]
+        stored |= storage_by_database(sizes, hours)
+        for hour, rows, _ in records:
+            start = datetime.fromtimestamp(hour * 3600, UTC)
+            names = {"cluster": cluster.name, "hour": f"{start:%Y-%m-%dT%H:00Z}", "day": f"{start:%Y-%m-%d}"}
+            for account, totals in rows.items() if hour in hours else ():
+                key = tuple(names.get(each) or getattr(account, each) for each in groups)
+                work.setdefault(key, Totals()).add(totals)
+    figures = {key: msgspec.structs.astuple(work[key]) for key in sorted(work)}
+    return [(*key, *values, sum(values[len(_COUNTS) :])) for key, values in figures.items()], stored
+
+
+def _work_row(groups: Sequence[str], values: Sequence[Any], prices: Prices) -> dict[str, Any]:
     row: dict[str, Any] = dict(zip((*groups, *_COUNTS, *_DPUS), values, strict=True))
     row |= {name: int(row[name]) for name in _COUNTS} | {name: float(row[name]) for name in _DPUS}
     return {**row, "cost": row["total_dpu"] * prices.million_dpus / 1e6}

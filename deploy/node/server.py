@@ -117,6 +117,7 @@ ARCHIVE_AFTER_US = 1_000_000
 """Minimum age before a superseded version is archived. Change streams that keep up read recently superseded ones."""
 READ_SECONDS_MAX = 0.9
 """Timeout for a quorum to confirm a strong read, chosen so that the client gets its error within a second."""
+STATEMENTS_NAME = "pg_stat_statements"
 SEQUENCE_SECONDS_MAX = 1.0
 """How long a draining node waits for its unused sequence values to be returned."""
 RENEWAL_CHECK_SECONDS = 86_400.0
@@ -227,6 +228,7 @@ class Node:
             self.replica.feeds.base = self.retention
             self.gateway = self._gateway(self.view)
             self._usage_saver = UsageSaver(self.gateway.usage)
+            self.gateway.statement_statistics.load(directory / STATEMENTS_NAME)
             self.gateway.watchdog = self._watch(self.gateway.workers)
         roles = CatalogRoles(self.view) if self.view is not None else None
         self._admission = Authenticator(access, roles, tls_required=config.tls_required, cluster=config.cluster)
@@ -279,6 +281,7 @@ class Node:
             await self.listener.drain(self.config.drain_seconds)
         if self.gateway is not None:
             await self._usage_saver.save()
+            self.gateway.statement_statistics.save(Path(self.config.data_directory) / STATEMENTS_NAME)
             returned, usage_cleared, published = asyncio.Event(), asyncio.Event(), asyncio.Event()
             self.gateway.usage.publish(published.set)
             self.gateway.sequences.release_unused(returned.set)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import http.client
 import os
 import re
+import shlex
 import ssl
 from contextlib import closing
 from dataclasses import dataclass, field
@@ -18,6 +19,7 @@ from deploy.data_directory import holder
 from deploy.service.model import OPERATIONS
 from deploy.service.settings import ACCESS_KEYS_NAME, ADDRESSES_NAME, Addresses, ServiceSettings
 from frontend.wire.auth.access_keys import AccessKeys
+from frontend.wire.auth.policies import InvalidPolicy
 from frontend.wire.auth.sigv4 import create_token, sign_request
 from journal.errors import BorealError
 
@@ -27,6 +29,13 @@ _START_HINT = (
     "variables that it printed."
 )
 _KEY_HINT = "Check AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_REGION. `boreal access-key list` shows the keys."
+_CA_HINT = "Name the service's tls/ca.pem in AWS_CA_BUNDLE, and use a host name that its certificate lists."
+_HINTS_BY_PHRASE = {
+    "has deletion protection": "Add --force to turn it off and delete the cluster.",
+    "bypassPolicyLockoutSafetyCheck": "Correct the policy, or add --allow-lockout.",
+    "has no policy": "`boreal service put-cluster-policy` gives it one.",
+    "unsupported policy": InvalidPolicy.next_step,
+}
 _HINTS = {
     403: _KEY_HINT,
     404: "`boreal service list-clusters` shows the clusters of your account.",
@@ -48,11 +57,16 @@ class ServiceError(BorealError):
 
 @dataclass(frozen=True)
 class ServiceClient:
-    """The addresses of a service, and the access key to call it with."""
+    """The addresses of a service, and the access key to call it with.
+
+    Attributes:
+        api_ca_file: PEM file with the CAs for the API, if they differ from those for the clusters.
+    """
 
     addresses: Addresses
     key_id: str
     secret: str = field(repr=False)
+    api_ca_file: str = ""
 
     @classmethod
     def find(cls, directory: Path | None) -> ServiceClient:
@@ -67,14 +81,16 @@ class ServiceClient:
         key_id, secret, port = _variable("AWS_ACCESS_KEY_ID"), _variable("AWS_SECRET_ACCESS_KEY"), _variable("PGPORT")
         if not key_id or not secret:
             raise ServiceError("AWS_ENDPOINT_URL_DSQL is set, but there is no access key", _KEY_HINT)
+        ca_file = _variable("PGSSLROOTCERT", "AWS_CA_BUNDLE", "SSL_CERT_FILE")
         addresses = Addresses(
             api_url=url,
             region=_variable("AWS_REGION", "AWS_DEFAULT_REGION") or ServiceSettings().region,
             pg_address=_variable("PGHOSTADDR"),
             pg_port=int(port) if port.isdecimal() else ServiceSettings().pg_port,
-            ca_file=_variable("AWS_CA_BUNDLE", "SSL_CERT_FILE"),
+            ca_file="" if ca_file == "system" else ca_file,
+            zone=_variable("CLUSTER_ZONE"),
         )
-        return cls(addresses, key_id, secret)
+        return cls(addresses, key_id, secret, _variable("AWS_CA_BUNDLE", "SSL_CERT_FILE"))
 
     @classmethod
     def _in_directory(cls, directory: Path) -> ServiceClient:
@@ -86,12 +102,15 @@ class ServiceClient:
         named = [key for key in keys if key.id == _variable("AWS_ACCESS_KEY_ID")]
         for key in named or [key for key in keys if key.revoked_at is None and {"*", "dsql:*"} & set(key.actions)]:
             return cls(addresses, key.id, key.secret)
-        raise ServiceError(f"{directory} has no access key for dsql:*", "Create one with `boreal access-key create`.")
+        create = shlex.join(["boreal", "access-key", "create", "NAME", "--data", str(directory)])
+        raise ServiceError(f"{directory} has no access key for dsql:*", f"Create one with `{create}`.")
 
     def call(self, name: str, **members: object) -> dict[str, Any]:
         """Call an operation with the members that are not None, and return the response. Raise ServiceError."""
         method, template, _ = OPERATIONS[name]
         given = {member: value for member, value in members.items() if value is not None}
+        if "identifier" in given:
+            given["identifier"] = cluster_id(str(given["identifier"]))
         path = re.sub(r"\{(\w+)\}", lambda found: quote(str(given.pop(found[1])), safe=""), template)
         body = msgspec.json.encode(given) if method == "POST" else b""
         if given and not body:
@@ -108,12 +127,25 @@ class ServiceClient:
                 response = connection.getresponse()
                 content = msgspec.json.decode(response.read(), type=dict[str, Any])
         except (OSError, ValueError, http.client.HTTPException) as error:
-            raise ServiceError(f"no valid response from the API at {url}: {error}", _START_HINT) from error
+            hint = _CA_HINT if isinstance(error, ssl.SSLCertVerificationError) else _START_HINT
+            raise ServiceError(f"no valid response from the API at {url}: {error}", hint) from error
         if response.status != 200:
             code = response.getheader("x-amzn-ErrorType", "")
             hint = _HINTS.get(response.status, "docs/reference/api.md describes each operation and its limits.")
-            raise ServiceError(f"{code}: {content.get('message')}", hint, code)
+            message = f"{code}: {content.get('message')}"
+            hint = next((text for phrase, text in _HINTS_BY_PHRASE.items() if phrase in message), hint)
+            raise ServiceError(message, hint, code)
         return content
+
+    def endpoint(self, name: str) -> str:
+        """Return the host name of a cluster, even if the key may only log in. Raise ServiceError."""
+        try:
+            return str(self.call("GetCluster", identifier=name)["endpoint"])
+        except ServiceError as error:
+            zone = self.addresses.zone or name.partition(".")[2]
+            if error.code != "AccessDeniedException" or not zone:
+                raise
+            return f"{cluster_id(name)}.{zone}"
 
     def token(self, endpoint: str, role: str, seconds: int = 900) -> str:
         """Create the password for a role of the cluster at `endpoint`."""
@@ -126,8 +158,16 @@ class ServiceClient:
             return http.client.HTTPConnection(parts.netloc, timeout=SECONDS_MAX)
         if parts.scheme != "https":
             raise ValueError("the URL must start with http:// or https://")
-        context = ssl.create_default_context(cafile=self.addresses.ca_file or None)
+        context = ssl.create_default_context(cafile=self.api_ca_file or self.addresses.ca_file or None)
         return http.client.HTTPSConnection(parts.netloc, timeout=SECONDS_MAX, context=context)
+
+
+def cluster_id(name: str) -> str:
+    """Return the ID in a cluster's ID, endpoint or ARN. Raise ServiceError if `name` is none of these."""
+    found = re.fullmatch(r"(?:arn:.*:cluster/)?([a-z0-9]{26})(?:\..+)?", name)
+    if found is None:
+        raise ServiceError(f"{name!r} is not the ID, endpoint or ARN of a cluster", _HINTS[404])
+    return found[1]
 
 
 def _variable(*names: str) -> str:

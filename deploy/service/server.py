@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import errno
 import logging
 import os
 import signal
@@ -118,7 +119,8 @@ async def _listen(setting: str, host: str, port: int, closing: contextlib.AsyncE
         return [closing.enter_context(each) for each in await listen(host, port)]
     except (OSError, UnicodeError) as error:
         refusal = ConfigError(f"{setting} {port} on {host}: {error}")
-        refusal.next_step = "Stop the program that uses the port, or choose others with --pg-port and --api-port."
+        if isinstance(error, OSError) and error.errno == errno.EADDRINUSE:
+            refusal.next_step = "Stop the program that uses the port, or choose others with --pg-port and --api-port."
         raise refusal from error
 
 
@@ -177,7 +179,7 @@ def _publish(settings: ServiceSettings, files: LocalTls, *, shows_secret: bool) 
     )
     name = _api_name(settings)
     url = f"{'https' if settings.api_uses_tls else 'http'}://{f'[{name}]' if ':' in name else name}:{settings.api_port}"
-    variables["AWS_ENDPOINT_URL_DSQL"] = url
+    variables |= {"AWS_ENDPOINT_URL_DSQL": url, "CLUSTER_ZONE": settings.zone}
     if settings.api_uses_tls:
         variables["AWS_CA_BUNDLE"] = str(files.bundle_file)
     addresses = Addresses(
@@ -186,6 +188,7 @@ def _publish(settings: ServiceSettings, files: LocalTls, *, shows_secret: bool) 
         pg_address=variables["PGHOSTADDR"],
         pg_port=settings.pg_port,
         ca_file=str(files.ca_file),
+        zone=settings.zone,
     )
     replace_file(settings.directory / ADDRESSES_NAME, msgspec.json.encode(addresses))
     return (

@@ -50,6 +50,7 @@ class Addresses(msgspec.Struct, frozen=True, kw_only=True):
     Attributes:
         pg_address: The IP address to connect to, or "" if the endpoints of clusters can be looked up in DNS.
         ca_file: PEM file with the CA of the server certificate, or "" for the system's CAs.
+        zone: The DNS zone that contains the endpoints of all clusters, or "" if it is not known.
     """
 
     api_url: str
@@ -57,6 +58,7 @@ class Addresses(msgspec.Struct, frozen=True, kw_only=True):
     pg_address: str
     pg_port: int
     ca_file: str
+    zone: str = ""
 
 
 class ServiceSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):

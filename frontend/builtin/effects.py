@@ -23,6 +23,7 @@ WITH_EFFECTS = frozenset({
     "pg_copy_logical_replication_slot", "pg_create_logical_replication_slot", "pg_drop_replication_slot",
     "pg_logical_slot_get_binary_changes", "pg_logical_slot_get_changes", "pg_replication_slot_advance",
     "sys.create_webhook", "sys.drop_webhook", "sys.resend_webhook_failures", "sys.resume_webhook",
+    "sys.terminate_session",
     # These occupy the slot, which keeps its consumer out.
     "pg_logical_slot_peek_binary_changes", "pg_logical_slot_peek_changes",
     # These abort a transaction that has not committed yet.

@@ -158,6 +158,7 @@ SYS_PROCS = (
     ),
     Proc(15505, "sys.wait_for_job", "f", 0, True, False, "v", 1, 0, 16, (25,), None, None, ("job_id",), "", None),
     Proc(15508, "sys.resume_webhook", "f", 0, True, False, "v", 1, 0, 2278, (25,), None, None, ("name",), "", None),
+    Proc(15567, "sys.terminate_session", "f", 0, True, False, "v", 1, 0, 16, (23,), None, None, ("pid",), "", None),
     Proc(15580, "sys.undo_sql", "f", 0, True, True, "v", 1, 0, 25, (20,), None, None, ("txid",), "", None),
     Proc(15581, "sys.row_text", "f", 0, True, False, "s", 1, 0, 25, (2249,), None, None, ("value",), "", None),
     Proc(

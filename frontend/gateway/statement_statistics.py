@@ -7,15 +7,20 @@ enabled (`frontend.session.protocol.statement_timer`).
 
 from __future__ import annotations
 
+import logging
 import math
 from collections.abc import Iterator
 from hashlib import blake2b
+from pathlib import Path
 from typing import NamedTuple
+
+import msgspec
 
 from frontend.evaluation.system_information import StatementRow
 from frontend.sql.parser.fingerprint import fingerprint
 from frontend.sql.parser.redaction import normalized
 from frontend.transaction.dpu import dpus
+from journal.durable_files import replace_file
 
 STATEMENTS_MAX = 5000
 _EVICTION_COUNT = STATEMENTS_MAX // 20
@@ -26,6 +31,11 @@ LATEST_MAX = 1000
 KNOWN_MAX = 1000
 KNOWN_CHARACTERS_MAX = 4000
 """Limits of the cache from SQL text to entry, per role and database: number of texts and length of a text."""
+
+_SAVED = ("text", "calls", "mean", "squares", "shortest", "longest", "cpu_seconds", "bytes_read", "bytes_written")
+_SavedTimings = tuple[str, int, float, float, float, float, float, int, int]
+
+logger = logging.getLogger(__name__)
 
 
 class _Key(NamedTuple):
@@ -92,7 +102,7 @@ class StatementTimings:
 
 
 class StatementStatistics:
-    """The statement statistics of one node since its start or the last reset."""
+    """The statement statistics of one node since the last reset or crash."""
 
     def __init__(self) -> None:
         self._times: dict[_Key, StatementTimings] = {}
@@ -169,6 +179,30 @@ class StatementStatistics:
                 times.bytes_written,
                 dpus(times.cpu_seconds, times.bytes_read, times.bytes_written, is_multi_region=is_multi_region),
             )
+
+    def save(self, file: Path) -> None:
+        """Write the entries to a file, if there are any, for a node that stops. A failure is logged."""
+        self._gather()
+        entries = [(key, [getattr(times, name) for name in _SAVED]) for key, times in self._times.items()]
+        try:
+            if entries:
+                replace_file(file, msgspec.msgpack.encode(entries))
+        except OSError as error:
+            logger.warning("could not save pg_stat_statements: %s", error)
+
+    def load(self, file: Path) -> None:
+        """Read what `save` wrote, and delete the file, so that a crash cannot undo a reset. A failure is logged."""
+        try:
+            content = file.read_bytes()
+            file.unlink()
+            for key, values in msgspec.msgpack.decode(content, type=list[tuple[_Key, _SavedTimings]]):
+                times = self._times[key] = StatementTimings("")
+                for name, value in zip(_SAVED, values, strict=True):
+                    setattr(times, name, value)
+        except FileNotFoundError:
+            return
+        except (OSError, ValueError, msgspec.DecodeError) as error:
+            logger.warning("could not load pg_stat_statements: %s", error)
 
     def reset(self, role: int, database: int, number: int) -> None:
         """Discard the entries that match a role OID, database OID and query id; 0 matches any."""

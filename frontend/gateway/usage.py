@@ -18,6 +18,7 @@ import logging
 import os
 import time
 from collections.abc import Callable, Generator, Iterator, Mapping
+from functools import cached_property
 from heapq import merge
 from itertools import groupby
 from operator import itemgetter
@@ -92,11 +93,15 @@ class Totals(msgspec.Struct, array_like=True):
 
 
 class _Record(msgspec.Struct, array_like=True):
-    """One node's usage in one hour. `stored` has the bytes of each database at the Unix time `measured_at`."""
+    """One node's usage in one hour. `stored` has the bytes of each database at the Unix time `measured_at`.
+
+    `budgets` has (DPUs per minute, balance, Unix time) by role OID, for the budgets that were not full when saved.
+    """
 
     rows: dict[Account, Totals] = {}
     stored: dict[str, int] = {}
     measured_at: float = 0.0
+    budgets: dict[int, tuple[float, float, float]] = {}
 
     def row(self, account: Account) -> Totals:
         """Return the totals that `account` adds to, creating them if the bounds allow."""
@@ -110,6 +115,17 @@ class _Record(msgspec.Struct, array_like=True):
 
 _encode = msgspec.msgpack.Encoder().encode
 _decode = msgspec.msgpack.Decoder(_Record).decode
+
+
+def read_saved(directory: Path) -> Iterator[tuple[int, dict[Account, Totals], dict[str, int]]]:
+    """Yield (hour since the Unix epoch, work, bytes by database) from the files of a node, which need not be running.
+
+    Raises:
+        OSError, msgspec.DecodeError: A file cannot be read.
+    """
+    for file in directory.glob("[0-9]*"):
+        record = _decode(file.read_bytes())
+        yield int(file.name), record.rows, record.stored
 
 
 class _Source:
@@ -179,7 +195,6 @@ class Usage:
         self.is_multi_region: Callable[[], bool] = lambda: False
         self.wall_seconds: Callable[[], float] = time.time
         self._sources: dict[Meter, _Source] = {}
-        self._budgets: dict[int, _Budget] = {}  # by role OID
         self._budgets_catalog: object = None  # the catalogs that `_budgets` agrees with
         self._records: dict[int, _Record] = {}  # by hour since the Unix epoch: the current one, and those not yet saved
         self._unsaved: set[int] = set()
@@ -246,6 +261,22 @@ class Usage:
 
     # ── budgets ───────────────────────────────────────────────────────────────────────────────────────────────────────
 
+    @cached_property
+    def _budgets(self) -> dict[int, _Budget]:
+        """Return the budgets by role OID. They start as they were last saved, so that a restart cancels no debt."""
+        hours, budgets = self._saved_hours(), {}
+        record = self._own_record(max(hours)) if hours else None
+        for role_oid, (per_minute, balance, at) in record.budgets.items() if record else ():
+            budgets[role_oid] = _Budget(per_minute, self._monotonic() - max(self.wall_seconds() - at, 0))
+            budgets[role_oid].balance = balance
+        return budgets
+
+    def _spent_budgets(self) -> Iterator[tuple[int, tuple[float, float, float]]]:
+        for role_oid, budget in self._budgets.items():
+            budget.refill(self._monotonic())
+            if budget.balance < budget.per_minute:
+                yield role_oid, (budget.per_minute, budget.balance, self.wall_seconds())
+
     def _budget_of(self, role_oid: int) -> _Budget | None:
         """Return the role's budget, brought into line with the newest catalog, or None if it has none."""
         role, now = self._view.catalogs.find(role_oid), self._monotonic()
@@ -291,6 +322,8 @@ class Usage:
             stored: The result of `measure_stored`, or None to keep the last measurement.
         """
         hours, self._unsaved = self._unsaved, set()
+        if hours:
+            self._records[max(hours)].budgets = dict(self._spent_budgets())
         if hours and stored is not None:
             record = self._records[max(hours)]
             record.stored, record.measured_at = stored, self.wall_seconds()

@@ -6,9 +6,10 @@ Every built-in parameter is of one of three kinds:
     HARMLESS      Accepted and ignored, because Boreal lacks what it tunes. Its description says why.
     all others    From PostgreSQL's list (builtin/pg_settings.json). SHOW gives Boreal's value, and SET fails.
 
-Custom parameters (`myapp.user_id`) are accepted as in PostgreSQL. Values are transactional: ROLLBACK undoes SET, SET
-LOCAL ends with the transaction, and both respect savepoints. `Settings` implements this with a stack of undo records,
-and invokes a callback for each change so that the session can send ParameterStatus.
+Custom parameters (`myapp.user_id`) are accepted as in PostgreSQL, except under the reserved prefix `boreal`. Values are
+transactional: ROLLBACK undoes SET, SET LOCAL ends with the transaction, and both respect savepoints. `Settings`
+implements this with a stack of undo records, and invokes a callback for each change so that the session can send
+ParameterStatus.
 
 **To add a parameter** that has an effect, add an entry to `EFFECTIVE`. Code that runs rarely reads it with
 `Settings.get` or `Settings.amount`. For a hot path, `Session._on_change` (session/protocol/handlers.py) copies the
@@ -18,6 +19,7 @@ PostgreSQL's, so add a Boreal-specific one (`boreal.*`) to its `DIFFERENT` list.
 
 from __future__ import annotations
 
+import difflib
 import importlib.resources
 import math
 import re
@@ -810,6 +812,11 @@ class Settings:
             if not all(map(_SIMPLE_IDENTIFIER.fullmatch, name.split("."))):
                 detail = "Custom parameter names must be two or more simple identifiers separated by dots."
                 raise SqlError("42602", f'invalid configuration parameter name "{name}"', detail=detail)
+            if name.lower().startswith("boreal."):
+                own = [each for each in definitions() if each.startswith("boreal.")]
+                [nearest] = difflib.get_close_matches(name.lower()[:64], own, n=1, cutoff=0)
+                detail, hint = '"boreal" is a reserved prefix.', f'Perhaps you meant "{nearest}".'
+                raise SqlError("42602", f'invalid configuration parameter name "{name}"', detail=detail, hint=hint)
             return value
         if not definition.settable:
             facts = _postgresql_settings().get(name.lower())

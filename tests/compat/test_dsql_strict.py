@@ -475,6 +475,35 @@ def test_a_cancel_request_is_ignored(strict_node: Server, strict: Connection) ->
     assert strict.pgconn.get_result() is None
 
 
+def test_a_budget_wait_can_be_canceled_and_its_session_ended(strict_node: Server, strict: Connection) -> None:
+    strict.execute("CREATE ROLE indebted LOGIN")
+    strict.execute("ALTER ROLE indebted SET boreal.dpu_per_minute = 1e-9")
+    waiting = "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'DpuBudget'"
+    with psycopg.connect(strict_node.dsn, user="indebted", autocommit=True) as role:
+        role.execute("SHOW timezone")  # never waits, but runs up a debt
+        role.pgconn.send_query(b"SELECT 1")
+        while not one(strict, waiting):
+            time.sleep(0.01)
+        role.cancel()
+        result = role.pgconn.get_result()
+        assert result is not None
+        assert result.error_field(psycopg.pq.DiagnosticField.SQLSTATE) == b"57014"
+        assert role.pgconn.get_result() is None
+        assert one(strict, "SELECT sys.terminate_session(%s)", role.info.backend_pid)
+        with pytest.raises(psycopg.OperationalError):
+            role.execute("SHOW timezone")
+    strict.execute("DROP ROLE indebted")
+
+
+def test_misspelled_parameters_of_boreal_are_refused(dsql_node: Server, dsql: Connection) -> None:
+    for start in ("SET", "ALTER ROLE admin SET", "ALTER DATABASE postgres SET"):
+        with pytest.raises(psycopg.errors.InvalidName, match="boreal.commit_failure_share"):
+            dsql.execute(f"{start} boreal.commit_failure_rate = 1")
+    dsql.execute("ALTER ROLE admin RESET boreal.commit_failure_rate")  # an earlier release may have stored it
+    with pytest.raises(psycopg.OperationalError, match="reserved prefix"):
+        connect(dsql_node, options="-c Boreal.read_only=on")
+
+
 # ── the profile dsql ───────────────────────────────────────────────────────────────────────────────────────────────
 
 

@@ -827,8 +827,11 @@ class Session(Client):
         return self.replies.take_prefix()
 
     def cancel(self) -> None:
-        """Handle a CancelRequest by interrupting the current statement with 57014. DSQL ignores the request."""
-        if not self.gateway.profile.is_strict:
+        """Handle a CancelRequest by interrupting the current statement with 57014.
+
+        DSQL ignores the request. It has no budgets, so the wait for one can be canceled under every profile.
+        """
+        if not self.gateway.profile.is_strict or self.throttle.is_waiting:
             self.tasks.interrupt(SqlError("57014", "canceling statement due to user request"))
 
     def pause_writing(self) -> None:

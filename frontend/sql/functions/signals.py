@@ -68,6 +68,12 @@ def pg_terminate_backend(context: Context, process_id: int, timeout_ms: int) -> 
     return True
 
 
+@scalar("sys.terminate_session(int4)", context=True, blocking=True)
+def terminate_session(context: Context, process_id: int) -> Generator[float, None, bool]:
+    """End a session like `pg_terminate_backend`, which the profile `dsql-strict` refuses."""
+    return (yield from pg_terminate_backend(context, process_id, 0))
+
+
 def _may_signal(context: Context, process_id: int, signal: _Signal) -> bool:
     """Check whether the session exists, with a warning if not. Raises 42501 if the role may not signal it."""
     role = context.system.role_of(process_id)

@@ -8,6 +8,7 @@ file is read for every lookup, so a change takes effect immediately in every pro
 from __future__ import annotations
 
 import base64
+import difflib
 import fcntl
 import os
 import re
@@ -15,6 +16,7 @@ import secrets
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
+from fnmatch import fnmatchcase
 from pathlib import Path
 
 import msgspec
@@ -27,6 +29,15 @@ DEFAULT_ACCOUNT = "000000000000"
 KEYS_MAX = 1000
 
 ACTION_PATTERN = r"\*|(?i:dsql):[A-Za-z*?]{1,64}"
+ACTIONS = tuple(f"dsql:{name}" for name in (
+    "DbConnect", "DbConnectAdmin", "CreateCluster", "CreateClusterFromSource", "GetCluster", "ListClusters",
+    "UpdateCluster", "UpdateClusterRecoveryConfiguration", "DeleteCluster", "PutClusterPolicy", "GetClusterPolicy",
+    "DeleteClusterPolicy", "TagResource", "UntagResource", "ListTagsForResource", "GetVpcEndpointServiceName",
+    # Boreal has no operation that needs the rest, but a policy that was written for DSQL may name them.
+    "CreateStream", "GetStream", "ListStreams", "UpdateStream", "DeleteStream", "PutMultiRegionProperties",
+    "PutWitnessRegion", "AddPeerCluster", "RemovePeerCluster", "StartBackupJob", "GetBackupJob", "StopBackupJob",
+    "StartRestoreJob", "GetRestoreJob", "StopRestoreJob", "InjectError",
+))  # fmt: skip
 
 _FORMATS = {
     "name": (r"(role/)?[\w+=,.@-]{1,64}", "1 to 64 letters, digits and characters of +=,.@_-, optionally after role/"),
@@ -73,6 +84,19 @@ class AccessKey(msgspec.Struct, frozen=True):
 def account_of(arn: str) -> str:
     """Return the account field of an ARN (`arn:PARTITION:SERVICE:REGION:ACCOUNT:RESOURCE`)."""
     return arn.split(":")[4]
+
+
+def matches_action(action: str, patterns: Sequence[str]) -> bool:
+    """Check whether one of the patterns covers the action. Case does not matter."""
+    return any(fnmatchcase(action.lower(), pattern.lower()) for pattern in patterns)
+
+
+def require_known_actions(patterns: Sequence[str], error: type[Exception]) -> None:
+    """Raise `error` if a pattern matches no action, because a misspelled Deny would deny nothing."""
+    for pattern in patterns:
+        if not any(matches_action(action, [pattern]) for action in ACTIONS):
+            [nearest] = difflib.get_close_matches(pattern, ACTIONS, n=1, cutoff=0)
+            raise error(f"{pattern} matches no action; did you mean {nearest}?")
 
 
 class AccessKeys:
@@ -124,6 +148,7 @@ class AccessKeys:
             pattern, description = _FORMATS[what]
             if not re.fullmatch(pattern, text, re.ASCII):
                 raise AccessKeyError(f"invalid {what}: it must be {description}")
+        require_known_actions(actions, AccessKeyError)
         principal = f"arn:aws:iam::{account}:{name if '/' in name else f'user/{name}'}"
         key = AccessKey(key_id, secret, principal, tuple(actions), int(time.time()))
         with self._changing() as keys:

@@ -58,7 +58,11 @@ class IamLogin:
             raise AccessDenied(str(error), hint=str(error)) from None
         except AccessKeyError as error:
             raise _misconfigured(error, None) from None
-        self._authorize(caller, token, roles)
+        try:
+            self._authorize(caller, token, roles)
+        except AccessDenied as error:
+            logger.info("refused the login of %s as %r: %r", token.key.principal, caller.user, error.reason)
+            raise
 
         def is_revoked() -> bool:
             try:
@@ -86,9 +90,14 @@ class IamLogin:
         if hint is not None:
             raise AccessDenied(hint, principal, hint=hint)
         if role != ADMIN_ROLE and not roles.is_granted_to(role, principal):
-            raise AccessDenied("no AWS IAM GRANT maps the principal to the role", principal, sqlstate="28000")
-        if token.issued_at <= roles.tokens_revoked_until(role, caller.database):
-            raise AccessDenied("the role may not log in, or its tokens were revoked", principal, sqlstate="28000")
+            reason = "no AWS IAM GRANT maps the principal to the role"
+        elif token.issued_at <= roles.tokens_revoked_until(role, caller.database):
+            reason = "the role may not log in, or its tokens were revoked"
+        else:
+            return
+        # One hint serves for all causes, so that it does not reveal which roles exist.
+        hint = f"The role must exist, have LOGIN, and be mapped with AWS IAM GRANT ... TO '{principal}'."
+        raise AccessDenied(reason, principal, hint=hint, sqlstate="28000")
 
 
 def _misconfigured(error: Exception, principal: str | None) -> AccessDenied:

@@ -15,7 +15,6 @@ from __future__ import annotations
 import ipaddress
 import json
 import re
-from collections.abc import Iterable
 from fnmatch import fnmatchcase
 from functools import lru_cache
 from pathlib import Path
@@ -23,7 +22,7 @@ from typing import Literal, NamedTuple
 
 import msgspec
 
-from frontend.wire.auth.access_keys import ACTION_PATTERN, AccessKey, account_of
+from frontend.wire.auth.access_keys import ACTION_PATTERN, AccessKey, account_of, matches_action, require_known_actions
 from frontend.wire.auth.hba import parse_address
 from journal.errors import BorealError
 
@@ -31,6 +30,7 @@ POLICY_BYTES_MAX = 20_480
 
 _PRINCIPAL_PATTERN = r"\*|\d{12}|arn:aws:iam::\d{12}:(root|(user|role)/[\w+=,.@/-]+)"
 _RESOURCE_PATTERN = r"\*|arn:[\w*?:/-]+"
+_RESOURCE_ADVICE = "; use * or the cluster's ARN, arn:aws:dsql:REGION:ACCOUNT:cluster/ID"
 
 Network = ipaddress.IPv4Network | ipaddress.IPv6Network
 Strings = str | list[str]
@@ -40,6 +40,7 @@ class InvalidPolicy(BorealError):
     """A policy is malformed or uses something that Boreal does not evaluate. The message names it."""
 
     sqlstate = "22023"
+    next_step = "Correct the policy. docs/guides/iam.md describes the elements that Boreal evaluates."
 
 
 class _StatementDocument(msgspec.Struct, forbid_unknown_fields=True, rename="pascal"):
@@ -76,7 +77,7 @@ class Statement(NamedTuple):
         address = parse_address(source_address) if source_address else None
         return (
             not self.principals.isdisjoint(("*", key.account, key.principal))
-            and _matches_action(action, self.actions)
+            and matches_action(action, self.actions)
             and any(fnmatchcase(cluster_arn, pattern) for pattern in self.resources)
             and all(
                 inside == (address is not None and any(address in network for network in networks))
@@ -97,7 +98,8 @@ def parse_policy(text: str) -> Policy:
         found = msgspec.convert(json.loads(text, object_pairs_hook=_without_duplicates), _PolicyDocument).statement
         return tuple(map(_statement, found if isinstance(found, list) else [found]))
     except (ValueError, RecursionError, msgspec.ValidationError) as error:
-        raise InvalidPolicy(f"invalid or unsupported policy: {error}") from error
+        reason = str(error).replace("Object contains unknown field", "Boreal does not evaluate the element")
+        raise InvalidPolicy(f"invalid or unsupported policy: {reason}") from None
 
 
 def read_policy(file: Path) -> Policy | None:
@@ -123,14 +125,10 @@ def is_allowed(
     statements = [each for each in policy or () if each.applies(key, action, cluster_arn, source_address)]
     if not all(each.allows for each in statements):
         return False
-    has_action = _matches_action(action, key.actions)
+    has_action = matches_action(action, key.actions)
     if key.account != account_of(cluster_arn):
         return has_action and bool(statements)
     return has_action or any(not each.principals.isdisjoint(("*", key.principal)) for each in statements)
-
-
-def _matches_action(action: str, patterns: Iterable[str]) -> bool:
-    return any(fnmatchcase(action.lower(), pattern.lower()) for pattern in patterns)
 
 
 def _statement(document: _StatementDocument) -> Statement:
@@ -138,6 +136,8 @@ def _statement(document: _StatementDocument) -> Statement:
     if list(principal) != ["AWS"]:
         raise ValueError(f'Principal must be "*" or have only the key "AWS", not {list(principal)}')
     names = _strings("Principal", principal["AWS"], _PRINCIPAL_PATTERN)
+    actions = _strings("Action", document.action, ACTION_PATTERN)
+    require_known_actions(actions, ValueError)
     conditions = []
     for operator, values in document.condition.items():
         if operator not in ("IpAddress", "NotIpAddress") or [name.lower() for name in values] != ["aws:sourceip"]:
@@ -149,19 +149,19 @@ def _statement(document: _StatementDocument) -> Statement:
     return Statement(
         document.effect == "Allow",
         frozenset(account_of(name) if name.endswith(":root") else name for name in names),
-        _strings("Action", document.action, ACTION_PATTERN),
-        _strings("Resource", document.resource, _RESOURCE_PATTERN),
+        actions,
+        _strings("Resource", document.resource, _RESOURCE_PATTERN, _RESOURCE_ADVICE),
         conditions,
     )
 
 
-def _strings(element: str, value: Strings, pattern: str) -> list[str]:
+def _strings(element: str, value: Strings, pattern: str, advice: str = "") -> list[str]:
     values = [value] if isinstance(value, str) else value
     if not values:
         raise ValueError(f"{element} is empty")
     for each in values:
         if not re.fullmatch(pattern, each, re.ASCII):
-            raise ValueError(f"{element} {each!r} is not supported")
+            raise ValueError(f"{element} {each!r} is not supported{advice}")
     return values
 
 

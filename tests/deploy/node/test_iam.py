@@ -192,9 +192,11 @@ def test_bad_tokens_are_refused_and_do_not_delay_a_good_one(server: Server) -> N
     assert attempt(server, "admin", good) == "admin"
     for role in ("app", "postgres"):
         assert attempt(server, role, sign(mona)).startswith(f"08006 {DENIED}: Wrong user to action mapping")
+    unmapped = f"28000 {DENIED}: The role must exist, have LOGIN, and be mapped with AWS IAM GRANT ... TO '{MONA}'."
     for role in ("unmapped", "missing", "locked", "postgres"):
-        assert attempt(server, role, sign(mona, admin=False)) == f"28000 {DENIED}: None"
-    assert attempt(server, "app", sign(admin=False)) == f"28000 {DENIED}: None"
+        assert attempt(server, role, sign(mona, admin=False)) == unmapped
+    assert f"refused the login of {MONA} as 'unmapped'" in server.log.read_text()
+    assert attempt(server, "app", sign(admin=False)) == unmapped.replace("mona", "ci")
     forged = sign(admin=False, aws_secret_access_key="forged")
     assert attempt(server, "app", forged) == attempt(server, "missing", forged)
 
@@ -389,6 +391,19 @@ def test_the_first_secret_is_shown_on_a_terminal(tmp_path: Path) -> None:
             node.wait()
     (key,) = AccessKeys(tmp_path / "access-keys.json").all()
     assert key.secret in shown
+
+
+def test_a_start_without_the_profile_warns_and_status_finds_the_node(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    node = Server(tmp_path)
+    node.data.mkdir()
+    (node.data / "dsql.env").touch()
+    (tmp_path / "boreal-data").symlink_to(node.data)
+    monkeypatch.chdir(tmp_path)
+    with node:
+        assert "last ran with a dsql profile" in node.log.read_text()
+        assert json.loads(command("status", "--json"))["ready"]
 
 
 def test_secrets_and_tokens_stay_out_of_everything_else(server: Server, tmp_path: Path) -> None:

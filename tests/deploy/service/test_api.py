@@ -9,6 +9,7 @@ from __future__ import annotations
 import http.client
 import json
 import re
+import shlex
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
@@ -26,6 +27,7 @@ from click.testing import CliRunner
 
 from deploy.cli.main import main
 from deploy.service.model import OPERATIONS, UNSUPPORTED_MEMBERS
+from frontend.wire.auth.access_keys import ACTIONS
 from frontend.wire.auth.sigv4 import sign_request
 from tests.deploy.service.aws import QUICKLY, Dsql, Service, refused
 
@@ -359,6 +361,55 @@ def test_the_command_line(service: Service, tmp_path: Path) -> None:
     variables |= {"AWS_SECRET_ACCESS_KEY": key.secret}
     assert "protection" in json.loads(run("delete-cluster", cluster, "--json", status=1, data=False))["error"]
     assert "status: DELETING" in run("delete-cluster", cluster, "--force", data=False)
+
+
+def test_every_operation_is_a_known_action() -> None:
+    assert {f"dsql:{name}" for name in OPERATIONS} <= set(ACTIONS)
+
+
+def test_commands_follow_the_exported_variables(
+    service: Service, dsql: Dsql, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def run(*words: str, status: int = 0) -> str:
+        result = CliRunner().invoke(main, words, catch_exceptions=False)
+        assert result.exit_code == status, result.output
+        return (result.output if status else result.stdout).strip()
+
+    def export(text: str) -> None:
+        for name, _, value in (word.partition("=") for word in shlex.split(text) if word != "export"):
+            monkeypatch.setenv(name, value)
+
+    monkeypatch.chdir(tmp_path)
+    cluster = dsql.create_cluster()
+    name, endpoint = cluster["identifier"], cluster["endpoint"]
+    assert name in run("service", "--data", str(service.directory), "list-clusters")
+    export((service.directory / "dsql.env").read_text())
+    monkeypatch.setenv("AWS_CA_BUNDLE", str(tmp_path / "proxy.pem"))
+    assert endpoint in run("service", "get-cluster", cluster["arn"])
+    run("service", "sql", endpoint, "-c", "CREATE ROLE app LOGIN")
+    Path("lockout").write_text(policy("Deny", "*", "dsql:*"))
+    Path("misspelled").write_text(policy("Deny", "*", "dsql:DbConect"))
+    for *words, advice in [
+        ("service", "delete-cluster", name, "--force"),
+        ("service", "get-cluster", "shop", "ID, endpoint or ARN"),
+        ("service", "get-cluster-policy", name, "put-cluster-policy"),
+        ("service", "put-cluster-policy", name, "lockout", "--allow-lockout"),
+        ("service", "put-cluster-policy", name, "misspelled", "iam.md"),
+        ("token", "--role", "admin", "add --iam"),
+        ("access-key", "create", "app", "--action", "dsql:DbConect", "did you mean dsql:DbConnect?"),
+        ("access-key", "create", "app", "--data", "nonesuch", "there is no directory nonesuch"),
+    ]:
+        assert advice in run(*words, status=1)
+    with service.connect(cluster) as admin:
+        export(run("access-key", "create", "app", "--action", "dsql:DbConnect", "--env"))
+        assert "AWS IAM GRANT" in run("service", "sql", name, "-U", "app", "-c", "SELECT", status=1)
+        admin.execute("AWS IAM GRANT app TO 'arn:aws:iam::000000000000:user/app'")
+    export(run("service", "env", name, "-U", "app"))
+    for words in (["service", "sql", name, "-U", "app"], ["sql"], ["sql", "-h", endpoint]):
+        assert run(*words, "--plain", "-c", "SELECT current_user") == "app"
+    assert run("sql", f"postgresql://{endpoint}", "--plain", "-c", "SELECT current_user") == "app"
+    monkeypatch.setenv("AWS_ENDPOINT_URL_DSQL", "http://127.0.0.1:9")
+    assert "Start the service" in run("service", "list-clusters", status=1)
 
 
 def test_a_public_address_requires_tls(tmp_path: Path) -> None:

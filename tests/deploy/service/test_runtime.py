@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import json
 import os
 import signal
 import socket
@@ -320,6 +321,28 @@ def test_webhooks_are_delivered_across_sleep_and_a_killed_service(service: Servi
         service.start()
         wait_until(lambda: read_wake_time(folder) is None)
         assert [number for _, number in receiver.rows()] == [1, 2]
+
+
+def test_statement_statistics_and_usage_outlast_sleep(service: Service) -> None:
+    cluster = service.create()
+    with service.connect(cluster) as connection:
+        connection.execute("CREATE EXTENSION pg_stat_statements")
+        connection.execute("SET pg_stat_statements.track = 'top'")
+        connection.execute("SELECT 1 AS counted")
+        connection.execute("SET pg_stat_statements.track = 'none'")
+        before = connection.execute("TABLE pg_stat_statements").fetchall()
+        connection.execute("CREATE TABLE t AS SELECT generate_series(1, 100)")
+    assert "counted" in str(before)
+    wait_until_asleep(service, cluster)
+    total = json.loads(run_command("usage", "--data", service.data, "--by", "role", "--json"))
+    assert cluster not in service.awake()
+    own = json.loads(run_command("usage", "--data", data_of(service, cluster), "--by", "role", "--json"))
+    [row] = [each for each in total["work"] if each.pop("cluster") == cluster]
+    assert row == pytest.approx(own["work"][0])
+    assert [each["stored_bytes"] for each in total["storage"] if each["cluster"] == cluster] == [
+        each["stored_bytes"] for each in own["storage"]
+    ]
+    assert service.query(cluster, "TABLE pg_stat_statements") == before
 
 
 def test_local_commands_wake_a_cluster(service: Service, tmp_path: Path) -> None:

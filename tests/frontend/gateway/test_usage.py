@@ -140,6 +140,18 @@ def test_budget_is_shared_and_refills(cluster: Cluster, monkeypatch: pytest.Monk
     assert usage.delay_seconds(second) == 20
     cluster.seconds += 15
     assert usage.delay_seconds(second) == 5
+    second.seconds += 3600
+    usage.close(second)
+    for seconds_left in (7205 - 4000, 0):  # restarts in later hours, between which only another role works
+        usage.write_files(usage.take_unsaved(None))
+        usage = cluster.node(1)
+        cluster.seconds += 2000
+        work(usage, 1, ACCOUNT._replace(role_oid=20_001))
+        usage.write_files(usage.take_unsaved(None))
+        cluster.seconds += 2000
+        usage, third = cluster.node(1), Meter()
+        usage.open(third, ACCOUNT)
+        assert usage.delay_seconds(third) == seconds_left
 
 
 def test_storage_is_carried_through_idle_hours() -> None:
