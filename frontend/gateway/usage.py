@@ -14,11 +14,11 @@ neither files nor records.
 
 from __future__ import annotations
 
+import functools
 import logging
 import os
 import time
 from collections.abc import Callable, Generator, Iterator, Mapping
-from functools import cached_property
 from heapq import merge
 from itertools import groupby
 from operator import itemgetter
@@ -261,7 +261,7 @@ class Usage:
 
     # ── budgets ───────────────────────────────────────────────────────────────────────────────────────────────────────
 
-    @cached_property
+    @functools.cached_property
     def _budgets(self) -> dict[int, _Budget]:
         """Return the budgets by role OID. They start as they were last saved, so that a restart cancels no debt."""
         hours, budgets = self._saved_hours(), {}
