@@ -68,6 +68,12 @@ def pg_terminate_backend(context: Context, process_id: int, timeout_ms: int) -> 
     return True
 
 
+@scalar("sys.terminate_session(int4)", context=True, blocking=True)
+def terminate_session(context: Context, process_id: int) -> Generator[float, None, bool]:
+    """End a session like `pg_terminate_backend`, which the profile `dsql-strict` refuses."""
+    return (yield from pg_terminate_backend(context, process_id, 0))
+
+
 def _send(context: Context, process_id: int, signal: _Signal) -> bool:
     """Signal a session, or return False with a warning. Raises 42501 if the role may not signal it."""
     role = context.system.signal(process_id)
