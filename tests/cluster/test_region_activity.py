@@ -189,6 +189,7 @@ def test_a_silent_or_dead_node_causes_a_warning_and_its_sessions_stop_counting(n
     listed = "SELECT count(*) FROM pg_stat_activity WHERE usename = 'few' AND pg_blocking_pids(pid) = '{}'"
     with ExitStack() as stack:
         here = stack.enter_context(nodes[0].connect())
+        here.execute("BEGIN; TABLE sys.sessions")  # a new transaction would need the Raft leader, which may be `lost`
         warnings = warnings_of(here)
         held = [stack.enter_context(node.connect(user="few")) for node in (nodes[1], lost, lost)]
         assert isinstance(try_login(nodes[0], user="few"), str)
