@@ -57,6 +57,7 @@ class FaultSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omi
         skew_us: How far this node's wall clock is ahead.
         disk_delay_ms: Latency added to every fsync.
         disk_full: Whether creating or growing a journal file fails.
+        added_ports: The peer port of each member that is not in the node's `members` setting, by name.
     """
 
     delays_ms: dict[str, float] = {}
@@ -64,6 +65,7 @@ class FaultSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omi
     skew_us: int = 0
     disk_delay_ms: Annotated[float, Meta(ge=0, le=60_000)] = 0.0
     disk_full: bool = False
+    added_ports: dict[str, int] = {}
 
 
 def read_faults(file: Path) -> FaultSettings:
@@ -98,7 +100,8 @@ class Faults:
 
     def peer_at(self, host: str, port: int) -> str:
         """Return the name of the peer at this address, or "" if it is not a known peer."""
-        return self._names.get((host, port), "")
+        added = (name for name, added_port in self.settings.added_ports.items() if added_port == port)
+        return self._names.get((host, port)) or next(added, "")
 
     def delay_seconds(self, name: str) -> float:
         """Return the one-way delay to a peer."""

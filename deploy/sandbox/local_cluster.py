@@ -521,10 +521,11 @@ class LocalCluster:
     def set_wan(self, round_trips_us: Mapping[tuple[int, int], int]) -> None:
         """Set the round-trip times between regions, given as pairs of indexes into `nodes`. Each way takes half."""
         between = {frozenset(self.nodes[place].region for place in pair): us for pair, us in round_trips_us.items()}
+        added_ports = {node.name: node.peer_port for node in self.nodes if not node.founder}
         for node in self.nodes:
             times_us = {other.name: between.get(frozenset((node.region, other.region))) for other in self.nodes}
             delays = {name: round_trip_us / 2000 for name, round_trip_us in times_us.items() if round_trip_us}
-            self._change_faults(node.name, delays_ms=delays)
+            self._change_faults(node.name, delays_ms=delays, added_ports=added_ports)
 
     def partition(self, names: Sequence[str], *, one_way: bool = False) -> None:
         """Partition the named nodes from all others.

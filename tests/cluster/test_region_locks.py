@@ -13,12 +13,14 @@ import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import ExitStack, closing
+from pathlib import Path
 from typing import Any
 
 import psycopg
 import pytest
 from psycopg import errors
 
+from deploy.sandbox.local_cluster import LocalCluster
 from frontend.offload.offloadable import TEXT_HERE_MAX
 from tests.cluster import region_load
 from tests.compat.test_interleavings import Stage, cases, random_interleaving, transcript
@@ -289,6 +291,23 @@ def test_an_index_build_does_not_fail_a_writer(sessions: Sessions, kind: str) ->
     assert sessions.value("SELECT id FROM t WHERE v = 44") == 4
 
 
+@soak
+def test_a_role_over_its_budget_is_not_delayed_while_it_blocks_others(nodes: list[Server], sessions: Sessions) -> None:
+    sessions.observer.execute("CREATE ROLE spender LOGIN; GRANT ALL ON t TO spender")
+    for node, waiter in ((nodes[0], sessions.second), (nodes[1], sessions.manager)):
+        sessions.observer.execute("ALTER ROLE spender SET boreal.dpu_per_minute = 1000000")
+        with node.connect(user="spender") as spender:
+            spender.execute("BEGIN; UPDATE t SET v = 1 WHERE id = 1")
+            waiting = sessions.blocked(waiter, "UPDATE t SET v = 2 WHERE id = 1")
+            with node.connect() as admin:
+                admin.execute("ALTER ROLE spender SET boreal.dpu_per_minute = 0.001")
+            for _ in range(3):  # each of these would be delayed for minutes
+                spender.execute("SELECT count(*) FROM generate_series(1, 20000)")
+                time.sleep(0.5)
+            spender.execute("COMMIT")
+            waiting.result()
+
+
 def test_new_tables_of_different_nodes_do_not_conflict(sessions: Sessions) -> None:
     for number, session in enumerate(sessions.all):
         session.execute(f"SET lock_timeout = '10s'; BEGIN; CREATE TABLE new_{number} (id serial PRIMARY KEY)")
@@ -301,6 +320,31 @@ def test_temporary_tables_of_different_nodes_share_no_locks(sessions: Sessions) 
         session.execute("SET lock_timeout = '10s'; CREATE TEMP TABLE own (id int PRIMARY KEY)")
         session.execute("INSERT INTO own VALUES (1)")
         assert session.execute("BEGIN").execute("SELECT id FROM own FOR UPDATE NOWAIT").fetchall() == [(1,)]
+
+
+@soak
+def test_a_local_cluster_with_two_nodes_per_region(tmp_path: Path) -> None:
+    cluster = LocalCluster.make(tmp_path, nodes_per_region=2)
+    assert [node.region[-1] for node in cluster.nodes] == list("12312")
+    cluster.set_wan({(0, 1): 2000})
+    assert cluster.faults("n1").delays_ms == cluster.faults("n4").delays_ms == {"n2": 1.0, "n5": 1.0}
+    try:
+        for node in cluster.nodes:
+            cluster.start(node.name)
+        cluster.add_followers()
+        assert not cluster.wait_for_remaining_nodes()
+        with ExitStack() as stack:
+            first, other_region, same_region = (
+                stack.enter_context(psycopg.connect(cluster.node(name).dsn, autocommit=True))
+                for name in ("n1", "n2", "n4")
+            )
+            first.execute("CREATE TABLE t AS SELECT 1 AS id")
+            first.execute("BEGIN; SELECT FROM t FOR UPDATE")
+            assert other_region.execute("BEGIN").execute("SELECT id FROM t FOR UPDATE SKIP LOCKED").fetchall() == [(1,)]
+            assert same_region.execute("SELECT id FROM t FOR UPDATE SKIP LOCKED").fetchall() == []
+            other_region.execute("ROLLBACK")
+    finally:
+        cluster.stop()
 
 
 # ── failures ──────────────────────────────────────────────────────────────────────────────────────────────────────
