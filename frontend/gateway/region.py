@@ -166,7 +166,7 @@ class Region:
     def ask_all(self, kind: str, body: object, reply_type: type[Body], done: Callable[[dict[str, Body]], None]) -> None:
         """Send a request to all other live nodes, and call `done` with the replies by node name.
 
-        Nodes that are lost meanwhile or reply None are left out. If there is no other node, `done` is called immediately.
+        Nodes that are lost meanwhile or reply None are left out. Without other nodes, `done` is called immediately.
         """
         replies: dict[str, Body] = {}
         awaited = set(self.links)
