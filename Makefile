@@ -48,7 +48,8 @@ check: lint
 
 # These multi-process cluster tests depend on their order and need the whole machine, so they run serially.
 CLUSTERS := tests/cluster/test_three_regions.py tests/cluster/test_lock_waits.py \
-	tests/cluster/test_local_cluster.py tests/cluster/chaos
+	tests/cluster/test_local_cluster.py tests/cluster/test_region_activity.py tests/cluster/test_region_locks.py \
+	tests/cluster/chaos
 APART := $(CLUSTERS:%=--ignore=%) --ignore=tests/hosts
 
 # Use three workers on two cores, because a test spends a fifth of its time waiting for a disk or a node.

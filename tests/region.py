@@ -15,11 +15,14 @@ FORMED_SECONDS_MAX = 60.0
 
 
 @contextmanager
-def region(count: int = 3, *, is_split: bool = False, **settings: str) -> Iterator[list[Server]]:
+def region(
+    count: int = 3, *, is_split: bool = False, has_timeouts: bool = False, **settings: str
+) -> Iterator[list[Server]]:
     """Start `count` voting members in one region, and yield them once all agree on the lock manager, which is first.
 
     Args:
         is_split: Put each node into a region of its own instead, for comparison.
+        has_timeouts: Let the nodes give up on a silent peer as usual. On a busy machine, they may do so at any time.
     """
     members = ",".join(f"n{number}=127.0.0.1:{free_port()}" for number in range(1, count + 1))
     nodes = [
@@ -28,6 +31,8 @@ def region(count: int = 3, *, is_split: bool = False, **settings: str) -> Iterat
     ]
     for node in nodes if is_split else ():
         node.settings["region"] = node.settings["node_name"]
+    for node in () if has_timeouts else nodes:
+        node.module = "tests.long_timeouts"
     with ExitStack() as stack:
         with ThreadPoolExecutor(count) as pool:  # a member is ready only when a majority is running
             list(pool.map(stack.enter_context, nodes))

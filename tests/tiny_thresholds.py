@@ -60,11 +60,11 @@ WORK_BYTES = 1
 """In place of work_mem: an operator spills whenever it checks its memory."""
 
 
-def shrink_constants() -> None:
+def replace_constants(by_module: dict[str, dict[str, float]]) -> None:
     """Replace the constants, also in the modules that have imported them by name."""
     replacements = {
         (name, getattr(import_module(module), name)): value
-        for module, constants in CONSTANTS.items()
+        for module, constants in by_module.items()
         for name, value in constants.items()
     }
     for module_name, module in list(sys.modules.items()):
@@ -83,7 +83,7 @@ def _refresh_and_shrink(limits: Limits) -> None:
 
 
 if __name__ == "__main__":
-    shrink_constants()
+    replace_constants(CONSTANTS)
     Limits.refresh = _refresh_and_shrink  # type: ignore[method-assign]
     for setting, text in SETTINGS.items():
         os.environ.setdefault(f"BOREAL_{setting.upper()}", text)

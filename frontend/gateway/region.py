@@ -31,6 +31,7 @@ import logging
 import time
 from collections.abc import Callable
 from functools import partial
+from itertools import count
 from typing import Any, TypeVar
 
 import msgspec
@@ -56,6 +57,9 @@ Reply = Callable[[Any], None]
 _encode = msgspec.msgpack.Encoder().encode
 _decode = msgspec.msgpack.Decoder(tuple[str, int, msgspec.Raw]).decode
 """Decodes (kind, request number or 0, body)."""
+
+_request_numbers = count(1)
+"""Shared by all links, because the reply to a request of a lost link can arrive on the next one."""
 
 _decoders: dict[Any, Callable[[msgspec.Raw], Any]] = {}
 
@@ -88,7 +92,6 @@ class Link:
         self.heard_at = 0.0
         self.is_lost = False
         self._post = post
-        self._last_number = 0
         self._open: dict[int, tuple[Any, Callable[[Any], None]]] = {}  # (reply type, callback) by request number
 
     def send(self, kind: str, body: object) -> None:
@@ -101,7 +104,7 @@ class Link:
         Args:
             done: Called once from the event loop, with the reply, or with None if the link is lost first.
         """
-        self._last_number = number = self._last_number + 1
+        number = next(_request_numbers)
         self._open[number] = reply_type, done
         if self.is_lost:
             asyncio.get_running_loop().call_soon(self._lose)

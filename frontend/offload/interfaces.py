@@ -24,6 +24,9 @@ class WorkerLink(Protocol):
     def ask(self, verb: str, *arguments: Any) -> Any:
         """Send a request for this session to the node, and return its result or raise its error."""
 
+    def end_retries(self) -> None:
+        """Make the node call `Transaction.end_retries`. If that raises a conflict, the node kills the worker."""
+
     def answer(self, reply: bytes, tag: bytes, *, is_final: bool) -> NoReturn:
         """Finish the statement with its messages (`reply`) and its CommandComplete message (`tag`), and exit.
 

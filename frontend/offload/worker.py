@@ -214,6 +214,13 @@ class WorkerSide:
             raise ipc.rebuild_error(value)
         return value
 
+    def end_retries(self) -> None:
+        """Make the node call `Transaction.end_retries`. If that raises a conflict, the node kills the worker."""
+        transaction = self._session.block.transaction
+        if transaction is not None and transaction.has_remote_locks:
+            self._send_locks()
+        self.ask("end_retries")
+
     def _more_ids(self) -> range:
         count = self._ids_count
         self._ids_count = min(2 * count, IDS_MAX)

@@ -558,11 +558,11 @@ class Worker:
     def _do_blocking(self, process_id: int) -> list[int]:
         return self._session.context.system.blocking(process_id)
 
-    def _do_results_sent(self) -> None:
+    def _do_end_retries(self) -> None:
         """Record that the client is about to receive rows, so the statement can no longer be retried."""
         transaction = self._session.block.transaction
         assert transaction is not None
-        transaction.results_sent = True
+        transaction.end_retries()
 
     def _do_damage(self, message: str) -> NoReturn:
         """Stop the node because the worker found corruption in the storage files, which both processes share."""

@@ -235,8 +235,8 @@ class RemoteLocks(LockTable):
         return not refused
 
     def taken_since(self, start: int, transaction: LockOwner, batch_size: int) -> Iterator[list[Request]]:
-        """Yield the pending requests of a forked worker in batches. The node ignores those that it already has."""
-        pending = list(self._pending)
+        """Remove and yield a forked worker's pending requests in batches. The node ignores those that it has."""
+        pending, self._pending = list(self._pending), {}
         for place in range(0, len(pending), batch_size):
             yield pending[place : place + batch_size]
 

@@ -695,6 +695,20 @@ class Transaction(Reader):
         if self.lock_manager is not None:
             self.lock_manager.confirm(self)
 
+    def end_retries(self) -> None:
+        """Confirm the running statement's locks, and set `results_sent`. Call this in a task.
+
+        Raises:
+            LockConflict: A lock was refused, or its previous holder has changed the row since the snapshot.
+        """
+        count = len(self.locked_keys)
+        self.confirm_locks()
+        held = self.lock_manager.held if self.lock_manager is not None else {}
+        granted = [key for key in self.locked_keys[count:] if isinstance(key, bytes) and key in held]
+        if granted and self.store.changed(granted, self.snapshot, _NEWEST):
+            raise locking.MustRetry
+        self.results_sent = True
+
     def lock_table(self, oid: int, lock: TableLock) -> None:
         """Record a table lock that LOCK TABLE acquired, so that writes in other regions conflict with it."""
         if self.table_locks is None:

@@ -1,7 +1,7 @@
 """pg_stat_activity, signals and connection limits cover the sessions of all nodes of a region.
 
 Method: three members of one region run as real processes. Sessions on one node observe, signal and compete with those
-on another. The expected results are PostgreSQL's for sessions of one server. The last test pauses and kills a node.
+on another. The expected results are PostgreSQL's for sessions of one server. The last tests kill and pause a node.
 """
 
 from __future__ import annotations
@@ -22,8 +22,9 @@ from psycopg import errors
 
 from frontend.offload.offloadable import TEXT_HERE_MAX
 from frontend.session.system.activity import TEXT_CHARACTERS_MAX
-from tests.region import manager_first, region
+from tests.region import region
 from tests.server import Server
+from tests.soak import soak
 
 pytestmark = [pytest.mark.xdist_group("region_activity"), pytest.mark.timeout(300)]
 
@@ -182,33 +183,44 @@ def test_streams_are_listed_and_limited_across_nodes(nodes: list[Server]) -> Non
     wait_until_gone(nodes[0], "usename = 'few'")
 
 
-def test_a_silent_or_dead_node_causes_a_warning_and_its_sessions_stop_counting(nodes: list[Server]) -> None:
+def _warning_about(node: Server) -> str:
+    return f'node "{node.settings["node_name"]}" did not answer'
+
+
+def test_a_dead_node_causes_a_warning_and_its_sessions_stop_counting(nodes: list[Server]) -> None:
     lost = nodes[2]
-    assert lost.process is not None
-    warning = f'node "{lost.settings["node_name"]}" did not answer'
     listed = "SELECT count(*) FROM pg_stat_activity WHERE usename = 'few' AND pg_blocking_pids(pid) = '{}'"
     with ExitStack() as stack:
         here = stack.enter_context(nodes[0].connect())
-        here.execute("BEGIN; TABLE sys.sessions")  # a new transaction would need the Raft leader, which may be `lost`
         warnings = warnings_of(here)
         held = [stack.enter_context(node.connect(user="few")) for node in (nodes[1], lost, lost)]
+        pid = held[1].info.backend_pid
         assert isinstance(try_login(nodes[0], user="few"), str)
+        assert rows(here, listed) == [(3,)]
+        lost.kill()
+        assert rows(here, listed) == rows(here, IN_WORKER + listed) == [(1,)]
+        assert rows(here, f"SELECT pg_terminate_backend({pid})") == [(False,)]
+        assert warnings == [_warning_about(lost)] * 3 + [f"PID {pid} is not a PostgreSQL backend process"]
+        nodes[0].connect(user="few").close()
+
+
+@soak
+def test_a_silent_node_causes_a_warning_and_its_sessions_stop_counting() -> None:
+    """With the real timeouts, a slow node counts as silent too, so this test waits for what must happen eventually."""
+    with region(has_timeouts=True) as nodes, ExitStack() as stack:
+        lost, here = nodes[2], stack.enter_context(nodes[0].connect())
+        assert lost.process is not None
+        here.execute("CREATE ROLE one LOGIN CONNECTION LIMIT 1")
+        here.execute("BEGIN; TABLE sys.sessions")  # a new transaction would need the Raft leader, which may be `lost`
+        warnings, held = warnings_of(here), stack.enter_context(lost.connect(user="one"))
+        listed = f"SELECT FROM sys.sessions WHERE pid = {held.info.backend_pid}"
         lost.process.send_signal(signal.SIGSTOP)
         try:
             with ThreadPoolExecutor(1) as pool:
-                login = pool.submit(nodes[0].connect, user="few")
-                pid = held[1].info.backend_pid
-                assert rows(here, f"SELECT pid FROM sys.sessions WHERE pid = {pid}") == []
+                login = pool.submit(nodes[0].connect, user="one")
+                assert not rows(here, listed)
                 login.result().close()
-            assert warnings == [warning]
+            assert _warning_about(lost) in warnings
         finally:
             lost.process.send_signal(signal.SIGCONT)
-        manager_first(nodes)
-        until(lambda: rows(here, listed) == [(3,)])
-        lost.process.kill()
-        lost.process.wait()
-        warnings.clear()
-        assert rows(here, listed) == rows(here, IN_WORKER + listed) == [(1,)]
-        assert rows(here, f"SELECT pg_terminate_backend({pid})") == [(False,)]
-        assert warnings == [warning] * 3 + [f"PID {pid} is not a PostgreSQL backend process"]
-        nodes[0].connect(user="few").close()
+        until(lambda: rows(here, listed))

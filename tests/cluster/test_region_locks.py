@@ -22,6 +22,8 @@ from psycopg import errors
 
 from deploy.sandbox.local_cluster import LocalCluster
 from frontend.offload.offloadable import TEXT_HERE_MAX
+from frontend.session.commands.large_statements import TEXT_KEPT_MAX
+from frontend.session.commands.results import HELD_BYTES_MAX
 from tests.cluster import region_load
 from tests.compat.test_interleavings import Stage, cases, random_interleaving, transcript
 from tests.oracle import Oracle
@@ -267,6 +269,61 @@ def test_copy_waits_for_an_uncommitted_key(sessions: Sessions, default: str) -> 
     assert sessions.value("SELECT count(*) FROM t") == 6
 
 
+def _large_result(session: Connection) -> list[int]:
+    sql = f"UPDATE t SET v = v + 1 RETURNING v, repeat('x', {HELD_BYTES_MAX // 2 + 1})"
+    return [row[0] for row in session.execute(sql)]
+
+
+def _slow_copy(session: Connection) -> list[int]:
+    sql = "COPY (UPDATE t SET v = v + 1 WHERE length(repeat('x', 9000000 + id)) > 0 RETURNING v) TO STDOUT"
+    with session.cursor().copy(sql) as copy:
+        return [int(row[0]) for row in copy.rows()]
+
+
+@pytest.mark.parametrize("run", [_large_result, _slow_copy])
+def test_a_forked_worker_waits_before_it_sends_rows(sessions: Sessions, run: Callable[[Connection], list[int]]) -> None:
+    sessions.third.execute("BEGIN; UPDATE t SET v = 10 WHERE id = 1")
+    running = sessions.blocked(sessions.second, lambda: run(sessions.second))
+    sessions.third.execute("COMMIT")
+    assert running.result() == [11, 1, 1]
+
+
+def test_rows_are_not_sent_if_their_holder_committed_during_the_statement(sessions: Sessions) -> None:
+    def copy() -> list[str]:
+        sql = "COPY (UPDATE t SET v = v + 1 WHERE pg_advisory_xact_lock(7) IS NOT NULL RETURNING v) TO STDOUT"
+        with sessions.second.cursor().copy(sql) as rows:
+            return [row[0] for row in rows.rows()]
+
+    sessions.third.execute("BEGIN; UPDATE t SET v = 10 WHERE id = 1; SELECT pg_advisory_lock(7)")
+    running = sessions.blocked(sessions.second, copy)
+    sessions.third.execute("COMMIT")
+    sessions.third.execute("SELECT pg_advisory_unlock(7)")
+    assert running.result() == ["11", "1", "1"]
+
+
+def test_a_very_long_query_requests_no_lock(sessions: Sessions) -> None:
+    """A refused request would run the query again, or the next one, after it has sent its rows."""
+    sessions.third.execute("BEGIN; LOCK t")
+    sessions.second.execute("BEGIN; SET lock_timeout = '1ms'")
+    found = sessions.second.execute("SELECT id FROM t WHERE id > %s" + " " * TEXT_KEPT_MAX, (1,), prepare=True)
+    assert found.fetchall() == sessions.second.execute("SELECT generate_series(2, 3)").fetchall() == [(2,), (3,)]
+
+
+def test_an_advisory_lock_is_not_taken_ahead_of_a_row_lock(sessions: Sessions) -> None:
+    sessions.third.execute("BEGIN; UPDATE t SET v = 1 WHERE id = 1")
+    waiting = sessions.blocked(sessions.second, "UPDATE t SET v = 2 WHERE id = 1 RETURNING pg_advisory_xact_lock(7)")
+    assert sessions.third.execute("SELECT pg_try_advisory_xact_lock(7)").fetchall() == [(True,)]
+    sessions.third.execute("COMMIT")
+    waiting.result()
+
+
+def test_a_webhook_that_another_node_is_changing_is_in_use(sessions: Sessions) -> None:
+    create = "SELECT sys.create_webhook('hook', 'https://example.invalid/')"
+    sessions.third.execute(f"BEGIN; {create}")
+    with pytest.raises(errors.ObjectInUse):
+        sessions.second.execute(create)
+
+
 def test_an_optimistic_commit_yields_to_a_lock_holder(sessions: Sessions) -> None:
     sessions.third.execute("BEGIN; UPDATE t SET v = 1 WHERE id = 1")
     sessions.second.execute("SET default_transaction_isolation = 'repeatable read'")
@@ -350,20 +407,39 @@ def test_a_local_cluster_with_two_nodes_per_region(tmp_path: Path) -> None:
 # ── failures ──────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-@pytest.mark.parametrize("how", [signal.SIGKILL, pytest.param(signal.SIGSTOP, marks=soak)])
-def test_a_lost_node_frees_its_rows(nodes: list[Server], sessions: Sessions, how: signal.Signals) -> None:
+def test_a_dead_node_frees_its_rows(nodes: list[Server], sessions: Sessions) -> None:
     sessions.second.execute("BEGIN; UPDATE t SET v = 1 WHERE id = 1")
     waiting = sessions.blocked(sessions.third, "BEGIN; UPDATE t SET v = v + 2 WHERE id = 1")
-    assert nodes[1].process is not None
-    nodes[1].process.send_signal(how)
-    try:
-        waiting.result()
-    finally:
-        nodes[1].kill()
-        nodes[1].start()
+    nodes[1].kill()
+    nodes[1].start()
+    waiting.result()
     sessions.third.execute("COMMIT")
     assert sessions.value("SELECT v FROM t WHERE id = 1") == 2
     assert manager_first(nodes)[0] is nodes[0]
+
+
+@soak
+@pytest.mark.parametrize("paused", [0, 1], ids=["manager", "holder"])
+def test_a_silent_node_blocks_no_row_for_good(paused: int) -> None:
+    with region(has_timeouts=True) as nodes, ExitStack() as stack:
+        sessions = Sessions(nodes, stack)
+        sessions.second.execute("BEGIN; UPDATE t SET v = 1 WHERE id = 1")
+        waiting = sessions.start(lambda: sessions.third.execute("BEGIN; UPDATE t SET v = v + 2 WHERE id = 1"))
+        while not (waiting.done() or sessions.value("SELECT count(*) FROM pg_locks WHERE NOT granted")):
+            time.sleep(0.005)
+        process = nodes[paused].process
+        assert process is not None
+        process.send_signal(signal.SIGSTOP)
+        try:
+            waiting.result()
+            sessions.third.execute("COMMIT")
+        finally:
+            process.send_signal(signal.SIGCONT)
+        with pytest.raises(errors.SerializationFailure):
+            sessions.second.execute("COMMIT")
+        assert sessions.value("SELECT v FROM t WHERE id = 1") == 2
+        while sessions.value("SELECT count(*) FROM pg_locks"):
+            time.sleep(0.05)
 
 
 def test_losing_the_lock_manager_under_load_loses_no_commit_and_hangs_no_client(nodes: list[Server]) -> None:

@@ -25,6 +25,7 @@ from frontend.evaluation.safepoints import SUSPENDABLE
 from frontend.gateway.plan_cache import NO_ARGUMENTS
 from frontend.offload.offloadable import run_offloadable
 from frontend.offload.tasks import COPY_WAIT, TICK, Signal
+from frontend.session.commands.results import end_retries
 from frontend.session.state import as_of
 from frontend.session.state.copy_input import CopyInput
 from frontend.session.state.runner import drain
@@ -617,8 +618,8 @@ def _copy_rows(client: Client, node: ast.Copy, query: ast.Statement) -> Generato
         gathered: list[list[Any]] = []
         yield from drain(batches, lambda rows: gathered.append(rows[:]))
         batches = gathered
-        state.transaction.confirm_locks()
-        state.transaction.results_sent = True
+    if planned.writes or state.transaction.has_remote_locks:
+        end_retries(client, state.transaction)
     connection = client.connection
     code = 1 if options.format == "binary" else 0
     connection.send(messages.copy_out_response(code, [code] * len(columns)))

@@ -80,7 +80,9 @@ def plan(
         node = gateway.parse(statement.sql)[0].statement
         planned = gateway.plan_node(context, node, bound.parameters)
         require_same_columns(bound.columns, planned.columns)
-        block.current().depend(planned.relations)
+        transaction = block.current()
+        if planned.writes or not transaction.is_read_committed:  # as in `Runner.transaction_for`
+            transaction.depend(planned.relations)
         yield from planned.compiled.run(state)
 
     def run_inline(state: ExecutionState) -> list[Any]:

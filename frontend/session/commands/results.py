@@ -43,7 +43,7 @@ def stream(
             description = b""
         if held is not None:
             return held.add(encode, rows)
-        if planned.writes:
+        if planned.writes or transaction.has_remote_locks:  # a refused lock must not repeat these rows
             transaction.results_sent = True
         return replies.send_rows(encode, rows)
 
@@ -51,6 +51,17 @@ def stream(
     if description:
         _send(client, held, description)
     return tag if held is None else b"".join(held.chunks) + tag
+
+
+def end_retries(client: Client, transaction: Transaction) -> None:
+    """Make the running statement's attempt the last one, because rows that it has held back are about to be sent.
+
+    Raises:
+        LockConflict: The attempt has run past another transaction's lock, and must be retried instead.
+    """
+    transaction.end_retries()
+    if client.replies.worker_side is not None:  # checked last, because the statement can be forked at any point here
+        client.replies.worker_side.end_retries()
 
 
 def _send(client: Client, held: _Held | None, message: bytes) -> None:
@@ -81,10 +92,7 @@ class _Held:
             yield TICK
             if self._size <= HELD_BYTES_MAX:
                 return
-            self._transaction.confirm_locks()
-            self._transaction.results_sent = True
-            if self._client.replies.worker_side is not None:
-                self._client.replies.worker_side.ask("results_sent")
+            end_retries(self._client, self._transaction)
             connection = self._client.connection
             for piece in self.chunks:
                 connection.send(piece)

@@ -86,12 +86,15 @@ class SessionLocks:
 
         Raises:
             SqlError: 40P01 on deadlock; 55P03 after lock_timeout; 53200 if the session already holds `LOCKS_MAX` locks.
+            LockConflict: The statement must first wait for a row lock that it has requested from another node.
         """
         name = key, is_shared
         held = self._held.get(name)
         if held is None:
             if len(self._held) >= LOCKS_MAX:
                 raise SqlError("53200", "out of shared memory", hint=f"A session can have {LOCKS_MAX} advisory locks.")
+            if self._block.transaction is not None:
+                self._block.transaction.confirm_locks()  # taking the locks out of order could cause a deadlock
             ticket = self._locks.ticket(
                 LockKey(self._session.database, *key), self._session.process_id, is_shared=is_shared
             )

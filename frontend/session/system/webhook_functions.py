@@ -68,6 +68,7 @@ def change(client: Client, function: str, lsn: int, name: str, *arguments: str |
     transaction.results_sent = True  # a SELECT sends its rows as it goes, so it must not be retried
     try:
         transaction.put(guard_key(name), b"", DELETE)
+        transaction.confirm_locks()
         result = _FUNCTIONS[function](client, transaction, lsn, name, *arguments)
     except LockConflict:
         hint = "Try again when that transaction has ended."

@@ -6,6 +6,7 @@ Method: `Region` objects exchange their messages through queues, with a clock th
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Callable
 from functools import partial
 
 import msgspec
@@ -96,6 +97,27 @@ def test_a_silent_node_is_left_out_and_comes_back_on_a_new_link() -> None:
     asker.ask_all("repeat", 1, str, found.append)
     network.deliver()
     assert found[1:] == [{"b": "b", "c": "c"}]
+
+
+def test_the_reply_to_a_request_of_a_lost_link_is_not_taken_for_another() -> None:
+    network = Network("a", "b")
+    asker, server = network.nodes["a"], network.nodes["b"]
+    held: list[Callable[[], None]] = []
+    server.serve("echo", str, lambda link, text, reply: held.append(partial(reply, text)))
+    found: list[str | None] = []
+    network.now += SILENT_SECONDS + 1
+    server.maintain(has_quorum=True)  # ends the link, which the asker does not know yet
+    asker.on_message("b", msgspec.msgpack.encode(("heartbeat", 0, 1)))
+    asker.maintain(has_quorum=True)
+    asker.links["b"].request("echo", "old", str, found.append)
+    network.deliver()
+    asker.links["b"].request("echo", "new", str, found.append)
+    network.deliver()
+    assert len(held) == 2
+    for answer in held:
+        answer()
+    network.deliver()
+    assert found == [None, "new"]
 
 
 def test_a_request_that_a_node_does_not_understand_is_answered() -> None:

@@ -1,0 +1,16 @@
+"""A node that waits for the other nodes of its region for longer than any test runs.
+
+`python -m tests.long_timeouts start …` is `boreal start …`. Such a node never takes a slow peer for a failed one, so
+tests do not depend on the speed of the machine. It still notices a closed connection immediately.
+"""
+
+from __future__ import annotations
+
+from deploy.cli.main import main
+from tests.tiny_thresholds import replace_constants
+
+TIMEOUTS = {"SILENT_SECONDS": 3600.0, "ANSWER_SECONDS_MAX": 3600.0, "MISSED_SECONDS": 3600.0}
+
+if __name__ == "__main__":
+    replace_constants({"frontend.gateway.region": TIMEOUTS})
+    main()
