@@ -411,8 +411,10 @@ def test_a_dead_node_frees_its_rows(nodes: list[Server], sessions: Sessions) -> 
     sessions.second.execute("BEGIN; UPDATE t SET v = 1 WHERE id = 1")
     waiting = sessions.blocked(sessions.third, "BEGIN; UPDATE t SET v = v + 2 WHERE id = 1")
     nodes[1].kill()
-    nodes[1].start()
-    waiting.result()
+    try:
+        waiting.result()
+    finally:
+        nodes[1].start()
     sessions.third.execute("COMMIT")
     assert sessions.value("SELECT v FROM t WHERE id = 1") == 2
     assert manager_first(nodes)[0] is nodes[0]
