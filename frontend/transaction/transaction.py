@@ -318,6 +318,8 @@ class Transaction(Reader):
             holder = self.lock_manager.held.get(row_key)
             if holder is not None and holder is not self and row_key in holder.writes:
                 raise LockConflict(row_key, locking.LOOK)
+            if self.has_remote_locks:
+                self.lock_manager.probe(row_key, locking.LOOK, if_written=True)
         return found
 
     def blocking_lock_for(self, key: bytes, *, is_duplicate: bool = False) -> LockConflict | None:

@@ -86,8 +86,8 @@ def sessions(nodes: list[Server]) -> Iterator[Sessions]:
 # ── interleavings ─────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-@pytest.mark.parametrize("placement", PLACEMENTS if SOAK else ["manager second"])
-@pytest.mark.parametrize("steps", list(cases())[:: 1 if SOAK else 12])
+@pytest.mark.parametrize("placement", PLACEMENTS if SOAK else ["manager first"])
+@pytest.mark.parametrize("steps", list(cases()) if SOAK else list(cases())[4::12])
 def test_fixed_interleaving(nodes: list[Server], oracle: Oracle, steps: list[tuple[int, str]], placement: str) -> None:
     dsns = [nodes[place].dsn for place in PLACEMENTS[placement]]
     assert transcript(dsns, steps) == transcript([oracle.dsn], steps)
