@@ -92,7 +92,8 @@ def mcp(
     tokens = [] if port is None else _tokens(token_file)
     find = _finder(dsn, iam)
     if importlib.util.find_spec("mcp") is None:
-        raise CommandError("`boreal mcp` needs the package mcp", "Install it with: pip install 'boreal-db[mcp]'")
+        hint = "In Boreal's source directory, run `pipx install --force '.[mcp]'` or `pip install '.[mcp]'`."
+        raise CommandError("`boreal mcp` needs the package mcp", hint)
     from deploy.cli.sql_client import Client
     from deploy.mcp import server
     from deploy.mcp.database import APPLICATION, Call, Database, Failure, ModeNotEnforced

@@ -18,8 +18,12 @@ SHOWN_MAX = 200
 _CONTROL = re.compile("[\x00-\x1f\x7f-\x9f\u202a-\u202e\u2066-\u2069]")
 
 
+class _Txid(click.IntRange):
+    name = "transaction ID (the column txid of sys.journal)"
+
+
 @click.command()
-@click.argument("txid", type=click.IntRange(1, 2**63 - 1), metavar="TXID")
+@click.argument("txid", type=_Txid(1, 2**63 - 1), metavar="TXID")
 @click.argument("url", required=False)
 @click.option("-y", "--yes", is_flag=True, help="Apply the statements without asking.")
 @click.option("--dry-run", is_flag=True, help="Print all statements, and change nothing.")
@@ -45,7 +49,7 @@ def undo(txid: int, url: str | None, yes: bool, dry_run: bool, **connection: Any
         try:
             statements = [statement for (statement,) in client.run(f"SELECT * FROM sys.undo_sql({txid})")]
             shown = statements if dry_run else statements[:SHOWN_MAX]
-            for statement in shown:
+            for statement in [*shown[0].split("\n"), *shown[1:]]:  # the first has a comment line for each table
                 click.echo(_printable(statement) if sys.stdout.isatty() else statement)
             if len(shown) < len(statements):
                 click.echo(f"-- and {len(statements) - len(shown)} more statements; --dry-run prints all")

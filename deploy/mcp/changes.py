@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import re
 from collections.abc import Sequence
 from typing import Annotated
@@ -23,6 +22,10 @@ CHANGES_MAX = 200_000
 
 _FIRST_WORD = re.compile(r"(?:\s|--[^\n]*|/\*.*?\*/)*+(\w*)", re.DOTALL)
 _TRANSACTION_WORDS = ("abort", "begin", "commit", "end", "rollback", "start")
+_KEY_COLUMNS = """
+    SELECT attname AS name, format_type(atttypid, -1) AS type
+    FROM pg_attribute JOIN pg_constraint ON conrelid = attrelid
+    WHERE attrelid = $1 AND contype = 'p' AND attnum = ANY (conkey) ORDER BY attnum"""
 
 
 def first_word(sql: str) -> str:
@@ -140,7 +143,7 @@ def history(
     table: Annotated[str, Field(description="Only changes of this table, written as in SQL.")] = "",
     key: Annotated[
         dict[str, str | bool | int | float] | None,
-        Field(description='Only changes of the row with this primary key: {"id": 7}.'),
+        Field(description='Only changes of the row of `table` with this primary key: {"id": 7}.'),
     ] = None,
     txid: Txid = "",
     own: Annotated[bool, Field(description="Only transactions that `execute` and `undo` have committed.")] = False,
@@ -152,24 +155,40 @@ def history(
     Lists committed transactions with their txid, position, author and numbers of changed rows. With `txid` or `key`,
     lists the changed rows instead, each before and after. DDL is not listed. Tables need the HISTORY privilege.
     """
+    if key and not table:
+        raise Failure("Pass `table` together with `key`.")
+    values: list[JsonValue] = []
+
+    def parameter(value: JsonValue) -> str:
+        values.append(value)
+        return f"${len(values)}"
+
     with call.session() as session:
-        conditions: list[tuple[str, JsonValue]] = [("committed_at > now() - {}::interval", f"{minutes:f} min")]
+        conditions = [f"committed_at > now() - {parameter(f'{minutes:f} min')}::interval"]
         if table:
-            names = "SELECT nspname, relname FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace"
+            names = "SELECT c.oid, nspname, relname FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace"
             found = session.relation(names, table)
-            conditions += [("schema = {}", found["nspname"]), ('"table" = {}', found["relname"])]
-        optional: list[tuple[str, JsonValue]] = [
-            ("key @> {}::jsonb", json.dumps(key) if key else None),
-            ("txid = {}", txid),
-            ("metadata ->> 'mcp' = {}", own and call.database.label),
-        ]
-        conditions += [(condition, value) for condition, value in optional if value]
-        where = " AND ".join(condition.format(f"${number}") for number, (condition, _) in enumerate(conditions, 1))
-        latest, values = f"FROM sys.journal WHERE {where} ORDER BY position DESC", [value for _, value in conditions]
+            conditions += [f"schema = {parameter(found['nspname'])}", f'"table" = {parameter(found["relname"])}']
+            types = {each["name"]: each["type"] for each in session.records(_KEY_COLUMNS, found["oid"])}
+            for name, value in (key or {}).items():
+                if name not in types:
+                    raise Failure("`key` names a column outside the primary key.", column=name, primary_key=list(types))
+                conditions.append(f"(key ->> {parameter(name)}::text)::{types[name]} = {parameter(value)}")
+        if txid:
+            conditions.append(f"txid = {parameter(txid)}")
+        if own:
+            conditions.append(f"metadata ->> 'mcp' = {parameter(call.database.label)}")
+        latest = f"FROM sys.journal WHERE {' AND '.join(conditions)} ORDER BY position DESC"
         author = "txid, position, committed_at, username, application, metadata"
         if key or txid:
             sql = f'SELECT {author}, schema, "table", operation, key, before, after {latest} LIMIT {limit + 1}'
-            return {"changes": session.records(sql, *values, rows_max=limit)}
+            changes = session.records(sql, *values, rows_max=limit)
+            if txid and not changes:
+                raise Failure(
+                    "No transaction with this txid has matching changes that the role may see. Check that it is a txid "
+                    "and not a position, or raise `minutes`."
+                )
+            return {"changes": changes}
         sql = f"""
             SELECT {author}, string_agg(kind || ': ' || n, ', ' ORDER BY kind) AS rows, sum(sum(n)) OVER () AS seen
             FROM (SELECT {author}, kind, count(*) AS n

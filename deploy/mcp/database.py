@@ -31,6 +31,8 @@ MODE_PARAMETER = "boreal.read_only_session"
 APPLICATION = "boreal mcp"
 OWN_MARK = "/* boreal mcp */ "
 """Starts the statements that the tools compose, so that they can be left out of the recorded workload."""
+OWN_STATEMENT = r"^/\* boreal (mcp|console) \*/"
+"""Matches the statements that the tools or the web console have composed."""
 
 ROWS_MAX = 1000
 MESSAGE_BYTES_MAX = 16 << 20
@@ -214,7 +216,7 @@ class Session:
         """Run a statement that a tool has composed, and return its rows by column name, without the NULLs."""
         result = self.run(OWN_MARK + sql, parameters, rows_max=rows_max)
         if result.is_cut:
-            self._call.cut(f"A list was cut after {len(result.rows)} entries.")
+            self._call.cut(f"A list was cut after entry {len(result.rows)}.")
         inputs = [_JSON_INPUT.get(oid, str) for oid in result.type_oids]
         return [
             {name: read(text) for name, read, text in zip(result.columns, inputs, row, strict=True) if text is not None}

@@ -40,6 +40,10 @@ READ_DPU_MIN = 0.00375
 RESERVE_SHARE = 0.3
 """No index is started when less than this share of the call's time is left."""
 
+_OWNER_NOTE = (
+    "Some indexes could not be built, because the role lacks the privileges. An administrator can run "
+    "GRANT table_owner TO this_role, and GRANT CREATE ON SCHEMA table_schema TO this_role."
+)
 _READERS = ("select", "with", "update", "delete")
 _LOWER_BOUNDS, _UPPER_BOUNDS = (exp.GT, exp.GTE), (exp.LT, exp.LTE)
 _PLACEHOLDER = re.compile(r"""'[^']*'|"[^"]*"|(?P<parameter>(?i:\b(?:interval|date|timestamp(?:tz)?)\s+)?\$\d+)""")
@@ -157,6 +161,7 @@ def _best_index(call: Call, trial: _Trial, statement: str) -> tuple[str, dict[st
     if before.dpu["read"] <= READ_DPU_MIN:
         raise Failure("The statement already reads very little.", **facts)
     best, read_max = "", before.dpu["read"] * READ_SHARE_MAX
+    verdict = "No index could be tried for this statement."
     for index in _candidates(plan)[:CANDIDATES_MAX]:
         if call.seconds_left < RESERVE_SHARE * call.database.timeout_seconds:
             call.cut("There was not enough time to try every index. Pass fewer statements.")
@@ -167,12 +172,15 @@ def _best_index(call: Call, trial: _Trial, statement: str) -> tuple[str, dict[st
                 after = measure(session, query)
         except StatementError as error:  # such as a type without an order, or a table that is too large
             facts.setdefault("not_built", []).append({"sql": index, **error.facts})
+            if error.facts["sqlstate"] == "42501" and _OWNER_NOTE not in call.notes:
+                call.notes.append(_OWNER_NOTE)
             continue
+        verdict = "No index that was tried halves the reads."
         if after.dpu["read"] <= read_max:
             best, read_max = index, after.dpu["read"] * 0.8  # a later and wider index must be clearly better
             facts |= {"dpu_after": after.dpu, "plan_after": after.plan}
     if not best:
-        raise Failure("No index that was tried halves the reads.", **facts)
+        raise Failure(verdict, **facts)
     return best, facts
 
 

@@ -6,7 +6,7 @@ from typing import Annotated, Literal
 
 from pydantic import Field
 
-from deploy.mcp.database import APPLICATION, OWN_MARK, Call, Record, Session
+from deploy.mcp.database import APPLICATION, OWN_STATEMENT, Call, Record, Session
 from deploy.mcp.queries import Limit
 
 TRACKING_NOTE = (
@@ -86,15 +86,15 @@ def workload(call: Call, session: Session, order: str, limit: int) -> list[Recor
                round(read_dpu::numeric, 5)::float8 AS read_dpu, round(write_dpu::numeric, 5)::float8 AS write_dpu
         FROM {schema}.pg_stat_statements s
         WHERE dbid = (SELECT oid FROM pg_database WHERE datname = current_database())
-          AND queryid IS NOT NULL AND NOT starts_with(query, $1) ORDER BY s.{order} DESC LIMIT $2"""
-    if schema is not None and (found := session.records(recorded, OWN_MARK.strip(), limit)):
+          AND queryid IS NOT NULL AND query !~ $1 ORDER BY s.{order} DESC LIMIT $2"""
+    if schema is not None and (found := session.records(recorded, OWN_STATEMENT, limit)):
         return found
     call.notes.append(TRACKING_NOTE)
     latest = """
         SELECT query, usename AS role, count(*)::int AS sessions FROM pg_stat_activity
         WHERE datname = current_database() AND application_name <> $1 AND query NOT IN ('', '<insufficient privilege>')
-          AND usename IS NOT NULL GROUP BY 1, 2 ORDER BY 3 DESC, 1 LIMIT $2"""
-    return session.records(latest, APPLICATION, limit)
+          AND usename IS NOT NULL AND query !~ $3 GROUP BY 1, 2 ORDER BY 3 DESC, 1 LIMIT $2"""
+    return session.records(latest, APPLICATION, limit, OWN_STATEMENT)
 
 
 def conflicts(call: Call, limit: Limit = 20) -> dict[str, object]:

@@ -6,7 +6,7 @@ import re
 from collections.abc import Sequence
 from typing import Annotated, NamedTuple
 
-from pydantic import Field, JsonValue
+from pydantic import Field, JsonValue, StrictInt
 
 from deploy.mcp.database import OWN_MARK, ROWS_MAX, Call, Failure, Result, Session
 
@@ -34,7 +34,7 @@ def query(
     sql: Statement,
     parameters: Parameters = (),
     as_of: Annotated[
-        str,
+        str | StrictInt,
         Field(
             description="Read the database as it was: a timestamp with time zone, a negative interval such as "
             "'-10 min', or a journal position from `history`. Position N-1 is the state before transaction N."
@@ -47,7 +47,7 @@ def query(
     The database refuses anything that writes or has side effects. To see what a write would do, use `try_change`.
     """
     with call.session() as session:
-        if as_of:
+        if as_of := str(as_of):
             if session.is_strict:
                 raise Failure("The profile dsql-strict has no AS OF. `history` shows the earlier versions of rows.")
             literal = "'" + as_of.replace("'", "''") + "'"  # BEGIN takes no parameters

@@ -31,6 +31,18 @@ _TYPES = {"mysql": _MYSQL_TYPES, "sqlite": _SQLITE_TYPES}
 
 _DROPPED = (exp.CharacterSetColumnConstraint, exp.CollateColumnConstraint, exp.OnUpdateColumnConstraint)
 
+_SQLITE_CLOCKS = {
+    "datetime": "{}", "date": "CAST({} AS date)", "time": "CAST({} AS time)",
+    "unixepoch": "CAST(extract(epoch FROM {}) AS bigint)",
+}  # fmt: skip
+_SQLITE_CLOCK_CALL = re.compile(r"(datetime|date|time|unixepoch)\((?:(?:'now'|current_timestamp)((?:, '[^']*')*))?\)")
+
+_UNIQUE_KEYS = """
+    SELECT indexrelid, attname, attnum = ANY (indkey), indexprs IS NULL AND indpred IS NULL AND indnatts = indnkeyatts
+    FROM pg_index JOIN pg_attribute ON attrelid = indrelid
+    WHERE indrelid = to_regclass($1) AND indisunique AND attnum > 0 AND NOT attisdropped AND attgenerated = ''
+    ORDER BY attnum"""
+
 
 def translate(
     call: Call,
@@ -50,6 +62,7 @@ def translate(
             result: dict[str, object] = {"statement": number}
             try:
                 tree, names = _parse(source, dialect)
+                _replace_upsert(session, tree, lost)
                 result |= {"parameters": names} if names else {}
                 result["sql"] = texts = _translated(tree, dialect, lost)
                 checker.check(texts, is_ddl=not isinstance(tree, exp.Query | exp.DML))
@@ -115,9 +128,7 @@ def _parse(source: str, dialect: str) -> tuple[exp.Expr, list[str]]:
         if token.token_type == TokenType.PLACEHOLDER:
             source = f"{source[: token.start]} :_{token.start}{source[token.end + 1 :]}"
     tree = sqlglot.parse_one(source, read=dialect)
-    if _is_upsert(tree):
-        raise ParseError("rewrite this as INSERT … ON CONFLICT (key) DO UPDATE SET column = excluded.column")
-    if isinstance(tree, exp.Command):
+    if isinstance(tree, exp.Command) and not _is_upsert(tree):
         raise ParseError("sqlglot does not know this statement")
     placeholders = list(tree.find_all(exp.Placeholder))
     used = {each.name for each in placeholders}
@@ -136,11 +147,58 @@ def _is_upsert(tree: exp.Expr) -> bool:
     return str(verb).upper() == "REPLACE" or any(each.args.get("duplicate") for each in tree.find_all(exp.OnConflict))
 
 
+def _replace_upsert(session: Session, tree: exp.Expr, lost: list[str]) -> None:
+    """Give INSERT OR REPLACE an ON CONFLICT clause if its table has one unique key. Raise for other upserts."""
+    if not _is_upsert(tree):
+        return
+    table = tree.this.find(exp.Table) if tree.args.get("alternative") else None
+    rows = session.run(OWN_MARK + _UNIQUE_KEYS, [table.sql("postgres").lower()]).rows if table else []
+    if len({index for index, *_ in rows}) != 1 or rows[0][3] != "t":
+        raise ParseError("rewrite this as INSERT … ON CONFLICT (key) DO UPDATE SET column = excluded.column")
+    columns = [(exp.column(name or ""), is_key == "t") for _, name, is_key, _ in rows]
+    # Columns that the statement omits are assigned too, because REPLACE gives them their defaults.
+    assigned = [column for column, is_key in columns if not is_key]
+    conflict = exp.OnConflict(
+        conflict_keys=[column for column, is_key in columns if is_key],
+        action=exp.var("DO UPDATE" if assigned else "DO NOTHING"),
+        expressions=[column.eq(exp.column(column.name, "excluded")) for column in assigned],
+    )
+    tree.set("alternative", None)
+    tree.set("conflict", conflict)
+    lost.append("REPLACE: the old row is updated and not deleted, so ON DELETE actions do not run")
+
+
+def _sqlite_clock(node: exp.Expr) -> exp.Expr:
+    """Return the equivalent of an SQLite expression for the current time, which is in UTC. Return others unchanged."""
+    if not isinstance(node, exp.Func):
+        return node
+    text = re.sub(r"^current_(date|time)(stamp)?$", r"\1\2()", node.sql("sqlite", comments=False).lower())
+    text = text.replace("timestamp()", "datetime()").replace("strftime('%s', ", "unixepoch(")
+    if (found := _SQLITE_CLOCK_CALL.fullmatch(text)) is None:
+        if re.match(r"strftime\('[^']*', 'now'", text):  # sqlglot's 'now'::timestamp is a constant in a DEFAULT
+            raise ParseError("rewrite strftime(…, 'now') with to_char(now(), …)")
+        return node
+    modifiers = re.findall("'([^']*)'", found[2] or "")
+    moment = "date_trunc('second', LOCALTIMESTAMP)"
+    if "localtime" not in modifiers:
+        moment = "date_trunc('second', now() AT TIME ZONE 'UTC')"
+    for modifier in modifiers:
+        if re.fullmatch(r"[+-]?[\d.]+ (second|minute|hour|day|month|year)s?", modifier):
+            moment = f"({moment} + INTERVAL '{modifier}')"
+        elif re.fullmatch("start of (day|month|year)", modifier):
+            moment = f"date_trunc('{modifier.split()[-1]}', {moment})"
+        elif modifier != "localtime":
+            raise ParseError(f"rewrite the date modifier '{modifier}'")
+    return sqlglot.parse_one(_SQLITE_CLOCKS[found[1]].format(moment), read="postgres")
+
+
 def _translated(tree: exp.Expr, dialect: str, lost: list[str]) -> list[str]:
     """Return the statements that replace one statement, and add what they leave out to `lost`."""
     if isinstance(tree, exp.Transaction | exp.Commit | exp.Rollback):  # `execute` makes its own transaction
         lost.append(tree.sql(dialect))
         return []
+    if dialect == "sqlite":
+        tree = tree.transform(_sqlite_clock)
     for identifier in tree.find_all(exp.Identifier):
         # Column names are case-insensitive in both dialects even in quotes, which they would not be here.
         identifier.set("this", identifier.name.lower())

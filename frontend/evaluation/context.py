@@ -88,6 +88,10 @@ class Context(Protocol):
         """Check whether the session started with boreal.read_only_session = rollback."""
 
     @property
+    def reads_history(self) -> bool:
+        """Check whether the transaction reads at a client-chosen timestamp, which needs extra privileges."""
+
+    @property
     def database_name(self) -> str: ...
 
     @property

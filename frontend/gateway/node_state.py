@@ -170,10 +170,6 @@ class PlanningContext(Context, Protocol):
     def has_snapshot(self) -> bool:
         """Check whether the snapshot, and thus the schema, is fixed, so that planning can be preempted."""
 
-    @property
-    def reads_history(self) -> bool:
-        """Check whether the transaction reads at a client-chosen timestamp, which needs extra privileges."""
-
 
 class OpenBlock(Protocol):
     """The transaction state of a session, as the gateway sees it."""

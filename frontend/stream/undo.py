@@ -110,13 +110,17 @@ def _statements(
         changed += yield from table.changed_since(transaction)
     if changed:
         more = f"\nand {len(changed) - KEYS_SHOWN_MAX} more" if len(changed) > KEYS_SHOWN_MAX else ""
-        raise SqlError(
-            "55000",
-            f"cannot undo transaction {txid} because {len(changed)} of its rows changed later",
-            detail="\n".join(changed[:KEYS_SHOWN_MAX]) + more,
-            hint="Find the later transactions in sys.journal, and undo them first.",
-        )
-    yield "SET CONSTRAINTS ALL DEFERRED NO ACTION;"
+        message = f"cannot undo transaction {txid} because {len(changed)} of its rows changed later"
+        hint = "Find the later transactions in sys.journal. Undo them first, unless they have repaired these rows."
+        if all(table.is_restored for table in tables):
+            message = f"transaction {txid} has already been undone"
+            hint = "Its rows have their earlier values, so there is nothing to do."
+        raise SqlError("55000", message, detail="\n".join(changed[:KEYS_SHOWN_MAX]) + more, hint=hint)
+    # The comments are part of the first statement, because some drivers cannot run a text without a statement.
+    comments = ""
+    for table in tables:
+        comments += yield from table.summary()
+    yield f"{comments}SET CONSTRAINTS ALL DEFERRED NO ACTION;"
     for table in tables:
         yield from table.statements()
     yield "SET CONSTRAINTS ALL IMMEDIATE;"
@@ -145,6 +149,8 @@ def _find(read: ReadRecords, span: Span, txid: int) -> Iterator[Event | None]:
                     return
             found = read(first, found[-1].place)
     hint = "The transaction did not commit, wrote nothing, or is no longer retained."
+    if 0 < txid < 2**40:  # an id contains a timestamp, so it is much greater
+        hint = f"If this is a position, get its txid with: SELECT txid FROM sys.journal WHERE position = {txid} LIMIT 1"
     raise SqlError("42704", f"transaction {txid} is not in the journal", hint=hint)
 
 
@@ -212,7 +218,11 @@ def _current_table(context: Context, then: Table, txid: int) -> Table:
 
 
 class _TableUndo:
-    """A transaction's changes to one table, and the statements that reverse them."""
+    """A transaction's changes to one table, and the statements that reverse them.
+
+    Attributes:
+        is_restored: `changed_since` has found all rows as they were before the transaction.
+    """
 
     def __init__(self, table: Table, context: Context) -> None:
         catalog = context.catalog
@@ -234,6 +244,7 @@ class _TableUndo:
                 is_plain = all(numbers) and index.predicate is None
                 self._unique.update([places[number] for number in numbers] if is_plain else places.values())
         self._changes: list[_Change] = []
+        self.is_restored = True
 
     def add(self, key: bytes, before: bytes | None, after: bytes) -> None:
         """Add the stored row under `key` before and after the transaction. An empty value means no row."""
@@ -252,11 +263,15 @@ class _TableUndo:
         changed: list[Texts] = []
         for key, before, after in self._changes:
             yield None
-            if self._texts(transaction.get(key)) != after:
+            now = self._texts(transaction.get(key))
+            self.is_restored &= now == before
+            if now != after:
                 changed.append(after or before or ())
         if changed and not self._table.row_key:
             # A row that was deleted and inserted again has a new hidden id, so look for an equal row.
             missing = Counter([after for _, _, after in self._changes if after is not None])
+            written = missing.total()
+            earlier = Counter([before for _, before, _ in self._changes if before is not None])
             low = keys.prefix(self._table.storage, 0)
             scan = transaction.scan(low, keys.successor(low))
             while not scan.done:
@@ -264,7 +279,10 @@ class _TableUndo:
                 for _, stored in scan.fetch(BATCH_ROWS):
                     if (row := self._texts(stored)) is not None and missing[row]:
                         missing[row] -= 1
+                    elif row is not None and earlier[row]:
+                        earlier[row] -= 1
             changed = list(missing.elements())
+            self.is_restored = len(changed) == written and not earlier.total()
         described = []
         for row in changed:
             yield None
@@ -277,6 +295,23 @@ class _TableUndo:
         names = ", ".join([self._names[place] for place in places])
         values = ", ".join(["null" if (text := row[place]) is None else text for place in places])
         return f"{self._name} ({names})=({values[:KEY_CHARACTERS_MAX]})"
+
+    def summary(self) -> Work[str]:
+        """Return a comment line that says what the statements do, or "" if there are none."""
+        counts: Counter[str] = Counter()
+        places: set[int] = set()
+        for _, before, after in self._changes:
+            yield None
+            if before is None or after is None:
+                counts["delete {}" if before is None else "insert {} again"] += 1
+            else:
+                counts["restore {1} in {0}"] += 1
+                places.update([place for place, old in enumerate(before) if old != after[place]])
+        names = ", ".join([self._names[place] for place in sorted(places)])
+        actions = [action.format(f"{count} row{'s' * (count > 1)}", names) for action, count in sorted(counts.items())]
+        # A line break in a name would end the comment.
+        line = "".join([each if each.isprintable() else "?" for each in f"{self._name}: {'; '.join(actions)}"])
+        return f"-- {line}\n" if actions else ""
 
     def statements(self) -> Iterator[str | None]:
         """Yield the statements, and None after work without output."""

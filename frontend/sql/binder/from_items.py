@@ -106,7 +106,10 @@ def find_relation(
             if relation is not None:
                 return relation, schema
     shown = f"{node.schema}.{node.name}" if node.schema else node.name
-    raise SqlError("42P01", f'relation "{shown}" does not exist', position=node.position or None)
+    hint = None
+    if binding.context.reads_history:
+        hint = "No relation had this name at the time that the query reads. Check the name, or read AS OF a later time."
+    raise SqlError("42P01", f'relation "{shown}" does not exist', hint=hint, position=node.position or None)
 
 
 def find_common_table(query: Query, name: str) -> tuple[CommonTableEntry, Query] | None:

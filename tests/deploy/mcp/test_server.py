@@ -201,7 +201,7 @@ def test_wrong_options(arguments: list[str], message: str) -> None:
 
 def test_the_missing_extra_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "mcp", None)
-    assert "boreal-db[mcp]" in CliRunner().invoke(main, ["mcp"]).output
+    assert "pip install '.[mcp]'" in CliRunner().invoke(main, ["mcp"]).output
 
 
 # ── what an agent may do ──────────────────────────────────────────────────────────────────────────────────────────────
@@ -431,12 +431,70 @@ def test_a_number_is_not_taken_for_a_table(reader: Agent) -> None:
 
 
 def test_translation_gives_untyped_columns_a_type_and_says_how_to_rewrite_an_upsert(reader: Agent) -> None:
-    source = "CREATE TABLE u (a PRIMARY KEY, b); REPLACE INTO u VALUES (1, 2); INSERT OR REPLACE INTO u VALUES (1, 2)"
+    source = "CREATE TABLE u (a PRIMARY KEY, b); REPLACE INTO u VALUES (1, 2); INSERT OR REPLACE INTO v VALUES (1, 2)"
     table, *upserts = reader.translate(sql=source, dialect="sqlite")["statements"]
     assert (table["sql"], len(table["lost"])) == (["CREATE TABLE u (a TEXT PRIMARY KEY, b TEXT)"], 2)
     source = "INSERT INTO item (id) VALUES (1) ON DUPLICATE KEY UPDATE id = 2"
     upserts += reader.translate(sql=source, dialect="mysql")["statements"]
     assert ["ON CONFLICT" in each["error"]["message"] for each in upserts] == [True] * 3
+
+
+def test_translation_of_sqlites_clock_and_replace(reader: Agent) -> None:
+    source = """
+        CREATE TABLE s (id integer PRIMARY KEY, a text DEFAULT (datetime('now')), b text DEFAULT CURRENT_TIMESTAMP,
+            c int DEFAULT (strftime('%s', 'now')), d text DEFAULT (date('now', '-1 day', 'start of month')));
+        INSERT OR REPLACE INTO s (id, c) VALUES (1, 0); INSERT OR REPLACE INTO s (id) VALUES (1);
+        CREATE UNIQUE INDEX i ON s (a); INSERT OR REPLACE INTO s (id) VALUES (1);
+        SELECT date('now', 'weekday 0'); SELECT strftime('%Y', 'now')"""
+    *accepted, _, two_keys, modifier, formatted = reader.translate(sql=source, dialect="sqlite")["statements"]
+    assert all("rewrite" in each["error"]["message"] for each in (two_keys, modifier, formatted))
+    check = "SELECT a = b, a = to_char(to_timestamp(c) AT TIME ZONE 'UTC', 'YYYY-MM-DD HH24:MI:SS'), right(d, 3) FROM s"
+    script = ["SET LOCAL timezone = 'Asia/Tokyo'", *[each["sql"][0] for each in accepted], check]
+    assert reader.try_change(sql=";".join(script))["statements"][-1]["rows"] == [["t", "t", "-01"]]
+
+
+def test_wrong_arguments_are_refused_by_name(node: Server) -> None:
+    with in_process(node, allows_writes=True) as agent:
+        assert all(tool.input_schema["additionalProperties"] is False for tool in agent.tools.values())
+        assert failure(agent.execute, sql="DELETE FROM item", reason="x", dry_run=True).facts == {
+            "unknown": ["dry_run"]
+        }
+        assert agent.query(sql="SELECT count(*) FROM item")["rows"] == [["1000"]]
+        assert "as_of" in failure(agent.query, sql="SELECT 1", asOf="4").notes[0]
+        assert failure(agent.query).facts == {"invalid": ["sql: Field required"]}
+        assert "AS OF a later time" in failure(agent.query, sql="TABLE item", as_of=0).facts["hint"]
+        assert "hint" not in failure(agent.query, sql="TABLE nothing").facts
+        assert "one statement" in failure(agent.query, sql="SELECT 1; SELECT 2").facts["hint"]
+
+
+def test_history_compares_a_key_by_its_type(node: Server, reader: Agent) -> None:
+    with node.connect() as connection:
+        connection.execute("CREATE TABLE k (id char(3), at timestamptz, PRIMARY KEY (id, at))")
+        connection.execute("INSERT INTO k VALUES ('x', '2020-01-01 00:00Z'), ('7', '2021-01-01 00:00Z')")
+    for table, key in ("item", {"id": "1"}), ("item", {"id": 1}), ("k", {"id": 7, "at": "2021-01-01 01:00:00+01"}):
+        assert len(reader.history(table=table, key=key)["changes"]) == 1
+    assert failure(reader.history, table="item", key={"name": "n1"}).facts["primary_key"] == ["id"]
+    assert "`table`" in failure(reader.history, key={"id": 1}).notes[0]
+    assert "No transaction" in failure(reader.history, txid="4").notes[0]
+
+
+def test_trials_need_the_owner_and_are_not_part_of_the_workload(node: Server) -> None:
+    statements = ["SELECT id FROM owned WHERE id = 7"]
+    with node.connect() as admin, in_process(node, "adviser") as agent:
+        admin.execute("CREATE ROLE adviser LOGIN IN ROLE pg_read_all_data; CREATE ROLE keeper")
+        admin.execute("CREATE TABLE owned AS TABLE item; ALTER TABLE owned OWNER TO keeper")
+        admin.execute("CREATE EXTENSION pg_stat_statements; ALTER ROLE adviser SET pg_stat_statements.track = 'top'")
+        try:
+            assert "could be tried" in agent.suggest_indexes(statements=statements)["not_improved"][0]["reason"]
+            assert "GRANT" in agent.output["notes"][0]
+            admin.execute("GRANT keeper TO adviser; GRANT CREATE ON SCHEMA public TO adviser")
+            assert agent.suggest_indexes(statements=statements)["suggestions"]
+            agent.try_change(sql="DELETE FROM owned")
+            for sql in "/* boreal console */ SELECT 1", "TABLE owned":
+                agent.query(sql=sql)
+            assert [each["query"] for each in agent.top_statements()["statements"]] == ["TABLE owned"]
+        finally:
+            admin.execute("DROP EXTENSION pg_stat_statements; DROP TABLE owned")
 
 
 def test_review_tells_needed_indexes_from_duplicates_and_finds_hot_rows(node: Server, reader: Agent) -> None:

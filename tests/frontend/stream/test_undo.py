@@ -226,6 +226,26 @@ def test_hostile_names_and_later_changes_of_the_definition(db: Connection) -> No
 ACCOUNTS = "create table account (id int primary key, balance numeric); insert into account values (1, 10), (2, 20)"
 
 
+def test_the_summary_and_a_second_undo(db: Connection) -> None:
+    bag = '"bag\r\ndrop table account; --"'
+    commit(db, ACCOUNTS, f'create table {bag} ("{{a}}\n" int); insert into {bag} values (1)')
+    txid = commit(db, "update account set balance = 0; insert into account values (3, 30)",
+                  f'update {bag} set "{{a}}\n" = 2')  # fmt: skip
+    assert sorted(undo_sql(db, txid)[0].splitlines()[:-1]) == [
+        '-- public."bag??drop table account; --": restore "{a}?" in 1 row',
+        "-- public.account: delete 1 row; restore balance in 2 rows",
+    ]
+    undo(db, txid)
+    with pytest.raises(errors.ObjectNotInPrerequisiteState, match="already been undone"):
+        undo_sql(db, txid)
+    commit(db, f"delete from {bag}")
+    with pytest.raises(errors.ObjectNotInPrerequisiteState, match="changed later"):
+        undo_sql(db, txid)
+    with pytest.raises(errors.UndefinedObject, match="position = 4"):
+        undo_sql(db, 4)
+    assert "not a valid transaction ID" in CliRunner().invoke(undo_command, ["abc"]).output
+
+
 def test_later_changes_are_refused_with_their_keys(db: Connection) -> None:
     commit(db, ACCOUNTS, "create table bag (a int)")
     txid = commit(db, "update account set balance = 0 where id = 1; delete from account where id = 2",
