@@ -179,17 +179,17 @@ def _sqlite_clock(node: exp.Expr) -> exp.Expr:
             raise ParseError("rewrite strftime(…, 'now') with to_char(now(), …)")
         return node
     modifiers = re.findall("'([^']*)'", found[2] or "")
-    moment = "date_trunc('second', LOCALTIMESTAMP)"
+    clock = "date_trunc('second', LOCALTIMESTAMP)"
     if "localtime" not in modifiers:
-        moment = "date_trunc('second', now() AT TIME ZONE 'UTC')"
+        clock = "date_trunc('second', now() AT TIME ZONE 'UTC')"
     for modifier in modifiers:
         if re.fullmatch(r"[+-]?[\d.]+ (second|minute|hour|day|month|year)s?", modifier):
-            moment = f"({moment} + INTERVAL '{modifier}')"
+            clock = f"({clock} + INTERVAL '{modifier}')"
         elif re.fullmatch("start of (day|month|year)", modifier):
-            moment = f"date_trunc('{modifier.split()[-1]}', {moment})"
+            clock = f"date_trunc('{modifier.split()[-1]}', {clock})"
         elif modifier != "localtime":
             raise ParseError(f"rewrite the date modifier '{modifier}'")
-    return sqlglot.parse_one(_SQLITE_CLOCKS[found[1]].format(moment), read="postgres")
+    return sqlglot.parse_one(_SQLITE_CLOCKS[found[1]].format(clock), read="postgres")
 
 
 def _translated(tree: exp.Expr, dialect: str, lost: list[str]) -> list[str]:
