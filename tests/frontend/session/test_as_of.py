@@ -31,6 +31,7 @@ from deploy.node.server import COLLECT_SECONDS
 from frontend.errors import SqlError
 from frontend.evaluation.strong_reads import BarrierDone, LocalReads
 from frontend.session.state import as_of
+from frontend.settings.profiles import PROFILES
 from frontend.sql.parser import ast
 from tests.frontend.fake_context import FakeContext
 from tests.frontend.session.test_protocol import SYNC, bind, describe, execute, parse
@@ -694,7 +695,7 @@ class FakeAsOfContext(FakeContext):
         answers = iter(closed_us or [])
         history = SimpleNamespace(commit_ts=lambda position: commit_ts, closed_us=lambda: next(answers, 0))
         view = SimpleNamespace(snapshot=1000, horizon=300, frontier=SimpleNamespace(position=7))
-        self.gateway = SimpleNamespace(view=view, history=history, reads=LocalReads())
+        self.gateway = SimpleNamespace(view=view, history=history, reads=LocalReads(), profile=PROFILES["postgres"])
 
     def read(self, kind: Literal["time", "position"], value: int) -> list[object]:
         clause = ast.AsOf(kind, ast.Parameter(1))
