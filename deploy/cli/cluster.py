@@ -433,6 +433,7 @@ def _print_nodes(found: LocalCluster, missing: dict[str, str]) -> None:
         click.echo(f"{name} {reason}")
     leader = found.leader()
     click.echo(f"\nThe cluster is ready{f', and {leader} is the leader' if leader else ''}.")
+    click.echo(f"The web console is on the HTTP port of each node, for example at {found.nodes[0].url}.")
     click.echo(f"Each node's configuration, data and log are in {found.directory}/NAME.")
     click.echo(_failover_steps(found.directory))
     click.echo("`boreal cluster --help` lists the other faults.")

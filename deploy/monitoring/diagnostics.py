@@ -34,10 +34,11 @@ def problems_of(
     """
     if status.waiting_for:
         yield f"This node is not ready. It is waiting for {status.waiting_for}."
+    if status.cluster is not None:
+        yield from _of_connections(status.cluster, status.name)
     if status.disk_ms > DISK_MS_MAX:
         yield _of_disk("", status.disk_ms, status.name, status.cluster)
     if status.cluster is not None:
-        yield from _of_connections(status.cluster, status.name)
         for member in status.cluster.members:
             if member.name != status.name and member.connected:
                 yield from _of_member(member, status.cluster)

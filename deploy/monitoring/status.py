@@ -89,6 +89,7 @@ class NodeStatus(msgspec.Struct, kw_only=True, omit_defaults=True):
         journal_held_by: What prevents removing events that are beyond the retention limits.
         waiting_for: What the node is waiting for before it can be ready.
         disk_ms: Recent fsync latency of the Raft log.
+        disk_free_bytes, disk_total_bytes: Space on the file system of the data directory. Both are 0 if unknown.
         refused_per_minute: Transactions that failed in the last minute because of write conflicts on `refused_for`.
         refused_for: The table with the most conflicts.
         backup_at: When this node's backup was last up to date.
@@ -115,6 +116,8 @@ class NodeStatus(msgspec.Struct, kw_only=True, omit_defaults=True):
     journal_held_by: str = ""
     waiting_for: str = ""
     disk_ms: float = 0.0
+    disk_free_bytes: int = 0
+    disk_total_bytes: int = 0
     refused_per_minute: int = 0
     refused_for: str = ""
     backup_at: str = ""

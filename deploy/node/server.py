@@ -639,6 +639,8 @@ class Node:
             disk_ms=round(self.replica.driver.disk_seconds * 1000, 1),
             backup_at=utc_text(round(backup.at * 1e6)) if backup is not None else "",
         )
+        with contextlib.suppress(OSError):  # a node with a failing disk must still report the rest
+            status.disk_total_bytes, _, status.disk_free_bytes = shutil.disk_usage(config.data_directory)
         if gateway is not None:
             relation, status.refused_per_minute = gateway.conflicts.most_contended(postgres_now() - MINUTE_US)
             if relation:

@@ -195,4 +195,5 @@ def _publish(settings: ServiceSettings, files: LocalTls, *, shows_secret: bool) 
         f"Boreal is ready: API at {url}, clusters {settings.endpoint('ID')} on {settings.pg_host}:{settings.pg_port}"
         f"   (data in {settings.data_directory})\n\n{publish(variables, settings.directory, shows_secret=shows_secret)}"
         "\nThen `boreal service create-cluster` or `aws dsql create-cluster` creates a cluster."
+        f"\nSo does the web console at {addresses.api_url}."
     )

@@ -48,8 +48,8 @@ WITHOUT_EFFECTS = frozenset({
     "pg_ls_waldir", "pg_notification_queue_usage", "pg_partition_ancestors", "pg_partition_tree",
     "pg_postmaster_start_time", "pg_relation_size", "pg_safe_snapshot_blocking_pids", "pg_sequence_last_value",
     "pg_stat_statements.pg_stat_statements", "pg_table_size", "pg_tablespace_size", "pg_total_relation_size",
-    "pg_walfile_name", "pg_walfile_name_offset", "sys.check_undo", "sys.oldest_position", "sys.undo_sql",
-    "sys.wait_for_job",
+    "pg_walfile_name", "pg_walfile_name_offset", "sys.check_undo", "sys.oldest_position",
+    "sys.oldest_readable_time", "sys.undo_sql", "sys.wait_for_job",
 })  # fmt: skip
 
 

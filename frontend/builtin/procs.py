@@ -147,6 +147,7 @@ def _rows(file: str, kind: type[Row]) -> list[Row]:
 SYS_PROCS = (
     Proc(15500, "sys.transaction_status", "f", 0, True, False, "v", 1, 0, 25, (20,), None, None, ("txid",), "", None),
     Proc(15501, "sys.oldest_position", "f", 0, True, False, "v", 0, 0, 20, (), None, None, None, "", None),
+    Proc(15583, "sys.oldest_readable_time", "f", 0, True, False, "v", 0, 0, 1184, (), None, None, None, "", None),
     Proc(
         15502, "sys.create_webhook", "f", 0, True, False, "v", 6, 4, 25, (25, 25, 25, 25, 25, 23), None, None,
         ("name", "url", "tables", "secret", "format", "attempts"), "", "''::text, ''::text, 'transaction'::text, 15",

@@ -525,6 +525,9 @@ class SystemInformation(Protocol):
     def oldest_position(self) -> int:
         """Return the position of the oldest transaction that this node's journal retains."""
 
+    def oldest_readable_time(self) -> int | None:
+        """Return the earliest timestamptz at which AS OF finds data, or None if nothing has been committed."""
+
     def changes(
         self, wanted: JournalRange, columns: frozenset[int], *, is_reversed: bool
     ) -> Iterator[list[tuple[Any, ...]]]:

@@ -61,11 +61,39 @@ export const Field = ({ label, ...attributes }) => html`
 export const Facts = ({ items, kind = "facts" }) => html`
   <dl class=${kind}>${items.map(([label, value]) => html`<div><dt>${label}</dt><dd>${value}</dd></div>`)}</dl>`;
 
-export const Failure = ({ error }) => error && html`
-  <div class="notice bad" role="alert">
-    <strong>${sentence(error.message)}</strong> ${error.code && html`<code>${error.code}</code>`}
-    ${[error.detail, error.hint, error.context].map((text) => text && html`<p>${text}</p>`)}
-  </div>`;
+/** Errors whose wording is meant for other clients: [pattern of the message, function that returns new fields]. */
+const REWORDINGS = [
+  [/^cannot insert multiple commands/, () => ({
+    message: "Explain, Analyze and As of take one statement at a time",
+    hint: "Select one statement in the editor, and try again.",
+  })],
+  [/^bind message supplies/, () => ({
+    message: "the console cannot supply parameters such as $1",
+    code: null,
+    hint: "Write the values into the statement, or use PREPARE and EXECUTE.",
+  })],
+  [/^The request signature we calculated/, () => ({
+    message: "the secret access key is wrong",
+    code: null,
+    hint: "If it is right, check that no proxy changes the Host header.",
+  })],
+  [/^The security token included/, () => ({ message: "the access key ID is unknown", code: null })],
+  [/^cannot undo .* changed later/, ({ detail }) => ({
+    detail: html`<${Code}>${detail}<//>`,
+    hint: "Click a row's key on this page to see its later transactions, and undo those first.",
+  })],
+];
+
+export function Failure({ error }) {
+  if (!error) return null;
+  const reworded = REWORDINGS.find(([pattern]) => pattern.test(error.message))?.[1](error);
+  const { message = error.message, code, detail, hint, context } = { ...error, ...reworded };
+  return html`
+    <div class="notice bad" role="alert">
+      <strong>${sentence(message)}</strong> ${code && html`<code>${code}</code>`}
+      ${[detail, hint, context].map((text) => text && html`<div class="note">${text}</div>`)}
+    </div>`;
+}
 
 /** Show the error of a `usePolling` result, and pass its data to the function in `children` once there is any. */
 export function Loaded({ from: { data, error }, children }) {

@@ -8,6 +8,7 @@ const FRAME_BYTES_MAX = 1 << 16;
 const RESULT_BYTES_MAX = 128 << 20;
 const RESULTS_MAX = 1000;
 const NOTICES_MAX = 1000;
+const OWN_MARK = "/* boreal console */ ";
 const TEXT_OID = 25;
 const ERROR_FIELDS = { S: "severity", C: "code", M: "message", D: "detail", H: "hint", P: "position", W: "context" };
 
@@ -179,9 +180,9 @@ export class Connection {
     return this.#ask(messages, rowsMax, true);
   }
 
-  /** Run one statement, and return its rows as objects. Throw its error. */
+  /** Run one of the console's own statements, marked as such, and return its rows as objects. Throw its error. */
   async rows(sql, values = []) {
-    const { error, results } = await this.statement(sql, values);
+    const { error, results } = await this.statement(OWN_MARK + sql, values);
     if (error) throw error;
     const [{ columns, rows, isCut }] = results;
     if (isCut) throw failure({ code: "54000", message: "the result is too large for the console" });

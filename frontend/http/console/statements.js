@@ -18,6 +18,9 @@ export const OBJECTS = `
   GROUP BY n.oid, n.nspname, c.oid, c.relname, c.relkind
   ORDER BY n.nspname = 'sys', n.nspname, c.relname LIMIT 5000`;
 
+export const READABLE_AGE = `
+  SELECT greatest(extract(epoch FROM clock_timestamp() - sys.oldest_readable_time()) * 1000, 0) AS age_ms`;
+
 export const PRIVILEGES = `
   SELECT pg_has_role('pg_read_all_stats', 'USAGE') AS sees_all,
     (SELECT extnamespace::regnamespace::text FROM pg_extension WHERE extname = 'pg_stat_statements')
@@ -38,7 +41,8 @@ export const TERMINATE = `SELECT pg_terminate_backend($1::int)`;
 export const STATEMENTS = `
   SELECT left(query, 2000) AS query, pg_get_userbyid(userid) AS role, calls, total_exec_time AS total_ms,
     mean_exec_time AS mean_ms, bytes_read, bytes_written, total_dpu
-  FROM pg_stat_statements ORDER BY total_dpu DESC LIMIT 50`;
+  FROM pg_stat_statements WHERE query NOT LIKE '/* boreal console */%' AND query NOT LIKE '/* boreal mcp */%'
+  ORDER BY total_dpu DESC LIMIT 50`;
 
 export const CONFLICTS = `
   SELECT "schema" || '.' || "table" AS relation, key, kind, count(*) AS count,
@@ -57,9 +61,15 @@ export const HISTORY_TABLES = `
     AND has_table_privilege(c.oid, 'HISTORY') AND has_any_column_privilege(c.oid, 'SELECT')
   ORDER BY 1, 2 LIMIT 5000`;
 
+// $1 is a JSON array of table names.
+export const COLUMN_ORDER = `
+  SELECT n.nspname AS schema, c.relname AS name, json_agg(a.attname ORDER BY a.attnum) AS columns
+  FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace JOIN pg_attribute a ON a.attrelid = c.oid
+  WHERE c.relname IN (SELECT json_array_elements_text($1::json)) AND a.attnum > 0 GROUP BY 1, 2`;
+
 export const SNAPSHOT = `SELECT current_setting('boreal.snapshot') AS timestamp_us FROM pg_database LIMIT 1`;
 
-// The changes that committed after $1 and up to $2. $3 is a key, one of its values, or empty.
+// The changes that committed after $1 and up to $2. $3 is a key, one of its values, `column=value`, or empty.
 // `fields` has [name, JSON text before, JSON text after, whether they differ] for each column.
 const JOURNAL = `
   SELECT position, lsn, (extract(epoch FROM committed_at) * 1000000)::int8 AS timestamp_us, txid, username, application,
@@ -69,7 +79,8 @@ const JOURNAL = `
       FROM jsonb_object_keys(coalesce(after, before)) AS name) AS fields
   FROM sys.journal
   WHERE committed_at > $1::timestamptz AND committed_at <= $2::timestamptz
-    AND ($3::text IN ('', key::text) OR EXISTS (SELECT FROM jsonb_each_text(key) WHERE value = $3))`;
+    AND ($3::text IN ('', key::text) OR EXISTS (SELECT FROM jsonb_each_text(key) AS part (name, value)
+      WHERE $3 IN (value, name || '=' || value, name || ' = ' || value)))`;
 
 export const CHANGES = `${JOURNAL} ORDER BY position DESC LIMIT $4::int`;
 
@@ -79,13 +90,10 @@ export const UNDO = `SELECT statement FROM sys.undo_sql($1::int8) AS statement`;
 
 export const SET_METADATA = `SELECT pg_catalog.set_config('boreal.metadata', $1, true)`;
 
-export const USAGE_BY_ACCOUNT = `
-  SELECT role, database, application, sum(transactions) AS transactions, sum(compute_dpu) AS compute,
-    sum(read_dpu) AS read, sum(write_dpu + multi_region_write_dpu) AS write, sum(total_dpu) AS total
-  FROM sys.usage WHERE role IS NOT NULL AND hour >= $1::timestamptz GROUP BY 1, 2, 3 ORDER BY total DESC LIMIT 200`;
-
-export const USAGE_BY_HOUR = `
-  SELECT extract(epoch FROM hour) * 1000 AS at_ms, sum(transactions) AS transactions, sum(compute_dpu) AS compute,
-    sum(read_dpu) AS read, sum(write_dpu + multi_region_write_dpu) AS write, sum(total_dpu) AS total,
-    sum(stored_bytes) AS stored_bytes
-  FROM sys.usage WHERE hour >= $1::timestamptz GROUP BY hour ORDER BY hour`;
+// A row for each hour, and then for each account. They agree only if one scan reads both, since usage keeps growing.
+export const USAGE = `
+  SELECT extract(epoch FROM hour) * 1000 AS at_ms, role, database, application, sum(transactions) AS transactions,
+    sum(compute_dpu) AS compute, sum(read_dpu) AS read, sum(write_dpu + multi_region_write_dpu) AS write,
+    sum(total_dpu) AS total, sum(stored_bytes) AS stored_bytes
+  FROM sys.usage WHERE hour >= $1::timestamptz GROUP BY GROUPING SETS ((hour), (role, database, application))
+  ORDER BY at_ms, total DESC NULLS LAST LIMIT 1000`;

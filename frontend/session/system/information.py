@@ -148,6 +148,16 @@ class SessionInformation:
             return position
         return self._client.slots.tail.log.first_position
 
+    def oldest_readable_time(self) -> int | None:
+        """Return the time of the first commit or the storage view's horizon, whichever is later."""
+        if (worker_side := self._client.replies.worker_side) is not None:
+            oldest: int | None = worker_side.ask("system", "oldest_readable_time")
+            return oldest
+        gateway = self._client.gateway
+        if not gateway.view.frontier.position:
+            return None
+        return max(gateway.view.horizon, gateway.history.commit_ts(1) or 0) + UNIX_EPOCH_MICROSECONDS
+
     def changes(
         self, wanted: JournalRange, columns: frozenset[int], *, is_reversed: bool
     ) -> Iterator[list[tuple[Any, ...]]]:

@@ -41,6 +41,12 @@ def oldest_position(context: Context) -> int:
     return context.system.oldest_position()
 
 
+@scalar("sys.oldest_readable_time()", context=True)
+def oldest_readable_time(context: Context) -> int | None:
+    """Return the earliest time at which `AS OF` finds data on this node, or NULL if nothing has been committed."""
+    return context.system.oldest_readable_time()
+
+
 def _segment(lsn: int) -> int:
     """Return the 16 MB segment number of an LSN. An LSN on a boundary belongs to the earlier segment."""
     return max(lsn - 1, 0) >> _SEGMENT_BITS

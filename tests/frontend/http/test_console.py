@@ -122,11 +122,12 @@ def test_the_statements_run(profile: str, request: pytest.FixtureRequest) -> Non
         [(txid,)] = connection.execute("SELECT txid::text FROM sys.journal")
         period = ["1970-01-01Z", "2999-01-01Z"]
         values = {
-            "CHANGES": [*period, "7", "10"],
+            "CHANGES": [*period, "id=7", "10"],
             "TABLE_CHANGES": [*period, '{"id": 7}', "10", "public", "t"],
             "UNDO": [txid],
             **dict.fromkeys(("CANCEL", "TERMINATE"), ["1"]),
-            **dict.fromkeys(("USAGE_BY_ACCOUNT", "USAGE_BY_HOUR"), period[:1]),
+            "USAGE": period[:1],
+            "COLUMN_ORDER": ['["t"]'],
             "SET_METADATA": ["{}"],
         }
 
@@ -136,6 +137,8 @@ def test_the_statements_run(profile: str, request: pytest.FixtureRequest) -> Non
         rows = {name: run(name) for name in statements}
         assert [rows[name][0][-1] for name in ("CHANGES", "TABLE_CHANGES")] == [[["id", None, "7", True]]] * 2
         assert rows["HISTORY_TABLES"] == [("public", "t")]
+        assert rows["COLUMN_ORDER"] == [("public", "t", ["id"])]
+        assert 0 < rows["READABLE_AGE"][0][0] < 86_400_000
         connection.execute("SET ROLE guest")
         rows = {name: run(name) for name in statements if name != "UNDO"}
         assert rows["CHANGES"] == rows["HISTORY_TABLES"] == []

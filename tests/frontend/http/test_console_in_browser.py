@@ -15,6 +15,7 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from datetime import datetime
+from decimal import Decimal
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from typing import Any
@@ -118,14 +119,26 @@ def test_query_and_plan(server: Server, console: Console) -> None:
     expect(console.page.get_by_role("gridcell").first).to_have_text(execute(server, SHOP_QUERY))
     console.inspect("query")
     expect(console.run(SHOP_QUERY, "Explain")).to_contain_text(re.compile("Total DPU.*Sort.*on products", re.S))
-    expect(console.run(SHOP_QUERY, "Analyze")).to_contain_text("20 rows (")
+    expect(console.run(SHOP_QUERY, "Analyze")).to_contain_text(re.compile(r"20 rows \(.*s · cost \d"))
     console.inspect("query-plan")
     for button in ("Explain", "Analyze"):
         expect(console.run("DELETE FROM order_items", button)).to_contain_text("(Delete)")
-        expect(console.run("SELECT 1; COMMIT; DELETE FROM order_items", button)).to_contain_text("multiple commands")
+        expect(console.run("SELECT 1; COMMIT; DELETE FROM order_items", button)).to_contain_text("one statement")
     assert execute(server, "SELECT count(*) FROM order_items") > 0
     console.click("Show rows of customers")
     console.shows("100 rows")
+    expect(console.run("SELECT $1")).to_contain_text("cannot supply parameters")
+
+
+def test_control_characters_and_long_values(console: Console) -> None:
+    console.click("orders")
+    name = console.page.locator(".columns").get_by_text("created_at")
+    assert name.evaluate("name => name.scrollWidth <= name.clientWidth")
+    console.run(r"SELECT E'line one\nline two', E'\nhidden\t\x01', '', repeat('x', 201)")
+    console.has_cells(r"line one\nline two", r"\nhidden\t\u0001", "", "x" * 200 + "…")
+    console.page.get_by_role("gridcell").first.click()
+    assert console.find("group", "Value").text_content() == "line one\nline two"
+    console.inspect("query-control-characters")
 
 
 def test_completion_and_error_position(console: Console) -> None:
@@ -190,6 +203,8 @@ def test_time_travel(server: Server, console: Console) -> None:
     execute(server, "CREATE TABLE counter AS SELECT 1 AS n")
     point = next_second()
     console.run("WITH changed AS (UPDATE counter SET n = n + 1 RETURNING n) TABLE changed")
+    console.find("slider", "As of").hover()
+    expect(console.find("slider", "As of")).to_have_attribute("min", re.compile(r"^([1-9]|1\d|20)$"))
     console.fill({"As of": "21"})
     console.shows("25006")
     console.fill({"As of": "22"})
@@ -200,8 +215,16 @@ def test_time_travel(server: Server, console: Console) -> None:
     console.inspect("query-past")
     expect(console.run("DELETE FROM counter")).to_contain_text("25006")
     console.run("TABLE counter")
-    console.find("slider", "As of").press("Home")
+    console.fill({"Exact time": "2020-01-01T00:00"})
     console.shows('Relation "counter" does not exist')
+    console.fill({"Exact time": ""})
+    console.has_cells("2")
+    console.find("slider", "As of").press("Home")
+    console.shows("AS OF SYSTEM TIME interval")
+    console.run("SELECT count(*) FROM products")
+    console.has_cells("20")
+    console.fill({"Exact time": point})
+    console.run("TABLE counter")
     console.find("slider", "As of").press("End")
     console.has_cells("2")
 
@@ -299,6 +322,8 @@ def test_activity(server: Server, console: Console) -> None:
             expect(console.find("group", "Lock waits")).to_contain_text(f"{process}{holder.info.backend_pid}")
             expect(console.find("group", "Conflicts")).to_contain_text('public.products{"id": 3}1shopbilling')
             expect(console.find("group", "Statements")).to_contain_text("UPDATE products SET stock")
+            assert execute(server, "SELECT count(*) FROM pg_stat_statements WHERE query LIKE '/* boreal console */%'")
+            expect(console.find("group", "Statements")).not_to_contain_text(re.compile("pg_class|pg_has_role"))
             expect(console.find("group", "Jobs")).to_contain_text(re.compile("by_country.*completed"))
             console.inspect("activity")
             console.find("region", "Jobs").scroll_into_view_if_needed()
@@ -340,11 +365,13 @@ def test_history_and_undo(server: Server, console: Console) -> None:
     expect(console.page.locator(".change")).to_have_count(7)
     console.click('{"id": 1}')
     expect(console.page.locator(".change")).to_have_count(3)
-    console.fill({"Row": "2"})
+    console.fill({"Row": "id=2"})
     console.page.keyboard.press("Enter")
     expect(console.page.locator(".change")).to_have_count(4)
     console.page.get_by_role("button", name="Undo…").last.click()
     console.shows("public.account (id)=(2)")
+    console.shows("Click a row's key")
+    console.inspect("history-refusal")
     console.click("Close")
 
     console.fill({"Row": ""})
@@ -353,6 +380,10 @@ def test_history_and_undo(server: Server, console: Console) -> None:
     console.click("Show older changes")
     expect(console.page.locator(".change")).to_have_count(7)
 
+    execute(server, "CREATE TABLE ordered (longest int, b int); INSERT INTO ordered VALUES (1, 2)")
+    console.page.reload()
+    expect(newest.get_by_role("term")).to_have_text(["longest", "b"])
+
 
 def test_usage(server: Server, console: Console) -> None:
     with server.connect(application_name="reports") as other:
@@ -360,11 +391,13 @@ def test_usage(server: Server, console: Console) -> None:
     total = execute(server, "SELECT sum(total_dpu) FROM sys.usage WHERE application = 'reports'")
     console.visit("Usage")
     row = console.page.get_by_role("row").filter(has_text="reports")
-    expect(row).to_contain_text(f"{total * 8 / 1e6:.4f} USD")
+    expect(row).to_contain_text(f"{Decimal(f'{total * 8 / 1e6:.3g}'):f} USD")
+    tile, *cells = console.page.locator(".tiles > :first-child dd, tbody td.wide + td").all_inner_texts()
+    assert int(tile.replace(",", "")) == sum(int(cell.replace(",", "")) for cell in cells)
     console.inspect("usage")
     console.fill({"One million DPUs": "1000000", "Currency": "EUR"})
     console.find("combobox", "Period").select_option("Last 7 days")
-    expect(row).to_contain_text(f"{total:.2f} EUR")
+    expect(row).to_contain_text(f"{total:.2f} EUR" if total >= 1 else f"{total:.3g} EUR")
 
 
 def test_a_role_without_privileges(open_console: Open) -> None:
@@ -449,7 +482,17 @@ def test_the_leader_is_killed(tmp_path: Path, open_console: Open) -> None:
         expect(on_new.find("group", old.name)).to_contain_text("connected")
         for console in (on_old, on_new, on_witness):
             expect(console.page.get_by_role("alert")).to_have_count(0)
-            console.page.close()
+        on_old.page.close()
+        on_witness.page.close()
+
+        expect(on_new.find("region", "This node")).to_contain_text(re.compile(r"\d .iB free of \d"))
+        for name in (old.name, "n3"):
+            cluster.kill(name)
+        severe = on_new.page.locator(".notice:nth-child(-n + 3).bad")
+        expect(severe).to_contain_text(["has no leader", "is not ready", "cannot accept writes"])
+        expect(on_new.find("group", old.name).locator(".badge")).to_have_text("unreachable")
+        on_new.inspect("cluster-outage")
+        on_new.page.close()
     finally:
         cluster.stop()
 
@@ -498,7 +541,7 @@ def test_clusters(tmp_path: Path, open_console: Open) -> None:
     with Service(tmp_path) as service:
         console = open_console(service.addresses.api_url, "status of 403")
         console.sign_in({"Access key ID": service.key.id, "Secret access key": "wrong"})
-        console.shows("InvalidSignatureException")
+        console.shows("The secret access key is wrong")
         console.sign_in({"Secret access key": service.key.secret})
         console.shows("No clusters yet")
         console.visit("Query")
@@ -525,7 +568,11 @@ def test_clusters(tmp_path: Path, open_console: Open) -> None:
 
         console.visit("Clusters")
         console.click("Connect")
-        console.shows(f"PGHOST={listed['identifier']}.dsql.us-east-1.on.aws")
+        console.shows(f"{listed['identifier']}.dsql.us-east-1.on.aws")
+        console.page.context.grant_permissions(["clipboard-read", "clipboard-write"])
+        console.click("Copy")
+        console.shows("Copied")
+        assert console.page.evaluate("navigator.clipboard.readText()") == f"boreal service sql {listed['identifier']}"
         console.inspect("clusters-connect")
         console.click("Close")
         console.click("Copy")
@@ -533,13 +580,22 @@ def test_clusters(tmp_path: Path, open_console: Open) -> None:
         console.inspect("clusters-copy")
         console.click("Copy")
         copy = console.page.get_by_role("row").filter(has_text="earlier")
-        expect(copy).to_contain_text("active")
+        expect(copy).to_contain_text(re.compile("Copy of shop.*active"))
         console.inspect("clusters")
         copy.get_by_role("button", name="Open").click()
         console.click("Open")
         console.shows("admin on earlier")
         console.run("TABLE t")
         console.has_cells("1")
+
+        console.visit("Clusters")
+        expect(copy.get_by_role("button", name="Delete")).to_be_disabled()
+        copy.get_by_role("button", name="Turn off").click()
+        copy.get_by_role("button", name="Delete").click()
+        console.inspect("clusters-delete")
+        console.click("Delete the cluster")
+        expect(console.page.locator("body")).not_to_contain_text("earlier")
+        assert service.client().list_clusters()["clusters"] == [listed]
         console.page.close()
 
 

@@ -11,6 +11,7 @@ import { html, useMemo } from "../vendor/preact.js";
 const POLL_MS = 1000;
 const WINDOW_MS = 180_000;
 const GAP_MS = 5000;
+const OUTAGE = /has no leader|is not ready|cannot accept writes/;
 
 const rate = (name) => (increase, seconds) => increase(name) / seconds;
 
@@ -90,7 +91,7 @@ function Health({ status: { problems = [], draining, cluster } }) {
   ];
   return html`
     <div class="stack" role="status">
-      ${all.map((problem) => html`<${Notice} tone="warning">${problem}<//>`)}
+      ${all.map((problem) => html`<${Notice} tone=${OUTAGE.test(problem) ? "bad" : "warning"}>${problem}<//>`)}
       ${!all.length && html`<${Notice} tone="good"><strong>Healthy.</strong> This node reports no problems.<//>`}
     </div>`;
 }
@@ -107,7 +108,10 @@ function Members({ status }) {
       <h3>${region}</h3>
       ${members.map((member) => html`<${Member} key=${member.name} member=${member} status=${status} />`)}
     </div>`);
-  return html`<${Card} title="Regions" note=${note}><div class="regions">${regions}</div><//>`;
+  return html`
+    <${Card} title="Regions" note=${note}>
+      <div class="regions ${cluster && !cluster.leader ? "leaderless" : ""}">${regions}</div>
+    <//>`;
 }
 
 function Member({ member, status }) {
@@ -117,7 +121,7 @@ function Member({ member, status }) {
   const isLeader = member.role === "leader";
   const behind = isOwn && cluster ? cluster.committed_index - cluster.applied_index : member.entries_behind;
   const items = [
-    ["State", isOwn ? (status.ready ? "ready (this node)" : "not ready") : isUp ? "connected" : "unreachable"],
+    isUp ? ["State", !isOwn ? "connected" : status.ready ? "ready (this node)" : "not ready"] : ["Role", member.role],
     ["Disk fsync", duration(isOwn ? (status.disk_ms ?? 0) : isUp ? member.disk_ms : null)],
     ...(cluster ? [
       ["Lag", behind === null ? "–" : `${number(behind)} ${behind === 1 ? "entry" : "entries"}`],
@@ -129,7 +133,7 @@ function Member({ member, status }) {
     <div class="member ${!isUp ? "down" : isLeader ? "leader" : ""}" role="group" aria-label=${member.name}>
       <header>
         <strong>${member.name}</strong>
-        <${Badge} tone=${!isUp ? "bad" : isLeader ? "accent" : ""}>${member.role}<//>
+        <${Badge} tone=${!isUp ? "bad" : isLeader ? "accent" : ""}>${isUp ? member.role : "unreachable"}<//>
       </header>
       <${Facts} items=${items} />
     </div>`;
@@ -149,6 +153,7 @@ function Figures({ status }) {
   const node = [
     ["Sessions", `${number(status.sessions)} (${count(status.transactions_open, "open transaction")})`],
     ["Memory", bytes(status.resident_bytes)],
+    ["Disk space", `${bytes(status.disk_free_bytes ?? 0)} free of ${bytes(status.disk_total_bytes)}`],
     ["Uptime", duration(status.uptime_seconds * 1000)],
   ];
   const journal = [

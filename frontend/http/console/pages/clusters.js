@@ -1,8 +1,8 @@
 // The Clusters page of `boreal serve`. It calls the `dsql` API with requests that the browser signs.
 
-import { Badge, Card, Code, Dialog, Empty, Facts, Field, Loaded, Page, Table } from "../components.js";
+import { Badge, Card, Code, Dialog, Empty, Facts, Failure, Field, Loaded, Page, Table } from "../components.js";
 import { localInput, time } from "../format.js";
-import { usePolling } from "../hooks.js";
+import { useAction, usePolling } from "../hooks.js";
 import { callApi, endpointOf, inNewSession, site } from "../server.js";
 import { html, useMemo, useState } from "../vendor/preact.js";
 
@@ -31,6 +31,25 @@ export function ClustersPage({ account, onAccount }) {
   const [dialog, setDialog] = useState(null);
   const listing = usePolling(() => load(account, cursors.at(-1)), [account, cursors], pollInterval);
   const show = (Kind, cluster) => () => setDialog({ Kind, cluster });
+  const update = useAction();
+
+  function name({ tags, source }) {
+    const identifier = source?.pointInTime.sourceClusterArn.split("/").at(-1);
+    const origin = listing.data.clusters.find((each) => each.identifier === identifier) ?? { identifier };
+    return html`
+      ${tags?.Name ? html`<strong>${tags.Name}</strong>` : html`<span class="muted">No name</span>`}
+      ${source && html`<p class="muted">Copy of ${nameOf(origin)}</p>`}`;
+  }
+  function protection({ identifier, deletionProtectionEnabled: isOn }) {
+    const toggle = () => callApi(account, "POST", `/cluster/${identifier}`, { deletionProtectionEnabled: !isOn });
+    return isOn === undefined ? "–" : html`
+      <div class="tools">
+        ${isOn ? "on" : "off"}
+        <button class="link" onClick=${() => update.run(() => toggle().then(listing.reload))}>
+          Turn ${isOn ? "off" : "on"}
+        </button>
+      </div>`;
+  }
 
   const actions = (cluster) => html`
     <div class="tools end">
@@ -38,15 +57,17 @@ export function ClustersPage({ account, onAccount }) {
       <button onClick=${show(Connect, cluster)}>Connect</button>
       <button disabled=${!cluster.recoveryDetails?.earliestRecoverableTime} onClick=${show(Create, cluster)}
         title="Needs an active cluster with a recovery period">Copy</button>
+      <button disabled=${cluster.deletionProtectionEnabled} onClick=${show(Delete, cluster)}
+        title="Needs deletion protection to be off">Delete</button>
     </div>`;
   const status = (cluster) => html`
     <${Badge} tone=${TONES[cluster.status]}>${cluster.status.toLowerCase()}<//> ${cluster.statusReason?.message}`;
   const columns = [
-    ["Name", (cluster) => html`<strong>${cluster.tags?.Name}</strong>`],
+    ["Name", name],
     ["ID", (cluster) => html`<code>${cluster.identifier}</code>`],
     ["Status", status, "wide"],
     ["Created", (cluster) => time(cluster.creationTime && cluster.creationTime * 1000)],
-    ["Deletion protection", ({ deletionProtectionEnabled: isOn }) => (isOn === undefined ? "–" : isOn ? "on" : "off")],
+    ["Deletion protection", protection],
     ["Actions", actions, "number"],
   ];
   const list = ({ clusters, nextToken }) => html`
@@ -64,15 +85,16 @@ export function ClustersPage({ account, onAccount }) {
     <button class="primary" onClick=${show(Create, null)}>Create cluster</button>`;
   return html`
     <${Page} title="Clusters" subtitle="Region ${site.region}, profile ${site.profile}." tools=${tools}>
+      <${Failure} error=${update.error} />
       <${Card} title="Clusters of this account"><${Loaded} from=${listing}>${list}<//><//>
       ${dialog && html`
-        <${dialog.Kind} account=${account} cluster=${dialog.cluster} onAccount=${onAccount} onCreated=${listing.reload}
+        <${dialog.Kind} account=${account} cluster=${dialog.cluster} onAccount=${onAccount} onChanged=${listing.reload}
           onClose=${() => setDialog(null)} />`}
     <//>`;
 }
 
 /** Create an empty cluster, or a copy of `cluster`. */
-function Create({ account, cluster, onCreated, onClose }) {
+function Create({ account, cluster, onChanged, onClose }) {
   // With the same token, submitting again after a lost response creates no second cluster.
   const [clientToken, openedMs] = useMemo(() => [crypto.randomUUID(), Date.now()], []);
   async function create({ name, point, isProtected }) {
@@ -83,7 +105,7 @@ function Create({ account, cluster, onCreated, onClose }) {
       ...(name && { tags: { Name: name } }),
       ...(cluster && { source: { pointInTime: { sourceClusterIdentifier: cluster.identifier, target } } }),
     });
-    onCreated();
+    onChanged();
   }
   const earliestMs = cluster && Math.ceil(cluster.recoveryDetails.earliestRecoverableTime) * 1000;
   return html`
@@ -95,6 +117,19 @@ function Create({ account, cluster, onCreated, onClose }) {
           min=${localInput(earliestMs)} defaultValue=${localInput(openedMs)} />
         <p class="muted">The copy has the data of this time, which can be as early as ${time(earliestMs)}.</p>`}
       <label><input type="checkbox" name="isProtected" defaultChecked /> Protect the cluster from deletion</label>
+    <//>`;
+}
+
+function Delete({ account, cluster, onAccount, onChanged, onClose }) {
+  async function remove() {
+    await callApi(account, "DELETE", `/cluster/${cluster.identifier}`);
+    if (account.cluster?.identifier === cluster.identifier) onAccount({ ...account, cluster: undefined });
+    onChanged();
+  }
+  return html`
+    <${Dialog} title="Delete ${nameOf(cluster)}?" action="Delete the cluster" tone="danger"
+      onSubmit=${remove} onClose=${onClose}>
+      <p>This deletes all data of the cluster <code>${cluster.identifier}</code>. It cannot be undone.</p>
     <//>`;
 }
 
@@ -121,17 +156,24 @@ function Connect({ cluster, onClose }) {
     ["Host", endpoint], ["Port", site.pg_port], ["Database", "postgres"], ["Role", "admin"],
     ["Password", "an IAM token"], ["TLS", "required, with the host name (SNI)"],
   ];
-  const commands = [
-    ". boreal-service/dsql.env",
-    `export PGHOST=${endpoint}`,
-    "export PGPASSWORD=$(aws dsql generate-db-connect-admin-auth-token \\\n  --hostname $PGHOST)",
-    "psql",
-  ];
   return html`
     <${Dialog} title="Connect to ${nameOf(cluster)}" onClose=${onClose}>
       <${Facts} items=${items} />
-      <p>On the service's machine, load the variables in its data directory, and start psql:</p>
-      <${Code}>${commands.join("\n")}<//>
-      <p class="muted">AWS's connectors need the same variables, and create their own tokens.</p>
+      <p>Load the file <code>dsql.env</code>, as <code>boreal serve</code> shows at its start. Then run:</p>
+      <${Command} text="boreal service sql ${cluster.identifier}" />
+      <p>Or set the variables of psql and other PostgreSQL clients, with a token for 15 minutes:</p>
+      <${Command} text=${`eval "$(boreal service env ${cluster.identifier})"; psql`} />
+      <p class="muted">AWS's connectors need only that file and the host, and create their own tokens.</p>
     <//>`;
+}
+
+function Command({ text }) {
+  const { run, error } = useAction();
+  const [isCopied, setIsCopied] = useState(false);
+  const copy = () => run(() => navigator.clipboard.writeText(text).then(() => setIsCopied(true)));
+  return html`
+    <div class="tools command">
+      <${Code}>${text}<//><button type="button" onClick=${copy}>${isCopied ? "Copied" : "Copy"}</button>
+    </div>
+    <${Failure} error=${error} />`;
 }

@@ -16,12 +16,24 @@ const TONES = { insert: "good", update: "accent", delete: "bad", truncate: "bad"
 /** Return microseconds since the Unix epoch as an exact timestamptz literal. */
 const timestamp = (us) => new Date(Math.floor(us / 1000)).toISOString().replace("Z", `${us % 1000}Z`.padStart(4, "0"));
 
+/** Parse the `fields` of changes, and sort them like their table's columns, because jsonb orders keys by length. */
+async function inColumnOrder(session, changes) {
+  const names = [...new Set(changes.map(({ table }) => table))];
+  const tables = names.length ? await session.rows(sql.COLUMN_ORDER, [JSON.stringify(names)]) : [];
+  return changes.map((change) => {
+    const table = tables.find(({ schema, name }) => schema === change.schema && name === change.table);
+    const order = JSON.parse(table?.columns ?? "[]");
+    const fields = JSON.parse(change.fields ?? "[]").sort(([a], [b]) => order.indexOf(a) - order.indexOf(b));
+    return { ...change, fields };
+  });
+}
+
 /** Add the changes since the previous call. Reading only that range keeps a filter that rarely matches cheap. */
 async function load(session, { table, key, untilUs }, previous = { changes: [], untilUs: 0 }) {
   untilUs ??= Number((await session.rows(sql.SNAPSHOT))[0].timestamp_us);
   const values = [timestamp(previous.untilUs), timestamp(untilUs), key, CHANGES_MAX, ...JSON.parse(table || "[]")];
   const added = untilUs > previous.untilUs ? await session.rows(table ? sql.TABLE_CHANGES : sql.CHANGES, values) : [];
-  return { changes: [...added, ...previous.changes].slice(0, CHANGES_MAX), untilUs };
+  return { changes: [...(await inColumnOrder(session, added)), ...previous.changes].slice(0, CHANGES_MAX), untilUs };
 }
 
 export function HistoryPage({ account }) {
@@ -42,7 +54,7 @@ export function HistoryPage({ account }) {
       <option value="">All tables</option>
       ${[...names].map((each) => html`<option value=${each}>${JSON.parse(each).join(".")}</option>`)}
     </select>
-    <input type="search" aria-label="Row" placeholder="Primary key value" key=${filter.key} defaultValue=${filter.key}
+    <input type="search" aria-label="Row" placeholder="Key, as 1 or id=1" key=${filter.key} defaultValue=${filter.key}
       onChange=${(event) => change({ key: event.target.value.trim() })} />
     <button disabled=${isLive && !history.data}
       onClick=${() => change({ untilUs: isLive ? history.data.untilUs : null })}>
@@ -96,7 +108,7 @@ function Transaction({ changes, isCut, onUndo, onRow }) {
             ${change.key}
           </button>`}
       </div>
-      <dl>${JSON.parse(change.fields ?? "[]").map(field)}</dl>
+      <dl>${change.fields.map(field)}</dl>
     </div>`);
   return html`
     <article class="card" aria-label="Transaction ${txid}">
@@ -137,11 +149,13 @@ function Undo({ account, txid, onDone, onClose }) {
   async function apply(connection) {
     await connection.rows("BEGIN");
     await connection.rows(sql.SET_METADATA, [JSON.stringify({ undo_of: txid })]);
-    for (const statement of statements) await connection.rows(statement);
+    for (const statement of statements) {
+      const { error } = await connection.statement(statement); // unmarked, so that Activity lists its cost
+      if (error) throw error;
+    }
     await connection.rows("COMMIT");
     onDone(txid);
   }
-  // The triggers of the tables may depend on the search path.
   const submit = () => inNewSession(account, apply, { keepsSearchPath: true });
   return html`
     <${Dialog} title="Undo transaction ${txid}" action=${statements && "Undo the transaction"} tone="danger"

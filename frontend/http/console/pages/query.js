@@ -131,7 +131,7 @@ export function QueryPage({ account, hidden }) {
             <${Badge} tone="warning">${status === "E" ? "Failed transaction" : "In transaction"}<//>
             ${status === "T" && html`<button onClick=${() => run("run", { sql: "COMMIT" })}>Commit</button>`}
             <button onClick=${() => run("run", { sql: "ROLLBACK" })}>Roll back</button>`}
-          ${!isStrict && !inTransaction && html`<${TimeTravel} asOf=${asOf} onChange=${travel} />`}
+          ${!isStrict && !inTransaction && html`<${TimeTravel} account=${account} asOf=${asOf} onChange=${travel} />`}
         </div>
         <div class="editor" ref=${host}></div>
         <section class="results" aria-label="Result" aria-busy=${isRunning}>

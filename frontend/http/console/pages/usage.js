@@ -8,6 +8,7 @@ import * as sql from "../statements.js";
 import { html, useState } from "../vendor/preact.js";
 
 const POLL_MS = 15_000;
+const ACCOUNTS_MAX = 200;
 const HOUR_MS = 3_600_000;
 const DEFAULT_PRICES = { currency: "USD", million_dpus: 8, gigabyte_month: 0.33 };
 const KINDS = { compute: "Compute", read: "Read", write: "Write" };
@@ -24,8 +25,9 @@ async function load(session, period) {
   const firstMs = PERIODS[period](lastMs);
   const since = [new Date(firstMs).toISOString()];
   const [{ sees_all }] = await session.rows(sql.PRIVILEGES);
-  const hours = await session.rows(sql.USAGE_BY_HOUR, since);
-  const accounts = await session.rows(sql.USAGE_BY_ACCOUNT, since);
+  const rows = await session.rows(sql.USAGE, since);
+  const hours = rows.filter((row) => row.at_ms !== null);
+  const accounts = rows.filter((row) => row.role !== null).slice(0, ACCOUNTS_MAX);
   const byHour = new Map(hours.map((row) => [Number(row.at_ms), row]));
   const points = [];
   for (let atMs = firstMs; atMs <= lastMs; atMs += HOUR_MS) {
@@ -40,7 +42,7 @@ export function UsagePage({ account }) {
   const [prices, setPrices] = useStored(localStorage, "prices", DEFAULT_PRICES);
   const usage = usePolling(() => load(session, period), [session, period], POLL_MS);
 
-  const money = (amount) => `${amount.toFixed(amount < 1 ? 4 : 2)} ${prices.currency}`;
+  const money = (amount) => `${amount < 1 ? number(amount) : amount.toFixed(2)} ${prices.currency}`;
   const costOf = (dpus) => money((dpus * prices.million_dpus) / 1e6);
   const columns = [
     ["Role", (row) => row.role],
@@ -69,7 +71,7 @@ export function UsagePage({ account }) {
       <${Card} title="DPUs by hour">
         <${Chart} title="DPUs by hour" labels=${Object.values(KINDS)} points=${points} range=${range} isStacked />
       <//>
-      <${Card} title="By role and application" note="The top 200">
+      <${Card} title="By role and application" note="The top ${ACCOUNTS_MAX}">
         <${Table} label="Usage" columns=${columns} rows=${accounts}><${Empty} title="No usage in this period" /><//>
       <//>`;
   }

@@ -6,12 +6,25 @@ const ROW_PIXELS = 28; // the height of .grid [role="row"] in console.css
 const SPARE_ROWS = 8;
 const CELL_CHARACTERS_MAX = 200;
 const NUMERIC_TYPES = new Set([20, 21, 23, 26, 700, 701, 1700]);
+const CONTROL = /([\p{Cc}\u2028\u2029])/u;
+const ESCAPES = { "\n": "\\n", "\r": "\\r", "\t": "\\t" };
+
+const escape = (character) => ESCAPES[character] ?? `\\u${character.charCodeAt(0).toString(16).padStart(4, "0")}`;
+
+/** Return the start of a text as one line, in pieces. Those at odd places are escapes of control characters. */
+function piecesOf(text) {
+  const start = text.length > CELL_CHARACTERS_MAX ? `${text.slice(0, CELL_CHARACTERS_MAX)}…` : text;
+  return start.split(CONTROL).map((piece, place) => (place % 2 ? escape(piece) : piece));
+}
+
+const line = (text) => piecesOf(text).map((piece, place) => (place % 2 ? html`<mark>${piece}</mark>` : piece));
 
 /** Return CSS column widths that fit a sample of the rows. */
 function columnWidths({ columns, rows }) {
   const sample = [...rows.slice(0, 100), ...rows.slice(-100)];
-  const longest = (place) => Math.max(...sample.map((row) => (row[place] ?? "NULL").length));
-  const lengths = columns.map(({ name }, place) => Math.max(name.length, longest(place)));
+  const lengthOf = (text) => piecesOf(text ?? "NULL").join("").length;
+  const longest = (place) => Math.max(...sample.map((row) => lengthOf(row[place])));
+  const lengths = columns.map(({ name }, place) => Math.max(lengthOf(name), longest(place)));
   const maximum = columns.length === 1 ? CELL_CHARACTERS_MAX : 50;
   return [String(rows.length).length, ...lengths].map((length) => `${Math.min(length, maximum) + 4}ch`).join(" ");
 }
@@ -46,8 +59,9 @@ export function Grid({ result }) {
     const isChosen = chosen?.[0] === row && chosen[1] === column;
     return html`
       <div role="gridcell" id=${isChosen ? "chosen-cell" : undefined} aria-selected=${isChosen}
-        class="${kindOf(column)} ${value === null ? "null" : ""}" onClick=${() => setChosen([row, column])}>
-        ${value?.slice(0, CELL_CHARACTERS_MAX) ?? "NULL"}
+        class="${kindOf(column)} ${value === null ? "null" : ""}" onClick=${() => setChosen([row, column])}
+        title="Click to see the whole value">
+        ${line(value ?? "NULL")}
       </div>`;
   }
   const first = Math.max(0, Math.floor(top / ROW_PIXELS) - SPARE_ROWS);
@@ -59,7 +73,8 @@ export function Grid({ result }) {
       onScroll=${() => setTop(box.current.scrollTop)} onKeyDown=${move}>
       <div role="row" aria-rowindex="1" style=${{ gridTemplateColumns }}>
         <div role="columnheader">#</div>
-        ${columns.map(({ name }, column) => html`<div role="columnheader" class=${kindOf(column)}>${name}</div>`)}
+        ${columns.map(({ name }, column) => html`
+          <div role="columnheader" class=${kindOf(column)}>${line(name)}</div>`)}
       </div>
       <div role="rowgroup" style=${{ height: `${rows.length * ROW_PIXELS}px` }}>
         ${[...shown].map((row) => html`

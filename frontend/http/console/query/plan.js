@@ -37,7 +37,7 @@ function PlanNode({ node, whole }) {
   const figures = isMeasured(node)
     ? `${count(node["Actual Rows"], "row")} (${number(node["Plan Rows"])} expected)` +
       `${node["Actual Loops"] === 1 ? "" : ` × ${count(node["Actual Loops"], "loop")}`} · ${duration(totalOf(node))}`
-    : `${count(node["Plan Rows"], "row")} · cost ${number(node["Total Cost"])}`;
+    : count(node["Plan Rows"], "row");
   const percent = Math.round((100 * ownOf(node)) / (whole || 1));
   return html`
     <li>
@@ -47,7 +47,7 @@ function PlanNode({ node, whole }) {
           ${details.map(([name, value]) => html`
             <p class="muted">${name}: <code>${[value].flat().join(", ")}</code></p>`)}
         </div>
-        <span class="muted">${figures}</span>
+        <span class="muted">${figures} · cost ${number(node["Total Cost"])}</span>
         <span class="share" title="The share of this node, without its children">
           <progress max="100" value=${percent} aria-label="Share of this node"></progress>${percent}%
         </span>
