@@ -61,9 +61,9 @@ def test_each_problem_is_named() -> None:
     for place, words in enumerate(
         (
             ("not ready", "a majority"),
-            ("The disk is slow", "103 ms", "because n1 is the leader"),
             ("n3 (10.0.0.3:7433)", "cannot be reached"),
             ("One more failure will lose quorum",),
+            ("The disk is slow", "103 ms", "because n1 is the leader"),
             ("The disk of n2", "140 ms", "clients of n2"),
             ("n2 is 12,345", "behind the leader"),
             ("clock of n4", "312 ms behind"),

@@ -594,6 +594,7 @@ def test_clusters(tmp_path: Path, open_console: Open) -> None:
         copy.get_by_role("button", name="Delete").click()
         console.inspect("clusters-delete")
         console.click("Delete the cluster")
+        expect(console.page.locator("tbody tr")).to_have_text([re.compile("^shop")])
         expect(console.page.locator("body")).not_to_contain_text("earlier")
         assert service.client().list_clusters()["clusters"] == [listed]
         console.page.close()

@@ -848,6 +848,7 @@ def test_snapshot_too_old_and_running_readers() -> None:
             ):
                 assert refusal(lambda sql=sql: connection.execute(sql)) == ("72000", "snapshot too old"), sql
             assert refusal(lambda: rows(connection, "table t as of position %s", place))[0] == "72000"
+            assert rows(connection, "select sys.oldest_readable_time() between %s and now()", then) == [(True,)]
             assert rows(connection, f"select count(*) from t as of position {position(server)}") == [(100,)]
 
         check()
