@@ -357,6 +357,8 @@ def _report(body: bytes, sql: str) -> Record:
     """Decode an ErrorResponse or NoticeResponse. `near` is the text at its position, which models cannot count to."""
     fields = {part[:1].decode(): part[1:].decode(errors="replace") for part in body.split(b"\0")}
     report: Record = {name: fields[code] for code, name in _ERROR_FIELDS.items() if code in fields}
+    if fields.get("M", "").startswith("cannot insert multiple commands"):
+        report["hint"] = "Send one statement at a time."
     if "P" in fields:
         report["near"] = sql[int(fields["P"]) - 1 :][:40]
     return report

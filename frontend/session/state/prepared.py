@@ -129,8 +129,7 @@ class Statements:
                 return statement
         parsed = self._gateway.parse(sql)
         if len(parsed) > 1:
-            hint = "Send one statement at a time."
-            raise SqlError("42601", "cannot insert multiple commands into a prepared statement", hint=hint)
+            raise SqlError("42601", "cannot insert multiple commands into a prepared statement")
         node = parsed[0].statement if parsed else None
         for oid in parameter_types:
             if oid and not self._gateway.is_type(self._context, oid):

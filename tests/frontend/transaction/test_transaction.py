@@ -397,7 +397,7 @@ def test_the_locks_of_an_ended_transaction_cause_no_conflict(store: VersionedSto
         for number in range(LOCKS_PER_ITERATION + 1):
             first.put(b"n%d" % number, b"", INSERT)
         first.lock_for_commit()
-        release_locks(locks, first)
+        release_locks(first)
         assert locks.held == {b"n0": first}
         second.put(b"n0", b"", UPDATE)
         second.lock_for_commit()
