@@ -73,6 +73,9 @@ SYNC: Final = 4
 MESSAGES_PER_YIELD: Final = 256
 """Number of consecutive messages after which a connection yields to other connections."""
 
+HELD_BYTES_MAX: Final = 8192
+"""The most output that waits for a pipeline's Flush or Sync. PostgreSQL's send buffer has the same size."""
+
 DISCONNECT_GRACE_SECONDS: Final = 0.5
 """Time allowed for a disconnected client's remaining messages. client_connection_check_interval overrides it."""
 DISCONNECT_POLL_SECONDS: Final = 0.25
@@ -360,11 +363,24 @@ class PostgresConnection(asyncio.Protocol):
         else:
             self._buffer = data
         self._dispatch()
-        if self._output:
+        if self._output and (self._command != EXTENDED or not self._can_wait_for_sync()):
             if self._write_batcher.only is self:
                 self.flush()
             else:
                 self._write_batcher.add(self)
+
+    def _can_wait_for_sync(self) -> bool:
+        """Check whether the output is only a few replies to a pipeline that has sent no Flush or Sync for them yet.
+
+        PostgreSQL holds such replies back, and psycopg relies on that if a pipeline uses one cursor for several
+        statements: it would take an earlier statement's result for that of the last one.
+        """
+        return (
+            not self._blocked
+            and self._mode == self._usual_mode
+            and self._output_bytes <= HELD_BYTES_MAX
+            and not any(each.endswith(tuple(_READY.values())) for each in self._output)
+        )
 
     def _run_extended_batch(self, data: bytes) -> bool:
         """Run `data` without the dispatch loop if it is exactly one Bind, [Describe,] Execute, Sync batch.
@@ -680,7 +696,8 @@ class PostgresConnection(asyncio.Protocol):
         elif kind == _H:
             self._command = EXTENDED
             messages.parse_empty(body)
-            session.flush()  # no explicit write is needed, because every batch ends with one
+            session.flush()
+            self.flush()
         elif kind == _X:
             self._close()
         elif kind in (_d, _c, _f):
