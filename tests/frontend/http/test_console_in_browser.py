@@ -539,7 +539,8 @@ def test_dsql_profiles(profile: str, open_console: Open) -> None:
 
 def test_clusters(tmp_path: Path, open_console: Open) -> None:
     with Service(tmp_path) as service:
-        console = open_console(service.addresses.api_url, "status of 403")
+        # The page can list a cluster that is gone by the time it asks for the details.
+        console = open_console(service.addresses.api_url, "status of 40[34]")
         console.sign_in({"Access key ID": service.key.id, "Secret access key": "wrong"})
         console.shows("The secret access key is wrong")
         console.sign_in({"Secret access key": service.key.secret})
