@@ -402,7 +402,7 @@ def test_authentication_rules_tokens_and_certificates(operator: Operator) -> Non
 def test_units(operator: Operator) -> None:
     n1 = operator.machines.all[0]
     units = n1.run("cd /etc/systemd/system; ls -d boreal*.service boreal*.socket").split()
-    assert len(units) == 6
+    assert len(units) == 7
     for unit in units:
         instance = unit.replace("@", "@gateway")
         assert n1.run(f"systemd-analyze verify {instance} 2>&1") == ""
