@@ -90,6 +90,9 @@ _HEADER = Struct("!BI").unpack_from
 _LENGTH = Struct("!I").unpack_from
 _READY = messages.READY_FOR_QUERY
 
+_STATEMENT_REPLIES = b"123tTnDCIs"
+"""The types of the ordinary replies to Parse, Bind, Close, Describe and Execute. No other message is held back."""
+
 # Message type bytes, and PostgreSQL's maximum length for each type.
 _Q, _P, _B, _D, _E, _C, _H, _S, _X, _F, _d, _c, _f = b"QPBDECHSXFdcf"
 _READING = frozenset((_Q, _P, _D, _B, _E))
@@ -375,12 +378,7 @@ class PostgresConnection(asyncio.Protocol):
         PostgreSQL holds such replies back, and psycopg relies on that if a pipeline uses one cursor for several
         statements: it would take an earlier statement's result for that of the last one.
         """
-        return (
-            not self._blocked
-            and self._mode == self._usual_mode
-            and self._output_bytes <= HELD_BYTES_MAX
-            and not any(each.endswith(tuple(_READY.values())) for each in self._output)
-        )
+        return self._output_bytes <= HELD_BYTES_MAX and all(map(_is_statement_reply, self._output))
 
     def _run_extended_batch(self, data: bytes) -> bool:
         """Run `data` without the dispatch loop if it is exactly one Bind, [Describe,] Execute, Sync batch.
@@ -529,7 +527,7 @@ class PostgresConnection(asyncio.Protocol):
                 elif self._reading_paused:
                     self._reading_paused = False
                     self._transport.resume_reading()
-        if self._output:
+        if self._output and (self._command != EXTENDED or not self._can_wait_for_sync()):
             self._write_batcher.add(self)
 
     def _dispatch(self) -> None:
@@ -752,8 +750,8 @@ class PostgresConnection(asyncio.Protocol):
     def _complete(self) -> None:
         """Finish the current message and send ReadyForQuery if its type requires that."""
         command = self._command
-        self._command = NO_COMMAND
-        if command in (QUERY, SYNC, START) and not self._blocked & CLOSED:
+        if command in (QUERY, SYNC, START) and not self._blocked & CLOSED:  # EXTENDED lasts until the next Sync
+            self._command = NO_COMMAND
             session = self.session
             assert session is not None
             status = session.transaction_status
@@ -815,3 +813,14 @@ class PostgresConnection(asyncio.Protocol):
         if self._transport.get_write_buffer_size():
             self.loop.call_later(self._limits.close_seconds_max, self._transport.abort)
         self._transport.close()
+
+
+def _is_statement_reply(data: bytes) -> bool:
+    """Check whether `data` is whole messages of the types in `_STATEMENT_REPLIES`."""
+    position = 0
+    while len(data) - position >= HEADER_BYTES:
+        kind, length = _HEADER(data, position)
+        if kind not in _STATEMENT_REPLIES or length < 4:
+            return False
+        position += 1 + length
+    return position == len(data)

@@ -146,8 +146,8 @@ def test_psycopg_server_side_cursor_pipeline_and_copy(boreal: Server, shop: str)
         with connection.pipeline(), connection.cursor() as cursor:
             for number in range(20):
                 cursor.execute("UPDATE purchase SET total = %s WHERE id = %s", (float(number), number))
-            # A new cursor, because psycopg mistakes a result that arrives early for the cursor's last one.
-            assert connection.execute("SELECT sum(total) FROM purchase WHERE id < 20").fetchone() == (190.0,)
+            cursor.execute("SELECT sum(total) FROM purchase WHERE id < 20")
+            assert cursor.fetchone() == (190.0,)
         with pytest.raises(psycopg.errors.UndefinedTable):
             fail_in_pipeline(connection)
         connection.rollback()

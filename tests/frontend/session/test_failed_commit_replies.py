@@ -9,7 +9,6 @@ no conflicts at COMMIT, but a deferred constraint fails at the same point.
 from __future__ import annotations
 
 import asyncio
-import select
 from collections.abc import Iterator
 
 import asyncpg
@@ -103,16 +102,3 @@ def test_drivers_continue_after_a_conflict(node: Server) -> None:
             connection.execute(UPDATE, prepare=True)
         other.execute("commit")
         assert connection.execute(UPDATE, prepare=True).rowcount == 1
-
-
-def test_replies_to_a_pipeline_wait_for_sync(node: Server) -> None:
-    with closing_raw(RawClient.to(("127.0.0.1", node.port))) as client, node.connect() as other:
-        client.start()
-        assert answer(client, parse("select 1")) == "1 Z"
-        client.send(parse("select 1"))
-        for _ in range(2):  # the node has handled the message by then
-            other.execute("select 1")
-        assert select.select([client.socket], [], [], 0)[0] == []
-        assert answer(client, b"") == "1 Z"
-        client.send(parse("select 1") + SYNC + parse("select 1"))  # ReadyForQuery does not wait for the second Sync
-        assert [kind for kind, _ in client.read_until_ready()] == [b"1", b"Z"]

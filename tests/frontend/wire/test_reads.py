@@ -148,6 +148,12 @@ def run(work: Callable[[], Any]) -> None:
     asyncio.run(work())
 
 
+@pytest.fixture
+def _early_replies(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Send replies without waiting for Sync, so that they show how far a pipeline has run."""
+    monkeypatch.setattr("frontend.wire.connection.HELD_BYTES_MAX", -1)
+
+
 def test_reading_resumes_after_a_pause_for_a_long_parameter() -> None:
     """The parameter arrives during a barrier wait. The buffer then empties, and the commit replies on the fast path."""
 
@@ -223,6 +229,7 @@ def test_barrier_failure_is_reported_as_the_message_error() -> None:
     run(work)
 
 
+@pytest.mark.usefixtures("_early_replies")
 def test_one_barrier_serves_bind_and_its_execute() -> None:
     async def work() -> None:
         client = Connected()
@@ -250,6 +257,7 @@ def test_one_barrier_serves_a_parse_and_the_statement_that_came_with_it() -> Non
 
 
 @pytest.mark.parametrize("end", [b"", FLUSH, SYNC], ids=["alone", "flushed", "synced"])
+@pytest.mark.usefixtures("_early_replies")
 def test_parse_barrier_does_not_cover_a_bind_sent_later(end: bytes) -> None:
     """The client may have learned of a commit on another node between the two messages."""
 
@@ -262,6 +270,7 @@ def test_parse_barrier_does_not_cover_a_bind_sent_later(end: bytes) -> None:
     run(work)
 
 
+@pytest.mark.usefixtures("_early_replies")
 def test_messages_received_during_a_parse_barrier_need_their_own() -> None:
     async def work() -> None:
         client = Connected()
@@ -277,6 +286,7 @@ def test_messages_received_during_a_parse_barrier_need_their_own() -> None:
     run(work)
 
 
+@pytest.mark.usefixtures("_early_replies")
 def test_bind_and_execute_sent_separately_need_separate_barriers() -> None:
     async def work() -> None:
         client = Connected()
