@@ -143,6 +143,8 @@ class Switches:
         optimistic_execution: a statement that reads ranges starts as a direct call, and restarts in an asyncio task if
             it takes long. It is not volatile and has sent nothing.
         forking: a long statement continues in a forked worker. Its reads, writes and locks can be returned to the node.
+        password_cache: a password that is sent in cleartext is hashed only once. It was correct, and the role's name
+            and stored verifier are the same.
     """
 
     # Planner rewrites
@@ -234,6 +236,7 @@ class Switches:
     extended_fast_path: bool = True
     optimistic_execution: bool = True
     forking: bool = True
+    password_cache: bool = True
 
 
 ENABLED = Switches()

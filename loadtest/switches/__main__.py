@@ -29,7 +29,7 @@ from loadtest.compare import boreal_server
 from loadtest.cpu_time import cpu_time_seconds
 from loadtest.datasets import connect, loaded_servers
 from loadtest.single_node import memory_bytes
-from loadtest.switches.workloads import DATA_SET, SHARED_NODES, STANDARD, WORKLOADS, Workload, load
+from loadtest.switches.workloads import ACCESS_RULES, DATA_SET, SHARED_NODES, STANDARD, WORKLOADS, Workload, load
 
 PAGE = ROOT / "docs" / "reference" / "optimization-gains.md"
 ROUND_SECONDS = 0.05
@@ -79,7 +79,13 @@ def node(tree: Path, data: Path, off: Sequence[str]) -> Iterator[Side]:
     """Run the source tree `tree` on a copy of the data directory, with the switches `off` disabled."""
     with tempfile.TemporaryDirectory(prefix="boreal-switches-") as copy:
         subprocess.run(["cp", "-a", "--sparse=always", f"{data}/.", copy], check=True)
-        with boreal_server(start_command(tree), {"BOREAL_OPTIMIZATIONS_OFF": ",".join(off)}, Path(copy)) as target:
+        Path(copy, "hba.conf").write_text(ACCESS_RULES)
+        settings = {
+            "BOREAL_OPTIMIZATIONS_OFF": ",".join(off),
+            "BOREAL_HBA_FILE": f"{copy}/hba.conf",
+            "BOREAL_PG_SOCKET_DIRECTORY": tempfile.gettempdir(),
+        }
+        with boreal_server(start_command(tree), settings, Path(copy)) as target:
             side = Side(target)
             with side.sessions[True], side.sessions[False]:
                 yield side

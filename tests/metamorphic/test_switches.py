@@ -13,6 +13,7 @@ import re
 import sys
 import threading
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from types import FrameType
 from urllib.request import urlopen
 
@@ -22,6 +23,7 @@ import pytest
 from deploy.config import Config
 from deploy.node.server import Node
 from frontend.sql.compiler.codegen import Module
+from frontend.wire.auth import password_cache
 from loadtest.target import free_port
 from storage import optimizations
 from tests.server import Server
@@ -202,7 +204,8 @@ def _all_on_afterwards() -> Iterator[None]:
 
 
 def test_every_switch_is_tested() -> None:
-    assert sorted([*CHANGES_CODE, *WITNESSES, "tombstone_skip", "forking"]) == sorted(optimizations.NAMES)
+    tested_separately = ["tombstone_skip", "forking", "password_cache"]
+    assert sorted([*CHANGES_CODE, *WITNESSES, *tested_separately]) == sorted(optimizations.NAMES)
 
 
 @pytest.mark.parametrize("name", CHANGES_CODE)
@@ -254,3 +257,24 @@ def test_forking(off: str) -> None:
             forked = re.search(rb"^boreal_copies_made_total\S* (\S+)", answer.read(), re.MULTILINE)
     assert forked is not None
     assert bool(float(forked[1])) != bool(off)
+
+
+@pytest.mark.parametrize(("off", "hashed_count"), [([], 5), (["password_cache"], 6)])
+def test_password_cache(monkeypatch: pytest.MonkeyPatch, off: list[str], hashed_count: int) -> None:
+    """Only the second attempt repeats a correct password for the same role and verifier."""
+    attempts = [("a", "v", "v"), ("a", "v", "v"), ("a", "v", "x"), ("a", "v", "x"), ("a", "new", "v"), ("b", "v", "v")]
+    hashed: list[str] = []
+
+    def proves(user: str, stored: str, password: str) -> bool:
+        hashed.append(user)
+        return password == stored
+
+    async def log_in() -> list[bool]:
+        with ThreadPoolExecutor(1) as executor:
+            cache = password_cache.PasswordCache(executor)
+            return [await cache.proves("local", *attempt) for attempt in attempts]
+
+    monkeypatch.setattr(password_cache, "password_proves", proves)
+    optimizations.turn_off(off)
+    assert asyncio.run(log_in()) == [True, True, False, False, False, True]
+    assert len(hashed) == hashed_count

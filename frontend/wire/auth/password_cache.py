@@ -13,6 +13,7 @@ import secrets
 from concurrent.futures import Executor
 
 from frontend.wire.auth.scram import password_proves
+from storage.optimizations import ENABLED
 
 ENTRIES_MAX = 4096
 """Number of remembered passwords. Beyond it, the oldest is forgotten."""
@@ -39,7 +40,7 @@ class PasswordCache:
     async def proves(self, origin: str, user: str, stored: str | None, password: str) -> bool:
         """Check `password` against the role's `stored` verifier, which is None if the role has no usable password."""
         entry = hashlib.blake2b(repr((user, stored, password)).encode(), key=self._key).digest()
-        if entry in self._correct:
+        if ENABLED.password_cache and entry in self._correct:
             return True
         attempt = origin, user, password
         running = asyncio.get_running_loop().run_in_executor(self._executor, password_proves, user, stored, password)
