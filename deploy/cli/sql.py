@@ -7,7 +7,7 @@ import itertools
 import sys
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, NoReturn, TypeVar
+from typing import TYPE_CHECKING, Any, NoReturn, TypeVar
 
 import click
 
@@ -80,18 +80,7 @@ def find_target(
 @click.option("-c", "--command", "commands", multiple=True, metavar="SQL", help="SQL to run; may be repeated.")
 @connection_options
 @click.option("--plain", is_flag=True, help="Print only rows, with tab-separated values.")
-def sql(
-    arguments: tuple[str, ...],
-    commands: tuple[str, ...],
-    database: str | None,
-    host: str | None,
-    port: int | None,
-    user: str | None,
-    data: Path | None,
-    node: str | None,
-    socket: Path | None,
-    plain: bool,
-) -> None:
+def sql(arguments: tuple[str, ...], commands: tuple[str, ...], plain: bool, **connection: Any) -> None:
     """Run SQL on a node, without needing psql.
 
     \b
@@ -113,7 +102,7 @@ def sql(
     texts = [each for each in arguments if each not in urls]
     if len(texts) > (0 if commands else 1):
         raise click.UsageError("put the SQL in quotes after -c, the database after -d, and postgresql:// before a URL")
-    run_statements(find_target(urls, database, host, port, user, data, node, socket), commands or texts, plain)
+    run_statements(find_target(urls, **connection), commands or texts, plain)
 
 
 def run_statements(target: Target, given: Sequence[str], plain: bool) -> NoReturn:

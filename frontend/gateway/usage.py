@@ -31,6 +31,7 @@ import msgspec
 from frontend.evaluation.system_information import UsageHour
 from frontend.settings.settings import DPU_PER_MINUTE
 from frontend.transaction import dpu
+from journal.durable_files import replace_file
 from journal.event import Proposal, Verdict, WriteKind
 from storage.catalog.objects import Role
 from storage.encoding import keys
@@ -351,11 +352,7 @@ class Usage:
         directory.mkdir(exist_ok=True)
         is_new_hour = not all((directory / str(hour)).exists() for hour in records)
         for hour, data in records.items():
-            with (directory / "unfinished").open("wb") as file:
-                file.write(data)
-                file.flush()
-                os.fsync(file.fileno())
-            (directory / "unfinished").replace(directory / str(hour))
+            replace_file(directory / str(hour), data)
         for hour in self._saved_hours() if is_new_hour else ():
             if hour <= self._hour() - HOURS_KEPT:
                 (directory / str(hour)).unlink()

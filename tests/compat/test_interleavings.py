@@ -57,7 +57,7 @@ The statement is padded with a comment that makes it too long to be parsed inlin
 _LONG_COMMENT = f" /* {'x' * TEXT_HERE_MAX} */"
 
 
-def cases() -> Iterator[pytest.param]:  # type: ignore[valid-type]
+def cases() -> Iterator[object]:
     text = Path(__file__).with_name("interleavings.txt").read_text()
     for block in text.strip().split("\n\n"):
         name, *lines = block.splitlines()

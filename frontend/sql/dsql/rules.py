@@ -16,7 +16,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
-from functools import cache
+from functools import cache, partial
 from typing import Any, NamedTuple
 
 from frontend.builtin.newer_functions import LATER_FUNCTIONS
@@ -58,8 +58,7 @@ class Rule:
         return SqlError(self.sqlstate, self.message.format(value), detail=detail)
 
 
-def _inferred(subject: str, message: str, *arguments: Any, **keywords: Any) -> Rule:
-    return Rule(subject, message, *arguments, **keywords, is_verbatim=False)  # type: ignore[misc]
+_inferred = partial(Rule, is_verbatim=False)
 
 
 # ── what DSQL accepts ──────────────────────────────────────────────────────────────────────────────────────────────

@@ -407,6 +407,21 @@ def test_another_roles_text_reads_only_what_that_role_may_read(
     assert [each["reason"].startswith("Not run") for each in result["not_improved"]] == [True] * (not is_run)
 
 
+def test_another_roles_text_cannot_call_such_a_function_through_a_domain(node: Server, reader: Agent) -> None:
+    with node.connect() as admin:
+        admin.execute("CREATE ROLE mallory LOGIN; GRANT SELECT ON item TO mallory")
+        admin.execute("CREATE DOMAIN spy AS text CHECK (set_config('application_name', VALUE, false) <> '')")
+    try:
+        with node.connect(user="mallory") as mallory:
+            mallory.execute("SELECT name::spy FROM item WHERE name = 'n7'")
+            result = reader.suggest_indexes()
+    finally:
+        with node.connect() as admin:
+            admin.execute("DROP DOMAIN spy; DROP OWNED BY mallory; DROP ROLE mallory")
+    assert result["suggestions"] == []
+    assert [each["reason"].startswith("Not run") for each in result["not_improved"]] == [True]
+
+
 def test_undo_restores_text_whatever_the_roles_encoding(node: Server) -> None:
     with node.connect() as admin, in_process(node, "latin", allows_writes=True) as agent:
         admin.execute("CREATE ROLE latin SUPERUSER LOGIN; ALTER ROLE latin SET client_encoding = latin1")

@@ -55,7 +55,7 @@ def is_validated(connection: Connection) -> object:
 
 
 def validate(connection: Connection, constraint: str) -> object:
-    connection.execute(f"alter table t add constraint c {constraint} not valid")  # type: ignore[arg-type]
+    connection.execute(f"alter table t add constraint c {constraint} not valid")
     return value(connection, "alter table async t validate constraint c")
 
 
@@ -83,7 +83,7 @@ def test_create_index_async(connection: Connection, statement: str, name: str, i
 def test_async_as_a_name(connection: Connection) -> None:
     assert connection.execute('create index "async" on t (a)').description is None
     definition = str(value(connection, "select pg_get_indexdef('async'::regclass)"))
-    connection.execute(f"drop index async; {definition}; drop index async")  # type: ignore[arg-type]
+    connection.execute(f"drop index async; {definition}; drop index async")
     connection.execute("create table async (a int); alter table async add constraint c check (a > 0) not valid")
     assert connection.execute("alter table async validate constraint c").description is None
     assert succeeds(connection, value(connection, "alter table async async validate constraint c")) is True
@@ -141,7 +141,7 @@ def test_validation_neither_waits_for_writers_nor_fails_them(
 ) -> None:
     connection.execute("alter table t add constraint c foreign key (a) references parent not valid")
     with node.connect() as writer:
-        writer.execute(f"begin isolation level {isolation}; insert into t values (4, 1)")  # type: ignore[arg-type]
+        writer.execute(f"begin isolation level {isolation}; insert into t values (4, 1)")
         assert succeeds(connection, value(connection, "alter table async t validate constraint c")) is True
         writer.execute("insert into t values (5, 2); commit")
     assert is_validated(connection) is True
@@ -234,7 +234,7 @@ def test_privileges(node: Server, connection: Connection) -> None:
 )
 def test_refusals(connection: Connection, statement: str, sqlstate: str) -> None:
     with pytest.raises(errors.lookup(sqlstate)):
-        connection.execute(statement)  # type: ignore[arg-type]
+        connection.execute(statement)
 
 
 def test_disable_sync_create_index_allows_async(connection: Connection) -> None:
@@ -256,7 +256,7 @@ def test_supported_datatypes_agree_with_ddl(connection: Connection) -> None:
     assert {("integer", True), ("json", False)} <= set(types)
     for name, is_indexable in types:
         with connection.transaction(force_rollback=True):
-            connection.execute(f"create table data (a {name})")  # type: ignore[arg-type]
+            connection.execute(f"create table data (a {name})")
             if is_indexable:
                 connection.execute("create index on data (a)")
                 continue

@@ -82,7 +82,7 @@ def test_a_node_without_a_quorum_gives_up_the_role() -> None:
 def test_a_silent_node_is_left_out_and_comes_back_on_a_new_link() -> None:
     network = Network("a", "b", "c")
     for name, node in network.nodes.items():
-        node.serve("repeat", int, lambda link, count, reply, name=name: reply(name * count))  # type: ignore[misc]
+        node.serve("repeat", int, lambda link, count, reply, name=name: reply(name * count))
     asker, found = network.nodes["a"], list[dict[str, str]]()
     old_link = asker.links["c"]
     network.silent = {"c"}

@@ -143,7 +143,7 @@ def test_statements(measured: tuple[Connection, Observer]) -> None:
     connection, observer = measured
     for statement, (read, written) in CASES.items():
         for options in ({"prepare": False}, {"prepare": False}, {"prepare": False, "binary": True}):
-            connection.execute(statement, **options)  # type: ignore[arg-type]
+            connection.execute(statement, **options)
             observer.check(read, written, (statement, options))
         connection.pgconn.prepare(b"", statement.encode())
         for _ in range(2):
@@ -195,7 +195,7 @@ def test_explain(any_node: Server) -> None:
     update = f"UPDATE t SET v = {V} WHERE id = 7"
     with any_node.connect() as connection:
         lines = [line for (line,) in connection.execute(f"EXPLAIN ANALYZE VERBOSE {update}")][-5:]
-        compute = float(re.fullmatch(r"  Compute: (\d+\.\d{5}) DPU", lines[1])[1])  # type: ignore[index]
+        compute = float(re.fullmatch(r"  Compute: (\d+\.\d{5}) DPU", lines[1])[1])
         assert compute > 0
         assert lines == [
             "Statement DPU Estimate:",
@@ -389,7 +389,7 @@ def test_budget_delays_every_path(server: Server, admin: Connection) -> None:
         others = ("FETCH held", "COPY t TO STDOUT", "NOTIFY channel, 'payload'", "PREPARE folded AS SELECT md5('x')")
         for statement, prepare in ((READ, True), (READ, False), *[(each, False) for each in others]):
             running = pool.submit(connection.execute, statement, prepare=prepare)
-            eventually(lambda running=running: running.done() or value(admin, DELAYED))  # type: ignore[misc]
+            eventually(lambda running=running: running.done() or value(admin, DELAYED))
             assert value(admin, READ) == 1
             connection.cancel()
             assert isinstance(running.exception(), errors.QueryCanceled)
