@@ -19,6 +19,7 @@ from deploy.data_directory import holder
 from deploy.service.model import OPERATIONS
 from deploy.service.settings import ACCESS_KEYS_NAME, ADDRESSES_NAME, Addresses, ServiceSettings
 from frontend.wire.auth.access_keys import AccessKeys
+from frontend.wire.auth.iam import action_for
 from frontend.wire.auth.policies import InvalidPolicy
 from frontend.wire.auth.sigv4 import create_token, sign_request
 from journal.errors import BorealError
@@ -149,8 +150,7 @@ class ServiceClient:
 
     def token(self, endpoint: str, role: str, seconds: int = 900) -> str:
         """Create the password for a role of the cluster at `endpoint`."""
-        action = "DbConnectAdmin" if role == "admin" else "DbConnect"
-        return create_token(self.key_id, self.secret, self.addresses.region, endpoint, action, seconds)
+        return create_token(self.key_id, self.secret, self.addresses.region, endpoint, action_for(role), seconds)
 
     def _connect(self) -> http.client.HTTPConnection:
         parts = urlsplit(self.addresses.api_url)

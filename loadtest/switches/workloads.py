@@ -92,13 +92,13 @@ def script(description: str, *statements: str) -> Workload:
     return Workload(description, lambda side, _: [side.sessions[True].execute(each.encode()) for each in statements])
 
 
-ACCESS_RULES = "local all visitor password\nlocal all all trust\nhost all all 127.0.0.0/8 trust\n"
-"""The nodes' hba_file. The role `visitor` sends its password in cleartext, as every request over HTTP does."""
+ACCESS_RULES = "local all app password\nlocal all all trust\nhost all all 127.0.0.0/8 trust\n"
+"""The nodes' hba_file. The role `app` sends its password in cleartext, as every request over HTTP does."""
 
 
 def _log_in(side: Side, chance: Random) -> None:
     address = f"host={tempfile.gettempdir()} port={side.target.port}"
-    psycopg.connect(f"{address} user=visitor password=secret dbname=postgres").close()
+    psycopg.connect(f"{address} user=app password=secret dbname=postgres").close()
 
 
 def _application(query: Query) -> Workload:
@@ -355,7 +355,7 @@ WORKLOADS: dict[str, Workload] = {
         "regular expression over a long text",
         "SELECT length(regexp_replace(repeat('ab ', 300000), '(a)(b)', '\\2', 'g'))",
     )._replace(measure="longest wait of another session"),
-    "password_cache": Workload("login with a password", _log_in, "CREATE ROLE visitor LOGIN PASSWORD 'secret'"),
+    "password_cache": Workload("login with a password", _log_in, "CREATE ROLE app LOGIN PASSWORD 'secret'"),
 }
 
 SHARED_NODES = (
