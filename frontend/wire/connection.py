@@ -356,6 +356,7 @@ class PostgresConnection(asyncio.Protocol):
                 if self._buffered > self._limits.pipeline_bytes_max and not self._reading_paused:
                     self._reading_paused = True
                     self._transport.pause_reading()
+                    self.flush()
                     self.loop.call_later(DISCONNECT_POLL_SECONDS, self._poll_for_disconnect)
                 return
             if self._buffered < self._needed:
@@ -376,9 +377,14 @@ class PostgresConnection(asyncio.Protocol):
         """Check whether the output is only a few replies to a pipeline that has sent no Flush or Sync for them yet.
 
         PostgreSQL holds such replies back, and psycopg relies on that if a pipeline uses one cursor for several
-        statements: it would take an earlier statement's result for that of the last one.
+        statements: it would take an earlier statement's result for that of the last one. Nothing is held while the
+        input buffer is full, because then only a write reveals that the client has disconnected.
         """
-        return self._output_bytes <= HELD_BYTES_MAX and all(map(_is_statement_reply, self._output))
+        return (
+            self._output_bytes <= HELD_BYTES_MAX
+            and not self._reading_paused
+            and all(map(_is_statement_reply, self._output))
+        )
 
     def _run_extended_batch(self, data: bytes) -> bool:
         """Run `data` without the dispatch loop if it is exactly one Bind, [Describe,] Execute, Sync batch.
