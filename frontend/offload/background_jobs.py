@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, cast
 
 from frontend.offload.tasks import TICK
 from frontend.sql.executor.state import Sleep
+from frontend.transaction.meter import Meter
 
 if TYPE_CHECKING:
     from frontend.offload.interfaces import OffloadSessionState
@@ -41,6 +42,7 @@ class BackgroundJob:
 
     def __init__(self, view: StorageView, deliver: Callable[[bytes], None]) -> None:
         self.view = view
+        self.meter = Meter()
         self.loop = asyncio.get_running_loop()
         self.woken = asyncio.Event()
         self.deferred: list[Any] = []
