@@ -47,6 +47,8 @@ from journal.raft.messages import SideMessage, decode_message, encode_message
 logger = logging.getLogger(__name__)
 
 PROTOCOL_VERSION = 4
+CHANNEL = "channel"
+"""The purpose of a connection from a node that is not a member (`journal.remote.channel`)."""
 PEERS_MAX = 64
 """Maximum number of peers, including provisional ones that are not in this node's configuration yet."""
 INBOX_MESSAGES_MAX = 10_000
@@ -80,7 +82,7 @@ class Hello(msgspec.Struct, array_like=True):
     """The first frame of every connection.
 
     Attributes:
-        purpose: "raft" or "feed".
+        purpose: "raft", "feed" or "channel".
         identity: Identity of the sender's data directory; 0 for feeds, which any member may request.
         added: When the sender was added to the cluster, according to its own log (`journal.raft.identity`).
         host, port, witness: The sender's address and role, for peers that do not know it yet.
@@ -191,6 +193,28 @@ async def dial(
     return reader, writer
 
 
+async def read_hello(reader: asyncio.StreamReader) -> Hello:
+    """Read the first frame of an accepted connection.
+
+    Raises:
+        OSError, asyncio.IncompleteReadError: The connection ended, or sent nothing in time.
+        ValueError, msgspec.MsgspecError: The frame is not a hello.
+    """
+    frame = await asyncio.wait_for(read_frame(reader, _HELLO_BYTES_MAX), _HELLO_SECONDS_MAX)
+    return msgspec.msgpack.decode(frame, type=Hello)
+
+
+def hello_refusal(hello: Hello, cluster: str, purposes: tuple[str, ...], tls: asyncio.StreamWriter | None) -> str:
+    """Return the reason to refuse a connection, or "". `tls` is the connection if its certificate must be checked."""
+    if hello.version != PROTOCOL_VERSION:
+        return f"{hello.name} speaks protocol {hello.version}, this node {PROTOCOL_VERSION}"
+    if hello.cluster != cluster:
+        return f"{hello.name} belongs to cluster {hello.cluster}, this node to {cluster}"
+    if hello.purpose not in purposes:
+        return f"{hello.name} sent the unknown connection purpose {hello.purpose!r}"
+    return certificate_refusal(hello.name, tls) if tls is not None else ""
+
+
 class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no types
     """One replica's connections to its peers, as a pysyncobj transport.
 
@@ -205,7 +229,7 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
 
     Attributes:
         on_side_message: Called with (peer name, message) for each non-Raft message.
-        on_feed: Serves connections that request a feed.
+        on_feed, on_channel: Serve connections that request a feed or a channel.
         identity: Identity of this node's data directory.
         region: This node's region label.
         own_membership: Returns this node's membership record according to its log, or None.
@@ -264,6 +288,7 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
         self._lost: Callable[[str], None] = lambda name: None
         self.on_side_message: Callable[[str, SideMessage], None] = lambda name, message: None
         self.on_feed: FeedHandler | None = None
+        self.on_channel: Callable[[Hello, PeerReader, asyncio.StreamWriter], Awaitable[None]] | None = None
         self.identity = 0
         self.own_membership: Callable[[], OwnMembership | None] = lambda: None
         self.has_wrong_directory: Callable[[str, int, Added], bool] = lambda name, identity, added: False
@@ -541,9 +566,9 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
         task.add_done_callback(self._serving.discard)
         name = ""
         try:
-            frame = await asyncio.wait_for(read_frame(reader, _HELLO_BYTES_MAX), _HELLO_SECONDS_MAX)
-            hello = msgspec.msgpack.decode(frame, type=Hello)
-            refusal = self._refusal(hello, writer)
+            hello = await read_hello(reader)
+            secured = writer if self._server_tls is not None else None
+            refusal = hello_refusal(hello, self._cluster, ("raft", "feed", CHANNEL), secured)
             if not refusal and hello.purpose == "raft":
                 answer = self._turned_away(hello)
                 if answer is not None:
@@ -558,6 +583,10 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
             if hello.purpose == "feed":
                 if self.on_feed is not None:
                     await self.on_feed(hello.name, reader, writer)
+                return
+            if hello.purpose == CHANNEL:
+                if self.on_channel is not None:
+                    await self.on_channel(hello, reader, writer)
                 return
             name = hello.name
             older, self._inbound_of[name] = self._inbound_of.get(name), writer
@@ -599,15 +628,6 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
         """Notify the driver after all frames from one read have been handled."""
         if self._inbox:
             self._arrived()
-
-    def _refusal(self, hello: Hello, writer: asyncio.StreamWriter) -> str:
-        if hello.version != PROTOCOL_VERSION:
-            return f"{hello.name} speaks protocol {hello.version}, this node {PROTOCOL_VERSION}"
-        if hello.cluster != self._cluster:
-            return f"{hello.name} belongs to cluster {hello.cluster}, this node to {self._cluster}"
-        if hello.purpose not in ("raft", "feed"):
-            return f"{hello.name} sent the unknown connection purpose {hello.purpose!r}"
-        return certificate_refusal(hello.name, writer) if self._server_tls is not None else ""
 
     def _admit_provisionally(self, hello: Hello) -> bool:
         """Register an unknown sender as a provisional peer if it may have been added recently; return whether so.

@@ -255,7 +255,11 @@ class SystemNetwork:
         self, host: str, port: int, tls: ssl.SSLContext | None
     ) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
         """Open a connection with TCP keepalive enabled."""
-        reader, writer = await asyncio.open_connection(host, port, ssl=tls)
+        loop = asyncio.get_running_loop()
+        reader = PeerReader(loop=loop)
+        protocol = asyncio.StreamReaderProtocol(reader, loop=loop)
+        transport, _ = await loop.create_connection(lambda: protocol, host, port, ssl=tls)
+        writer = asyncio.StreamWriter(transport, protocol, reader, loop)
         _watch(writer)
         return reader, writer
 

@@ -23,6 +23,8 @@ PRESENCE_STORAGE_ID = 8
 """Which nodes have sessions in which databases (`frontend.gateway.database_usage`)."""
 JOBS_STORAGE_ID = 9
 """Concurrent index builds and constraint validations (`storage.mvcc.index_jobs`)."""
+RANGES_STORAGE_ID = 10
+"""The range map (`storage.ranges.range_map`)."""
 MESSAGES_PREFIX = MESSAGES_STORAGE_ID.to_bytes(4, "big")
 METADATA_KEY = keys.prefix(MESSAGES_STORAGE_ID, 0)
 NOTIFICATIONS_PREFIX = keys.prefix(NOTIFICATIONS_STORAGE_ID, 0)

@@ -1,0 +1,1 @@
+"""Connections of nodes that are not journal members: gateways and storage nodes."""

@@ -1,0 +1,313 @@
+"""Channels: requests, replies and one-way messages between two nodes, in both directions on one connection.
+
+    endpoint.serve("count", int, lambda channel, storage, reply: reply(rows_in(storage)))     once, on the server
+    channel = await endpoint.connect(Peer("s1", host, port))
+    channel.request("count", 1000, int, done)       done(rows), or done(None) if the channel is closed first
+    rows = await channel.call("count", 1000, int)
+    channel.send("release", body)                   no reply
+
+Every node accepts channels on its peer port, with the same hello and mutual TLS as between members. Bodies and replies
+are anything that msgspec can encode, except None; the receiver names the type to decode. Add fields only at the end of
+a struct and with a default, because nodes may run different versions. A node that does not know a kind of request
+replies None.
+
+Messages arrive in order and none is lost while the channel is open. All messages of one event loop iteration are sent
+as one frame. Both sides send at least one frame a second, and close the channel after `SILENT_SECONDS` without one.
+
+Hot path: `Channel.request` and `Channel._take`, for every read of a gateway that misses its cache.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import ssl
+from collections.abc import Callable
+from functools import cache, partial
+from typing import Any, TypeVar
+
+import msgspec
+
+from journal.configuration import Peer
+from journal.environment import Environment, Listening
+from journal.frames import PeerReader, read_frame, write_frame
+from journal.raft.credentials import certificate_refusal
+from journal.raft.transport import CHANNEL, UNSENT_BYTES_MAX, Hello, dial, hello_refusal, read_hello
+
+SILENT_SECONDS = 5
+"""A channel on which nothing has arrived for this long is closed."""
+
+_FRAME_BYTES = 1 << 20
+"""Queued messages of this size are sent without waiting for the end of the event loop iteration."""
+
+_REPLY = ""
+
+logger = logging.getLogger(__name__)
+
+Body = TypeVar("Body")
+Reply = Callable[[Any], None]
+"""Sends the reply to a request. It may be called later, and does nothing for a message that expects no reply."""
+
+encode = msgspec.msgpack.Encoder().encode
+decode_frame = msgspec.msgpack.Decoder(list[tuple[str, int, msgspec.Raw]]).decode
+"""Decodes a frame into messages: (kind or "" for a reply, request number or 0, body)."""
+
+
+@cache
+def decoder_of(body_type: Any) -> Callable[[msgspec.Raw], Any]:
+    """Return a function that decodes a body of this type or nil, and raises `msgspec.MsgspecError` for any other."""
+    return msgspec.msgpack.Decoder(body_type | None).decode
+
+
+class Welcome(msgspec.Struct, array_like=True):
+    """The accepting node's first frame: its name and region, or the reason for which it refuses the channel."""
+
+    name: str
+    region: str
+    refusal: str = ""
+
+
+class Channel:
+    """One connection to another node.
+
+    Attributes:
+        name, region: Those of the other node. With TLS, its certificate has confirmed the name.
+        is_closed: Whether the channel has ended. It is never used again.
+        on_closed: Callbacks that run when it ends, after its open requests have been answered with None.
+    """
+
+    def __init__(self, endpoint: Endpoint, name: str, region: str, writer: asyncio.StreamWriter) -> None:
+        self.name = name
+        self.region = region
+        self.is_closed = False
+        self.on_closed: list[Callable[[Channel], None]] = []
+        self._handlers = endpoint.handlers
+        self._writer = writer
+        self._loop = asyncio.get_running_loop()
+        self._queued: list[msgspec.Raw] = []
+        self._queued_bytes = 0
+        self._open: dict[int, tuple[Callable[[msgspec.Raw], Any], Callable[[Any], None]]] = {}
+        self._number = 0
+        self._silent_seconds = 0
+        self._timer = self._loop.call_later(1, self._beat)
+
+    def send(self, kind: str, body: object, number: int = 0) -> None:
+        """Send a message that needs no reply. Do nothing if the channel is closed."""
+        if not self._queued:
+            self._loop.call_soon(self.flush)
+        message = encode((kind, number, body))
+        self._queued.append(msgspec.Raw(message))
+        self._queued_bytes += len(message)
+        if self._queued_bytes > _FRAME_BYTES:
+            self.flush()
+
+    def request(self, kind: str, body: object, reply_type: type[Body], done: Callable[[Body | None], None]) -> int:
+        """Send a request and return its number for `forget`.
+
+        Args:
+            done: Called once from the event loop, with the reply, or with None if the channel is closed first.
+        """
+        number = self._number = self._number + 1
+        self._open[number] = decoder_of(reply_type), done  # type: ignore[arg-type]  # mypy: a type is not Hashable
+        self.send(kind, body, number)
+        if self.is_closed:
+            self._loop.call_soon(self._answer_open)
+        return number
+
+    async def call(self, kind: str, body: object, reply_type: type[Body]) -> Body:
+        """Send a request and return the reply.
+
+        Raises:
+            ConnectionError: The channel was closed first, or the other node does not know this kind of request.
+        """
+        replied: asyncio.Future[Body | None] = self._loop.create_future()
+        number = self.request(kind, body, reply_type, lambda reply: replied.done() or replied.set_result(reply))  # type: ignore[arg-type,func-returns-value]
+        try:
+            reply = await replied
+        finally:
+            self.forget(number)
+        if reply is None:
+            raise ConnectionError(f"{self.name} did not answer the request {kind!r}")
+        return reply
+
+    def forget(self, number: int) -> None:
+        """Stop waiting for the reply to a request."""
+        self._open.pop(number, None)
+
+    @property
+    def unsent_bytes(self) -> int:
+        """Return the size of the messages that the kernel has not accepted yet. At 64 MiB the channel closes."""
+        return self._queued_bytes + (0 if self.is_closed else self._writer.transport.get_write_buffer_size())
+
+    def flush(self) -> None:
+        """Send the queued messages now, instead of in the next event loop iteration."""
+        if self._queued:
+            queued, self._queued, self._queued_bytes = self._queued, [], 0
+            self._write(encode(queued))
+
+    def close(self) -> None:
+        """Close the channel. Queued messages are discarded; call `flush` first to send them."""
+        if not self.is_closed:
+            self.is_closed = True
+            self._timer.cancel()
+            self._writer.close()
+            self._loop.call_soon(self._report_closed)  # not now, because the caller may be inside `send`
+
+    def _write(self, frame: bytes) -> None:
+        if self.is_closed or self._writer.is_closing():
+            self.close()
+        elif self._writer.transport.get_write_buffer_size() > UNSENT_BYTES_MAX:
+            logger.warning("closed the connection to %s, which does not read its messages", self.name)
+            self._writer.transport.abort()
+            self.close()
+        else:
+            write_frame(self._writer, frame)
+
+    def _beat(self) -> None:
+        # Counting calls instead of time keeps a pause of this process from being taken for silence of the other.
+        self._silent_seconds += 1
+        if self._silent_seconds > SILENT_SECONDS:
+            logger.info("closed the connection to %s, which has been silent for %d s", self.name, SILENT_SECONDS)
+            self._writer.transport.abort()
+            self.close()
+        else:
+            self._timer = self._loop.call_later(1, self._beat)
+            self._write(encode(()))
+
+    def _answer_open(self) -> None:
+        while self._open:
+            self._open.pop(next(iter(self._open)))[1](None)
+
+    def _report_closed(self) -> None:
+        self._answer_open()
+        for callback in self.on_closed:
+            callback(self)
+
+    def _reply(self, number: int, body: object) -> None:
+        if number:
+            self.send(_REPLY, body, number)
+
+    def _take(self, frame: bytes) -> None:
+        self._silent_seconds = 0
+        for kind, number, body in decode_frame(frame):
+            if self.is_closed:
+                return
+            if kind == _REPLY:
+                if (request := self._open.get(number)) is not None:
+                    reply = request[0](body)  # if this raises, the request is still open and is answered with None
+                    del self._open[number]
+                    request[1](reply)
+            elif (found := self._handlers.get(kind)) is None or (decoded := found[0](body)) is None:
+                self._reply(number, None)
+            else:
+                found[1](self, decoded, partial(self._reply, number))
+
+    async def run(self, reader: asyncio.StreamReader) -> None:
+        """Handle arriving messages until the connection ends, and then close the channel."""
+        try:
+            if isinstance(reader, PeerReader):
+                await reader.frames(self._take, self.flush)
+            while True:
+                self._take(await read_frame(reader))
+        except (asyncio.IncompleteReadError, OSError) as error:
+            logger.debug("the connection to %s ended: %r", self.name, error)
+        except msgspec.MsgspecError as error:
+            logger.warning("closed the connection to %s after a malformed message: %s", self.name, error)
+        except Exception as error:  # the node's exception handler stops the node for a NodeFatal, and logs any other
+            self._loop.call_exception_handler({"message": f"a message from {self.name} failed", "exception": error})
+        finally:
+            self.close()
+
+
+class Endpoint:
+    """One node's end of all its channels: its identity, and its handlers for the messages of other nodes.
+
+    A journal member passes `accept` to its transport (`PeerTransport.on_channel`). Any other node calls `listen`.
+
+    Args:
+        server_tls, client_tls: Contexts for mutual TLS, or None for plain TCP.
+
+    Attributes:
+        channels: The open channels, in the order in which they were opened.
+    """
+
+    def __init__(
+        self,
+        environment: Environment,
+        cluster: str,
+        name: str,
+        region: str,
+        server_tls: ssl.SSLContext | None = None,
+        client_tls: ssl.SSLContext | None = None,
+    ) -> None:
+        self.environment = environment
+        self.cluster = cluster
+        self.name = name
+        self.region = region
+        self.client_tls = client_tls
+        self.handlers: dict[str, tuple[Callable[[msgspec.Raw], Any], Callable[[Channel, Any, Reply], None]]] = {}
+        self.channels: dict[Channel, asyncio.Task[None]] = {}
+        self._server_tls = server_tls
+        self._listening: Listening | None = None
+
+    def serve(self, kind: str, body_type: type[Body], handler: Callable[[Channel, Body, Reply], None]) -> None:
+        """Register the handler for one kind of message. It must not block. If it raises, the channel is closed."""
+        self.handlers[kind] = decoder_of(body_type), handler  # type: ignore[arg-type]  # mypy: a type is not Hashable
+
+    async def connect(self, peer: Peer) -> Channel:
+        """Open a channel. Raises OSError if the node is unreachable, refuses, or is not the named node."""
+        reader, writer = await dial(
+            self.environment, self.cluster, self.name, peer, CHANNEL, self.client_tls, region=self.region
+        )
+        try:
+            async with asyncio.timeout(SILENT_SECONDS):
+                welcome = msgspec.msgpack.decode(await read_frame(reader), type=Welcome)
+            refusal = welcome.refusal or (welcome.name != peer.name and f"this address belongs to {welcome.name}")
+            if refusal := refusal or (self.client_tls is not None and certificate_refusal(peer.name, writer)):
+                raise ConnectionRefusedError(f"{peer.name} at {peer.host}:{peer.port}: {refusal}")
+        except BaseException as error:
+            writer.close()
+            if isinstance(error, asyncio.IncompleteReadError | ValueError | msgspec.MsgspecError):
+                raise ConnectionResetError(f"{peer.name} at {peer.host}:{peer.port} closed the connection") from error
+            raise
+        return self._open(peer.name, welcome.region, reader, writer)
+
+    async def accept(self, hello: Hello, reader: PeerReader, writer: asyncio.StreamWriter) -> None:
+        """Serve a connection whose hello has been checked, until it ends."""
+        write_frame(writer, encode(Welcome(self.name, self.region)))
+        await asyncio.wait([self.channels[self._open(hello.name, hello.region, reader, writer)]])
+
+    async def listen(self, host: str, port: int) -> Listening:
+        """Accept channels on a port of their own. Raises OSError if it is in use."""
+        self._listening = await self.environment.network.listen(self._admit, host, port, self._server_tls)
+        return self._listening
+
+    async def close(self) -> None:
+        """Stop listening, send what is queued, and close all channels."""
+        if self._listening is not None:
+            self._listening.close()
+        for channel, task in self.channels.items():
+            channel.flush()
+            channel.close()
+            task.cancel()
+        await asyncio.gather(*self.channels.values(), return_exceptions=True)
+
+    def _open(self, name: str, region: str, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> Channel:
+        channel = Channel(self, name, region, writer)
+        task = self.channels[channel] = asyncio.get_running_loop().create_task(channel.run(reader))
+        task.add_done_callback(lambda _: self.channels.pop(channel))
+        return channel
+
+    async def _admit(self, reader: PeerReader, writer: asyncio.StreamWriter) -> None:
+        try:
+            hello = await read_hello(reader)
+            refusal = hello_refusal(hello, self.cluster, (CHANNEL,), writer if self._server_tls is not None else None)
+            if refusal:
+                write_frame(writer, encode(Welcome(self.name, self.region, refusal)))
+            else:
+                reader.introduced()
+                await self.accept(hello, reader, writer)
+        except (asyncio.IncompleteReadError, OSError, ValueError, msgspec.MsgspecError) as error:
+            logger.debug("closed a connection that sent no valid hello: %r", error)
+        finally:
+            writer.close()
