@@ -7,6 +7,7 @@ unit.
 from __future__ import annotations
 
 import base64
+import contextlib
 import difflib
 import hashlib
 import ipaddress
@@ -25,6 +26,15 @@ from journal.errors import BorealError
 from storage import optimizations
 
 Role = Literal["journal", "storage", "frontend"]
+NodeKind = Literal["full node", "follower", "witness", "member without tables", "storage node", "gateway"]
+KINDS: dict[frozenset[str], NodeKind] = {
+    frozenset({"journal", "storage", "frontend"}): "full node",
+    frozenset({"storage", "frontend"}): "follower",
+    frozenset({"journal"}): "member without tables",
+    frozenset({"storage"}): "storage node",
+    frozenset({"frontend"}): "gateway",
+}
+"""The valid combinations of roles. A witness has the same role as a member without tables."""
 Port = Annotated[int, Meta(ge=0, le=65535)]
 Positive = Annotated[int, Meta(ge=1)]
 Duration = Annotated[float, Meta(ge=0, le=1_000_000)]
@@ -59,7 +69,8 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
         data_directory: Directory for the journal and the storage view. It is created if missing, and only one node can
             use it at a time.
         node_id: Number of this node, unique in the cluster and part of its transaction IDs. It must be the node's
-            position in `members` (starting at 1), or a larger number if the node is not listed there.
+            position in `members` (starting at 1), or a larger number if the node is not listed there. Gateways and
+            storage nodes do not use it.
         node_name: Name of the node in the cluster, in its certificate and in its log. Empty means `node-` followed by
             `node_id`. It cannot be changed later.
         cluster: Cluster name, the same on all members. Connections from nodes of another cluster are rejected.
@@ -69,15 +80,18 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
             limits. Use the same profile on every node.
         commit_failure_share: For testing retry code. The share, from 0 to 1, of writing transactions that fail at
             COMMIT with 40001. It is the default of the parameter `boreal.commit_failure_share`.
-        roles: Roles of the node. All three make a full node. `journal` alone makes a witness, which votes but stores no
-            tables. `storage` and `frontend` make a non-voting follower.
+        roles: Roles of the node. All three make a full node, and `storage` with `frontend` a non-voting follower.
+            `journal` alone makes a witness if `members` says so, and otherwise a member without tables. `storage` alone
+            makes a storage node, and `frontend` alone a stateless gateway; these two are not members.
+        without_tables: Makes a node that has only the `journal` role and is not listed in `members` a member without
+            tables, which may lead. Otherwise such a node is a witness.
         members: The founding members, including this node if it is one. The list must be the same on every node. Empty
-            means a single node. A node that is not listed must be added with `boreal member add` and gets its data from
-            the others.
+            means a single node. A member that is not listed must be added with `boreal member add` and gets its data
+            from the others.
         joining: Set this if the node is listed in `members` but has lost its data directory. After the node has been
             removed from the cluster and added again, it gets its data from the other members.
-        peer_host, peer_port: Address and port at which this node listens for other members. Empty and 0 mean the values
-            in `members`.
+        peer_host, peer_port: Address and port at which this node listens for other nodes. Empty and 0 mean the values
+            in `members`. A storage node or a gateway gives this address to the others, so they must reach it.
         peer_tls: `mutual` encrypts connections between members and authenticates both sides with certificates. `off`
             disables TLS and is allowed only on loopback addresses.
         peer_ca_file, peer_certificate_file, peer_key_file: PEM files for TLS between members, created by `boreal cert`.
@@ -146,6 +160,10 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
         slot_bytes_max: How far a replication slot may fall behind, in bytes of events, before it is invalidated. Events
             that it needs from the last `retention_hours` are always kept. Corresponds to PostgreSQL's
             max_slot_wal_keep_size.
+        range_bytes_max: Size above which a key range is split. Use the same value on members and storage nodes.
+        range_replicas: Number of replicas of each range in each region that has storage nodes. Must be the same on
+            every member.
+        replica_lost_seconds: How long a storage node may be unreachable before its replicas are rebuilt on others.
         conflict_window_seconds: Maximum time between a SERIALIZABLE transaction's snapshot and its COMMIT, if other
             transactions write in the meantime.
         transaction_bytes_max: Maximum size of the rows and index entries that one transaction may write. Most of a
@@ -196,6 +214,7 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     profile: Literal["postgres", "dsql", "dsql-strict"] = "postgres"
     commit_failure_share: Annotated[float, Meta(ge=0, le=1)] = 0.0
     roles: tuple[Role, ...] = ("journal", "storage", "frontend")
+    without_tables: bool = False
     members: Annotated[tuple[MemberSetting, ...], Meta(max_length=MEMBERS_MAX)] = ()
     joining: bool = False
     peer_host: str = ""
@@ -243,6 +262,9 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     journal_retention_hours: Duration = 0.0
     journal_bytes_max: Annotated[int, Meta(ge=0)] = 0
     slot_bytes_max: Annotated[int, Meta(ge=0)] = 10 << 30
+    range_bytes_max: Annotated[int, Meta(ge=1 << 10)] = 1 << 30
+    range_replicas: Annotated[int, Meta(ge=1, le=16)] = 2
+    replica_lost_seconds: Annotated[float, Meta(ge=1, le=1_000_000)] = 60.0
     conflict_window_seconds: Positive = 300
     transaction_bytes_max: Positive = 16 << 30
     transaction_memory_bytes: Positive = 64 << 20
@@ -279,7 +301,7 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     @property
     def is_reachable(self) -> bool:
         """Check whether the node listens for clients on a non-loopback address."""
-        hosts = [self.http_host] if self.is_witness else [self.http_host, self.pg_host]
+        hosts = [self.http_host, self.pg_host] if self.runs_sql else [self.http_host]
         return not all(map(is_loopback, hosts))
 
     @property
@@ -316,14 +338,36 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
         return Path(self.data_directory) / "tls" if has_local_ca else None
 
     @property
+    def kind(self) -> NodeKind:
+        """Return what the node's roles make it."""
+        kind, own = KINDS[frozenset(self.roles)], self.own_member
+        is_witness = own.witness if own is not None else not self.without_tables
+        return "witness" if kind == "member without tables" and is_witness else kind
+
+    @property
     def is_witness(self) -> bool:
-        """Check whether the node has only the journal role."""
-        return set(self.roles) == {"journal"}
+        """Check whether the node only votes: it has no view, and leads only until another member can."""
+        return self.kind == "witness"
+
+    @property
+    def is_member(self) -> bool:
+        """Check whether the node has a journal replica. Gateways and storage nodes are clients of a member instead."""
+        return self.kind not in ("gateway", "storage node")
+
+    @property
+    def has_all_tables(self) -> bool:
+        """Check whether the node's own storage view has every table."""
+        return self.kind in ("full node", "follower")
+
+    @property
+    def runs_sql(self) -> bool:
+        """Check whether the node serves SQL clients."""
+        return "frontend" in self.roles
 
     @property
     def joins(self) -> bool:
         """Check whether the node must fill an empty data directory from the other members."""
-        return bool(self.members) and (self.joining or self.own_member is None)
+        return bool(self.members) and self.is_member and (self.joining or self.own_member is None)
 
     @property
     def peer_address(self) -> tuple[str, int]:
@@ -419,11 +463,6 @@ def _from_text(key: str, text: str, source: str) -> object:
 
 
 _MEMBER = re.compile(r"([^=]+)=(\[[^]]+\]|[^:]+):(\d+)(/witness)?")
-_ROLES = (
-    {"journal", "storage", "frontend"},
-    {"journal"},
-    {"storage", "frontend"},
-)
 
 
 def _check_together(config: Config) -> None:
@@ -461,12 +500,13 @@ def _check_together(config: Config) -> None:
         raise ConfigError(
             f"election_ms {config.election_ms} must be more than three times heartbeat_ms {config.heartbeat_ms}"
         )
-    if set(config.roles) not in _ROLES:
+    if frozenset(config.roles) not in KINDS:
         raise ConfigError(
-            "roles: must be all of journal, storage and frontend; or journal alone (a witness); or storage and "
-            "frontend (a "
-            "non-voting follower)"
+            "roles: must be one of journal, storage and frontend; or all three; or storage and frontend (a non-voting "
+            "follower). For another combination, run one node for each role"
         )
+    if config.without_tables and config.kind != "member without tables":
+        raise ConfigError(f"without_tables: {config.name} is a {config.kind} according to roles and members")
     if not config.members:
         _check_alone(config)
         return
@@ -498,6 +538,9 @@ def _check_members(config: Config) -> None:
     if all(member.witness for member in config.members):
         raise ConfigError("members: all members are witnesses; at least one must store data")
     own = config.own_member
+    if not config.is_member:
+        _check_client(config)
+        return
     if own is None:
         if config.node_id <= len(names):
             raise ConfigError(
@@ -514,6 +557,25 @@ def _check_members(config: Config) -> None:
         )
     if "journal" not in config.roles and not config.joining:
         raise ConfigError(f"members lists {own.name} as a voter, but its roles do not include journal")
+
+
+def _check_client(config: Config) -> None:
+    """Check the settings of a gateway or a storage node."""
+    if not config.node_name:
+        raise ConfigError(f"node_name: a {config.kind} needs a name of its own, which must be in its certificate")
+    if config.kind == "storage node" and not config.peer_port:
+        raise ConfigError("peer_port: a storage node needs a port at which gateways reach it")
+    if config.own_member is not None:
+        raise ConfigError(
+            f"node_name: {config.name} is listed in members, but a {config.kind} is not a member; give it its own name"
+        )
+    if config.joining:
+        raise ConfigError(f"joining: a {config.kind} is not a member; it starts on an empty directory without this")
+    with contextlib.suppress(ValueError):  # a host name
+        if ipaddress.ip_address(config.peer_host).is_unspecified:
+            raise ConfigError(f"peer_host {config.peer_host}: use the address at which other nodes reach this one")
+    if not config.peer_host and not all(is_loopback(member.host) for member in config.members):
+        raise ConfigError(f"peer_host: set it to the address at which other nodes reach this {config.kind}")
 
 
 def _check_peer_tls(config: Config) -> None:

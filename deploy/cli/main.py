@@ -223,8 +223,8 @@ def _ready_message(config: configuration.Config, node: Node) -> str:
     """Return what a node prints once it has started. For a dsql profile, also write its clients' variables."""
     state = "Boreal is ready" if node.has_joined else "Boreal is waiting for a majority of its members"
     http = f"web console and HTTP on {config.http_host}:{node.http_port}, data in {config.data_directory}"
-    if config.is_witness:
-        return f"{state}: witness {config.name}   ({http})"
+    if not config.runs_sql:
+        return f"{state}: {config.kind} {config.name}   ({http})"
     if config.profile != "postgres":
         from deploy.client_environment import publish_for_node
 

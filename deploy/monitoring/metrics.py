@@ -49,10 +49,19 @@ class Node(Protocol):
     """The parts of a node that metrics read."""
 
     config: Config
-    replica: Replica
-    gateway: Gateway | None
-    retention: Retention | None
     loop_waiting: LoopLagMonitor
+
+    @property
+    def replica(self) -> Replica:
+        """Return the journal replica. The node must be a member."""
+
+    @property
+    def gateway(self) -> Gateway | None:
+        """Return the state of the SQL sessions, or None if the node runs no SQL."""
+
+    @property
+    def retention(self) -> Retention | None:
+        """Return the journal retention of a member."""
 
     @property
     def is_ready(self) -> bool:

@@ -7,7 +7,7 @@ from __future__ import annotations
 import socket
 from collections.abc import Callable, Collection, Sequence
 from functools import partial
-from typing import Protocol
+from typing import TYPE_CHECKING, Protocol
 
 from aiohttp import web
 
@@ -27,14 +27,18 @@ from frontend.http.sql_results import SqlLimits
 from frontend.http.streams import StreamEndpoint
 from frontend.http.web_console import Site, console_routes
 from frontend.wire.auth.admission import Authenticator
-from frontend.wire.cancellation import CancelRegistry
 from frontend.wire.listener import Listener
 from frontend.wire.tls import ServerTls
 from storage.view import StorageView
 
+if TYPE_CHECKING:
+    from deploy.node.sql_part import SqlPart
+
 
 class Served(NodeState, metrics.Node, Protocol):
     """The parts of a node that the HTTP endpoints use."""
+
+    sql: SqlPart | None
 
     @property
     def view(self) -> StorageView | None:
@@ -50,7 +54,6 @@ class NodeHttpServer:
 
     Args:
         others: Callback that returns all authenticated clients on both ports.
-        registry: Assigns process IDs to the clients of both ports.
     """
 
     def __init__(
@@ -59,7 +62,6 @@ class NodeHttpServer:
         admission: Authenticator,
         control: Control,
         others: Callable[[], Collection[LoggedIn]],
-        registry: CancelRegistry,
     ) -> None:
         login = Login(admission, node.view, others)
         config = node.config
@@ -72,8 +74,8 @@ class NodeHttpServer:
         self._sql = SqlEndpoint(partial(_listener_of, node), limits)
         routes = AdminHandlers(control).routes + self._sql.routes + console_routes(partial(_site, config, login))
         self._streams: StreamEndpoint | None = None
-        if node.gateway is not None and node.gateway.stream is not None:
-            self._streams = StreamEndpoint(node.gateway, node.gateway.stream, login, VERSION, registry)
+        if (sql := node.sql) is not None and sql.gateway.stream is not None:
+            self._streams = StreamEndpoint(sql.gateway, sql.gateway.stream, login, VERSION, sql.registry)
             routes += self._streams.routes
         browsers = BrowserPolicy([config.http_host, *config.http_allowed_hosts], config.http_allowed_origins)
         self._server = HttpServer(node, login, metrics.NodeMetrics(node), browsers, routes)
@@ -101,7 +103,7 @@ class NodeHttpServer:
 
 
 def _site(config: Config, login: Login, request: web.Request) -> Site:
-    site = Site(profile=config.profile, trusts=login.trusts(request), is_witness=config.is_witness)
+    site = Site(profile=config.profile, trusts=login.trusts(request), is_witness=not config.runs_sql)
     if config.profile != "postgres":
         site.region, site.endpoint = config.aws_region, config.endpoint_name
     return site
@@ -109,8 +111,9 @@ def _site(config: Config, login: Login, request: web.Request) -> Site:
 
 def _listener_of(node: Served) -> Listener:
     """Return the listener that serves the node's SQL sessions. Raise SqlError if there is none."""
-    if node.config.is_witness:
-        raise SqlError("0A000", "this node is a witness and does not run SQL", hint="Connect to another node.")
+    if not node.config.runs_sql:
+        message = f"this node is a {node.config.kind} and does not run SQL"
+        raise SqlError("0A000", message, hint="Connect to another node.")
     if node.listener is None:
         raise SqlError("57P03", "the database system is starting up")
     return node.listener

@@ -27,7 +27,7 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from deploy.node.server import COLLECT_SECONDS
+from deploy.node.member_sql import COLLECT_SECONDS
 from frontend.errors import SqlError
 from frontend.evaluation.strong_reads import BarrierDone, LocalReads
 from frontend.session.state import as_of

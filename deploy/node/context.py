@@ -1,0 +1,67 @@
+"""What the parts of a node share: its configuration, its environment, and the list of things to undo when it stops."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import gc
+import importlib
+import ssl
+from collections.abc import Callable, Coroutine, Iterator
+from pathlib import Path
+from typing import Any
+
+from deploy.config import Config, ConfigError
+from journal.environment import Environment
+
+HOUR_US = 3_600_000_000
+
+
+class NodeContext:
+    """The state that `deploy.node.server.Node` passes to each of its parts.
+
+    Args:
+        fail: Stops the node because of an error.
+        hosted_as: See `Node`.
+
+    Attributes:
+        closing: Runs its callbacks in reverse order when the node stops, or when its start fails.
+        peer_tls: The contexts for accepting and for opening connections to other nodes, or None for plain TCP.
+    """
+
+    def __init__(
+        self, config: Config, environment: Environment, fail: Callable[[BaseException], None], hosted_as: int
+    ) -> None:
+        self.config = config
+        self.environment = environment
+        self.fail = fail
+        self.hosted_as = hosted_as
+        self.directory = Path(config.data_directory)
+        self.retention_us = round(config.retention_hours * HOUR_US)
+        self.closing = contextlib.AsyncExitStack()
+        self.peer_tls: tuple[ssl.SSLContext, ssl.SSLContext] | tuple[None, None] = (None, None)
+
+    def spawn(self, work: Coroutine[Any, Any, None]) -> None:
+        """Run a task for the lifetime of the node. An exception in the task stops the node."""
+        task = asyncio.get_running_loop().create_task(work)
+        task.add_done_callback(self._on_task_done)
+        self.closing.callback(task.cancel)
+
+    def _on_task_done(self, task: asyncio.Task[None]) -> None:
+        if not task.cancelled() and (error := task.exception()) is not None:
+            self.fail(error)
+
+
+async def load_module(module: str) -> None:
+    """Import a large module in a thread, so that clients are still served in the meantime."""
+    await asyncio.to_thread(importlib.import_module, module)
+    gc.freeze()  # the module lives as long as the process
+
+
+@contextlib.contextmanager
+def naming(setting: str, value: int | str) -> Iterator[None]:
+    """Convert an OSError from opening a listener into a ConfigError that names the setting to change."""
+    try:
+        yield
+    except OSError as error:
+        raise ConfigError(f"{setting} {value}: {error}") from error

@@ -1,0 +1,94 @@
+"""A node's access to the journal: as a member (`deploy.node.member`) or as a client of one (`deploy.node.client`)."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from abc import ABC, abstractmethod
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any
+
+from deploy.node.context import NodeContext
+from deploy.node.readiness import Readiness
+
+if TYPE_CHECKING:
+    from deploy.monitoring.status import NodeStatus
+    from journal.reads.barriers import ReadCallback
+    from journal.remote.channel import Endpoint
+    from journal.runtime.lifecycle import Lifetime
+    from storage.view import StorageView
+
+logger = logging.getLogger(__name__)
+
+
+class JournalPart(ABC):
+    """What every node has of the journal. The attributes are valid after `start`.
+
+    Attributes:
+        view: The whole storage view, or only its system keys. None on a witness.
+        endpoint: This node's end of its channels. None on a witness and on a single node.
+        lifetime: Runs timers and background work until the node stops.
+        readiness: Probes the quorum. None on a single node.
+    """
+
+    lifetime: Lifetime
+
+    def __init__(self, context: NodeContext) -> None:
+        self.context = context
+        self.config = context.config
+        self.view: StorageView | None = None
+        self.endpoint: Endpoint | None = None
+        self.readiness: Readiness | None = None
+
+    @abstractmethod
+    async def start(self) -> str:
+        """Open the journal and the view. Return what took how long, for the log."""
+
+    @abstractmethod
+    def run(self) -> None:
+        """Start the background work. The node's other parts exist by now."""
+
+    @property
+    @abstractmethod
+    def position(self) -> int:
+        """Return the position of the last event that this node has received."""
+
+    @property
+    @abstractmethod
+    def leader_name(self) -> str | None:
+        """Return the leader's name, or None if no leader is known."""
+
+    @abstractmethod
+    def describe(self, status: NodeStatus) -> None:
+        """Fill in the fields of the status that concern the journal."""
+
+    async def hand_over(self) -> None:  # noqa: B027 - only a member has something to hand over
+        """Let other nodes take over before this one drains."""
+
+    @property
+    def has_joined(self) -> bool:
+        """Check whether a quorum recently confirmed that this node is up to date."""
+        return self.readiness is not None and self.readiness.has_majority
+
+    def probe_with(self, barrier: Callable[[ReadCallback], None]) -> None:
+        """Start the readiness probe."""
+        self.readiness = Readiness(barrier)
+        self.context.spawn(self.readiness.run())
+
+    async def join(self) -> None:
+        """Wait up to `join_seconds` until this node has applied everything that is committed."""
+        if self.readiness is None:
+            return
+        joined = asyncio.ensure_future(self.readiness.joined(self.config.join_seconds))
+        ends: tuple[asyncio.Future[Any], ...] = (joined, self.lifetime.failed)
+        await asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED)
+        if self.lifetime.failed.done():
+            joined.cancel()
+            raise self.lifetime.failed.result()
+        if await joined:
+            logger.info("joined: the leader is %s, position %d", self.leader_name, self.position)
+        else:
+            logger.warning(
+                "%s; continuing without a quorum",
+                self.readiness.reason or "no response from a majority of the members",
+            )

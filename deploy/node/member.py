@@ -1,0 +1,203 @@
+"""The journal part of a member: its replica, its view, journal retention, and what it offers to other nodes.
+
+| kind of member          | view        | serves gateways and storage nodes |
+| ----------------------- | ----------- | --------------------------------- |
+| single node             | all keys    | no                                |
+| full node, follower     | all keys    | yes                               |
+| member without tables   | system keys | yes                               |
+| witness                 | none        | no                                |
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import ssl
+import time
+from collections.abc import Callable
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from deploy.config import Config
+from deploy.data.retention import Limits, Retention
+from deploy.data.view_consumer import BASE_NAME, ViewConsumer, install_received_base
+from deploy.monitoring.status import NodeStatus, cluster_status, utc_text
+from journal.environment import Environment
+from journal.event import Verdict
+from journal.runtime.replica import Replica, ReplicaSettings
+from storage.view import StorageView
+
+if TYPE_CHECKING:
+    pass
+
+from deploy.node.context import HOUR_US, NodeContext, naming
+from deploy.node.journal_part import JournalPart
+
+logger = logging.getLogger(__name__)
+
+READ_SECONDS_MAX = 0.9
+"""Timeout for a quorum to confirm a strong read, chosen so that the client gets its error within a second."""
+
+
+class Member(JournalPart):
+    """A journal replica with its view.
+
+    Attributes:
+        slots_lsn: Callback that returns the oldest LSN that a replication slot needs, or None.
+    """
+
+    replica: Replica
+    retention: Retention
+
+    def __init__(self, context: NodeContext) -> None:
+        super().__init__(context)
+        self.slots_lsn: Callable[[], int | None] = lambda: None
+
+    async def start(self) -> str:
+        """Open the view and the replica, and replay the events that the view lacks."""
+        config, context, closing = self.config, self.context, self.context.closing
+        began = time.perf_counter()
+        install_received_base(context.environment.disk, context.directory)
+        following: ViewConsumer | None = None
+        if not config.is_witness:
+            following = ViewConsumer(context.directory, config.cache_bytes)
+            closing.callback(following.close)
+        replica = self.replica = _replica(config, context.environment, *context.peer_tls)
+        self.lifetime = replica.lifetime
+        view_opened = time.perf_counter()
+        with naming("peer_port", config.peer_address[1]):
+            await replica.start()
+        journal_opened = time.perf_counter()
+        closing.push_async_callback(replica.stop)
+        replayed = 0
+        if following is not None:
+            replayed = await following.follow(replica, is_member=bool(config.members))
+            self.view = following.view
+        view_current = time.perf_counter()
+        self.retention = self._retention()
+        if self.view is not None:
+            replica.feeds.base = self.retention
+        if config.members:
+            self.probe_with(partial(replica.reads.barrier, for_client=False))
+            if self.view is not None:
+                self._serve_other_nodes(self.view)
+        return (
+            f"storage view opened in {view_opened - began:.2f} s, journal in {journal_opened - view_opened:.2f} s, "
+            f"{replayed} events replayed in {view_current - journal_opened:.2f} s"
+        )
+
+    def _serve_other_nodes(self, view: StorageView) -> None:
+        """Accept the channels of gateways and storage nodes on the peer port."""
+        from journal.remote.channel import Endpoint  # a single node needs none of these
+
+        config, context, replica = self.config, self.context, self.replica
+        endpoint = Endpoint(context.environment, config.cluster, config.name, config.region, *context.peer_tls)
+        self.endpoint = endpoint
+        context.closing.push_async_callback(endpoint.close)
+        replica.transport.on_channel = endpoint.accept
+
+    def run(self) -> None:
+        """Start removing old events."""
+        self.context.spawn(self.retention.run())
+
+    def _retention(self) -> Retention:
+        config, replica = self.config, self.replica
+        return Retention(
+            Limits(round(config.journal_retention_hours * HOUR_US), config.journal_bytes_max),
+            self.context.directory / BASE_NAME,
+            replica.events,
+            replica.keeper,
+            lambda: replica.clock.last_us,
+            self.view,
+            self.context.retention_us,
+            lambda: self.slots_lsn(),  # the attribute is set later
+        )
+
+    async def hand_over(self) -> None:
+        """Transfer leadership before shutting down. If no member is suitable, the others elect a leader later."""
+        if not self.config.members or not self.replica.is_leader:
+            return
+        ended: asyncio.Future[Verdict | None] = asyncio.get_running_loop().create_future()
+        self.replica.members.transfer(None, ended.set_result)
+        verdict = await ended
+        if verdict is not None:
+            logger.warning("could not transfer leadership before shutdown: %s", verdict.reason)
+
+    @property
+    def position(self) -> int:
+        """Return the position of the last event that the replica has applied."""
+        return self.replica.frontier.position
+
+    @property
+    def leader_name(self) -> str | None:
+        """Return the leader's name, or None if no leader is known."""
+        return self.replica.leader_name
+
+    @property
+    def has_joined(self) -> bool:
+        """Check whether a quorum recently confirmed that this node is up to date. A single node is its own quorum."""
+        return self.replica.is_leader if self.readiness is None else self.readiness.has_majority
+
+    def describe(self, status: NodeStatus) -> None:
+        """Fill in the leadership, the retained events and the other members."""
+        replica, readiness, kept = self.replica, self.readiness, self.retention.kept
+        status.leader = replica.is_leader
+        status.journal_begins, status.journal_begins_at = kept.position, utc_text(kept.commit_ts)
+        status.journal_bytes, status.journal_held_by = kept.byte_count, kept.held_by
+        status.disk_ms = round(replica.driver.disk_seconds * 1000, 1)
+        if readiness is None:
+            return
+        if not readiness.has_majority:
+            status.waiting_for = f"a majority of the members: {readiness.reason or 'no answer'}"
+        report = replica.report()
+        if report.turned_away_by:
+            status.waiting_for = (
+                f"{', '.join(report.turned_away_by)} to accept {status.name} as a member (it may have been removed)"
+            )
+        status.cluster = cluster_status(
+            report,
+            cluster=self.config.cluster,
+            now_us=self.context.environment.clock.wall_us(),
+            has_majority=readiness.has_majority,
+            read_path=None,
+        )
+        status.cluster.clock_distrusted = replica.reads.clock_watch.distrusted
+
+
+def _replica(
+    config: Config, environment: Environment, server_tls: ssl.SSLContext | None, client_tls: ssl.SSLContext | None
+) -> Replica:
+    settings = ReplicaSettings(
+        node=config.node_id,
+        name=config.name,
+        cluster=config.cluster,
+        region=config.region,
+        directory=str(Path(config.data_directory) / "journal"),
+        base_directory=config.data_directory,
+        joining=config.joins,
+        witness=config.is_witness,
+        window_us=config.conflict_window_seconds * 1_000_000,
+        transaction_bytes_max=config.transaction_bytes_max,
+        staged_bytes_max=2 * config.transaction_bytes_max,
+        raft_segment_bytes=config.journal_segment_bytes,
+        event_segment_bytes=2 * config.journal_segment_bytes,
+        events_compressed=config.journal_compressed,
+        compact_bytes=2 * config.journal_segment_bytes,
+        heartbeat_seconds=config.heartbeat_ms / 1000,
+        election_seconds_min=config.election_ms / 1000,
+        election_seconds_max=2 * config.election_ms / 1000,
+        read_timeout_seconds=READ_SECONDS_MAX,
+        closed_seconds=config.closed_ms / 1000,
+        leader_preferred=config.leader_preferred,
+        fast_commit=config.fast_commit,
+        commit_lead_ms=config.commit_lead_ms,
+    )
+    return Replica(
+        environment,
+        settings,
+        address=config.peer_address,
+        peers=config.peers,
+        server_tls=server_tls,
+        client_tls=client_tls,
+    )

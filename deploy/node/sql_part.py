@@ -1,0 +1,388 @@
+"""The SQL part of a node: its gateway, the PostgreSQL listener, and their background work.
+
+`deploy.node.member_sql` completes it for a node that has the tables, and `deploy.node.gateway_sql` for a stateless
+gateway.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import math
+import os
+import shutil
+import threading
+from collections.abc import Callable
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from deploy import VERSION
+from deploy.config import Config, ConfigError
+from deploy.monitoring.status import NodeStatus
+from deploy.node.auth_config import read_mappings, read_rules
+from deploy.node.file_limits import clients_max, descriptor_limit, pending_connections_max
+from deploy.node.socket_activation import end_when_idle, passed_socket
+from deploy.node.usage_saver import UsageSaver
+from frontend.access.memberships import LoggedIn
+from frontend.evaluation import large_values
+from frontend.evaluation.strong_reads import StrongReads
+from frontend.gateway.auto_analyze import AutoAnalyze, Cluster
+from frontend.gateway.node_state import Gateway
+from frontend.gateway.region import Region
+from frontend.offload.watchdog import Watchdog
+from frontend.offload.worker_pool import WorkerPool
+from frontend.session.protocol.deadlocks import end_deadlocks, serve_lock_waits
+from frontend.session.protocol.dropped_databases import end_sessions_of_dropped_databases
+from frontend.session.protocol.startup import open_session
+from frontend.session.state.client import clients_of
+from frontend.session.state.clock import postgres_now
+from frontend.session.system.activity import serve_activity
+from frontend.session.system.pg_locks import serve_lock_views
+from frontend.settings.profiles import PROFILES
+from frontend.settings.settings import COMMIT_FAILURE_SHARE, with_unit
+from frontend.sql.dsql.rules import MESSAGE_BYTES
+from frontend.stream.slots import PROGRESS_SECONDS, SLOTS_MAX
+from frontend.stream.tail import JournalTailer
+from frontend.wire.auth.admission import Authenticator
+from frontend.wire.cancellation import CancelRegistry
+from frontend.wire.codec.limits import WireLimits
+from frontend.wire.listener import Listener
+from frontend.wire.session_contract import Startup
+from frontend.wire.tls import ServerTls
+from storage.local.write_spill import Overflow
+from storage.optimizations import ENABLED
+from storage.view import StorageView
+
+if TYPE_CHECKING:
+    from frontend.http.webhook_delivery import WebhookSenders
+
+from abc import ABC, abstractmethod
+from typing import NamedTuple
+
+from deploy.node.context import load_module, naming
+from deploy.node.journal_part import JournalPart
+from frontend.gateway.node_state import History, Journal
+from journal.proposals.transaction_ids import TransactionIds
+
+logger = logging.getLogger(__name__)
+
+MINUTE_US = 60_000_000
+ANALYZE_SECONDS = 2.0
+STATEMENTS_NAME = "pg_stat_statements"
+SEQUENCE_SECONDS_MAX = 1.0
+"""How long a draining node waits for its unused sequence values to be returned."""
+SLICE_MS_MIN = 0.5
+SOCKET_PATH_BYTES_MAX = 107  # sockaddr_un, unix(7)
+
+
+class Backend(NamedTuple):
+    """What a gateway needs of the journal and of storage. See `Gateway` for the fields."""
+
+    view: StorageView
+    journal: Journal
+    history: History
+    transaction_ids: TransactionIds
+    node_id: int
+    reads: StrongReads
+    stream: JournalTailer | None
+    region: Region
+
+
+class SqlPart(ABC):
+    """A gateway and its listener.
+
+    Attributes:
+        registry: Assigns the process IDs of clients.
+        listener, port: None and 0 until `listen`.
+    """
+
+    def __init__(self, journal: JournalPart, backend: Backend, limits: WireLimits, *, has_tls: bool) -> None:
+        self.context = context = journal.context
+        self.config = context.config
+        self.registry = CancelRegistry(context.hosted_as or backend.node_id)
+        self.listener: Listener | None = None
+        self.port = 0
+        self._journal = journal
+        self._limits = limits
+        self._webhooks: WebhookSenders | None = None
+        self.gateway = gateway = self._gateway(backend, has_tls)
+        self._usage_saver = UsageSaver(gateway.usage)
+        gateway.statement_statistics.load(context.directory / STATEMENTS_NAME)
+        gateway.watchdog = self._watch(gateway.workers)
+
+    @abstractmethod
+    def leads(self) -> bool:
+        """Check whether this node should run the cluster-wide jobs that are harmless if two nodes do for a moment."""
+
+    @abstractmethod
+    def is_in_charge(self) -> bool:
+        """Check whether this node should run cluster-wide jobs, and no other node can."""
+
+    @abstractmethod
+    def _keep_conflicts_since(self, snapshot: int) -> None:
+        """Tell the local adjudicator the oldest snapshot for which it must keep conflict history."""
+
+    @property
+    def waiting_for(self) -> str:
+        """Return what sessions lack besides a quorum, or ""."""
+        return ""
+
+    def _gateway(self, backend: Backend, has_tls: bool) -> Gateway:
+        config, directory = self.config, self.context.directory
+        overflow = Overflow(directory / "transactions", config.transaction_bytes_max, config.transaction_memory_bytes)
+        temporary_directory = directory / "temporary"
+        # Leftovers exist only on file systems without unnamed temporary files.
+        shutil.rmtree(temporary_directory, ignore_errors=True)
+        profile = PROFILES[config.profile]
+        if config.commit_failure_share:
+            logger.warning("commit_failure_share is %g: commits will fail on purpose", config.commit_failure_share)
+            defaults = {**profile.defaults, COMMIT_FAILURE_SHARE: str(config.commit_failure_share)}
+            profile = replace(profile, defaults=defaults)
+        gateway = Gateway(
+            backend.view,
+            backend.journal,
+            backend.history,
+            backend.transaction_ids.next,
+            several_ids=backend.transaction_ids.several,
+            node_id=backend.node_id,
+            transaction_bytes_max=overflow.memory_bytes_max,
+            overflow=overflow,
+            temporary_bytes_max=config.temporary_bytes_max,
+            temporary_directory=temporary_directory,
+            usage_directory=directory / "usage",
+            statistics_directory=directory / "statistics",
+            reads=backend.reads,
+            facts={
+                **profile.facts,
+                "boreal.profile": config.profile,
+                "max_connections": str(self._limits.connection_count_max),
+                "superuser_reserved_connections": str(self._limits.superuser_reserved_count),
+                "authentication_timeout": with_unit(1000 * config.authentication_seconds, "ms"),
+                "max_slot_wal_keep_size": with_unit(config.slot_bytes_max >> 10, "kB"),
+                "max_replication_slots": str(SLOTS_MAX),
+                "log_lock_waits": "on" if config.log_lock_waits else "off",
+                "hba_file": config.hba_file,
+                "ident_file": config.ident_file,
+                "ssl": "on" if has_tls else "off",
+                "ssl_ca_file": config.tls_client_ca_file,
+            },
+            workers=self._worker_pool(backend.transaction_ids),
+            stream=backend.stream,
+            cluster=config.cluster,
+            is_alone=not config.members,
+            profile=profile,
+            region=backend.region,
+        )
+        serve_activity(gateway)
+        serve_lock_views(gateway)
+        serve_lock_waits(gateway)
+        builds, lifetime = gateway.index_builds, self._journal.lifetime
+        builds.leads, builds.run_in_background, builds.later = self.leads, lifetime.in_background, lifetime.later
+        gateway.access_rules = partial(read_rules, config)
+        gateway.name_mappings = partial(read_mappings, config)
+        return gateway
+
+    def _worker_pool(self, transaction_ids: TransactionIds) -> WorkerPool:
+        """Create the pool of forked workers that run long and expensive statements."""
+        config = self.config
+        if threading.current_thread() is not threading.main_thread():
+            return WorkerPool()  # in tests only: signals are delivered only to the main thread
+        copies = WorkerPool(
+            config.copies_max if ENABLED.forking else 0,
+            config.copy_bytes_max,
+            always=not config.slice_ms_max,
+            transaction_ids=transaction_ids,
+        )
+        if copies.enabled:
+            large_values.enable_size_checks(offload=copies.offload)
+        self.context.closing.callback(large_values.disable_size_checks)
+        return copies
+
+    def _watch(self, copies: WorkerPool) -> Watchdog:
+        """Start the watchdog that detects long statements and measures how long the event loop is blocked."""
+        watchdog = Watchdog(copies, max(self.config.slice_ms_max, SLICE_MS_MIN) / 1000)
+        if threading.current_thread() is threading.main_thread():
+            watchdog.start(asyncio.get_running_loop())
+            self.context.closing.callback(watchdog.stop)
+        return watchdog
+
+    async def listen(self, admission: Authenticator, tls: ServerTls | None, client_count: Callable[[], int]) -> str:
+        """Start the PostgreSQL listener. Return the directory of its Unix socket, or its host if it has none.
+
+        Args:
+            client_count: Counts the authenticated clients on both ports.
+        """
+        config = self.config
+        self.listener = Listener(
+            partial(open_session, self.gateway),
+            admission=admission,
+            awaits_roles=self._awaits_roles,
+            tls=tls,
+            registry=self.registry,
+            limits=self._limits,
+            busy_poll_seconds=config.busy_poll_us / 1e6,
+            cluster_id=config.cluster_id,
+        )
+        self.context.closing.push_async_callback(self.listener.drain, 0.0)
+        if self.context.hosted_as:
+            self.port = config.pg_port
+        else:
+            with naming("pg_port", config.pg_port):
+                self.port = await self.listener.start(
+                    config.pg_host, config.pg_port, shared=config.pg_port_shared, passed=passed_socket()
+                )
+        socket_directory = await self._listen_locally(self.listener)
+        if config.idle_exit_seconds:
+            self.context.spawn(end_when_idle(config.idle_exit_seconds, self.listener, client_count))
+        return socket_directory or config.pg_host
+
+    async def _listen_locally(self, listener: Listener) -> str:
+        """Listen on the Unix socket and return its directory, or "" if there is no socket.
+
+        By default the socket is in the data directory, where it gives access to the owner of the data. If that default
+        path is too long, only log a warning, so that the node can still start.
+        """
+        directory = self.config.pg_socket_directory
+        path = Path(directory or self.config.data_directory).absolute() / f".s.PGSQL.{self.port}"
+        if len(os.fsencode(path)) > SOCKET_PATH_BYTES_MAX:
+            message = f"the path of the Unix socket, {path}, is longer than {SOCKET_PATH_BYTES_MAX} bytes"
+            if directory:
+                raise ConfigError(f"pg_socket_directory: {message}")
+            logger.warning("%s; no socket was created; set pg_socket_directory to a shorter path", message)
+            return ""
+        with naming("pg_socket_directory", str(path.parent)):
+            await listener.start_unix(str(path))
+        self.context.closing.callback(path.unlink, missing_ok=True)
+        return str(path.parent)
+
+    def _awaits_roles(self, startup: Startup, done: Callable[[], None]) -> bool:
+        """Start a strong read of the catalog for a login if needed. Return True if the login must wait for `done`.
+
+        Password logins always take this path, so that timing does not reveal which roles and databases exist. If the
+        node cannot confirm that its catalog is current, the login uses the local catalog, because AS OF reads also need
+        a login.
+        """
+        catalog, reads = self.gateway.view.catalogs.first, self.gateway.reads
+        is_known = catalog.role(startup.user) is not None and catalog.database_named(startup.database) is not None
+        if not reads.waits or (startup.authentication in ("trust", "peer", "cert") and is_known):
+            return False
+        reads.barrier(lambda _: done())
+        return True
+
+    def logged_in(self) -> list[LoggedIn]:
+        """Return the authenticated clients of all SQL sessions."""
+        return [client.login for client in clients_of(self.gateway)]
+
+    # ── background work ────────────────────────────────────────────────────────────────────────────────────────────
+
+    def run(self) -> None:
+        """Start the background work."""
+        gateway, spawn = self.gateway, self.context.spawn
+        if gateway.stream is not None:
+            spawn(self._send_webhooks(gateway, gateway.stream))
+        spawn(self._periodic_cleanup(gateway))
+        spawn(self._analyze(gateway))
+        spawn(self._usage_saver.run())
+
+    async def _send_webhooks(self, gateway: Gateway, tail: JournalTailer) -> None:
+        """Wait until a webhook exists, then load and run webhook delivery."""
+        while not any(slot.is_active_webhook for slot in gateway.slots.all()):  # noqa: ASYNC110 - there is no event to wait for
+            await asyncio.sleep(PROGRESS_SECONDS)
+        await load_module("frontend.http.webhook_delivery")
+        from frontend.http.webhook_delivery import WebhookSenders
+
+        self._webhooks = WebhookSenders(gateway, tail, VERSION, self.is_in_charge)
+        await self._webhooks.run()
+
+    async def _analyze(self, gateway: Gateway) -> None:
+        """Keep the planner's table statistics up to date."""
+        cluster = Cluster(gateway.journal, gateway.next_transaction_id, self.leads) if self.config.members else None
+        analyst = AutoAnalyze(gateway.view, gateway.statistics, self._journal.lifetime.in_background, cluster)
+        while True:
+            await asyncio.sleep(ANALYZE_SECONDS)
+            analyst.poll()
+
+    async def _periodic_cleanup(self, gateway: Gateway) -> None:
+        """Run periodic cleanup.
+
+        Release replication slots and advisory locks left behind by sessions, break deadlocks, and terminate sessions
+        whose database was dropped. Also give the adjudicator the oldest snapshot for which it must keep conflict
+        history.
+        """
+        while True:
+            self._keep_conflicts_since(gateway.oldest_changing_snapshot())
+            gateway.slots.clean_up()
+            gateway.region.maintain(has_quorum=self._journal.has_joined)
+            gateway.region_locks.frontier.check()
+            gateway.locks.maintain()
+            gateway.index_builds.poll()
+            gateway.usage.poll()
+            gateway.presence.update({client.login.database for client in clients_of(gateway)})
+            end_deadlocks(gateway)
+            end_sessions_of_dropped_databases(gateway)
+            await asyncio.sleep(PROGRESS_SECONDS)
+
+    def work_due_seconds(self) -> float:
+        """Return the time until a job or a webhook needs this node to run: 0 if one does now, infinity if none will."""
+        gateway = self.gateway
+        if any(not job.is_over for job, _ in gateway.index_builds.jobs()):
+            return 0.0
+        if self._webhooks is not None:
+            return self._webhooks.due_seconds()
+        return 0.0 if any(slot.is_active_webhook for slot in gateway.slots.all()) else math.inf
+
+    # ── status and shutdown ────────────────────────────────────────────────────────────────────────────────────────
+
+    def describe(self, status: NodeStatus) -> None:
+        """Fill in the fields of the status that concern sessions."""
+        gateway = self.gateway
+        status.sessions = len(gateway.sessions)
+        status.transactions_open = sum(session.block.status != "I" for session in gateway.sessions)
+        status.waiting_for = status.waiting_for or self.waiting_for
+        relation, status.refused_per_minute = gateway.conflicts.most_contended(postgres_now() - MINUTE_US)
+        if relation:
+            found = gateway.view.catalogs.find(relation)
+            status.refused_for = found.name if found is not None else "a dropped table"
+        if status.cluster is not None:
+            status.cluster.read_path = gateway.reads.path
+
+    async def drain(self) -> None:
+        """Give open transactions `drain_seconds` to finish, then save and return what the gateway holds."""
+        gateway = self.gateway
+        if self.listener is not None:
+            await self.listener.drain(self.config.drain_seconds)
+        await self._usage_saver.save()
+        gateway.statement_statistics.save(self.context.directory / STATEMENTS_NAME)
+        returned, usage_cleared, published = asyncio.Event(), asyncio.Event(), asyncio.Event()
+        gateway.usage.publish(published.set)
+        gateway.sequences.release_unused(returned.set)
+        gateway.presence.leave(usage_cleared.set)
+        with contextlib.suppress(TimeoutError):  # without a quorum, the effect is the same as after a crash
+            done = asyncio.gather(returned.wait(), usage_cleared.wait(), published.wait())
+            await asyncio.wait_for(done, SEQUENCE_SECONDS_MAX)
+
+
+def wire_limits(config: Config) -> WireLimits:
+    """Return the connection limits from the settings, lowered to fit the file descriptor limit."""
+    limit = descriptor_limit()
+    clients = clients_max(limit)
+    if clients <= config.superuser_reserved_connections:
+        raise ConfigError(f"this process may open {limit} files (ulimit -n, LimitNOFILE=), too few to serve clients")
+    if clients < config.connections_max:
+        logger.warning(
+            "connections_max is %d instead of %d: this process may open %d files",
+            clients,
+            config.connections_max,
+            limit,
+        )
+    is_strict = PROFILES[config.profile].is_strict
+    return WireLimits(
+        message_bytes_max=MESSAGE_BYTES.maximum if is_strict else WireLimits.message_bytes_max,
+        connection_count_max=min(clients, config.connections_max),
+        superuser_reserved_count=config.superuser_reserved_connections,
+        authentication_seconds_max=config.authentication_seconds,
+        authenticating_count_max=pending_connections_max(limit),
+    )
