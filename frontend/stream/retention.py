@@ -7,19 +7,29 @@ A node keeps both for `retention_hours` in any case, so a slot that lags by less
 is honored up to a limit in bytes, measured in LSNs, which are the same on every node. Beyond that limit, the next
 garbage collection invalidates the slot, which is then reported as *lost*. Any node may write the invalidation, because
 all nodes reach the same decision. A second node finds nothing left to write.
+
+The rule needs the slots' rows and the event log, but no gateway (`member_slots`). Storage nodes and stateless gateways
+have no event log, and ask their journal member what the slots need (`ask_needed_us`).
 """
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Literal, NamedTuple
 
+from frontend.stream.slots import Slots
+from journal.errors import BorealError
 from journal.log.lookup import event_at_lsn
 
 if TYPE_CHECKING:
     from frontend.errors import SqlError
-    from frontend.stream.slots import Slot, Slots
+    from frontend.stream.slots import Slot
     from journal.event import Verdict
     from journal.log.event_log import EventLog
+    from journal.log.timelines import Timelines
+    from journal.remote.channel import Endpoint
+    from journal.runtime.replica import Replica
+    from storage.view import StorageView
 
 Status = Literal["reserved", "extended", "unreserved", "lost"]
 """pg_replication_slots.wal_status.
@@ -28,6 +38,8 @@ Status = Literal["reserved", "extended", "unreserved", "lost"]
 "lost": invalidated.
 """
 
+
+_NEEDED = "slots.needed"
 
 FOUND_MAX = 2000
 """Size of the LSN-to-event cache. It exceeds the maximum number of slots."""
@@ -66,6 +78,23 @@ class SlotRetention:
             )  # a lookup would write out the whole pending large event, so keep everything for now
         slots = [slot for slot in self._slots.all() if not slot.lost]
         return self._first_of(min(slots, key=lambda slot: slot.confirmed_lsn)) if slots else None
+
+    def needed_lsn(self) -> int | None:
+        """Return the LSN from which the event log must be kept for slots, or None if all slots are caught up."""
+        needed = self.needed()
+        return None if needed is None else needed.lsn
+
+    def needed_us(self) -> int:
+        """Return the highest garbage collection horizon that the slots allow, in µs since the Unix epoch.
+
+        It is never beyond this node's next event, so it also holds for a node that has applied more events.
+        """
+        needed = self.needed()
+        return self._log.commit_ts + 1 if needed is None else needed.commit_ts
+
+    def serve(self, endpoint: Endpoint) -> None:
+        """Answer `ask_needed_us` on a journal member's endpoint."""
+        endpoint.serve(_NEEDED, bool, lambda _channel, _body, reply: reply(self.needed_us()))
 
     def invalidate_lagging(self, now_us: int) -> None:
         """Invalidate the slots that lag beyond both the byte limit and the retention period.
@@ -117,6 +146,36 @@ class SlotRetention:
                 self._found.clear()
             needed = self._found[lsn] = OldestNeededEvent(located.lsn, located.event.commit_ts)
         return needed
+
+
+async def ask_needed_us(call: Callable[[str, object, type[int]], Awaitable[int]]) -> int:
+    """Return `SlotRetention.needed_us` of this node's journal member, or 0 (keep everything) if it does not answer.
+
+    Args:
+        call: `JournalClient.call`.
+    """
+    try:
+        return await call(_NEEDED, True, int)
+    except (OSError, BorealError):
+        return 0
+
+
+def member_slots(view: StorageView, replica: Replica, node_id: int) -> Slots:
+    """Return the slots of a journal member that has no gateway. `view` needs only the system keys."""
+    return Slots(_Member(view, replica, replica.transaction_ids.next, node_id))
+
+
+class _Member(NamedTuple):
+    """A `frontend.stream.slots.Node` without sessions."""
+
+    view: StorageView
+    journal: Replica
+    next_transaction_id: Callable[[], int]
+    node_id: int
+
+    @property
+    def timelines(self) -> Timelines:
+        return self.journal.events.timelines
 
 
 def _ignore(result: SqlError | Verdict) -> None:

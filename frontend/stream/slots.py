@@ -21,14 +21,13 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Callable
 from functools import partial
-from typing import NamedTuple, Protocol
+from typing import TYPE_CHECKING, NamedTuple, Protocol
 
 import msgspec
 
 from frontend.errors import SqlError
 from frontend.stream.cursors import format_lsn
 from frontend.stream.replication_commands import NAME_BYTES_MAX
-from frontend.stream.tail import JournalTailer
 from frontend.transaction.commit_errors import refusal
 from frontend.transaction.proposer import Proposer
 from journal.event import NO_PROVENANCE, Outcome, Proposal, Provenance, Verdict, Write, WriteKind
@@ -38,6 +37,9 @@ from storage.catalog.objects import DATABASE_OID
 from storage.encoding import keys
 from storage.encoding.messages import SLOTS_STORAGE_ID
 from storage.view import StorageView
+
+if TYPE_CHECKING:
+    from frontend.stream.tail import JournalTailer
 
 PROGRESS_SECONDS = 1.0
 SLOTS_MAX = 1000
