@@ -39,6 +39,7 @@ from storage.encoding.messages import (
     MESSAGES_PREFIX,
     METADATA_KEY,
     PRESENCE_STORAGE_ID,
+    RANGES_STORAGE_ID,
     SLOTS_STORAGE_ID,
     decode_message,
 )
@@ -59,7 +60,7 @@ _PREFIX_LENGTH = 6
 _SILENT = tuple(
     [
         storage.to_bytes(4, "big")
-        for storage in (SLOTS_STORAGE_ID, LOCKS_STORAGE_ID, PRESENCE_STORAGE_ID, JOBS_STORAGE_ID)
+        for storage in (SLOTS_STORAGE_ID, LOCKS_STORAGE_ID, PRESENCE_STORAGE_ID, JOBS_STORAGE_ID, RANGES_STORAGE_ID)
     ]
 )
 """Key prefixes of internal storage. Transactions that write to these write nothing else."""

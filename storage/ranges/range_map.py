@@ -40,10 +40,12 @@ class RangeReplica(msgspec.Struct, array_like=True, frozen=True):
     Attributes:
         node: The name of the storage node.
         state: `building` until the node has the range's data and has caught up, and then `serving`.
+        is_leaving: Whether the replica is to be removed once the one that replaces it is serving.
     """
 
     node: str
     state: Literal["building", "serving"]
+    is_leaving: bool = False
 
 
 class KeyRange(msgspec.Struct, array_like=True, frozen=True):

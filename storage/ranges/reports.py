@@ -1,10 +1,11 @@
-"""What a storage node tells the placer, in reply to the request `REPORT` (whose body is 0)."""
+"""What a storage node tells the placer in reply to `REPORT` (with the body 0), and what the placer tells operators."""
 
 from __future__ import annotations
 
 import msgspec
 
 REPORT = "storage report"
+OVERVIEW = "ranges overview"
 
 
 class ReplicaReport(msgspec.Struct, array_like=True, frozen=True):
@@ -40,3 +41,47 @@ class StorageReport(msgspec.Struct, array_like=True, frozen=True):
     disk_total_bytes: int
     disk_free_bytes: int
     replicas: tuple[ReplicaReport, ...]
+
+
+class ReplicaOverview(msgspec.Struct):
+    """A replica, for operators.
+
+    Attributes:
+        state: `building`, `serving`, `leaving` (serving until its replacement does) or `unreachable`.
+        events_behind: How far it is behind the storage node that is furthest ahead. None if it has no copy yet.
+    """
+
+    node: str
+    state: str
+    events_behind: int | None
+
+
+class RangeOverview(msgspec.Struct):
+    """A range, for operators. Its bounds are in hexadecimal. `size_bytes` is None until a replica has reported it."""
+
+    low: str
+    high: str
+    size_bytes: int | None
+    replicas: list[ReplicaOverview]
+
+
+class NodeOverview(msgspec.Struct, kw_only=True):
+    """A storage node, for operators. The size of its disk is None if it is unreachable."""
+
+    name: str
+    region: str
+    address: str
+    is_reachable: bool
+    is_draining: bool
+    replicas: int
+    size_bytes: int
+    disk_free_bytes: int | None
+    disk_total_bytes: int | None
+
+
+class Overview(msgspec.Struct):
+    """A member's reply to `OVERVIEW` (whose body is 0): the range map and the state of the storage nodes."""
+
+    ranges: list[RangeOverview] = []
+    nodes: list[NodeOverview] = []
+    durable_position: int = 0

@@ -1,0 +1,215 @@
+"""The placer: collects the storage nodes' reports and commits the changes that the placement policy asks for.
+
+Every member with a storage view collects reports, so that it can answer `OVERVIEW` and knows which nodes are silent
+when it becomes the leader. Only the leader changes the map. It does so in ordinary transactions that all lock one key,
+so if a former leader also tries, one of the two gets a conflict.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable
+from contextlib import suppress
+from typing import TYPE_CHECKING
+
+import msgspec
+
+from journal.configuration import Peer
+from journal.event import LockStrength, Outcome, Proposal, Verdict, Write, WriteKind
+from storage.ranges.placement import Copies, PlacementLimits, next_map
+from storage.ranges.range_map import DURABLE_KEY, NODE_PREFIX, RANGE_PREFIX, KeyRange, RangeMap, StorageNodeRecord
+from storage.ranges.reports import (
+    OVERVIEW,
+    REPORT,
+    NodeOverview,
+    Overview,
+    RangeOverview,
+    ReplicaOverview,
+    StorageReport,
+)
+
+if TYPE_CHECKING:
+    from journal.remote.channel import Channel, Endpoint
+    from storage.view import StorageView
+
+POLL_SECONDS = 1.0
+BUSY_POLL_SECONDS = 0.1
+"""The interval after a change and while a replica is being built, so that placement keeps up with a bulk load."""
+REPORT_SECONDS_MAX = 1.0
+SILENT_SECONDS = 5.0
+"""A node that has not reported for this long is shown as unreachable."""
+DURABLE_EVENTS_MIN = 16
+"""The smallest advance of the durable position that is worth a transaction, which is itself an event."""
+
+logger = logging.getLogger(__name__)
+_encode = msgspec.msgpack.Encoder().encode
+
+
+class Placer:
+    """Splits, moves and repairs ranges.
+
+    Args:
+        view: This member's storage view, which has the range map.
+        propose: Submits a transaction, and passes its verdict to the callback.
+        leads: Checks whether this member is the leader.
+    """
+
+    def __init__(
+        self,
+        endpoint: Endpoint,
+        view: StorageView,
+        propose: Callable[[Proposal, Callable[[Verdict], None]], None],
+        next_transaction_id: Callable[[], int],
+        leads: Callable[[], bool],
+        limits: PlacementLimits,
+    ) -> None:
+        self._endpoint = endpoint
+        self._view = view
+        self._propose = propose
+        self._next_transaction_id = next_transaction_id
+        self._leads = leads
+        self._limits = limits
+        self._monotonic = endpoint.environment.clock.monotonic
+        self._channels: dict[StorageNodeRecord, Channel] = {}
+        self._asking: dict[str, asyncio.Task[None]] = {}
+        self._reports: dict[str, StorageReport] = {}
+        self._fresh: dict[str, StorageReport] = {}
+        self._silent_seconds: dict[str, float] = {}
+        endpoint.serve(OVERVIEW, int, lambda channel, _, reply: reply(self.overview()))
+
+    async def run(self) -> None:
+        """Collect reports and change the map until canceled."""
+        last_at, current, changed_position = self._monotonic(), RangeMap(), 0
+        try:
+            while True:
+                before, current, snapshot = current, self._map(), self._view.snapshot
+                if current.ranges != before.ranges:
+                    changed_position = self._view.frontier.position
+                # A pause of this process must not count as the other nodes' silence.
+                elapsed, last_at = min(self._monotonic() - last_at, SILENT_SECONDS), self._monotonic()
+                self._silent_seconds = {name: self._silent_seconds.get(name, 0) + elapsed for name in current.nodes}
+                await self._collect(current)
+                # A node that has not seen the last change may be about to delete a copy that it has reported.
+                reports = {name: each for name, each in self._fresh.items() if each.map_position >= changed_position}
+                self._fresh = {}
+                is_busy = self._leads() and await self._step(current, snapshot, reports)
+                await asyncio.sleep(BUSY_POLL_SECONDS if is_busy else POLL_SECONDS)
+        finally:
+            for task in self._asking.values():
+                task.cancel()
+
+    async def set_draining(self, name: str, *, is_draining: bool) -> str:
+        """Start or stop moving all replicas off a storage node. Return the reason for a failure, or ""."""
+        current = self._map()
+        node = current.nodes.get(name)
+        if node is None:
+            return f"{name} is not a storage node; the storage nodes are: {', '.join(current.nodes) or 'none'}"
+        if is_draining and all(each.is_draining or each is node for each in current.nodes.values()):
+            return f"{name} is the last storage node, so its ranges have nowhere to go; add a storage node first"
+        record = _encode(msgspec.structs.replace(node, is_draining=is_draining))
+        writes = [(NODE_PREFIX + name.encode(), record, int(WriteKind.UPDATE))]
+        verdict = await self._commit(writes, self._view.snapshot, ())
+        return "" if verdict.outcome is Outcome.COMMITTED else verdict.reason or verdict.outcome.name.lower()
+
+    def overview(self) -> Overview:
+        """Return the range map together with what the storage nodes last reported."""
+        current = self._map()
+        reports = {name: each for name, each in self._reports.items() if self._is_reachable(name)}
+        copies, newest = Copies(reports), max((each.map_position for each in reports.values()), default=0)
+        ranges, held = [], {name: list[int]() for name in current.nodes}
+        for each in current.ranges:
+            replicas = []
+            for replica in each.replicas:
+                copy, exact = copies.covering(replica.node, each), copies.exact(replica.node, each)
+                state: str = "leaving" if replica.is_leaving else replica.state
+                behind = None if copy is None else max(newest - copy.position, 0)
+                state = state if replica.node in reports else "unreachable"
+                replicas.append(ReplicaOverview(replica.node, state, behind))
+                held.setdefault(replica.node, []).append(exact.size_bytes if exact else 0)
+            ranges.append(RangeOverview(each.low.hex(), each.high.hex(), copies.size_bytes(each), replicas))
+        nodes = [
+            NodeOverview(
+                name=name,
+                region=node.region,
+                address=f"{node.host}:{node.port}",
+                is_reachable=name in reports,
+                is_draining=node.is_draining,
+                replicas=len(held[name]),
+                size_bytes=sum(held[name]),
+                disk_free_bytes=reports[name].disk_free_bytes if name in reports else None,
+                disk_total_bytes=reports[name].disk_total_bytes if name in reports else None,
+            )
+            for name, node in current.nodes.items()
+        ]
+        return Overview(ranges, nodes, current.durable_position)
+
+    def _map(self) -> RangeMap:
+        return RangeMap.read(self._view.store, self._view.snapshot)
+
+    def _is_reachable(self, name: str) -> bool:
+        return self._silent_seconds.get(name, SILENT_SECONDS) < SILENT_SECONDS
+
+    async def _collect(self, current: RangeMap) -> None:
+        """Ask the nodes that have answered the last request for a report, and wait briefly for the reachable ones."""
+        for node in [node for node in self._channels if current.nodes.get(node.name) != node]:
+            self._channels.pop(node).close()
+        for name, task in [*self._asking.items()]:
+            if task.done():
+                self._asking.pop(name).result()
+        awaited = []
+        for name, node in current.nodes.items():
+            if name not in self._asking:
+                self._asking[name] = asyncio.ensure_future(self._ask(node))
+                awaited += [self._asking[name]] if self._is_reachable(name) else []
+        if awaited:
+            await asyncio.wait(awaited, timeout=REPORT_SECONDS_MAX)
+
+    async def _ask(self, node: StorageNodeRecord) -> None:
+        with suppress(OSError):  # the node's silence is counted, and shown by `overview`
+            channel = self._channels.get(node)
+            if channel is None or channel.is_closed:
+                channel = self._channels[node] = await self._endpoint.connect(Peer(node.name, node.host, node.port))
+            report = await channel.call(REPORT, 0, StorageReport)
+            self._fresh[node.name] = self._reports[node.name] = report
+            self._silent_seconds[node.name] = 0
+
+    async def _step(self, current: RangeMap, snapshot: int, reports: dict[str, StorageReport]) -> bool:
+        """Commit the map that follows `current`, which was read at this snapshot. Return whether more is to be done."""
+        lost = [name for name, seconds in self._silent_seconds.items() if seconds > self._limits.replica_lost_seconds]
+        wanted = next_map(current, reports, lost, self._limits)
+        writes = _difference(current, wanted)
+        if wanted.durable_position >= current.durable_position + DURABLE_EVENTS_MIN:
+            writes.append((DURABLE_KEY, wanted.durable_position.to_bytes(8), int(WriteKind.UPDATE)))
+        if writes and (await self._commit(writes, snapshot, (DURABLE_KEY,))).outcome is Outcome.COMMITTED:
+            _log_changes(current, wanted)
+        return bool(writes) or any(replica.state == "building" for each in wanted.ranges for replica in each.replicas)
+
+    async def _commit(self, writes: list[Write], snapshot: int, locked: tuple[bytes, ...]) -> Verdict:
+        decided: asyncio.Future[Verdict] = asyncio.get_running_loop().create_future()
+        written = {key for key, _, _ in writes}
+        locks = [(key, int(LockStrength.EXCLUSIVE)) for key in locked if key not in written]
+        self._propose(Proposal(self._next_transaction_id(), snapshot, sorted(writes), locks), decided.set_result)
+        return await asyncio.shield(decided)
+
+
+def _difference(current: RangeMap, wanted: RangeMap) -> list[Write]:
+    """Return the writes that change the ranges and nodes. Ranges are never merged, so none is deleted."""
+    before = set(current.ranges)
+    writes = [
+        (RANGE_PREFIX + one.low, _encode(one), int(WriteKind.UPDATE)) for one in wanted.ranges if one not in before
+    ]
+    gone = [name for name in current.nodes if name not in wanted.nodes]
+    return writes + [(NODE_PREFIX + name.encode(), b"", int(WriteKind.DELETE)) for name in gone]
+
+
+def _log_changes(current: RangeMap, wanted: RangeMap) -> None:
+    before = set(current.ranges)
+    for each in wanted.ranges:
+        if each not in before:
+            logger.info("range %s to %s: %s", each.low.hex(), each.high.hex(), _described(each))
+
+
+def _described(key_range: KeyRange) -> str:
+    states = (f"{each.node} {'leaving' if each.is_leaving else each.state}" for each in key_range.replicas)
+    return ", ".join(states) or "no replicas"

@@ -1,0 +1,209 @@
+"""The placement policy against a model of storage nodes that copy, divide, lose and delete their replicas."""
+
+from __future__ import annotations
+
+import random
+from collections import Counter
+
+import pytest
+from msgspec.structs import replace
+
+from storage.ranges.placement import BUILDING_MAX, PlacementLimits, next_map
+from storage.ranges.range_map import END_KEY, FIRST_KEY, KeyRange, RangeMap, RangeReplica, StorageNodeRecord
+from storage.ranges.reports import ReplicaReport, StorageReport
+
+LIMITS = PlacementLimits(range_bytes_max=100)
+Bounds = tuple[bytes, bytes]
+
+
+class Model:
+    """Storage nodes whose rows have one byte each. A copy takes a random number of steps."""
+
+    def __init__(self, seed: int = 0, **regions: int) -> None:
+        self.random = random.Random(seed)
+        self.map = RangeMap()
+        self.rows: list[bytes] = []
+        self.copies: dict[str, set[Bounds]] = {}
+        self.disk_bytes: dict[str, int] = {}
+        self.silent: set[str] = set()
+        self.lost: set[str] = set()
+        self.position = 0
+        self.copied = 0
+        for region, count in regions.items():
+            for _ in range(count):
+                self.add(region)
+
+    def add(self, region: str, disk_bytes: int = 100_000) -> str:
+        name = f"{region}{len(self.copies)}"
+        self.copies[name], self.disk_bytes[name] = set(), disk_bytes
+        self.register(StorageNodeRecord(name, region, "", 0))
+        return name
+
+    def register(self, node: StorageNodeRecord) -> None:
+        self.map = RangeMap(self.map.ranges, [*{**self.map.nodes, node.name: node}.values()], self.map.durable_position)
+
+    def drain(self, name: str) -> None:
+        self.register(replace(self.map.nodes[name], is_draining=True))
+
+    def load(self, count: int) -> None:
+        """Append rows with ascending keys, as a bulk load does."""
+        self.rows += [FIRST_KEY + number.to_bytes(4) for number in range(len(self.rows), len(self.rows) + count)]
+
+    def held(self, name: str) -> int:
+        return sum(low <= row < high for low, high in self.copies[name] for row in self.rows)
+
+    def holders(self, key_range: KeyRange) -> list[str]:
+        return [name for name, copies in self.copies.items() if any(_covers(each, key_range) for each in copies)]
+
+    def report(self, name: str) -> StorageReport:
+        replicas = []
+        for low, high in sorted(self.copies[name]):
+            rows = [row for row in self.rows if low <= row < high]
+            middle = rows[len(rows) // 2] if rows else b""
+            replicas.append(ReplicaReport(low, high, self.position, self.position, True, len(rows), middle))
+        free = self.disk_bytes[name] - sum(each.size_bytes for each in replicas)
+        return StorageReport(self.position, self.disk_bytes[name], free, tuple(replicas))
+
+    def step(self) -> bool:
+        """Let the nodes and then the placer take one step, and return whether everything is at rest."""
+        self.position += 1
+        working = [name for name in self.copies if name not in self.silent | self.lost]
+        for name in working:
+            copies = set()
+            for each in self.map.ranges:
+                if any(replica.node == name for replica in each.replicas):
+                    holders = self.holders(each)
+                    has_source = not self.map.durable_position or any(holder in working for holder in holders)
+                    if name in holders or (has_source and self.random.random() < 0.5):
+                        self.copied += name not in holders
+                        copies.add((each.low, each.high))
+            self.copies[name] = copies
+        before, reports = self.map, {name: self.report(name) for name in working}
+        self.map = next_map(before, reports, self.lost & set(before.nodes), LIMITS)
+        ranges = self.map.ranges
+        assert [each.low for each in ranges] + [END_KEY] == [FIRST_KEY] + [each.high for each in ranges]
+        building = Counter(replica.node for each in ranges for replica in each.replicas if replica.state == "building")
+        for each in ranges:
+            named = {replica.node for replica in each.replicas}
+            assert len(named) == len(each.replicas)
+            assert not self.holders(each) or named & set(self.holders(each)), "the last copy would be deleted"
+        assert all(count <= BUILDING_MAX for name, count in building.items() if self.copies[name] or name in working)
+        return ranges == before.ranges and not building
+
+    def settle(self) -> None:
+        assert any(self.step() for _ in range(300)), "the placer does not come to rest"
+
+    def counts(self) -> set[tuple[tuple[str, int], ...]]:
+        """Return the distinct numbers of replicas by region that ranges have."""
+        found = (Counter(self.map.nodes[one.node].region for one in each.replicas) for each in self.map.ranges)
+        return {tuple(sorted(each.items())) for each in found}
+
+
+def _covers(bounds: Bounds, key_range: KeyRange) -> bool:
+    return bounds[0] <= key_range.low and key_range.high <= bounds[1]
+
+
+def loaded(**regions: int) -> Model:
+    model = Model(0, **regions)
+    for _ in range(50):
+        model.load(20)
+        model.step()
+    model.settle()
+    return model
+
+
+def test_without_storage_nodes_the_map_stays_empty() -> None:
+    assert not next_map(RangeMap(), {}, (), LIMITS).ranges
+
+
+def test_a_bulk_load_is_split_and_spread_and_a_new_node_takes_its_share() -> None:
+    model = loaded(north=5, south=1)
+    assert model.counts() == {(("north", 2), ("south", 1))}
+    assert max(model.held(f"north{number}") for number in range(5)) <= 500
+    assert all(sum(each.low <= row < each.high for row in model.rows) <= 100 for each in model.map.ranges)
+    new, model.copied = model.add("north"), 0
+    model.settle()
+    assert model.held(new) >= 200
+    assert model.copied <= 2 * len(model.copies[new])
+
+
+def test_a_larger_disk_gets_more() -> None:
+    model = loaded(north=4)
+    large = model.add("north", disk_bytes=300_000)
+    model.settle()
+    assert model.held(large) > 2 * model.held("north0")
+
+
+def test_a_disk_without_room_gets_nothing() -> None:
+    model = loaded(north=2)
+    model.lost.add("north0")
+    small = model.add("north", disk_bytes=300)
+    model.settle()
+    assert 0 < model.held(small) <= 300
+
+
+def test_a_silent_node_keeps_its_replicas_and_the_journal_until_it_is_lost() -> None:
+    model = loaded(north=3)
+    before = model.map
+    model.silent.add("north0")
+    model.settle()
+    assert (model.map.ranges, model.map.durable_position) == (before.ranges, before.durable_position)
+    model.lost.add("north0")
+    model.settle()
+    assert model.counts() == {(("north", 2),)}
+    assert all(replica.node != "north0" for each in model.map.ranges for replica in each.replicas)
+    assert model.map.durable_position == model.position
+
+
+def test_a_node_that_lost_its_disk_builds_its_replicas_again() -> None:
+    model = loaded(north=2)
+    empty = StorageReport(model.position, 100_000, 100_000, ())
+    changed = next_map(model.map, {"north0": empty, "north1": model.report("north1")}, (), LIMITS)
+    assert {frozenset(each.replicas) for each in changed.ranges} == {
+        frozenset((RangeReplica("north0", "building"), RangeReplica("north1", "serving")))
+    }
+
+
+def test_the_only_replica_stays_on_a_lost_node() -> None:
+    model = loaded(north=1)
+    model.lost.add("north0")
+    new = model.add("north")
+    for _ in range(10):
+        model.step()
+    model.lost.clear()
+    model.settle()
+    assert model.held(new) == model.held("north0") == 1000
+
+
+def test_a_drained_node_is_emptied_and_forgotten_once_it_has_stopped() -> None:
+    model = loaded(north=3, south=1)
+    model.drain("north0")
+    model.drain("south3")
+    model.settle()
+    model.step()
+    assert model.counts() == {(("north", 2),)}
+    assert not model.copies["north0"] | model.copies["south3"]
+    model.lost.add("north0")
+    model.step()
+    assert list(model.map.nodes) == ["north1", "north2", "south3"]
+
+
+@pytest.mark.parametrize("seed", range(8))
+def test_random_failures_never_cost_the_last_copy(seed: int) -> None:
+    model = Model(seed, north=3, south=2)
+    choose = model.random
+    for _ in range(60):
+        name = choose.choice([*model.copies])
+        action = choose.randrange(12)
+        if action < 4:
+            (model.silent, model.lost)[action % 2].symmetric_difference_update({name})
+        elif action == 4 and name in model.map.nodes and name not in ("north0", "north1", "south3", "south4"):
+            model.drain(name)
+        elif action == 5:
+            model.add(choose.choice(["north", "south"]))
+        model.load(choose.randrange(20))
+        model.step()
+    model.silent.clear()
+    model.lost.clear()
+    model.settle()
+    assert model.counts() == {(("north", 2), ("south", 2))}
