@@ -51,7 +51,7 @@ async def send_backlog(
     tail: JournalTailer,
     follower: ChangeReader,
     lsn: int,
-    encode: Callable[[Part], bytes],
+    encode: Callable[[Part], bytes | None],
     deliver: Callable[[bytes], None],
 ) -> CatchUpProgress | None:
     """Send a lagging change stream consumer more of its backlog from a forked worker; return the progress made.
@@ -62,7 +62,8 @@ async def send_backlog(
     Args:
         follower: The consumer's read position in the journal, which is advanced past what was sent.
         lsn: The LSN of the next change for the consumer.
-        encode: The consumer's encoder. It runs in the worker, so any state that it changes is lost.
+        encode: The consumer's encoder. It runs in the worker, so any state that it changes is lost. It returns None
+            to leave this transaction and the following ones to the node.
         deliver: Receives the encoded bytes in the node, and must accept them without backpressure.
 
     Raises:
@@ -83,7 +84,7 @@ async def send_backlog(
 
 
 def _send(
-    tail: JournalTailer, follower: ChangeReader, encode: Callable[[Part], bytes], job: BackgroundJob
+    tail: JournalTailer, follower: ChangeReader, encode: Callable[[Part], bytes | None], job: BackgroundJob
 ) -> Generator[Any, None, CatchUpProgress]:
     """Encode and send events in the worker.
 
@@ -108,7 +109,9 @@ def _send(
                     last = 0  # Stop: consuming a large transaction may take longer than a worker should live.
                     break
                 part = decoder.decode(located).of(database)
-                data = encode(part)
+                if (data := encode(part)) is None:
+                    last = 0
+                    break
                 position, end_lsn = event.position + 1, part.end_lsn
                 if not part.is_silent:
                     non_silent_lsn = end_lsn

@@ -16,6 +16,7 @@ import psycopg
 import pytest
 from psycopg import pq
 
+from tests.frontend.offload.test_workers import metric
 from tests.server import Server
 
 START = "START_REPLICATION SLOT stream LOGICAL 0/0 (proto_version '1', publication_names 'stream')"
@@ -259,3 +260,33 @@ def test_node_shutdown_and_crash() -> None:
         with node.connect() as connection:
             drop_slot(connection)
             wait_for(connection, "SELECT count(*) = 0 FROM pg_replication_slots")
+
+
+@pytest.mark.parametrize("row_filter", ["", "WHERE (v <> 'outside')"])
+def test_client_far_behind_gets_the_same_changes_from_a_worker(
+    boreal: Server, setup: Connection, row_filter: str
+) -> None:
+    """A backlog of more than 1 MiB is sent by a forked worker. The slot function, which never forks, is the reference.
+
+    With the row filter, the last UPDATE moves a row into the publication, which only its before-image shows.
+    """
+    setup.execute(f"ALTER PUBLICATION stream SET TABLE stream {row_filter}".encode())
+    setup.execute("INSERT INTO stream VALUES (10000, 'outside')")
+    for _ in range(40):
+        setup.execute("INSERT INTO stream (v) SELECT repeat(md5(g::text), 100) FROM generate_series(1, 20) g")
+    setup.execute("UPDATE stream SET v = 'changed' WHERE id = 1")
+    setup.execute("DELETE FROM stream WHERE id = 2")
+    setup.execute("UPDATE stream SET v = 'inside' WHERE id = 10000")
+    options = "'proto_version', '1', 'publication_names', 'stream'"
+    peek = f"pg_logical_slot_peek_binary_changes('stream', NULL, NULL, {options})"
+    expected = [data for (data,) in setup.execute(f"SELECT data FROM {peek}".encode()) if data[:1] != b"R"]
+    forks_before = metric(boreal, "boreal_copies_made_total")
+    connection, received = streaming(boreal), list[bytes]()
+    while len(received) < len(expected):
+        message = connection.get_copy_data(0)[1].tobytes()
+        assert message, ending(connection)
+        if message[:1] == b"w" and message[25:26] != b"R":
+            received.append(message[25:])
+    connection.finish()
+    assert received == expected
+    assert metric(boreal, "boreal_copies_made_total") > forks_before

@@ -186,7 +186,7 @@ class WalSender:
             if self._gateway.view.catalogs is not self._checked_catalogs:
                 self._require_login()
             for part in parts:
-                if not part.number and not follower.before_images and self._output.compares_rows(part.catalog):
+                if self._lacks_images(follower, part):
                     follower.close()
                     self._follower = follower = self._tail.follow(part.position, self.slot.database, before_images=True)
                     break
@@ -198,9 +198,13 @@ class WalSender:
     async def _catch_up(self, follower: ChangeReader) -> None:
         """Send the backlog from a forked worker, on another core, if the client is far behind."""
         workers, send = self._gateway.workers, self._connection.send
+
+        def encode(part: Part) -> bytes | None:
+            return None if self._lacks_images(follower, part) else self._encode(part)
+
         self._is_catching_up = True
         try:
-            passed = await send_backlog(workers, self._tail, follower, self.sent_lsn, self._encode, send)
+            passed = await send_backlog(workers, self._tail, follower, self.sent_lsn, encode, send)
         finally:
             self._is_catching_up = False
         if passed is not None:
@@ -211,6 +215,10 @@ class WalSender:
             self._sent_at = time.monotonic()
             self._counters.byte_count += passed.byte_count
             self._counters.transaction_count += passed.transactions
+
+    def _lacks_images(self, follower: ChangeReader, part: Part) -> bool:
+        """Check whether a row filter needs before-images from this transaction on, which the reader does not supply."""
+        return not part.number and not follower.before_images and self._output.compares_rows(part.catalog)
 
     def _encode(self, part: Part) -> bytes:
         """Encode part of a transaction, or return b"" if it committed before the requested start LSN."""
