@@ -21,9 +21,7 @@ where no generator can yield. Each slice therefore runs on its own stack (a gree
 suspends until `wake`, a cancel request, or a timeout. Stacks are reused, because creating one takes longer than most
 slices. Switching to a stack and back costs 0.4 µs per slice.
 
-All greenlets share one C stack: when one runs, any other frames in its address range are temporarily copied away. That
-must never happen to the event loop's own frames, because libuv keeps pointers to them and a slice that closes a socket
-follows such a pointer. Every greenlet therefore starts `LOOP_BYTES_MAX` below the stack that creates it.
+**Waiting for a storage node** suspends the greenlet in the same way (`storage.waiting`, `TaskRunner.wait_for_read`).
 
 **Planning** neither yields nor waits. It also consists of plain functions, and any of them may turn out to be slow, so
 the watchdog (`frontend.offload.watchdog`) preempts the task between any two instructions.
@@ -32,7 +30,6 @@ the watchdog (`frontend.offload.watchdog`) preempts the task between any two ins
 from __future__ import annotations
 
 import asyncio
-import ctypes
 import logging
 import threading
 from collections import deque
@@ -41,12 +38,13 @@ from contextvars import copy_context
 from time import perf_counter, thread_time
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
-from greenlet import getcurrent, greenlet
+from greenlet import getcurrent
 
 from frontend.errors import SqlError
 from frontend.sql.executor.state import Sleep
 from frontend.transaction.meter import UNMETERED, Meter
 from journal.errors import NodeFatal
+from storage.waiting import STACKS_KEPT_MAX, Pending, ReadFailed, Stack, new_stack, switch_back
 
 if TYPE_CHECKING:
     from frontend.wire.session_contract import Connection
@@ -86,9 +84,6 @@ class Interrupted(BaseException):
     def __init__(self, error: SqlError) -> None:
         super().__init__(str(error))
         self.error = error
-
-
-STACKS_KEPT_MAX = 16
 
 
 class _QueueEntry:
@@ -151,7 +146,7 @@ class _Stacks(threading.local):
 
     def __init__(self) -> None:
         self.timed: Meter | None = None
-        self.idle: list[greenlet] = []
+        self.idle: list[Stack] = []
 
 
 _stacks = _Stacks()
@@ -159,28 +154,9 @@ _next_slice: list[tuple[TaskRunner, BaseException | None]] = []
 """Passes the next slice to the greenlet that runs it. A switch argument would stay alive while the greenlet is idle."""
 
 
-LOOP_BYTES_MAX = 64 << 10
-"""An upper bound on the event loop's C stack use. libuv uses 15 KB while polling for events."""
-
-
-class _StackPadding(ctypes.Structure):
-    _fields_ = [("room", ctypes.c_char * LOOP_BYTES_MAX)]
-
-
-_call_below = ctypes.CFUNCTYPE(None, _StackPadding)
-"""Wraps a function so that it takes a `LOOP_BYTES_MAX`-byte argument, which C passes on the stack."""
-
-
-def _new_stack() -> greenlet:
-    """Create a greenlet that waits for its first slice. Its stack starts where it is first switched to."""
-    stack = greenlet(_run_slices)
-    _call_below(lambda _: stack.switch())(_StackPadding())
-    return stack
-
-
 def _run_slices() -> None:
     """Run one slice after another, of any task. This is the main function of every greenlet."""
-    _caller().switch()
+    switch_back()
     while True:
         runner, error = _next_slice.pop()
         try:
@@ -188,14 +164,7 @@ def _run_slices() -> None:
         except BaseException as failure:
             runner.raised = failure  # Re-raised by the caller that started the slice.
         del runner, error
-        _caller().switch()
-
-
-def _caller() -> greenlet:
-    """Return the greenlet that switched to the current one."""
-    caller = getcurrent().parent
-    assert caller is not None
-    return caller
+        switch_back()
 
 
 class TaskRunner:
@@ -212,18 +181,19 @@ class TaskRunner:
     """
 
     __slots__ = (
-        "_cancelled", "_connection", "_parked", "_paused_mid_slice", "_scheduled", "_stack", "_suspended", "_task",
-        "_woken", "_writing", "deadline", "meter", "node_waits", "raised", "uninterruptible",
+        "_cancelled", "_connection", "_parked", "_paused_mid_slice", "_reading", "_scheduled", "_stack", "_suspended",
+        "_task", "_woken", "_writing", "deadline", "meter", "node_waits", "raised", "uninterruptible",
     )  # fmt: skip
 
     def __init__(self, connection: Connection, meter: Meter = UNMETERED) -> None:
         self.meter = meter
         self._connection = connection
         self._task: Task | None = None
-        self._stack: greenlet | None = None  # The greenlet on which the current slice is running or paused
+        self._stack: Stack | None = None  # The greenlet on which the current slice is running or paused
         self._paused_mid_slice = False
         self._suspended = False
         self._parked = False
+        self._reading: Pending | None = None
         self._woken = False
         self._writing = False
         self._scheduled: Any = None
@@ -292,6 +262,8 @@ class TaskRunner:
             self._advance(error)
         else:
             self._cancelled = error
+            if self._reading is not None:
+                self._advance(None)
 
     def abandon(self) -> None:
         """Stop the task permanently, because the connection was lost or an error was reported."""
@@ -333,7 +305,34 @@ class TaskRunner:
             raise error
         self._paused_mid_slice = True
         self._park(seconds)
-        _caller().switch()
+        switch_back()
+
+    def wait_for_read(self, pending: Pending) -> None:
+        """Suspend the task, from any call depth, until a read from a storage node is done.
+
+        Like `preempt`, this leaves calls of `wake` to the code that waits for them.
+
+        Raises:
+            Interrupted: The statement was canceled or timed out.
+        """
+        while (error := self._interruption(now := perf_counter())) is None:
+            if pending.is_done:
+                return
+            self._paused_mid_slice, self._reading = True, pending
+            self._suspend()
+            pending.callbacks.append(self._continue_after_read)
+            if self.deadline and not self.uninterruptible:
+                self._scheduled = self._connection.loop.call_later(self.deadline - now, self._continue)
+            try:
+                switch_back()
+            finally:
+                self._reading = None
+                self._unschedule()
+        raise Interrupted(error)
+
+    def _continue_after_read(self) -> None:
+        if self._reading is not None and self._reading.is_done:
+            self._advance(None)
 
     def preempt(self, seconds: float = 0.0) -> None:
         """Suspend the task at an arbitrary point, and let other sessions run for at least `seconds`.
@@ -348,7 +347,7 @@ class TaskRunner:
         self._suspend()
         loop = self._connection.loop
         self._scheduled = loop.call_later(seconds, self._continue) if seconds else schedule_slice(loop, self._continue)
-        _caller().switch()
+        switch_back()
         error = self._interruption(perf_counter())
         if error is not None:
             raise Interrupted(error)
@@ -386,6 +385,8 @@ class TaskRunner:
     def _resume_connection(self, error: SqlError | None) -> None:
         self.meter.stop()  # The connection goes on to later messages, which are timed separately.
         _stacks.timed = None
+        assert self._stack is not None
+        self._stack.waiter = None  # Their inline attempts run on this greenlet, but not in this task.
         self._connection.resume(error)
 
     def _switch(self, error: BaseException | None) -> None:
@@ -400,13 +401,14 @@ class TaskRunner:
                 stack.throw(error)
         else:
             idle = _stacks.idle
-            stack = self._stack = idle.pop() if idle else _new_stack()
-            stack.parent = getcurrent()
+            stack = self._stack = idle.pop() if idle else new_stack(_run_slices)
+            stack.parent, stack.waiter = getcurrent(), self
             stack.gr_context = copy_context()  # Callbacks that the slice schedules inherit the caller's context.
             _next_slice.append((self, error))
             stack.switch()
         if self._paused_mid_slice and self._stack is stack:
             return
+        stack.waiter = None
         if len(_stacks.idle) < STACKS_KEPT_MAX:
             _stacks.idle.append(stack)
         raised, self.raised = self.raised, None
@@ -455,6 +457,8 @@ class TaskRunner:
             self._finish(failure)
         except Interrupted as end:
             self._finish(end.error)
+        except ReadFailed as failure:
+            self._finish(read_error(failure))
         except NodeFatal:
             raise  # Propagates to the event loop's exception handler, which stops the node.
         except Exception as failure:
@@ -504,6 +508,11 @@ class TaskRunner:
             self._resume_connection(error)
         elif error is not None:
             raise error
+
+
+def read_error(failure: ReadFailed) -> SqlError:
+    """Return the error that a client receives when the storage nodes have not answered a read."""
+    return SqlError(failure.sqlstate, str(failure), hint=failure.hint)
 
 
 def statement_timeout() -> SqlError:

@@ -36,12 +36,13 @@ from frontend.errors import SqlError
 from frontend.evaluation import large_values
 from frontend.offload import ipc
 from frontend.offload.state_transfer import ForkBaseline
-from frontend.offload.tasks import TICK, WRITABLE
+from frontend.offload.tasks import TICK, WRITABLE, read_error
 from frontend.sql.ddl.sequence_allocator import RunUsage
 from frontend.sql.executor.state import Sleep
 from frontend.transaction.locks import LockConflict, WritesTooMuch
 from journal.errors import BorealError
 from storage.encoding.versions import DamagedView
+from storage.waiting import ReadFailed
 
 if TYPE_CHECKING:
     from frontend.offload.interfaces import OffloadSessionState
@@ -309,6 +310,8 @@ class WorkerSide:
 
 def _error(end: BaseException) -> BorealError:
     """Convert the exception that ended the work into the error to report to the client."""
+    if isinstance(end, ReadFailed):
+        return read_error(end)
     if isinstance(end, BorealError):
         if end.deterministic:
             return end

@@ -15,7 +15,7 @@ from storage.encoding.rows import table_decoder
 
 if TYPE_CHECKING:
     from frontend.evaluation.context import Context
-    from storage.mvcc.store import VersionedStore
+    from storage.store import Store
 
 OC000 = "change conflicts with another transaction, please retry: (OC000)"
 OC001 = "schema has been updated by another transaction, please retry: (OC001)"
@@ -114,7 +114,7 @@ def _schema_name(table: Table | None, catalog: Catalog) -> str | None:
     return schema.name if schema is not None else None
 
 
-def resolve_conflict_key(key: bytes, catalog: Catalog, store: VersionedStore, snapshot: int) -> ConflictKey:
+def resolve_conflict_key(key: bytes, catalog: Catalog, store: Store, snapshot: int) -> ConflictKey:
     """Resolve a storage key to its table, key columns, and key values.
 
     Args:
@@ -163,7 +163,7 @@ def _key_values(
     index_id: int,
     table: Table,
     columns: tuple[int, ...],
-    store: VersionedStore,
+    store: Store,
     snapshot: int,
 ) -> tuple[Any, ...] | None:
     """Return the key's column values, read from the row or, if it was deleted, from its last version; None if

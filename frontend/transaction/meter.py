@@ -26,8 +26,8 @@ from frontend.transaction.dpu import ACCESS_BYTES_MIN, READ_BYTES_MIN, WRITTEN_B
 from storage.cache.column_pages import size_of
 
 if TYPE_CHECKING:
-    from storage.cache.column_pages import ColumnScan, Row, RowScan
-    from storage.local.temporary_tables import AnyScan
+    from storage.cache.column_pages import Row
+    from storage.store import ProjectedScan, Scan
 
 Pair = tuple[bytes, bytes]
 Found = tuple[bytes, bytes | None]
@@ -154,7 +154,7 @@ class MeteredScan(_ScanMeter):
 
     __slots__ = ("_scan",)
 
-    def __init__(self, scan: AnyScan, meter: Meter) -> None:
+    def __init__(self, scan: Scan, meter: Meter) -> None:
         super().__init__(meter)
         self._scan = scan
 
@@ -207,7 +207,7 @@ class MeteredColumns(_ScanMeter):
 
     __slots__ = ("_scan",)
 
-    def __init__(self, scan: ColumnScan | RowScan, meter: Meter) -> None:
+    def __init__(self, scan: ProjectedScan, meter: Meter) -> None:
         super().__init__(meter)
         self._scan = scan
 

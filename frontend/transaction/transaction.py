@@ -59,7 +59,7 @@ from storage.encoding.messages import (
     message_key,
     notification_key,
 )
-from storage.local.temporary_tables import AnyScan, AnyStore
+from storage.store import NEWEST, Scan, Store
 from storage.local.write_spill import Overflow, SpilledWrites, in_memory
 
 INSERT = int(WriteKind.INSERT)
@@ -81,8 +81,6 @@ _LOCK_OF_STRENGTH: dict[int, int] = {
     locking.NO_KEY_UPDATE: int(LockStrength.NO_KEY_UPDATE),
     locking.UPDATE: EXCLUSIVE,
 }
-_NEWEST = 1 << 63
-"""A snapshot timestamp that is later than every commit."""
 
 _ROWS = bytes(2)
 """The index ID in row keys."""
@@ -185,7 +183,7 @@ class Transaction(Reader):
 
     def __init__(
         self,
-        store: AnyStore,
+        store: Store,
         snapshot: int,
         next_id: Callable[[], int],
         *,
@@ -338,10 +336,10 @@ class Transaction(Reader):
         holders = self.lock_manager.blockers(key, self, locking.KEY_SHARE) if was_there else []
         if any(not is_duplicate or key in holder.writes for holder in holders):
             return LockConflict(key, locking.KEY_SHARE)
-        is_there = self._get_stored(key, _NEWEST) is not None
+        is_there = self._get_stored(key, NEWEST) is not None
         return LockConflict(key, locking.LOOK) if is_there != was_there else None
 
-    def peek_range(self, low: bytes, high: bytes, *, reverse: bool = False) -> AnyScan:
+    def peek_range(self, low: bytes, high: bytes, *, reverse: bool = False) -> Scan:
         if self.writes and self.may_have_written(low, high):
             return self.view().peek_range(low, high, reverse=reverse)
         if self.serializable:
@@ -669,7 +667,7 @@ class Transaction(Reader):
             if self.takes_locks:
                 assert lock_manager is not None
                 lock_manager.require(key, self, strength)
-        elif wait == "skip locked" and self.store.changed((key,), self.snapshot, _NEWEST):
+        elif wait == "skip locked" and self.store.changed((key,), self.snapshot, NEWEST):
             return False  # The previous lock holder has just committed a change to the row.
         elif lock_manager is not None and not lock_manager.take_nowait(key, self, strength):
             if wait == "nowait":
@@ -682,7 +680,7 @@ class Transaction(Reader):
 
     def _drop_if_changed(self, key: bytes) -> bool:
         """Release a new lock, and return True, if the row's previous holder committed while the request was made."""
-        if key in self.locks or key in self.writes or not self.store.changed((key,), self.snapshot, _NEWEST):
+        if key in self.locks or key in self.writes or not self.store.changed((key,), self.snapshot, NEWEST):
             return False
         assert self.lock_manager is not None
         self.lock_manager.drop(key, self)
@@ -707,7 +705,7 @@ class Transaction(Reader):
         self.confirm_locks()
         held = self.lock_manager.held if self.lock_manager is not None else {}
         granted = [key for key in self.locked_keys[count:] if isinstance(key, bytes) and key in held]
-        if granted and self.store.changed(granted, self.snapshot, _NEWEST):
+        if granted and self.store.changed(granted, self.snapshot, NEWEST):
             raise locking.MustRetry
         self.results_sent = True
 
@@ -871,7 +869,7 @@ class Transaction(Reader):
         self.proposed = False
         self.snapshot = snapshot
 
-    def rollback_to(self, mark: int, batch_size: int = _NEWEST) -> bool:
+    def rollback_to(self, mark: int, batch_size: int = NEWEST) -> bool:
         """Undo the writes and row locks made since `mark`, newest first. Return True if all were undone.
 
         Open views need no update: a view that outlives the rollback was opened before the mark, and has saved these

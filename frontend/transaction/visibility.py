@@ -26,7 +26,7 @@ from frontend.transaction.dpu import ACCESS_BYTES_MIN
 from frontend.transaction.meter import Meter, MeteredColumns, MeteredScan
 from storage.cache.column_pages import RowScan
 from storage.encoding.keys import TEMPORARY_KEYS
-from storage.local.temporary_tables import AnyScan, AnyStore
+from storage.store import Scan, Store
 from storage.local.write_spill import SpilledWrites, Write
 from storage.mvcc.scans import MergedScan
 from storage.optimizations import ENABLED
@@ -38,7 +38,7 @@ class Source(Protocol):
     meter: Meter
     serializable: bool
     snapshot: int
-    store: AnyStore
+    store: Store
     writes: MutableMapping[bytes, Write]
 
     def note_read(self, key: bytes) -> None: ...
@@ -61,7 +61,7 @@ class Reader:
     meter: Meter
     serializable: bool
     snapshot: int
-    store: AnyStore
+    store: Store
 
     @property
     @abstractmethod
@@ -81,7 +81,7 @@ class Reader:
         """Return the visible uncommitted write of `key`, or None if there is none."""
 
     @abstractmethod
-    def peek_range(self, low: bytes, high: bytes, *, reverse: bool = False) -> AnyScan:
+    def peek_range(self, low: bytes, high: bytes, *, reverse: bool = False) -> Scan:
         """Scan the same pairs as `scan`, without counting them."""
 
     @abstractmethod
@@ -211,10 +211,10 @@ class StatementView(Reader):
     def may_have_written(self, low: bytes, high: bytes) -> bool:
         return self._buffer is not None and self.transaction.may_have_written(low, high)
 
-    def peek_range(self, low: bytes, high: bytes, *, reverse: bool = False) -> AnyScan:
+    def peek_range(self, low: bytes, high: bytes, *, reverse: bool = False) -> Scan:
         if self.serializable:
             self.transaction.note_range(low, high)
-        scan: AnyScan = self.store.scan(low, high, self.snapshot, reverse=reverse)
+        scan: Scan = self.store.scan(low, high, self.snapshot, reverse=reverse)
         buffer = self._buffer
         if buffer is None:
             return scan

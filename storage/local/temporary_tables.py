@@ -24,10 +24,9 @@ from typing import Any
 
 from sortedcontainers import SortedList
 
-from storage.cache.column_pages import ColumnScan, RowScan
 from storage.encoding.keys import FIRST_TEMPORARY_STORAGE_ID, PREFIX_LENGTH, TEMPORARY_KEYS, prefix, successor
 from storage.mvcc.scans import BYTES_PER_BATCH_ROW
-from storage.mvcc.store import StoredScan, VersionedStore
+from storage.store import ProjectedScan, Scan, Store
 
 FROZEN = 2
 """The xmin of rows in temporary tables: PostgreSQL's FrozenTransactionId, which is visible to all transactions."""
@@ -100,15 +99,16 @@ class TemporaryStore:
         bytes_max: Memory limit for all temporary tables together.
     """
 
-    __slots__ = ("_get_shared", "_shared", "_tables", "bytes_max")
+    __slots__ = ("_get_shared", "_shared", "_tables", "bytes_max", "is_remote")
 
-    def __init__(self, shared: VersionedStore, bytes_max: int) -> None:
+    def __init__(self, shared: Store, bytes_max: int) -> None:
         self._shared = shared
         self._get_shared = shared.get
         self._tables: dict[bytes, TemporaryRows] = {}  # by the first four bytes of their keys
         self.bytes_max = bytes_max
+        self.is_remote = shared.is_remote
 
-    # ── reading, as `VersionedStore` ───────────────────────────────────────────────────────────────────────────────
+    # ── reading, as a `Store` ──────────────────────────────────────────────────────────────────────────────────────
 
     def get(self, key: bytes, snapshot: int) -> bytes | None:
         """Return the value of `key`, or None if it does not exist."""
@@ -139,6 +139,10 @@ class TemporaryStore:
             return self._shared.get_each(keys, snapshot)
         return [self.get(key, snapshot) for key in keys]
 
+    def prefetch(self, keys: Sequence[bytes], snapshot: int) -> None:
+        """Fetch those of the keys that belong to permanent tables, so that reading them next does not wait."""
+        self._shared.prefetch([key for key in keys if key < TEMPORARY_KEYS], snapshot)
+
     def get_version(self, key: bytes, snapshot: int) -> tuple[int, bytes] | None:
         """Return (commit timestamp, value) of the newest version of `key` at `snapshot`, or None.
 
@@ -157,7 +161,7 @@ class TemporaryStore:
         """
         return self._shared.changed([key for key in keys if key < TEMPORARY_KEYS], snapshot, newest)
 
-    def scan(self, low: bytes, high: bytes, snapshot: int, *, reverse: bool = False) -> StoredScan | TemporaryScan:
+    def scan(self, low: bytes, high: bytes, snapshot: int, *, reverse: bool = False) -> Scan:
         """Start a scan of the (key, value) pairs with low <= key < high. The range must be within one table."""
         if low < TEMPORARY_KEYS:
             return self._shared.scan(low, high, snapshot, reverse=reverse)
@@ -165,7 +169,7 @@ class TemporaryStore:
 
     def scan_columns(
         self, low: bytes, high: bytes, snapshot: int, places: Sequence[int], added: Sequence[Any]
-    ) -> ColumnScan | RowScan:
+    ) -> ProjectedScan:
         """Start a full scan of a permanent table that returns selected columns. Not for temporary tables.
 
         Args:
@@ -239,8 +243,3 @@ class TemporaryStore:
         """Return the bytes in the keys and values of a table's committed rows and of each index, by key prefix."""
         table = self._tables.get(storage_id.to_bytes(_ID_BYTES, "big"))
         return {} if table is None else dict(table.sizes)
-
-
-AnyStore = VersionedStore | TemporaryStore
-"""The store that a transaction reads from."""
-AnyScan = StoredScan | TemporaryScan

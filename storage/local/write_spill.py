@@ -29,7 +29,8 @@ from weakref import WeakValueDictionary
 
 from rocksdict import DBCompressionType, Options, Rdict, WriteBatch, WriteOptions
 
-from storage.mvcc.scans import BYTES_PER_BATCH_ROW, Batches, MergedScan
+from storage.mvcc.scans import BYTES_PER_BATCH_ROW, MergedScan
+from storage.store import Scan
 
 Write = tuple[bytes, int]
 """(post-image or b"" for a delete, WriteKind as an integer)"""
@@ -287,7 +288,7 @@ class SpilledWrites(MutableMapping[bytes, Write]):
 
     # ── ordered reads ──────────────────────────────────────────────────────────────────────────────────────────────
 
-    def over(self, stored: Batches, low: bytes, high: bytes, number: int, *, reverse: bool) -> MergedScan:
+    def over(self, stored: Scan, low: bytes, high: bytes, number: int, *, reverse: bool) -> MergedScan:
         """Overlay the scan `stored` with the spilled writes in its range that are numbered below `number`."""
         on_disk = _Range(self._database, low, high or _ORDER, number, reverse=reverse)
         return MergedScan(stored, on_disk, reverse=reverse)

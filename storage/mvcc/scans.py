@@ -12,8 +12,9 @@ from __future__ import annotations
 from bisect import bisect_left
 from collections.abc import Iterator
 from operator import itemgetter
-from typing import Any, Protocol
+from typing import Any
 
+from storage import store
 from storage.cache.pages import AFTER_VERSIONS
 from storage.cache.recent_writes import RecentVersions
 from storage.cache.tombstone_skip import FirstLiveKeys
@@ -243,14 +244,6 @@ def forward(iterator: Any, database: Any, low: bytes, high: bytes, suffix: bytes
     return found, found[-1][0] + AFTER_VERSIONS if found else low
 
 
-class Batches(Protocol):
-    """A scan whose `fetch` returns up to `limit` (key, value) pairs per call, possibly none, until `done` is set."""
-
-    done: bool
-
-    def fetch(self, limit: int) -> list[tuple[bytes, bytes]]: ...
-
-
 class MergedScan:
     """A merge of two scans of the same key range. `upper` overrides `lower`, and its empty values hide their keys.
 
@@ -262,7 +255,7 @@ class MergedScan:
 
     __slots__ = ("_buffers", "_reverse", "_scans", "done")
 
-    def __init__(self, lower: Batches, upper: Batches, *, reverse: bool) -> None:
+    def __init__(self, lower: store.Scan, upper: store.Scan, *, reverse: bool) -> None:
         self._scans = (lower, upper)
         self._buffers: list[list[tuple[bytes, bytes]]] = [[], []]  # fetched from each scan but not yet returned
         self._reverse = reverse
@@ -393,7 +386,7 @@ class ArchiveScan:
 
     __slots__ = ("_scan", "done")
 
-    def __init__(self, scan: Batches) -> None:
+    def __init__(self, scan: store.Scan) -> None:
         self._scan = scan
         self.done = False
 

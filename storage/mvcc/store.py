@@ -82,6 +82,8 @@ class VersionedStore:
         "estimate_bytes", "first_live_keys", "layers", "recent", "written_since_publish",
     )  # fmt: skip
 
+    is_remote = False
+
     def __init__(self, database: Any, commit_ts: int = 0, cache_bytes: int = 0, column_bytes: int = 0) -> None:
         self.database = database
         self.recent = RecentVersions(commit_ts)
@@ -170,6 +172,9 @@ class VersionedStore:
             if value is not None and table_cache is not None:
                 cache.keep_row(table_cache, key, value)
         return [value or found[key] for key, value in zip(keys, known, strict=True)]
+
+    def prefetch(self, keys: Sequence[bytes], snapshot: int) -> None:
+        """Do nothing, because no read of this store waits."""
 
     def _get_ascending(self, keys: Sequence[bytes], snapshot: int) -> list[bytes | None]:
         """Return the values of sorted keys, none of which is among the recent versions.

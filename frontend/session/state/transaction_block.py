@@ -51,7 +51,7 @@ if TYPE_CHECKING:
     from frontend.wire.session_contract import TransactionStatus
     from journal.event import Provenance
     from storage.catalog.catalog import Catalog
-    from storage.local.temporary_tables import AnyStore
+    from storage.store import Store
 
 MODES = ("transaction_isolation", "transaction_read_only", "transaction_deferrable")
 """Settings that are modes of the current transaction. They are reset at its end, however they were set."""
@@ -241,7 +241,7 @@ class TransactionBlock:
 
     # ── snapshot and schema ────────────────────────────────────────────────────────────────────────────────────────
 
-    def _read_from(self, store: AnyStore) -> None:
+    def _read_from(self, store: Store) -> None:
         """Set the store that future transactions read from."""
         self._store = store
         self._reader = Transaction(

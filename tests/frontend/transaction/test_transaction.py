@@ -37,7 +37,7 @@ from frontend.transaction.transaction import (
     Transaction,
 )
 from frontend.transaction.visibility import StatementView
-from storage.local.temporary_tables import AnyScan
+from storage.store import Scan
 from storage.local.write_spill import Overflow, SpilledWrites, in_memory
 from storage.mvcc.store import VersionedStore
 
@@ -68,7 +68,7 @@ def begin(store: VersionedStore, **options: bool) -> Transaction:
     return Transaction(store, SNAPSHOT, count(1).__next__, **options)
 
 
-def drain(scan: AnyScan, chunk: int = 256) -> Iterator[tuple[bytes, bytes]]:
+def drain(scan: Scan, chunk: int = 256) -> Iterator[tuple[bytes, bytes]]:
     while not scan.done:
         yield from scan.fetch(chunk)
 

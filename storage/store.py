@@ -1,0 +1,95 @@
+"""The interface through which SQL reads rows and index entries.
+
+    Transaction ──▶ Store ─┬─ VersionedStore   this node's storage view (`storage.mvcc.store`)
+                           ├─ RemoteStore      the storage nodes, behind a cache (`storage.ranges.remote_store`)
+                           └─ TemporaryStore   temporary tables, over one of those (`storage.local.temporary_tables`)
+
+A snapshot is a commit timestamp in microseconds. One that is later than the node's frontier, such as `NEWEST`, means
+the frontier at the time of the call.
+
+On a remote store, every method and every `fetch` may wait (`storage.waiting`), except where it says otherwise. Other
+sessions run and the frontier advances meanwhile.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from typing import Any, Protocol
+
+NEWEST = 1 << 63
+"""A snapshot that is later than every commit."""
+
+
+class Scan(Protocol):
+    """A scan of a key range that returns batches until `done` is set."""
+
+    done: bool
+
+    def fetch(self, limit: int) -> list[tuple[bytes, bytes]]:
+        """Return up to `limit` more (key, value) pairs. A short or empty batch does not end the scan."""
+
+
+class ProjectedScan(Protocol):
+    """A scan of selected columns of a table that returns batches until `done` is set.
+
+    Attributes:
+        fetched_bytes: The size of the keys and whole rows from which the last batch was taken.
+    """
+
+    done: bool
+    fetched_bytes: int
+
+    def fetch(self) -> Iterable[tuple[Any, ...]]:
+        """Return the next few hundred rows, with values as msgpack decodes them. The batch may be empty."""
+
+
+class Store(Protocol):
+    """Reads at a snapshot. Keys have no version suffix, and a deleted key is absent unless a method says otherwise."""
+
+    @property
+    def is_remote(self) -> bool:
+        """Check whether a read can cost a round trip, so that `prefetch` is worth collecting keys for."""
+
+    def get(self, key: bytes, snapshot: int) -> bytes | None:
+        """Return the value of `key`, or None."""
+
+    def get_joined(self, key: bytes, snapshot: int) -> bytes | None:
+        """Return the same as `get`, for a row that is likely to be read again, as in a join."""
+
+    def get_known(self, keys: Sequence[bytes], snapshot: int) -> list[bytes | None]:
+        """Return the values of the leading `keys` that are cached. Never waits. `keys` is not empty."""
+
+    def get_each(self, keys: Sequence[bytes], snapshot: int) -> list[bytes | None]:
+        """Return the value of each key, or None. The keys belong to one table."""
+
+    def prefetch(self, keys: Sequence[bytes], snapshot: int) -> None:
+        """Fetch up to a few thousand keys of any tables in one round trip, so that reading them next does not wait.
+
+        Absent keys are remembered too. A local store does nothing.
+        """
+
+    def get_version(self, key: bytes, snapshot: int) -> tuple[int, bytes] | None:
+        """Return (commit timestamp, value) of the newest version of `key`, or None. A deletion has the value b""."""
+
+    def changed(self, keys: Sequence[bytes], snapshot: int, newest: int) -> bool:
+        """Check whether any of the keys has a version after `snapshot` and no later than `newest`."""
+
+    def scan(self, low: bytes, high: bytes, snapshot: int, *, reverse: bool = False) -> Scan:
+        """Start a scan of the pairs with low <= key < high, where an empty `high` is unbounded. Never waits."""
+
+    def scan_columns(
+        self, low: bytes, high: bytes, snapshot: int, places: Sequence[int], added: Sequence[Any]
+    ) -> ProjectedScan:
+        """Start a scan of selected columns of a whole table. Never waits.
+
+        Args:
+            low, high: The table's key prefix and the exclusive upper bound of its keys.
+            places: Zero-based positions of the wanted columns (attribute number - 1).
+            added: For every column of the table, its value in rows written before the column was added.
+        """
+
+    def count_rows(self, storage: int, snapshot: int, /) -> int | None:
+        """Return the exact number of rows under a storage id, or None if counting them requires a scan."""
+
+    def estimate_bytes(self, storage: int, /) -> int:
+        """Return an estimate of the logical size of the rows under a storage id. Never waits."""

@@ -1,0 +1,258 @@
+"""How synchronous code, such as a compiled plan, waits for the reply of another node without blocking the event loop.
+
+A store that has sent a request calls `wait`. What happens depends on where the caller runs:
+
+    in a task's slice, or under `start` or `call`   the greenlet is suspended until the reply has come
+    elsewhere in the event loop                     `WouldBlock` is raised; the caller undoes its work and tries again
+    in a forked worker                              the process blocks (`block_with`)
+
+A statement that a message handler runs inline is of the second kind. It therefore still runs within one callback and at
+the newest snapshot, and it needs neither a task nor a check for conflicts afterward.
+
+All greenlets share one C stack: when one runs, any other frames in its address range are temporarily copied away. That
+must never happen to the event loop's own frames, because libuv keeps pointers to them and code that closes a socket
+follows such a pointer. Every greenlet therefore starts `LOOP_BYTES_MAX` below the stack that creates it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import ctypes
+import threading
+from collections.abc import Callable
+from contextvars import copy_context
+from typing import Any, Protocol, TypeVar
+
+from greenlet import getcurrent, greenlet
+
+from journal.errors import BorealError
+
+Result = TypeVar("Result")
+
+LOOP_BYTES_MAX = 64 << 10
+"""An upper bound on the event loop's C stack use. libuv uses 15 KB while polling for events."""
+
+STACKS_KEPT_MAX = 16
+
+
+class ReadFailed(BorealError):
+    """Raised when no storage node has answered a read in time, or all have refused it. The statement fails with it."""
+
+    def __init__(self, message: str, *, sqlstate: str = "57P03", hint: str | None = None) -> None:
+        super().__init__(message)
+        self.sqlstate = sqlstate
+        self.hint = hint
+
+
+class Pending:
+    """A read that is under way. Its owner keeps the result, and must call `finish` within a bounded time."""
+
+    __slots__ = ("callbacks", "error", "is_done")
+
+    def __init__(self) -> None:
+        self.is_done = False
+        self.error: ReadFailed | None = None
+        self.callbacks: list[Callable[[], object]] = []
+
+    def finish(self, error: ReadFailed | None = None) -> None:
+        """Resume all who wait. They run inside this call and read again, so the store must be consistent by now."""
+        self.is_done, self.error = True, error
+        callbacks, self.callbacks = self.callbacks, []
+        for callback in callbacks:
+            callback()
+
+
+class WouldBlock(BaseException):
+    """Raised by a read that needs a reply, in code that cannot be suspended.
+
+    It is not an Exception, so that no intermediate handler mistakes it for the result of the work.
+
+    Attributes:
+        pending: A read after which a new attempt will find its result in the cache. None means that the work must run
+            where it can wait.
+    """
+
+    def __init__(self, pending: Pending | None = None) -> None:
+        super().__init__("a read must wait for another node, but its caller cannot be suspended")
+        self.pending = pending
+
+
+class Waiter(Protocol):
+    """The owner of the work that runs on a `Stack`."""
+
+    def wait_for_read(self, pending: Pending) -> None:
+        """Suspend the current greenlet until `pending` is done."""
+
+
+class Stack(greenlet):
+    """A greenlet whose code may wait while `waiter` is set."""
+
+    waiter: Waiter | None = None
+
+
+class _StackPadding(ctypes.Structure):
+    _fields_ = [("room", ctypes.c_char * LOOP_BYTES_MAX)]
+
+
+_call_below = ctypes.CFUNCTYPE(None, _StackPadding)
+"""Wraps a function so that it takes a `LOOP_BYTES_MAX`-byte argument, which C passes on the stack."""
+
+
+def new_stack(main: Callable[[], None]) -> Stack:
+    """Create a greenlet and run `main` on it until that first switches back, which it must do at once."""
+    stack = Stack(main)
+    _call_below(lambda _: stack.switch())(_StackPadding())  # A stack starts where it is first switched to.
+    return stack
+
+
+def switch_back() -> None:
+    """Suspend the current greenlet, and continue the one that switched to it."""
+    caller = getcurrent().parent
+    assert caller is not None
+    caller.switch()
+
+
+# ── for stores ────────────────────────────────────────────────────────────────────────────────────────────────────────
+
+_block: Callable[[Pending], None] | None = None
+
+
+def block_with(block: Callable[[Pending], None]) -> None:
+    """Make every `wait` of this process call `block`, which returns when the read is done. For forked workers."""
+    global _block
+    _block = block
+
+
+def can_wait() -> bool:
+    """Check whether `wait` would wait instead of raising `WouldBlock`."""
+    return _block is not None or getattr(getcurrent(), "waiter", None) is not None
+
+
+def require_waiting() -> None:
+    """Raise `WouldBlock` unless the caller can wait. Call this before a request whose reply will not be cached."""
+    if not can_wait():
+        raise WouldBlock
+
+
+def wait(pending: Pending) -> None:
+    """Return when `pending` is done.
+
+    Raises:
+        ReadFailed: The read has failed.
+        WouldBlock: The caller cannot wait.
+        BaseException: The work was canceled meanwhile. The read goes on without it.
+    """
+    if not pending.is_done:
+        if _block is not None:
+            _block(pending)
+        elif (waiter := getattr(getcurrent(), "waiter", None)) is not None:
+            waiter.wait_for_read(pending)
+        else:
+            raise WouldBlock(pending)
+    if pending.error is not None:
+        raise pending.error
+
+
+# ── for background work ───────────────────────────────────────────────────────────────────────────────────────────────
+
+
+class _Idle(threading.local):
+    """The idle greenlets of one thread. A greenlet cannot change threads."""
+
+    def __init__(self) -> None:
+        self.stacks: list[Stack] = []
+
+
+_idle = _Idle()
+
+
+def _run_jobs() -> None:
+    """Run one job after another. This is the main function of the greenlets of `start`."""
+    stack = getcurrent()
+    assert isinstance(stack, Stack)
+    while True:
+        switch_back()
+        assert isinstance(stack.waiter, Job)
+        stack.waiter.run()
+
+
+class Job:
+    """A call of a function on a greenlet of its own. See `start`."""
+
+    __slots__ = ("_done", "_function", "_outcome", "_stack")
+
+    def __init__(self, function: Callable[[], Any], done: Callable[[Any, BaseException | None], object]) -> None:
+        self._function = function
+        self._done: Callable[[Any, BaseException | None], object] | None = done
+        self._outcome: tuple[Any, BaseException | None] | None = None
+        stack = _idle.stacks.pop() if _idle.stacks else new_stack(_run_jobs)
+        stack.waiter, stack.gr_context = self, copy_context()
+        self._stack: Stack | None = stack
+
+    def cancel(self) -> None:
+        """Unwind the function with GeneratorExit if it is waiting. `done` is not called afterward."""
+        self._done = None
+        if self._stack is not getcurrent():
+            self.resume(GeneratorExit())
+
+    def run(self) -> None:
+        """Call the function. This runs on the job's greenlet."""
+        try:
+            self._outcome = self._function(), None
+        except BaseException as error:
+            self._outcome = None, error
+
+    def wait_for_read(self, pending: Pending) -> None:
+        """Suspend the function until `pending` is done."""
+        if self._done is None:
+            raise GeneratorExit
+        pending.callbacks.append(self.resume)
+        switch_back()
+
+    def resume(self, error: BaseException | None = None) -> None:
+        """Run the function until it waits or ends, and report its outcome in the latter case."""
+        stack = self._stack
+        if stack is None:
+            return
+        stack.parent = getcurrent()
+        if error is None:
+            stack.switch()
+        else:
+            stack.throw(error)
+        outcome, self._outcome = self._outcome, None
+        if outcome is None:
+            return
+        self._stack = stack.waiter = None
+        if len(_idle.stacks) < STACKS_KEPT_MAX:
+            _idle.stacks.append(stack)
+        if self._done is not None:
+            self._done(*outcome)
+
+
+def start(function: Callable[[], Result], done: Callable[[Result | None, BaseException | None], object]) -> Job:
+    """Run `function` now, on a greenlet on which its reads may wait, and then call `done(result, error)`.
+
+    If the function does not wait, `done` is called before this returns. It is never called on that greenlet.
+    """
+    job = Job(function, done)
+    job.resume()
+    return job
+
+
+async def call(function: Callable[..., Result], *arguments: Any) -> Result:
+    """Return `function(*arguments)`, whose reads may wait. The coroutine is suspended only if one does."""
+    future: asyncio.Future[Result] = asyncio.get_running_loop().create_future()
+
+    def done(result: Any, error: BaseException | None) -> None:
+        if future.cancelled():
+            return
+        if error is None:
+            future.set_result(result)
+        else:
+            future.set_exception(error)
+
+    job = start(lambda: function(*arguments), done)
+    try:
+        return await future
+    finally:
+        job.cancel()
