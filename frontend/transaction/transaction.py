@@ -59,8 +59,8 @@ from storage.encoding.messages import (
     message_key,
     notification_key,
 )
-from storage.store import NEWEST, Scan, Store
 from storage.local.write_spill import Overflow, SpilledWrites, in_memory
+from storage.store import NEWEST, Scan, Store
 
 INSERT = int(WriteKind.INSERT)
 UPDATE = int(WriteKind.UPDATE)

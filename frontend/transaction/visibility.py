@@ -26,10 +26,10 @@ from frontend.transaction.dpu import ACCESS_BYTES_MIN
 from frontend.transaction.meter import Meter, MeteredColumns, MeteredScan
 from storage.cache.column_pages import RowScan
 from storage.encoding.keys import TEMPORARY_KEYS
-from storage.store import Scan, Store
 from storage.local.write_spill import SpilledWrites, Write
 from storage.mvcc.scans import MergedScan
 from storage.optimizations import ENABLED
+from storage.store import Scan, Store
 
 
 class Source(Protocol):

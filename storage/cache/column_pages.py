@@ -35,8 +35,9 @@ from storage.cache.pages import (
     pack,
     unpack,
 )
-from storage.cache.read_cache import CachedStore, Scan
+from storage.cache.read_cache import CachedStore
 from storage.encoding.rows import decode_stored
+from storage.store import Scan
 
 Row = tuple[Any, ...]
 

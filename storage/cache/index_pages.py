@@ -12,7 +12,8 @@ from __future__ import annotations
 from bisect import bisect_left
 
 from storage.cache.pages import AFTER_VERSIONS, COLUMN_BYTES_MAX, PAGE_BYTES, PAGE_ROWS, Page, pack, unpack
-from storage.cache.read_cache import CachedStore, Scan
+from storage.cache.read_cache import CachedStore
+from storage.store import Scan
 
 KEYS, VALUES = 0, 1
 """Positions of the keys and the values in `Page.columns`."""

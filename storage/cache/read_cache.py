@@ -34,6 +34,7 @@ from storage.cache.pages import Page, Pages, UnfinishedScan
 from storage.cache.tombstone_skip import FirstLiveKeys
 from storage.encoding import keys
 from storage.optimizations import ENABLED
+from storage.store import Scan
 
 ITEM_BYTES = 130
 """Python's memory overhead for a cached row, excluding its key and value."""
@@ -255,14 +256,6 @@ class ReadCache:
                 pages = tables.get(place)
                 if pages is not None:
                     self.column_bytes -= pages.forget(key)
-
-
-class Scan(Protocol):
-    """The interface of the scans in `storage.mvcc.store`, which return rows or index entries in batches."""
-
-    done: bool
-
-    def fetch(self, limit: int) -> list[tuple[bytes, bytes]]: ...
 
 
 class CachedStore(Protocol):

@@ -37,9 +37,9 @@ from frontend.transaction.transaction import (
     Transaction,
 )
 from frontend.transaction.visibility import StatementView
-from storage.store import Scan
 from storage.local.write_spill import Overflow, SpilledWrites, in_memory
 from storage.mvcc.store import VersionedStore
+from storage.store import Scan
 
 SNAPSHOT = 1000
 STORED = {b"k%02d" % number: b"old%d" % number for number in range(0, 40, 2)}
