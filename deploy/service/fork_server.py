@@ -22,7 +22,7 @@ from deploy.service.channel import Channel, Forked, Start
 from journal.errors import BorealError
 
 _PROGRAM = f"import sys; sys.path[:] = sys.argv[3:]; import {__name__} as it; it.main(*map(int, sys.argv[1:3]))"
-_MODULES = ("deploy.admin.handlers", "deploy.monitoring.metrics")
+_MODULES = ("deploy.admin.handlers", "deploy.monitoring.metrics", "deploy.node.member_sql")
 _PACKAGES = ("journal", "storage", "frontend")
 
 
