@@ -1,4 +1,8 @@
-"""A real Boreal process that tests can start, kill, restart and verify."""
+"""A real Boreal process that tests can start, kill, restart and verify, and a cluster of such processes by role.
+
+With `SCALE_OUT=1` in the environment, every `Server` that is not given `roles` or `members` is a stateless gateway over
+its own member and two storage nodes, whose ranges split early (`tests.growing_ranges`).
+"""
 
 from __future__ import annotations
 
@@ -11,7 +15,7 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from pathlib import Path
 from types import TracebackType
 
@@ -24,6 +28,7 @@ READY_SECONDS_MAX = 30.0
 LIBRARIES = "aiohttp.web, sqlglot, uvloop, rocksdict, msgspec, cryptography.x509, prometheus_client, click, pysyncobj"
 LIBRARIES_SECONDS = 0.4
 """Time to import `LIBRARIES` on the reference machine for which startup time limits are written."""
+GROWING_RANGES = {"range_bytes_max": "4096", "range_replicas": "1"}
 
 
 def slowness() -> float:
@@ -53,6 +58,7 @@ class Server:
         descriptors_max: The limit on open files; 0 inherits the limit of this process.
         ready_seconds: The time from the last start until the node reported that it was ready.
         log_offset: The size of `log` at the last start.
+        behind: With `SCALE_OUT`, the cluster of which this is the gateway. It starts, stops and dies with this node.
     """
 
     def __init__(self, directory: Path | None = None, **settings: str) -> None:
@@ -72,6 +78,12 @@ class Server:
         self.ready_seconds = 0.0
         self.log = self.directory / "log"
         self.log_offset = 0
+        self._launched_at = 0.0
+        self.behind: ScaleOut | None = None
+        if os.environ.get("SCALE_OUT") and not {"roles", "members"} & set(settings):
+            self.behind = ScaleOut(self.directory / "cluster", gateways=0, **{**GROWING_RANGES, **settings})
+            self.behind.members[0].module = "tests.growing_ranges"
+            self.settings = {**self.behind.settings_of("g1", "frontend"), **settings}
 
     @property
     def dsn(self) -> str:
@@ -90,7 +102,11 @@ class Server:
 
     def start(self) -> None:
         """Start or restart the node and wait until it is ready. Raise RuntimeError if it does not start."""
-        began = time.perf_counter()
+        start_together([*(self.behind.nodes if self.behind is not None else ()), self])
+
+    def launch(self) -> None:
+        """Start the process without waiting for it."""
+        self._launched_at = time.perf_counter()
         settings = {f"BOREAL_{name.upper()}": value for name, value in self.settings.items()}
         if self.checkout == Path(__file__).parent.parent:  # an older build may not know the setting
             settings.setdefault("BOREAL_CHECK_PLANS", "true")
@@ -106,13 +122,17 @@ class Server:
                 cwd=self.checkout,
                 preexec_fn=self._limit if self.descriptors_max else None,
             )
+
+    def wait_until_ready(self) -> None:
+        """Wait for the launched node's first line. Kill it and raise RuntimeError unless that says it is ready."""
+        assert self.process is not None
         assert self.process.stdout is not None
         ready, _, _ = select.select([self.process.stdout], [], [], READY_SECONDS_MAX)
         line = self.process.stdout.readline() if ready else b""
         if b"ready" not in line:
             self.kill()
             raise RuntimeError(f"boreal did not start: {self.log.read_text()}")
-        self.ready_seconds = time.perf_counter() - began
+        self.ready_seconds = time.perf_counter() - self._launched_at
 
     def _limit(self) -> None:
         resource.setrlimit(resource.RLIMIT_NOFILE, (self.descriptors_max, self.descriptors_max))
@@ -123,6 +143,8 @@ class Server:
             self.process.kill()
             self.process.wait()
             self.process = None
+        if self.behind is not None:
+            self.behind.kill()
 
     def stop(self) -> int:
         """Send SIGTERM, wait for the process to exit, and return its exit status (0 if it is not running)."""
@@ -131,10 +153,12 @@ class Server:
         self.process.send_signal(signal.SIGTERM)
         status = self.process.wait(30)
         self.process = None
-        return status
+        return status or (self.behind.stop() if self.behind is not None else 0)
 
     def verify(self) -> dict[str, object]:
         """Run `boreal verify --json` on the stopped node and return the report."""
+        if self.behind is not None:
+            return min((node.verify() for node in self.behind.nodes), key=lambda report: bool(report["ok"]))
         done = subprocess.run(
             [self.python, "-m", "deploy.cli", "verify", "--data", str(self.data), "--json"],
             capture_output=True,
@@ -181,3 +205,101 @@ class Server:
             self.kill()
             if self._temporary is not None:
                 self._temporary.cleanup()
+
+
+def start_together(nodes: Iterable[Server]) -> None:
+    """Start nodes at the same time and wait until all are ready. If one is not, kill them and raise RuntimeError."""
+    nodes = list(nodes)
+    try:
+        for node in nodes:
+            node.launch()
+        for node in nodes:
+            node.wait_until_ready()
+    except BaseException:
+        for node in nodes:
+            node.kill()
+        raise
+
+
+class ScaleOut:
+    """Members, storage nodes and stateless gateways of one region, each a `Server`, without TLS between them.
+
+    For partitions, delays, regions and TLS, use `LocalCluster.make(..., gateways=N, storage_nodes=M)` instead.
+
+    Args:
+        member_roles: The roles of the members. They have no tables by default.
+        settings: Settings of every node, such as `range_bytes_max="20000"`.
+
+    Attributes:
+        members, storage_nodes, gateways: The nodes, named n1, s1, g1 and so on.
+    """
+
+    def __init__(
+        self,
+        directory: Path | None = None,
+        *,
+        members: int | str = 1,
+        storage_nodes: int | str = 2,
+        gateways: int | str = 1,
+        member_roles: str = "journal",
+        **settings: str,
+    ) -> None:
+        self._temporary = None if directory else tempfile.TemporaryDirectory(prefix="boreal-test-")
+        self.directory = directory or Path(self._temporary.name if self._temporary else "")
+        ports = {f"n{number}": free_port() for number in range(1, int(members) + 1)}
+        listed = ",".join(f"{name}=127.0.0.1:{port}" for name, port in ports.items())
+        self._settings = {"members": listed, "peer_tls": "off", "join_seconds": str(READY_SECONDS_MAX), **settings}
+        self.members = [
+            Server(self.directory / name, **self._settings, node_name=name, node_id=name[1:], roles=member_roles)
+            for name in ports
+        ]
+        self.storage_nodes: list[Server] = []
+        self.gateways: list[Server] = []
+        for _ in range(int(storage_nodes)):
+            self.new_storage_node()
+        for _ in range(int(gateways)):
+            self.new_gateway()
+
+    @property
+    def nodes(self) -> list[Server]:
+        """Return all nodes, each after those that it depends on."""
+        return [*self.members, *self.storage_nodes, *self.gateways]
+
+    def settings_of(self, name: str, role: str) -> dict[str, str]:
+        """Return the settings for a gateway or a storage node of this cluster."""
+        return {**self._settings, "node_name": name, "roles": role, "peer_port": str(free_port())}
+
+    def new_storage_node(self, **settings: str) -> Server:
+        """Add a storage node, which is not started yet."""
+        return self._new(self.storage_nodes, "s", "storage", settings)
+
+    def new_gateway(self, **settings: str) -> Server:
+        """Add a gateway, which is not started yet."""
+        return self._new(self.gateways, "g", "frontend", settings)
+
+    def _new(self, nodes: list[Server], letter: str, role: str, settings: dict[str, str]) -> Server:
+        name = f"{letter}{len(nodes) + 1}"
+        nodes.append(Server(self.directory / name, **{**self.settings_of(name, role), **settings}))
+        return nodes[-1]
+
+    def start(self) -> None:
+        """Start the nodes that are not running, and wait until they are ready."""
+        start_together(node for node in self.nodes if node.process is None)
+
+    def stop(self) -> int:
+        """Stop all nodes with SIGTERM, and return the highest exit status."""
+        return max((node.stop() for node in reversed(self.nodes)), key=abs)
+
+    def kill(self) -> None:
+        """Kill all nodes."""
+        for node in reversed(self.nodes):
+            node.kill()
+
+    def __enter__(self) -> ScaleOut:
+        self.start()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.kill()
+        if self._temporary is not None:
+            self._temporary.cleanup()

@@ -304,7 +304,8 @@ def _open(data: Path) -> LocalCluster:
 def cluster() -> None:
     """Run a cluster on this machine and inject faults into it.
 
-    The nodes are named n1, n2 and so on. In the commands that inject faults, `leader` stands for the current leader.
+    The members are named n1, n2 and so on, gateways g1, g2, and storage nodes s1, s2. In the commands that inject
+    faults, `leader` stands for the current leader.
     """
 
 
@@ -318,6 +319,19 @@ def cluster() -> None:
     default=1,
     show_default=True,
     help="SQL nodes in each region but the witness's. They share their row locks, and only the first one votes.",
+)
+@click.option(
+    "--gateways",
+    type=click.IntRange(1, 16),
+    metavar="N",
+    help="Stateless gateways in each region but the witness's [default: none, or 1 with --storage-nodes].",
+)
+@click.option(
+    "--storage-nodes",
+    type=click.IntRange(1, 16),
+    metavar="M",
+    help="Storage nodes in each region but the witness's. The voters then have no tables "
+    "[default: none, or 2 with --gateways].",
 )
 @click.option(
     "--witness/--no-witness",
@@ -348,6 +362,8 @@ def cluster() -> None:
 def cluster_start(
     regions: int,
     nodes_per_region: int,
+    gateways: int | None,
+    storage_nodes: int | None,
     witness: bool,
     data: Path,
     base_port: int,
@@ -365,6 +381,8 @@ def cluster_start(
     pairs = [each.partition("=") for each in settings]
     if any(not separator for _, separator, _ in pairs):
         raise click.BadParameter("write KEY=VALUE", param_hint="--set")
+    if (gateways or storage_nodes) and nodes_per_region > 1:
+        raise click.UsageError("--nodes-per-region adds nodes that have all tables; with storage nodes, use --gateways")
     data.mkdir(parents=True, exist_ok=True)
     if (data / "cluster.json").exists() and (process := holder(data)):
         raise CommandError(
@@ -376,11 +394,16 @@ def cluster_start(
         if (data / "cluster.json").exists():
             found = _open(data)
             founders = [node for node in found.nodes if node.founder]
-            in_first = sum(node.region == founders[0].region for node in found.nodes)
-            present = {"regions": len(founders), "nodes_per_region": in_first, "witness": founders[-1].witness}
-            options = {"regions": regions, "nodes_per_region": nodes_per_region, "witness": witness}
-            asked = {name: value for name, value in options.items() if _is_given(name)}
-            if settings or any(present[name] != value for name, value in asked.items()):
+            in_first = [node for node in found.nodes if node.region == founders[0].region]
+            present = {
+                "regions": len(founders),
+                "nodes_per_region": sum(node.is_member for node in in_first),
+                "gateways": sum(node.kind == "gateway" for node in in_first),
+                "storage_nodes": sum(node.kind == "storage node" for node in in_first),
+                "witness": founders[-1].witness,
+            }
+            asked = click.get_current_context().params
+            if settings or any(_is_given(name) and asked[name] != value for name, value in present.items()):
                 raise CommandError(
                     f"{data} holds a cluster made with other options",
                     "Omit the options to start that cluster, or choose another directory with --data.",
@@ -391,6 +414,8 @@ def cluster_start(
                 data,
                 regions=regions,
                 nodes_per_region=nodes_per_region,
+                gateways=gateways or (1 if storage_nodes else 0),
+                storage_nodes=storage_nodes or (2 if gateways else 0),
                 witness=witness,
                 base_port=base_port,
                 settings={key: text for key, _, text in pairs},
@@ -443,23 +468,19 @@ def _print_nodes(found: LocalCluster, missing: dict[str, str]) -> None:
     for node in found.nodes:
         if node.name in missing:
             continue
-        connect = "–" if node.witness else f"psql -h {HOST} -p {node.pg_port} -U postgres"
-        nodes.add_row(node.name, node.region, _role(found, node.name), connect, str(node.http_port))
+        connect = f"psql -h {HOST} -p {node.pg_port} -U postgres" if node.runs_sql else "–"
+        nodes.add_row(node.name, node.region, node.kind, connect, str(node.http_port))
     show(nodes)
     for name, reason in missing.items():
         click.echo(f"{name} {reason}")
     leader = found.leader()
     click.echo(f"\nThe cluster is ready{f', and {leader} is the leader' if leader else ''}.")
-    click.echo(f"The web console is on the HTTP port of each node, for example at {found.nodes[0].url}.")
+    example = next(node for node in found.nodes if node.runs_sql)
+    click.echo(f"The web console is on the HTTP port of each node, for example at {example.url}.")
     click.echo(f"Each node's configuration, data and log are in {found.directory}/NAME.")
     click.echo(_failover_steps(found.directory))
     click.echo("`boreal cluster --help` lists the other faults.")
     click.echo(f"Ctrl-C stops all nodes and keeps their data. To start afresh, delete {found.directory} afterward.")
-
-
-def _role(found: LocalCluster, name: str) -> str:
-    node = found.node(name)
-    return "witness" if node.witness else "full node" if "journal" in node.roles else "follower"
 
 
 def _failover_steps(directory: Path) -> str:
@@ -513,7 +534,16 @@ def cluster_revive(names: tuple[str, ...], data: Path) -> None:
 @cluster.command("join")
 @click.argument("name")
 @click.option(
-    "--vote/--no-vote", default=True, show_default=True, help="Whether the node becomes a voter once it has caught up."
+    "--as",
+    "kind",
+    type=click.Choice(["member", "gateway", "storage-node"]),
+    default="member",
+    show_default=True,
+    help="What the new node is.",
+)
+@click.option("--region", default="", metavar="NAME", help="Region of a gateway or storage node [default: region-1].")
+@click.option(
+    "--vote/--no-vote", default=True, show_default=True, help="Whether a member becomes a voter once it has caught up."
 )
 @click.option(
     "--within",
@@ -524,13 +554,19 @@ def cluster_revive(names: tuple[str, ...], data: Path) -> None:
     help="How long to wait.",
 )
 @_data
-def cluster_join(name: str, vote: bool, within: float, data: Path) -> None:
+def cluster_join(name: str, kind: str, region: str, vote: bool, within: float, data: Path) -> None:
     """Add a new node NAME and wait until it has caught up."""
     from deploy.sandbox.local_cluster import HOST
 
     found = _open(data)
-    found.join(name, vote=vote, seconds_max=within)
-    click.echo(f"{name} has joined: psql -h {HOST} -p {found.node(name).pg_port} -U postgres")
+    if _is_given("region" if kind == "member" else "vote"):
+        raise click.UsageError("--vote and --no-vote apply only to a member, and --region only to other nodes")
+    if kind == "member":
+        found.join(name, vote=vote, seconds_max=within)
+    else:
+        found.add(name, "frontend" if kind == "gateway" else "storage", region, within)
+    node = found.node(name)
+    click.echo(f"{name} has joined" + (f": psql -h {HOST} -p {node.pg_port} -U postgres" if node.runs_sql else ""))
 
 
 @cluster.command("pause")
@@ -694,19 +730,20 @@ def _statuses(found: LocalCluster, statuses: dict[str, NodeStatus | None]) -> Ta
         shown += [f"disk {faults.disk_delay_ms:g} ms slower"] if faults.disk_delay_ms else []
         shown += ["disk full"] if faults.disk_full else []
         cluster = status.cluster if status is not None else None
-        if status is None or cluster is None:
+        if status is None:
             state = "down" if found.process(name) is None else "unresponsive"
-            nodes.add_row(name, state, _role(found, name), *["–"] * 6, "; ".join(shown))
+            nodes.add_row(name, state, found.node(name).kind, *["–"] * 6, "; ".join(shown))
             continue
         values = (
-            cluster.leader,
-            cluster.term,
+            cluster.leader if cluster else status.leader_name or None,
+            cluster and cluster.term,
             status.journal_position,
             behind.get(name),
-            cluster.closed_lag_ms,
-            cluster.read_path,
+            cluster and cluster.closed_lag_ms,
+            cluster and cluster.read_path,
         )
-        state = "ready" if status.ready else "draining" if status.draining else "no majority"
+        waiting = "no majority" if cluster is not None else "not ready"
+        state = "ready" if status.ready else "draining" if status.draining else waiting
         cells = ("–" if value is None else str(value) for value in values)
-        nodes.add_row(name, state, _role(found, name), *cells, "; ".join(shown))
+        nodes.add_row(name, state, found.node(name).kind, *cells, "; ".join(shown))
     return nodes

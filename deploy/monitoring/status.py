@@ -81,7 +81,7 @@ class ClusterStatus(msgspec.Struct, kw_only=True):
 
 
 class NodeStatus(msgspec.Struct, kw_only=True, omit_defaults=True):
-    """The status of one node. `cluster` is None for a single node.
+    """The status of one node. `cluster` is None for a single node, a gateway and a storage node.
 
     Attributes:
         journal_begins, journal_begins_at: Position and time of the oldest retained event. 0 and "" if there is none.
@@ -93,6 +93,8 @@ class NodeStatus(msgspec.Struct, kw_only=True, omit_defaults=True):
         refused_per_minute: Transactions that failed in the last minute because of write conflicts on `refused_for`.
         refused_for: The table with the most conflicts.
         backup_at: When this node's backup was last up to date.
+        member, leader_name: For a gateway or a storage node, the member that it is connected to, and the leader.
+        replicas, replica_bytes: The number and size of a storage node's range replicas.
         problems: Messages about conditions that need an operator's attention.
     """
 
@@ -121,6 +123,10 @@ class NodeStatus(msgspec.Struct, kw_only=True, omit_defaults=True):
     refused_per_minute: int = 0
     refused_for: str = ""
     backup_at: str = ""
+    member: str = ""
+    leader_name: str = ""
+    replicas: int | None = None
+    replica_bytes: int | None = None
     problems: list[str] = []
     cluster: ClusterStatus | None = None
 
@@ -220,6 +226,8 @@ _LABELS = {
     "refused_per_minute": "write conflicts per minute",
     "refused_for": "table with most conflicts",
     "backup_at": "last backup",
+    "member": "connected to member",
+    "replicas": "range replicas",
     "lease_ms": "leader lease ms",
     "closed_us": "closed timestamp us",
     "closed_lag_ms": "closed timestamp age ms",
@@ -245,7 +253,7 @@ def render(status: NodeStatus) -> RenderableType:
     facts.add_column(overflow="fold")
     for name in status.__struct_fields__:
         value = getattr(status, name)
-        if name not in ("cluster", "problems") and value != "":
+        if name not in ("cluster", "problems") and value not in ("", None):
             facts.add_row(_label(name), _shown(value))
     problems = [Text(f"! {problem}", style="bold red") for problem in status.problems]
     cluster = status.cluster

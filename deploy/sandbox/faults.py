@@ -7,13 +7,13 @@
 
 **Delays** apply to both directions of every connection that this node opened. The value is the one-way delay, half a
 round trip. A connection between members carries messages in one direction only and is opened by the sender, so each
-direction between two nodes has the delay from the sender's file. Opening a connection costs two round trips, as TCP and
-TLS would.
+direction between two nodes has the delay from the sender's file. A channel (`journal.remote.channel`) carries both
+directions, with the delay of the node that opened it. Opening a connection costs two round trips, as TCP and TLS would.
 
 **Cuts** behave like a lost link. Nothing reaches the peer, neither side is notified, and written data stays queued (TCP
 would retransmit it). After three seconds the connection is closed, as the kernel closes silent ones
 (`journal.environment`). New connections time out. A cut is also one-way: the peer's own file decides whether it can
-send to this node.
+send to this node. A channel stalls in both directions, as a TCP connection does that gets no acknowledgments.
 
 The file is polled every 50 ms. Writers must replace it atomically, never edit it in place. If it cannot be read, the
 error is logged and the previous faults stay active.
@@ -27,7 +27,7 @@ import os
 import ssl
 import time
 from collections import deque
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import Annotated, Any
 
@@ -57,7 +57,7 @@ class FaultSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omi
         skew_us: How far this node's wall clock is ahead.
         disk_delay_ms: Latency added to every fsync.
         disk_full: Whether creating or growing a journal file fails.
-        added_ports: The peer port of each member that is not in the node's `members` setting, by name.
+        added_ports: The peer port of each node that is not in the node's `members` setting, by name.
     """
 
     delays_ms: dict[str, float] = {}
@@ -184,11 +184,55 @@ class FaultyNetwork:
         return link.reader, asyncio.StreamWriter(link, writer.transport.get_protocol(), reader, link.loop)
 
 
-class _Link(asyncio.Transport):
-    """Transport of an outgoing connection that delays data in both directions.
+class _DelayLine:
+    """One direction of a link: passes chunks to `deliver` after the delay, and holds them while the link is cut."""
 
-    A task moves incoming data to `reader` after the delay. Outgoing chunks wait in `_outbound` until they are due.
-    """
+    def __init__(self, faults: Faults, name: str, deliver: Callable[[bytes], None]) -> None:
+        self.byte_count = 0
+        self._faults = faults
+        self._name = name
+        self._deliver = deliver
+        self._chunks: deque[tuple[float, bytes]] = deque()
+        self._timer = ExactTimer(asyncio.get_running_loop(), self._on_timer)
+        self._is_set = False
+
+    def put(self, data: bytes) -> None:
+        """Deliver `data` after the chunks that are waiting, and not before the configured delay."""
+        settings, name = self._faults.settings, self._name
+        delay = settings.delays_ms.get(name, 0.0) / 1000
+        if not delay and not self._chunks and name not in settings.cut:
+            self._deliver(data)
+            return
+        self._chunks.append((time.monotonic() + delay, data))
+        self.byte_count += len(data)
+        self.resume()
+
+    def resume(self) -> None:
+        """Set the timer for the first waiting chunk."""
+        if self._chunks and not self._is_set:
+            self._is_set = True
+            self._timer.set(self._chunks[0][0])
+
+    def close(self) -> None:
+        """Drop the waiting chunks."""
+        self._timer.close()
+        self._chunks.clear()
+        self.byte_count = 0
+
+    def _on_timer(self) -> None:
+        self._is_set = False
+        if self._faults.is_cut(self._name):
+            return
+        now = time.monotonic()
+        while self._chunks and self._chunks[0][0] <= now:
+            _, data = self._chunks.popleft()
+            self.byte_count -= len(data)
+            self._deliver(data)
+        self.resume()
+
+
+class _Link(asyncio.Transport):
+    """Transport of an outgoing connection that delays data in both directions. Incoming data goes to `reader`."""
 
     def __init__(self, faults: Faults, name: str, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         super().__init__()
@@ -199,10 +243,8 @@ class _Link(asyncio.Transport):
         self._inner_reader = reader
         self._inner_writer = writer  # keep a reference: a garbage-collected writer closes its transport
         self._inner = writer.transport
-        self._outbound: deque[tuple[float, bytes]] = deque()
-        self._outbound_bytes = 0
-        self._timer = ExactTimer(self.loop, self._send)
-        self._is_set = False
+        self._outbound = _DelayLine(faults, name, self._send)
+        self._inbound = _DelayLine(faults, name, self._receive)
         self._cut_since = 0.0
         self._closing = False
         self._pump = self.loop.create_task(self._read())
@@ -213,24 +255,12 @@ class _Link(asyncio.Transport):
 
     def write(self, data: bytes | bytearray | memoryview) -> None:
         """Send `data` after the configured delay."""
-        if self._closing:
-            return
-        settings, name = self._faults.settings, self._name
-        delay = settings.delays_ms.get(name, 0.0) / 1000
-        if not delay and not self._outbound and name not in settings.cut:
-            self._inner.write(data)
-            return
-        due = time.monotonic() + delay
-        if self._outbound:
-            due = max(due, self._outbound[-1][0])
-        self._outbound.append((due, bytes(data)))
-        self._outbound_bytes += len(data)
-        if not self._is_set:
-            self._set_timer()
+        if not self._closing:
+            self._outbound.put(bytes(data))
 
     def get_write_buffer_size(self) -> int:
         """Return the number of bytes not yet sent, including delayed ones."""
-        return self._outbound_bytes + self._inner.get_write_buffer_size()
+        return self._outbound.byte_count + self._inner.get_write_buffer_size()
 
     def get_extra_info(self, name: str, default: Any = None) -> Any:
         """Return information about the underlying transport."""
@@ -254,10 +284,9 @@ class _Link(asyncio.Transport):
             return
         self._closing = True
         self._faults.untrack(self)
-        self._timer.close()
         self._pump.cancel()
-        self._outbound.clear()
-        self._outbound_bytes = 0
+        self._outbound.close()
+        self._inbound.close()
         self._inner.close()
 
     # ---- delivery
@@ -265,50 +294,31 @@ class _Link(asyncio.Transport):
 
     def check(self) -> None:
         """Apply the current faults: resume sending after a cut ends, or close a link that was cut for too long."""
-        if self._inner.is_closing():
-            return
         if not self._faults.is_cut(self._name):
             self._cut_since = 0.0
-            if self._outbound and not self._is_set:
-                self._send()
+            self._outbound.resume()
+            self._inbound.resume()
         elif not self._cut_since:
             self._cut_since = self.loop.time()
         elif self.loop.time() - self._cut_since > CUT_SECONDS_MAX:
             self.reader.set_exception(TimeoutError(f"{self._name} does not answer (cut)"))
             self.close()
 
-    def _set_timer(self) -> None:
-        self._is_set = True
-        self._timer.set(self._outbound[0][0])
-
-    def _send(self) -> None:
-        self._is_set = False
-        if self._faults.is_cut(self._name):
-            return
-        now = time.monotonic()
-        while self._outbound and self._outbound[0][0] <= now:
-            _, data = self._outbound.popleft()
-            self._outbound_bytes -= len(data)
-            self._inner.write(data)
-        if self._outbound:
-            self._set_timer()
-
     async def _read(self) -> None:
         try:
             while data := await self._inner_reader.read(_CHUNK_BYTES):
-                await self._pass(data)
+                self._inbound.put(data)
         except OSError as error:
             self.reader.set_exception(error)
             return
-        self.reader.feed_eof()
+        self._inbound.put(b"")
 
-    async def _pass(self, data: bytes) -> None:
-        """Deliver incoming data after the delay, holding it back while the link is cut.
+    def _send(self, data: bytes) -> None:
+        if not self._inner.is_closing():
+            self._inner.write(data)
 
-        Chunks are delayed one at a time. That is sufficient because only event feeds read from these connections, and
-        their chunks are large.
-        """
-        await asyncio.sleep(self._faults.delay_seconds(self._name))
-        while self._faults.is_cut(self._name):  # noqa: ASYNC110 - faults change when the file is polled
-            await asyncio.sleep(POLL_SECONDS)
-        self.reader.feed_data(data)
+    def _receive(self, data: bytes) -> None:
+        if data:
+            self.reader.feed_data(data)
+        else:
+            self.reader.feed_eof()

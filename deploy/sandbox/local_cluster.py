@@ -35,7 +35,7 @@ import msgspec
 
 from deploy.admin.api import ControlError, LeaderOrder, MemberOrder, send_admin_request
 from deploy.certificates import CA_CERTIFICATE, make_authority, make_node
-from deploy.config import ConfigError, load
+from deploy.config import KINDS, ConfigError, load
 from deploy.data_directory import holder, wait_until_free
 from deploy.monitoring.status import NodeStatus, fetch_status
 from deploy.sandbox.faults import FaultSettings, read_faults, write_faults
@@ -49,7 +49,10 @@ LEADER = "leader"
 """Stands for the current leader in a list of node names."""
 _ROOT = Path(__file__).resolve().parents[2]
 _STATE = "cluster.json"
+_FULL_ROLES = ("journal", "storage", "frontend")
 _FOLLOWER_ROLES = ("storage", "frontend")
+_NODES_MAX = 99
+"""With more nodes, the three series of ports would overlap."""
 _NO_LEADER = (
     "the cluster currently has no leader, which needs a majority of the nodes; check `boreal cluster status`, then run "
     "`boreal cluster revive`, `resume` or `heal`"
@@ -77,11 +80,26 @@ class NodePlace(msgspec.Struct, frozen=True):
     pg_port: int
     http_port: int
     peer_port: int
-    roles: tuple[str, ...] = ("journal", "storage", "frontend")
+    roles: tuple[str, ...] = _FULL_ROLES
     founder: bool = True
     """True for a founding member, False for a node that was added later."""
     is_new: bool = False
     """True for a follower that `LocalCluster.add_followers` has yet to add to the cluster."""
+
+    @property
+    def kind(self) -> str:
+        """Return what the node's roles make it, as `Config.kind` does."""
+        return "witness" if self.witness else KINDS[frozenset(self.roles)]
+
+    @property
+    def is_member(self) -> bool:
+        """Check whether the node has a journal replica."""
+        return self.kind not in ("gateway", "storage node")
+
+    @property
+    def runs_sql(self) -> bool:
+        """Check whether the node serves SQL clients."""
+        return "frontend" in self.roles
 
     @property
     def dsn(self) -> str:
@@ -98,6 +116,7 @@ class ClusterState(msgspec.Struct, frozen=True):
     """The contents of cluster.json."""
 
     nodes: tuple[NodePlace, ...]
+    settings: dict[str, str] = {}
 
 
 def parse_duration_us(text: str) -> int:
@@ -134,6 +153,7 @@ class LocalCluster:
     def __init__(self, directory: Path, state: ClusterState) -> None:
         self.directory = directory.resolve()
         self.nodes = state.nodes
+        self._settings = state.settings
         self._children: dict[str, subprocess.Popen[bytes]] = {}
 
     @classmethod
@@ -158,6 +178,8 @@ class LocalCluster:
         *,
         regions: int = 3,
         nodes_per_region: int = 1,
+        gateways: int = 0,
+        storage_nodes: int = 0,
         witness: bool = True,
         base_port: int = 0,
         settings: Mapping[str, str] | None = None,
@@ -167,36 +189,50 @@ class LocalCluster:
         Args:
             nodes_per_region: The number of SQL nodes in each region, except that of the witness. Nodes 1 to `regions`
                 are the voters. The others are non-voting followers, which `add_followers` adds to the cluster.
+            gateways, storage_nodes: The number of stateless gateways (g1, g2, …) and of storage nodes (s1, s2, …) in
+                each region, except that of the witness. With storage nodes, the voters have no tables.
             witness: Whether the last region has only a witness.
             base_port: Node i uses ports base + i, base + 100 + i (HTTP) and base + 200 + i (peers). 0 picks free ports.
             settings: Additional settings for every node. Values are TOML or plain text.
 
         Raises:
-            ClusterError: The directory already contains a cluster.
+            ClusterError: The directory already contains a cluster, or there are too many nodes.
             ConfigError: A setting is invalid.
         """
         if (directory / _STATE).exists():
             raise ClusterError(f"a local cluster already exists in {directory}")
-        follower_regions = [*range(1, regions + 1 - witness)] * (nodes_per_region - 1)
-        ports = _ports(regions + len(follower_regions), base_port)
+        full_regions = range(1, regions + 1 - witness)
+        voter_roles = ("journal",) if storage_nodes else _FULL_ROLES
+        wanted: list[tuple[str, int, tuple[str, ...]]] = [
+            (f"n{region}", region, voter_roles if region in full_regions else ("journal",))
+            for region in range(1, regions + 1)
+        ]
+        followers = enumerate([*full_regions] * (nodes_per_region - 1), regions + 1)
+        wanted += [(f"n{number}", region, _FOLLOWER_ROLES) for number, region in followers]
+        for letter, count, role in (("g", gateways, "frontend"), ("s", storage_nodes, "storage")):
+            places = enumerate(sorted([*full_regions] * count), 1)
+            wanted += [(f"{letter}{number}", region, (role,)) for number, region in places]
+        if len(wanted) > _NODES_MAX:
+            raise ClusterError(f"a local cluster has at most {_NODES_MAX} nodes, not {len(wanted)}")
         nodes = tuple(
             NodePlace(
-                f"n{number}",
-                f"region-{number}",
-                witness and number == regions,
-                *ports[number - 1],
-                ("journal",) if witness and number == regions else NodePlace.__struct_defaults__[0],
+                name,
+                f"region-{region}",
+                region not in full_regions,
+                *ports,
+                roles,
+                place < regions,
+                roles == _FOLLOWER_ROLES,
             )
-            for number in range(1, regions + 1)
-        ) + tuple(
-            NodePlace(f"n{number}", f"region-{region}", False, *ports[number - 1], _FOLLOWER_ROLES, False, True)
-            for number, region in enumerate(follower_regions, regions + 1)
+            for place, ((name, region, roles), ports) in enumerate(
+                zip(wanted, _ports(len(wanted), base_port), strict=True)
+            )
         )
-        cluster = cls(directory, ClusterState(nodes))
-        cluster._write(settings or {})
+        cluster = cls(directory, ClusterState(nodes, dict(settings or {})))
+        cluster._write()
         return cluster
 
-    def _write(self, settings: Mapping[str, str]) -> None:
+    def _write(self) -> None:
         certificates = self.directory / "certificates"
         if not (certificates / CA_CERTIFICATE).exists():
             make_authority(certificates)
@@ -207,15 +243,18 @@ class LocalCluster:
             if not (certificates / f"{node.name}.pem").exists():
                 make_node(node.name, [HOST], certificates, certificates)
             file.parent.mkdir(parents=True, exist_ok=True)
-            file.write_text(self._configuration(number, node, settings), "utf-8")
+            file.write_text(self._configuration(number, node), "utf-8")
             try:
                 load(file, {}, {})
             except ConfigError:
                 file.unlink()  # otherwise the next attempt would reuse the invalid file
                 raise
-        (self.directory / _STATE).write_bytes(msgspec.json.encode(ClusterState(self.nodes)))
+        (self.directory / _STATE).write_bytes(msgspec.json.encode(ClusterState(self.nodes, self._settings)))
+        if added_ports := {node.name: node.peer_port for node in self.nodes if not node.founder}:
+            for node in self.nodes:
+                self._change_faults(node.name, added_ports=added_ports)
 
-    def _configuration(self, number: int, node: NodePlace, settings: Mapping[str, str]) -> str:
+    def _configuration(self, number: int, node: NodePlace) -> str:
         certificates = self.directory / "certificates"
         values: dict[str, str] = {
             "data_directory": _quoted(self.data(node.name)),
@@ -232,7 +271,9 @@ class LocalCluster:
             "peer_key_file": _quoted(certificates / f"{node.name}.key"),
             "faults_file": _quoted(self._faults_file(node.name)),
         }
-        values.update((key, _toml(value)) for key, value in settings.items())
+        if node.kind == "member without tables" and not node.founder:
+            values["without_tables"] = "true"
+        values.update((key, _toml(value)) for key, value in self._settings.items())
         lines = [f"{key} = {value}" for key, value in values.items()]
         for member in (each for each in self.nodes if each.founder):
             lines += ["", "[[members]]", f"name = {_quoted(member.name)}", f"host = {_quoted(HOST)}"]
@@ -258,23 +299,26 @@ class LocalCluster:
         return tuple(self._elected() if name == LEADER and name not in self._names else name for name in names)
 
     def node_for_clients(self, name: str | None) -> NodePlace:
-        """Return the named node or, without a name, the leader. Wait for an election that is in progress.
+        """Return the named node or, without a name, the leader or a gateway near it. Wait for an election to end.
 
         Raises:
-            ClusterError: The node is a witness or is not running, or there is no leader.
+            ClusterError: The node runs no SQL or is not running, or there is no leader.
         """
         node = self.node(self._elected() if name is None else self.resolve([name])[0])
-        if node.witness:
-            full = ", ".join(each.name for each in self.nodes if not each.witness)
-            raise ClusterError(
-                f"{node.name} is a witness and has no tables; use `boreal sql --node` with one of {full}"
-            )
+        serving = [each for each in self.nodes if each.runs_sql]
+        if name is None and not node.runs_sql and serving:
+            region = node.region
+            node = min(serving, key=lambda each: (self.process(each.name) is None, each.region != region))
+        if not node.runs_sql:
+            lack = "has no tables" if node.witness else "runs no SQL"
+            names = ", ".join(each.name for each in serving)
+            raise ClusterError(f"{node.name} is a {node.kind} and {lack}; use `boreal sql --node` with one of {names}")
         if self.process(node.name) is None:
             raise _not_running(node.name)
         return node
 
     def _elected(self) -> str:
-        """Wait until a node that stores tables is the leader and return its name. Raise ClusterError on timeout."""
+        """Wait until a node other than a witness is the leader and return its name. Raise ClusterError on timeout."""
         if len(self.stopped()) == len(self.nodes):
             raise ClusterError(f"the cluster in {self.directory} is not running; run `boreal cluster start`")
         deadline = time.monotonic() + ELECTION_SECONDS_MAX
@@ -394,7 +438,7 @@ class LocalCluster:
         if status is None or status.cluster is None:
             return []
         members = {member.name for member in status.cluster.members}
-        return [name for name in self._names if name not in members]
+        return [node.name for node in self.nodes if node.is_member and node.name not in members]
 
     def stop(self, seconds_max: float = STOP_SECONDS_MAX) -> list[str]:
         """Stop all nodes with SIGTERM, and return the names of those that timed out and needed SIGKILL."""
@@ -452,25 +496,20 @@ class LocalCluster:
                         raise
                     time.sleep(0.1)
             self.nodes = tuple(msgspec.structs.replace(n, is_new=False) if n is node else n for n in self.nodes)
-            self._write({})
+            self._write()
 
     def join(self, name: str, *, vote: bool, seconds_max: float = READY_SECONDS_MAX) -> None:
-        """Add a node with default settings to the running cluster and wait for it to catch up.
+        """Add a member to the running cluster and wait for it to catch up.
 
         The node starts on an empty directory. With `vote` it is then promoted to a voter. Without `vote` it does not
-        have the journal role.
+        have the journal role. If the leader has no tables, neither has the new member.
 
         Raises:
             ClusterError, ControlError: There is no leader, or the leader rejects the change.
         """
-        if any(each.name == name for each in self.nodes):
-            raise ClusterError(f"node {name} already exists; choose another name")
-        self._elected()  # without a leader, the node would be recorded but never added
-        roles = NodePlace.__struct_defaults__[0] if vote else _FOLLOWER_ROLES
-        ports = _ports(1, 0)[0]
-        place = NodePlace(name, f"region-{len(self.nodes) + 1}", False, *ports, roles, False)
-        self.nodes = (*self.nodes, place)
-        self._write({})
+        leader = self.node(self._elected())  # without a leader, the node would be recorded but never added
+        roles = leader.roles if vote or not leader.runs_sql else _FOLLOWER_ROLES
+        place = self._add_place(name, f"region-{len(self.nodes) + 1}", roles)
         self.send_admin_request(MemberOrder("add", name, HOST, place.peer_port))
         self.start(name)
         self.wait_until_ready([name], seconds_max)
@@ -483,6 +522,35 @@ class LocalCluster:
                 if time.monotonic() > deadline:
                     raise
                 time.sleep(0.1)
+
+    def add(self, name: str, role: str, region: str = "", seconds_max: float = READY_SECONDS_MAX) -> None:
+        """Add a gateway (the role `frontend`) or a storage node (`storage`), start it, and wait until it is ready.
+
+        Args:
+            region: One of the cluster's regions. Empty means the first.
+
+        Raises:
+            ClusterError: The name is taken, there is no such region, or the node is not ready in time.
+        """
+        regions = list(dict.fromkeys(node.region for node in self.nodes))
+        if region and region not in regions:
+            raise ClusterError(f"there is no region {region}; the regions are {', '.join(regions)}")
+        self._add_place(name, region or regions[0], (role,))
+        self.start(name)
+        self.wait_until_ready([name], seconds_max)
+
+    def _add_place(self, name: str, region: str, roles: tuple[str, ...]) -> NodePlace:
+        """Record a new node. It gets the delays of the other nodes of its region."""
+        if name in self._names:
+            raise ClusterError(f"node {name} already exists; choose another name")
+        neighbor = next((node.name for node in self.nodes if node.region == region), "")
+        place = NodePlace(name, region, False, *_ports(1, 0)[0], roles, False)
+        self.nodes = (*self.nodes, place)
+        self._write()
+        for other, delay_ms in self.faults(neighbor).delays_ms.items() if neighbor else ():
+            for one, to in ((name, other), (other, name)):
+                self._change_faults(one, delays_ms={**self.faults(one).delays_ms, to: delay_ms})
+        return place
 
     def send_admin_request(self, order: MemberOrder | LeaderOrder) -> None:
         """Send an admin request to the leader.
@@ -521,16 +589,16 @@ class LocalCluster:
     def set_wan(self, round_trips_us: Mapping[tuple[int, int], int]) -> None:
         """Set the round-trip times between regions, given as pairs of indexes into `nodes`. Each way takes half."""
         between = {frozenset(self.nodes[place].region for place in pair): us for pair, us in round_trips_us.items()}
-        added_ports = {node.name: node.peer_port for node in self.nodes if not node.founder}
         for node in self.nodes:
             times_us = {other.name: between.get(frozenset((node.region, other.region))) for other in self.nodes}
             delays = {name: round_trip_us / 2000 for name, round_trip_us in times_us.items() if round_trip_us}
-            self._change_faults(node.name, delays_ms=delays, added_ports=added_ports)
+            self._change_faults(node.name, delays_ms=delays)
 
     def partition(self, names: Sequence[str], *, one_way: bool = False) -> None:
         """Partition the named nodes from all others.
 
-        With `one_way`, only their outgoing messages are dropped, and they still receive from the others.
+        With `one_way`, only their outgoing messages are dropped, and they still receive from the others. That
+        holds only between members: the channels of gateways and storage nodes stall in both directions.
         """
         inside = [self.node(name).name for name in names]
         outside = [node.name for node in self.nodes if node.name not in inside]
@@ -538,8 +606,9 @@ class LocalCluster:
             raise ClusterError("a partition needs nodes on both sides; leave at least one node out")
         for name in inside:
             self._cut(name, outside)
-        for name in outside if not one_way else ():
-            self._cut(name, inside)
+        for name in outside:
+            both_ways = not one_way or not self.node(name).is_member
+            self._cut(name, [each for each in inside if both_ways or not self.node(each).is_member])
 
     def _cut(self, name: str, others: Sequence[str]) -> None:
         cut = read_faults(self._faults_file(name)).cut
@@ -597,7 +666,7 @@ class LocalCluster:
     def leader(self) -> str | None:
         """Return the name of the ready node that reports being the leader, or None."""
         for node in self.nodes:
-            status = self.status(node.name)
+            status = self.status(node.name) if node.is_member else None
             if status is not None and status.leader and status.ready:
                 return node.name
         return None
