@@ -274,7 +274,7 @@ def test_upgrade(operator: Operator, package: Path) -> None:
     newer = altered(
         package, "0.2.0-test", ("logger = logging.getLogger(__name__)", "logger = logging.getLogger('newer')")
     )
-    broken = altered(package, "0.3.0-broken", ("        await self._join()\n", "        raise OSError('broken')\n"))
+    broken = altered(package, "0.3.0-broken", ("        await journal.join()\n", "        raise OSError('broken')\n"))
     with operator.writers("n1", "n2") as reports:
         operator.hosts("upgrade", "--package", newer, "--yes")
     assert operator.hosts("status").count("ready") == 3
