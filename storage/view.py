@@ -17,6 +17,10 @@ A large event arrives in parts. Its rows are written part by part under its comm
 frontier and therefore invisible, and the frontier advances with the last part. If its rows were staged before it
 committed, only its final writes remain (`publish`; see `storage.mvcc.staged_writes`).
 
+**Bounds.** A *partial* storage view stores only the keys within its bounds, and the catalog's objects. It drops all
+other writes, and its frontier still moves over every event. Its bounds are stored in it, and so is a format that
+releases without bounds reject.
+
 Old versions are removed by `storage.mvcc.garbage`, and `storage.comparison` checks a storage view against a replay.
 
 Hot path: applying a single-row event. Guarded by tests/storage/bench_storage.py.
@@ -43,6 +47,7 @@ from storage.catalog.databases import Catalogs, CurrentCatalog, first_catalogs
 from storage.catalog.history import CatalogHistory
 from storage.catalog.objects import CATALOG_STORAGE_ID, CatalogObject, Index, Table, decode_object
 from storage.encoding import keys
+from storage.encoding.bounds import ALL_KEYS, NO_KEYS, Bounds
 from storage.encoding.versions import (
     SENTINEL,
     damage,
@@ -57,9 +62,11 @@ from storage.mvcc.logical_sizes import Sizes, VersionBytes, database_bytes
 from storage.mvcc.row_counts import COUNTS_PREFIX, RowCount, RowCounts, RowWrites
 from storage.mvcc.staged_writes import QUEUE_PREFIX, SUPERSEDING, StagedWrites
 from storage.mvcc.store import VersionedStore
+from storage.mvcc.trimming import trim_keys, trim_queue
 
 FORMAT = "boreal view 2"
 _FORMATS_READ = (FORMAT, "boreal view 1")  # format 1 has no version archive
+PARTIAL_FORMAT = "boreal partial view 1"
 _DELETED_WINDOW = 4096
 FLUSH_POLL_SECONDS = 0.02
 FLUSH_EVENTS = 50_000  # a restart replays at most about this many events
@@ -75,6 +82,7 @@ BLOCK_BYTES = 8 << 10
 LEVEL0_FILES_MAX = 12  # level-0 files are not compacted yet, so every read consults all of them
 
 META_KEY = keys.prefix(0, 0)
+BOUNDS_KEY = keys.prefix(0, 13)
 CATALOG_PREFIX = keys.prefix(CATALOG_STORAGE_ID, 0)
 
 _encode = msgspec.msgpack.Encoder().encode
@@ -88,10 +96,29 @@ class Frontier(NamedTuple):
     format: str = FORMAT
 
 
+class Seed(NamedTuple):
+    """The initial contents of a storage view that is not built from the first event. It has system keys only.
+
+    Attributes:
+        versions: (key with version suffix, value) pairs.
+    """
+
+    position: int
+    commit_ts: int
+    horizon: int
+    versions: list[tuple[bytes, bytes]]
+
+
 _decode_frontier = msgspec.msgpack.Decoder(Frontier).decode
 
 
-def _options(cache_bytes: int, write_buffer_bytes: int) -> Options:
+def new_block_cache(size_bytes: int) -> Cache:
+    """Create a cache of RocksDB blocks, which several storage views may share."""
+    # A lock-free cache is safe to use in forked workers. Reads cost the same as with an LRU cache.
+    return Cache.new_hyper_clock_cache(size_bytes, BLOCK_BYTES)
+
+
+def _options(block_cache: Cache, write_buffer_bytes: int) -> Options:
     options = Options(raw_mode=True)
     options.create_if_missing(True)
     options.set_write_buffer_size(write_buffer_bytes)
@@ -102,6 +129,7 @@ def _options(cache_bytes: int, write_buffer_bytes: int) -> Options:
     options.set_level_zero_stop_writes_trigger(16 * LEVEL0_FILES_MAX)
     options.set_max_background_jobs(2)
     options.set_keep_log_file_num(2)
+    options.set_manifest_preallocation_size(64 << 10)  # a storage node has many views, and the default is 4 MB each
     options.set_max_open_files(-1)  # a forked worker must not have to open files (see `prepare_fork`)
     options.set_paranoid_checks(True)
     options.set_level_compaction_dynamic_level_bytes(True)
@@ -115,8 +143,7 @@ def _options(cache_bytes: int, write_buffer_bytes: int) -> Options:
     options.add_compact_on_deletion_collector_factory(_DELETED_WINDOW, _DELETED_WINDOW // 2, 0.5)
     options.set_compression_type(DBCompressionType.lz4())  # uncached blocks are read often, so favor speed
     table = BlockBasedOptions()
-    # A lock-free cache is safe to use in forked workers. Reads cost the same as with an LRU cache.
-    table.set_block_cache(Cache.new_hyper_clock_cache(cache_bytes, BLOCK_BYTES))
+    table.set_block_cache(block_cache)
     table.set_block_size(BLOCK_BYTES)
     table.set_cache_index_and_filter_blocks(False)
     options.set_block_based_table_factory(table)
@@ -128,6 +155,8 @@ class StorageView:
 
     Args:
         path: Directory of the RocksDB database. Created if missing.
+        bounds: The keys that the caller needs. A new storage view stores exactly those. An existing one must cover
+            them, and keeps its own bounds until `trim`.
         cache_bytes: Total cache size: half for RocksDB's block cache, an eighth for rows and short ranges, and the rest
             for column pages (`storage.cache.read_cache`).
         write_buffer_bytes: Size of a memtable.
@@ -135,29 +164,38 @@ class StorageView:
             no session can be waiting, and batches are written immediately.
         needs_sizes: Whether to recount the sizes of a storage view that an earlier release has written, which reads all
             its rows. If False, the sizes of such a storage view are meaningless.
+        block_cache: A block cache shared with other storage views, to use instead of half of `cache_bytes`.
+        seed: The initial contents. The storage view must be new and partial.
 
     Attributes:
+        bounds: The keys that the storage view has. A read of any other key finds nothing, so callers must check.
         catalogs: The catalogs at the frontier.
         observers: Callbacks that receive the applied events, in order, as soon as reads can see them. A large event is
-            passed without its staged rows. The callbacks must not raise.
+            passed without its staged rows, and any event without writes outside the bounds. The callbacks
+            must not raise.
 
     Raises:
-        CorruptData: The directory is not a storage view, has an unknown format, or is damaged.
+        CorruptData: The directory is not a storage view, has an unknown format, lacks some of the keys, or is damaged.
     """
+
+    partial_format = PARTIAL_FORMAT
 
     def __init__(
         self,
         path: Path,
         *,
+        bounds: Bounds = ALL_KEYS,
         cache_bytes: int = 64 << 20,
         write_buffer_bytes: int = 16 << 20,
         later: Callable[[Callable[[], None]], object] | None = None,
         needs_sizes: bool = True,
+        block_cache: Cache | None = None,
+        seed: Seed | None = None,
     ) -> None:
         self.path = path
         self._later = later
         try:
-            options = _options(cache_bytes // 2, write_buffer_bytes)
+            options = _options(block_cache or new_block_cache(cache_bytes // 2), write_buffer_bytes)
             # Without `column_families`, an existing database is opened with the options in its own options file and an
             # 8 MiB cache.
             self._database: Any = Rdict(str(path), options, column_families={"default": options})
@@ -177,15 +215,15 @@ class StorageView:
         self._changing_catalog = False  # a multi-part DDL event is incomplete; only its first part is flagged as DDL
         self.observers: tuple[Callable[[Sequence[Event]], None], ...] = ()
         try:
-            stored = self.written_database().get(META_KEY)
-            self.frontier = _decode_frontier(stored) if stored else Frontier(0, 0)
-            if self.frontier.format not in _FORMATS_READ:
-                raise CorruptData(
-                    f"view {path} has format {self.frontier.format!r}, but this release expects {FORMAT!r}"
-                )
+            if bounds not in (ALL_KEYS, NO_KEYS) and self._database.get(META_KEY) is None:
+                self._create_partial(Bounds(*bounds), seed or Seed(0, 0, 0, []))
+            self._read_frontier()
+            if not self.bounds.covers(Bounds(*bounds)):
+                wanted = "all keys" if bounds == ALL_KEYS else Bounds(*bounds)
+                raise CorruptData(f"it has only the keys {self.bounds}, but {wanted} are needed")
             self._put_sentinel()
             counts = self._stored_row_counts()
-            is_uncounted = not counts and self.frontier.position > 0  # created by a release without row counts
+            is_uncounted = not counts and self.frontier.position > 0 and not seed  # from a release without row counts
             self._row_counts = RowCounts(counts)
             self.layers = StagedWrites(self._database, self._is_known)
             self._sizes = VersionBytes(self._database, (META_KEY, HORIZON_KEY, version_archive.RECORD_KEY))
@@ -199,7 +237,7 @@ class StorageView:
             self._database.close()
             raise CorruptData(f"view {path}: {error}") from error
         self.snapshot = self.frontier.commit_ts
-        self.store = VersionedStore(_UpToDate(self), self.snapshot, cache_bytes // 8, cache_bytes * 3 // 8)
+        self.store = self._new_store(_UpToDate(self), cache_bytes // 8, cache_bytes * 3 // 8)
         self.store.count_rows, self.store.estimate_bytes = self._rows_at, self.estimate_bytes
         self.store.direct_loads = self.layers.store.direct_loads
         self.layers.store = self.store
@@ -209,6 +247,29 @@ class StorageView:
         self._current_catalogs: dict[int, CurrentCatalog] = {}
         if is_uncounted:
             self._count_all_rows()
+
+    def _create_partial(self, bounds: Bounds, seed: Seed) -> None:
+        batch = WriteBatch(raw_mode=True)
+        for stored, value in seed.versions:
+            batch.put(stored, value)
+        batch.put(BOUNDS_KEY, _encode(bounds))
+        batch.put(HORIZON_KEY, _U64.pack(seed.horizon))
+        batch.put(META_KEY, _encode(Frontier(seed.position, seed.commit_ts, self.partial_format)))
+        write_batch(self._database, batch)
+
+    def _read_frontier(self) -> None:
+        """Read the frontier and the bounds, and check the format."""
+        stored = self._database.get(META_KEY)
+        self.frontier = _decode_frontier(stored) if stored else Frontier(0, 0)
+        self.bounds, self._is_partial, self._format = ALL_KEYS, False, FORMAT
+        if self.frontier.format == self.partial_format:
+            self.bounds = msgspec.msgpack.decode(self._database.get(BOUNDS_KEY), type=Bounds)
+            self._is_partial, self._format = True, self.partial_format
+        elif self.frontier.format not in _FORMATS_READ:
+            raise CorruptData(f"it has format {self.frontier.format!r}, but this release expects {FORMAT!r}")
+
+    def _new_store(self, database: Any, cache_bytes: int, column_bytes: int) -> VersionedStore:
+        return VersionedStore(database, self.snapshot, cache_bytes, column_bytes)
 
     @classmethod
     def discard(cls, path: Path) -> None:
@@ -286,6 +347,11 @@ class StorageView:
             rows += len(scan.fetch(1024))
         return rows
 
+    def recount(self) -> None:
+        """Compute the row counts and sizes anew by reading all rows, after the caller has written to RocksDB itself."""
+        self._count_all_rows()
+        self._sizes.recount(self.snapshot)
+
     def _count_all_rows(self) -> None:
         """Initialize the row counts of a storage view created by a release without them."""
         for table in self.catalogs.tables():
@@ -297,21 +363,27 @@ class StorageView:
 
     # ── applying events ────────────────────────────────────────────────────────────────────────────────────────────
 
-    def apply(self, events: Sequence[Event]) -> None:
+    def apply(self, events: Sequence[Event], *, is_selected: bool = False) -> None:
         """Apply the next events or event parts, in order.
 
         Their writes may be buffered until `written_database` is called. Events at or below the frontier are skipped, so
         a feed may overlap.
 
+        Args:
+            is_selected: The caller has removed the writes outside the bounds, and may have left out events that have no
+                others. It must then call `skip_to` for the events after the last one.
+
         Raises:
             CorruptData: There is a gap in the event positions.
         """
         position, commit_ts, _ = self.frontier
+        if self._is_partial and not is_selected:
+            events = [self._select(event) for event in events]
         if events and events[0].position <= position:
             events = [event for event in events if event.position > position]
         waiting = before = self._waiting_writes
         for place, event in enumerate(events):
-            if event.position != position + 1:
+            if event.position != position + 1 and not is_selected:
                 raise CorruptData(f"view {self.path} is at position {position} and was given event {event.position}")
             if event.more or event.part:
                 event = self._joiner.whole(event)
@@ -329,11 +401,14 @@ class StorageView:
         if self.layers.direct_loaders:
             for event in events:
                 self.layers.evict_direct_loads(event)
+            if self.catalogs.version > self.snapshot:
+                # Another transaction has created the same table or index, possibly without any rows within the bounds.
+                self.layers.evict([place for place in self.layers.direct_loaders if self._is_in_catalog(place)])
         self._waiting += events
         self._waiting_writes = waiting
         self.store.applied(events)
         if position != self.frontier.position:
-            self.frontier = Frontier(position, commit_ts)
+            self.frontier = Frontier(position, commit_ts, self._format)
             self.snapshot = commit_ts
         if waiting > _WAITING_WRITES:
             if self._later is None or waiting >= _WAITING_WRITES_MAX:
@@ -347,9 +422,23 @@ class StorageView:
             for observe in self.observers:
                 observe(events)
 
+    def skip_to(self, frontier: Frontier) -> None:
+        """Move the frontier of a partial storage view over events that have no writes for it. `flush` stores it."""
+        self.frontier = frontier
+        self.snapshot = frontier.commit_ts
+
+    def _select(self, event: Event) -> Event:
+        """Return a copy of the event with only the writes that this storage view stores."""
+        return msgspec.structs.replace(event, writes=self._within_bounds(event.writes))
+
+    def _within_bounds(self, writes: list[Write]) -> list[Write]:
+        low, high = self.bounds
+        return [write for write in writes if low <= write[0] < high or write[0].startswith(CATALOG_PREFIX)]
+
     def stage(self, txid: int, writes: list[Write]) -> None:
         """Store a batch of a large uncommitted transaction's writes, invisible to readers until `publish`."""
-        self.layers.stage(txid, writes)
+        if not self._is_partial or (writes := self._within_bounds(writes)):
+            self.layers.stage(txid, writes)
 
     def unstage(self, txid: int) -> None:
         """Delete the uncommitted writes that `stage` stored for a transaction.
@@ -366,6 +455,8 @@ class StorageView:
         if event.position <= self.frontier.position:
             self.layers.unstage(event.txid)
             return
+        if self._is_partial:
+            event = self._select(event)
         if self.layers.has(event.txid):
             self._row_counts.begin(self.layers.tally(event.txid))
             self._sizes.begin(self.layers.sizes(event.txid))
@@ -384,8 +475,11 @@ class StorageView:
         return self.layers.move()
 
     def _is_known(self, prefix: bytes) -> bool:
-        """Check whether an existing table or index has this key prefix."""
+        """Check whether a retained snapshot may read a table or index with this key prefix."""
         self.written_database()  # parts of a large event that creates it may still be buffered
+        return self._is_in_catalog(prefix) or self._garbage.is_dropped(prefix)
+
+    def _is_in_catalog(self, prefix: bytes) -> bool:
         storage, index_id = struct.unpack(">IH", prefix)
         table = next((table for table in self.catalogs.tables() if table.storage == storage), None)
         if table is None or index_id == 0:
@@ -549,6 +643,35 @@ class StorageView:
             self.store.release()
         return done
 
+    def trim(self, low: bytes, high: bytes) -> Iterator[None]:
+        """Narrow the bounds to low <= key < high and delete the other keys, except for the catalog's objects.
+
+        The generator yields every few milliseconds. Until it has ended, the storage view may only be read, and only
+        within the new bounds. It reads the remaining rows of a table or index that a new bound cuts, and the garbage
+        queue. The result is durable after the next flush; a crash before that restores the old bounds.
+
+        Raises:
+            ValueError: The bounds are wider, or the storage view has rows of an uncommitted transaction.
+        """
+        bounds = Bounds(low, high)
+        if bounds == self.bounds:
+            return
+        if not self.bounds.covers(bounds) or self.layers.has_uncommitted:
+            raise ValueError(f"view {self.path} with the keys {self.bounds} cannot be trimmed to {bounds} now")
+        database = self.written_database()
+        while self.move():
+            yield
+        batch = yield from trim_keys(database, self.bounds, bounds, self.snapshot, self._row_counts, self._sizes)
+        self.bounds, self._is_partial, self._format = bounds, True, self.partial_format
+        self.frontier = self.frontier._replace(format=self._format)
+        batch.put(BOUNDS_KEY, _encode(bounds))
+        for key, value in self._row_counts.take_records():
+            batch.put(key, value)
+        self._sizes.save(batch, META_KEY, _encode(self.frontier))
+        write_batch(database, batch)
+        self.store.release()
+        yield from trim_queue(database, bounds)
+
     # ── table sizes ────────────────────────────────────────────────────────────────────────────────────────────────
 
     def row_count(self, storage: int) -> RowCount:
@@ -629,6 +752,10 @@ class StorageView:
 
     def _flush(self, *, wait: bool) -> None:
         self._events_since_flush = self._archived_since_flush = 0
+        if self._is_partial and self.written_database().get(META_KEY) != (frontier := _encode(self.frontier)):
+            batch = WriteBatch(raw_mode=True)  # after `skip_to`
+            self._sizes.save(batch, META_KEY, frontier)
+            write_batch(self._database, batch)
         try:
             self.written_database().flush(wait=wait)
         except Exception as error:

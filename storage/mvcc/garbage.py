@@ -146,6 +146,11 @@ class GarbageCollector:
             write_batch(self._database, batch)
         return done
 
+    def is_dropped(self, prefix: bytes) -> bool:
+        """Check whether the table or index with this key prefix has been dropped, but not yet deleted."""
+        queues = [self._queued(queue, 1 << 63) for queue in (DROPPED_PREFIX, DROPPED_INDEXES_PREFIX)]
+        return any(prefix.startswith(dropped) for queue in queues for _, dropped in queue)
+
     def _queued(self, queue: bytes, horizon: int) -> Iterator[tuple[bytes, bytes]]:
         """Yield the records that were added to a queue before the commit timestamp `horizon`."""
         high = queue + _U64.pack(max(0, horizon))

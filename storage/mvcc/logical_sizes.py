@@ -104,6 +104,11 @@ class VersionBytes:
             if value:
                 changes[stored[:PREFIX_LENGTH]] -= len(stored) - VERSION_LENGTH + len(value) + _VERSION
 
+    def set(self, prefix: bytes, total: int) -> None:
+        """Replace the total of a table or index (`total_of`)."""
+        self._changes[prefix] = total - self.by_prefix.get(prefix, 0)
+        self._measured = (-1, {})
+
     def forget(self, dropped: bytes, batch: WriteBatch) -> None:
         """Discard the sizes under the key prefix of a storage id or index whose key range `batch` deletes."""
         for prefix in [prefix for prefix in self.by_prefix if prefix.startswith(dropped)]:
@@ -202,6 +207,11 @@ def known(sizes: Sizes) -> Generator[None, None, Sizes]:
     """Return `sizes` as a measurement that has nothing to read."""
     yield from ()
     return sizes
+
+
+def total_of(versions: int, size_bytes: int) -> int:
+    """Combine a number of versions and the bytes of their keys and values into a total."""
+    return versions * _VERSION + size_bytes
 
 
 def add_bytes(totals: defaultdict[bytes, int], writes: Iterable[Write]) -> None:

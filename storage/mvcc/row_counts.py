@@ -93,6 +93,9 @@ class RowCounts:
     def __getitem__(self, storage: int) -> RowCount:
         return self._counts.get(storage, _NONE)
 
+    def __iter__(self) -> Iterator[int]:
+        return iter(self._counts)
+
     def writes(self, storage: int) -> RowWrites:
         """Return the row writes to a storage id since the process started."""
         written, prefix = self._written, _STORAGE.pack(storage)
@@ -111,6 +114,12 @@ class RowCounts:
     def set(self, storage: int, rows: int) -> None:
         """Set the row count of a storage id, as determined by a scan."""
         self._counts[storage] = RowCount(rows, rows)
+        self._changed.add(storage)
+
+    def reduce(self, storage: int, rows: int) -> None:
+        """Keep only `rows` of a storage id's rows, and a proportional share of its changes."""
+        before = self[storage]
+        self._counts[storage] = RowCount(rows, before.changes * rows // max(before.rows, 1))
         self._changed.add(storage)
 
     def forget(self, storage: int) -> None:

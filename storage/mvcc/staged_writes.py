@@ -107,7 +107,7 @@ class StagedWrites:
 
     Args:
         database: The RocksDB handle.
-        is_known: Checks whether an existing table or index has a key prefix, so that readers can reach it.
+        is_known: Checks whether a key prefix is that of a table or index that readers can reach.
 
     Attributes:
         store: The store that serves reads. This class keeps its list of published layers current.
@@ -202,9 +202,10 @@ class StagedWrites:
         A large transaction writes the rows of a new table or index straight to their final keys before it commits (a
         direct load). Either that transaction will not commit, or `event` is its own event with all its writes.
         """
-        self._evict({key[: keys.PREFIX_LENGTH] for key, _, _ in event.writes})
+        self.evict({key[: keys.PREFIX_LENGTH] for key, _, _ in event.writes})
 
-    def _evict(self, places: Iterable[bytes]) -> None:
+    def evict(self, places: Iterable[bytes]) -> None:
+        """Delete the uncommitted rows that were loaded directly under these key prefixes."""
         loaded = [place for place in places if place in self.direct_loaders]
         if loaded:
             for place in loaded:
@@ -231,6 +232,11 @@ class StagedWrites:
         This is False for a large transaction that has sent only locks.
         """
         return txid in self._staged
+
+    @property
+    def has_uncommitted(self) -> bool:
+        """Check whether `stage` has stored uncommitted writes for any transaction."""
+        return bool(self._staged)
 
     def tally(self, txid: int) -> Counter[bytes]:
         """Return the counts of the row writes passed to `stage`, keyed by storage id (4 bytes) + kind (1 byte)."""
@@ -264,7 +270,7 @@ class StagedWrites:
         prefix = staged.prefix
         last = staged.joiner.join(event.writes)
         loaded = staged.direct_loads()
-        self._evict(staged.is_in_place.keys() - set(loaded))
+        self.evict(staged.is_in_place.keys() - set(loaded))
         commit_ts = _U64.pack(event.commit_ts)
         records = []
         for place in loaded:
@@ -400,7 +406,7 @@ class StagedWrites:
         """
         self._moving = None
         self.store.layers = ()
-        self._evict([*self.direct_loaders])
+        self.evict([*self.direct_loaders])
 
 
 def _queued(database: Any, queue: Any, commit_ts: int, unmoved: set[int]) -> Iterator[tuple[int, list[bytes]]]:

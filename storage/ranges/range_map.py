@@ -87,9 +87,10 @@ class RangeMap:
         self, ranges: Sequence[KeyRange] = (), nodes: Sequence[StorageNodeRecord] = (), durable_position: int = 0
     ) -> None:
         self.durable_position = durable_position
-        self.ranges = tuple(ranges)
+        # A scan does not return them in order: a key that is a prefix of another is stored after it.
+        self.ranges = tuple(sorted(ranges, key=lambda each: each.low))
         self.nodes = {node.name: node for node in nodes}
-        self._lows = [each.low for each in ranges]
+        self._lows = [each.low for each in self.ranges]
 
     @classmethod
     def read(cls, store: VersionedStore, snapshot: int) -> RangeMap:
