@@ -1,0 +1,67 @@
+"""The background work that every storage view needs: archiving superseded versions, and deleting expired ones."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+
+from journal.errors import CorruptData
+from journal.runtime.lifecycle import Lifetime
+from storage.view import StorageView
+
+COLLECT_SECONDS = 5.0
+COLLECT_KEYS = 500
+COLLECT_PAUSE_SECONDS = 0.01
+ARCHIVE_INTERVAL_SECONDS = 0.5
+ARCHIVE_AFTER_US = 1_000_000
+"""Minimum age before a superseded version is archived. Change streams that keep up read recently superseded ones."""
+
+
+async def maintain(
+    view: StorageView,
+    lifetime: Lifetime,
+    wall_us: Callable[[], int],
+    oldest_snapshot: Callable[[], int],
+    horizon: Callable[[], Awaitable[int]],
+) -> None:
+    """Archive and collect a storage view's old versions in small batches, until canceled.
+
+    Args:
+        oldest_snapshot: Returns the oldest snapshot that is being read.
+        horizon: Returns the commit timestamp (µs) from which history must be kept regardless of open snapshots, because
+            of the retention period or a replication slot. 0 keeps everything.
+
+    Raises:
+        NodeFatal: The storage view is damaged or cannot be written.
+    """
+    failed: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+
+    def oldest() -> int:
+        return min(oldest_snapshot(), view.snapshot)
+
+    def archive() -> None:
+        if failed.done():
+            return
+        try:
+            # A snapshot does not read what its own commit has superseded, so an idle node archives its last commit too.
+            has_more = view.archive(min(wall_us() - ARCHIVE_AFTER_US, oldest() + 1))
+        except CorruptData as error:
+            failed.set_exception(error)
+            return
+        if has_more:
+            lifetime.in_background(archive)
+        else:
+            lifetime.later(ARCHIVE_INTERVAL_SECONDS, archive)
+
+    lifetime.later(ARCHIVE_INTERVAL_SECONDS, archive)
+    try:
+        while True:
+            await asyncio.wait([failed], timeout=COLLECT_SECONDS)
+            if failed.done():
+                failed.result()
+            limit = await horizon()
+            # Recheck the oldest snapshot before each batch: an AS OF read may have started since the previous one.
+            while limit > 0 and view.collect(min(limit, oldest()), COLLECT_KEYS):  # noqa: ASYNC110 - a pause between slices
+                await asyncio.sleep(COLLECT_PAUSE_SECONDS)
+    finally:
+        failed.cancel()

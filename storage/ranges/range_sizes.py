@@ -1,0 +1,67 @@
+"""The size of a range's storage view, and the key that divides it into halves.
+
+The size is that of the keys and values outside the version archive, which the view maintains exactly, plus that of the
+RocksDB files that consist only of archived versions. The size of all files would not do: right after a split, both
+halves still have all files of the whole.
+"""
+
+from __future__ import annotations
+
+import heapq
+from collections.abc import Generator, Iterator
+
+from storage.encoding import keys
+from storage.encoding.versions import ARCHIVE_PREFIX, VERSION_LENGTH, damage
+from storage.view import StorageView
+
+KEYS_PER_STEP = 1500
+
+
+def size_bytes(view: StorageView) -> int:
+    """Return the approximate size of a view's rows and index entries, including old versions. Reads no keys."""
+    return sum(view.version_bytes().values()) + sum(size for _, size in _archive_files(view))
+
+
+def _archive_files(view: StorageView) -> list[tuple[bytes, int]]:
+    """Return (a key in the file, size) for the files of the version archive, in key order."""
+    low, high = ARCHIVE_PREFIX + view.bounds.low, ARCHIVE_PREFIX + view.bounds.high
+    return sorted(
+        (file["start_key"][len(ARCHIVE_PREFIX) : -VERSION_LENGTH], file["size"])
+        for file in view.written_database().live_files()
+        if low <= file["start_key"] and file["end_key"] < high
+    )
+
+
+def middle_key(view: StorageView) -> Generator[None, None, bytes]:
+    """Return a key that has about half of `size_bytes` below it, or b"" if the view has fewer than two keys.
+
+    The generator yields every few milliseconds, and events may be applied in between. It reads part of one table or
+    index. The result has no version suffix, so all versions of a key are on the same side.
+    """
+    sizes, files, half = view.version_bytes(), _archive_files(view), size_bytes(view) // 2
+    below, middle, previous = 0, b"", b""
+    for prefix in sorted(sizes):
+        archived = [file for file in files if file[0].startswith(prefix)]
+        size = sizes[prefix] + sum(size for _, size in archived)
+        if below + size <= half:
+            below += size
+            continue
+        for number, (key, size) in enumerate(heapq.merge(_versions(view, prefix), archived), 1):
+            if key != previous and below:
+                middle = key
+                if below + size // 2 >= half:
+                    return middle
+            below, previous = below + size, key
+            if number % KEYS_PER_STEP == 0:
+                yield
+    return middle
+
+
+def _versions(view: StorageView, prefix: bytes) -> Iterator[tuple[bytes, int]]:
+    """Yield (key, size) for each version of a table or index that is not archived."""
+    database, high = view.written_database(), keys.successor(prefix)
+    for stored, value in database.items(from_key=prefix):
+        if stored >= high:
+            return
+        yield stored[:-VERSION_LENGTH], len(stored) - VERSION_LENGTH + len(value) if value else 0
+    raise damage(database, prefix)

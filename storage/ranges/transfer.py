@@ -1,0 +1,213 @@
+"""Copies of a range: one node lends a checkpoint of a storage view, and another fetches its files over a channel.
+
+    BORROW(bounds) ──▶ checkpoint (hard links) ──▶ NEXT_PIECE … ──▶ files, each with its hash ──▶ RETURN
+
+The receiver asks for each piece, and has at most `PIECES_IN_FLIGHT` requests open. The lender reads pieces as paced
+background work. The copy has all keys of the lender's view, which may be more than were asked for, and is at the
+position that the view had when the checkpoint was made. The files are handled like those of a base snapshot
+(`journal.feeds.base_transfer`), but always on the host's disk, because that is where RocksDB keeps them.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+import logging
+import shutil
+from collections import deque
+from collections.abc import Callable
+from contextlib import closing
+from functools import partial
+from pathlib import Path
+
+import msgspec
+
+from journal.errors import BorealError, CorruptData, NodeFatal
+from journal.feeds.base_transfer import BasePiece, BaseWriter, read_base
+from journal.remote.channel import Channel, Endpoint, Reply
+from journal.runtime.host import SystemDisk
+from journal.runtime.lifecycle import Lifetime
+from storage.base_snapshot import link_files
+from storage.encoding.bounds import Bounds
+from storage.view import StorageView
+
+BORROW = "borrow range"
+NEXT_PIECE = "next range piece"
+RETURN = "return range"
+
+LENT_MAX = 4
+PIECES_IN_FLIGHT = 16
+IDLE_SECONDS_MAX = 60.0
+"""A checkpoint from which no piece is requested for this long is deleted."""
+RESERVED_SHARE = 0.03
+"""The share of a disk that a copy leaves free, so that the node's other storage views can still be written."""
+
+_END = BasePiece("", b"")
+
+logger = logging.getLogger(__name__)
+
+
+class RangeUnavailable(BorealError):
+    """The other node has no copy of the range."""
+
+    sqlstate = "55000"
+
+
+class LenderBusy(RangeUnavailable):
+    """The other node has a copy of the range, but is sending too many others."""
+
+    sqlstate = "53400"
+
+
+class Offer(msgspec.Struct, array_like=True, frozen=True):
+    """The reply to `BORROW`: the number and size of a checkpoint, or the reason for which there is none."""
+
+    number: int = 0
+    size_bytes: int = 0
+    refusal: str = ""
+    is_busy: bool = False
+
+
+class _Loan:
+    """The requests for the pieces of one checkpoint."""
+
+    def __init__(self) -> None:
+        self.requests: deque[Reply] = deque()
+        self.changed = asyncio.Event()
+        self.is_returned = False
+
+
+class RangeLender:
+    """Lends checkpoints of a node's storage views. The constructor deletes any that a killed node has left.
+
+    Args:
+        folder: Where to keep the checkpoints. It must be on the same file system as the views.
+        find: Returns a storage view that covers the bounds, or None.
+    """
+
+    def __init__(
+        self, endpoint: Endpoint, lifetime: Lifetime, folder: Path, find: Callable[[Bounds], StorageView | None]
+    ) -> None:
+        self._lifetime = lifetime
+        self._folder = folder.absolute()
+        self._find = find
+        self._loans: dict[tuple[Channel, int], _Loan] = {}
+        self._tasks: dict[int, asyncio.Task[None]] = {}
+        self._count = 0
+        shutil.rmtree(folder, ignore_errors=True)
+        endpoint.serve(BORROW, Bounds, self._borrow)
+        endpoint.serve(NEXT_PIECE, int, self._next_piece)
+        endpoint.serve(RETURN, int, lambda channel, number, _: self._end(channel, number))
+
+    async def close(self) -> None:
+        """End all transfers and delete their checkpoints."""
+        self._find = lambda _: None
+        for task in self._tasks.values():
+            task.cancel()
+        await asyncio.gather(*self._tasks.values(), return_exceptions=True)
+
+    def _borrow(self, channel: Channel, bounds: Bounds, reply: Reply) -> None:
+        view = self._find(bounds)
+        if view is None:
+            reply(Offer(refusal="has no copy of the range"))
+        elif len(self._tasks) >= LENT_MAX:
+            reply(Offer(refusal=f"is already sending {LENT_MAX} ranges", is_busy=True))
+        else:
+            number = self._count = self._count + 1
+            self._tasks[number] = asyncio.ensure_future(self._lend(channel, number, view, reply))
+            self._tasks[number].add_done_callback(lambda _: self._tasks.pop(number))
+
+    def _next_piece(self, channel: Channel, number: int, reply: Reply) -> None:
+        loan = self._loans.get((channel, number))
+        if loan is None or len(loan.requests) >= PIECES_IN_FLIGHT:
+            reply(None)
+        else:
+            loan.requests.append(reply)
+            loan.changed.set()
+
+    def _end(self, channel: Channel, number: int) -> None:
+        if (loan := self._loans.get((channel, number))) is not None:
+            loan.is_returned = True
+            loan.changed.set()
+
+    async def _lend(self, channel: Channel, number: int, view: StorageView, reply: Reply) -> None:
+        loan = self._loans[channel, number] = _Loan()
+        loan.requests.append(reply)
+        path, on_closed = self._folder / str(number), partial(self._end, number=number)
+        channel.on_closed.append(on_closed)
+        pieces = read_base(SystemDisk(), str(path))
+        try:
+            self._folder.mkdir(exist_ok=True)
+            await link_files(view, path)
+            loan.requests.popleft()(Offer(number, sum(file.stat().st_size for file in path.iterdir())))
+            while not (loan.is_returned or channel.is_closed):
+                if loan.requests:
+                    await background_turn(self._lifetime)
+                    piece = next(pieces, _END)
+                    loan.requests.popleft()(piece)
+                else:
+                    loan.changed.clear()
+                    async with asyncio.timeout(IDLE_SECONDS_MAX):
+                        await loan.changed.wait()
+        except (OSError, NodeFatal) as error:  # includes the timeout, and a view that was closed in the meantime
+            logger.warning("could not send %s to %s: %r", view.path, channel.name, error)
+        finally:
+            del self._loans[channel, number]
+            channel.on_closed.remove(on_closed)
+            for unanswered in loan.requests:
+                unanswered(None)
+            pieces.close()
+            shutil.rmtree(path, ignore_errors=True)
+
+
+async def background_turn(lifetime: Lifetime) -> None:
+    """Wait until the caller may do one step of background work, which should take one or two milliseconds."""
+    turn = asyncio.Event()
+    lifetime.in_background(turn.set)
+    await turn.wait()
+
+
+def require_room(folder: Path, size_bytes: int = 0) -> None:
+    """Raise OSError (ENOSPC) unless the disk of `folder` has room for this many bytes beyond its reserve."""
+    total, _, free = shutil.disk_usage(folder)
+    reserve = min(RESERVED_SHARE * total, 1 << 30)
+    if free - size_bytes < reserve:
+        raise OSError(errno.ENOSPC, f"{folder} has {free >> 20} MB free, too little for a copy of a range")
+
+
+async def fetch_range(channel: Channel, bounds: Bounds, path: Path) -> None:
+    """Fetch a copy of a storage view that covers `bounds` into the new directory `path`, and make it durable.
+
+    Open it with `StorageView(path, bounds=bounds)`. After an error, the directory does not exist.
+
+    Raises:
+        RangeUnavailable: The other node has no such view, or is busy (`LenderBusy`).
+        ConnectionError: The channel was closed, or the other node gave up.
+        CorruptData: A file has an invalid name or the wrong hash.
+        OSError: The files cannot be written, for example because the disk would be full.
+    """
+    offer = await channel.call(BORROW, bounds, Offer)
+    if offer.refusal:
+        raise (LenderBusy if offer.is_busy else RangeUnavailable)(f"{channel.name} {offer.refusal}")
+    arrived: asyncio.Queue[BasePiece | None] = asyncio.Queue()
+    try:
+        with closing(BaseWriter(SystemDisk(), str(path))) as writer:
+            for _ in range(PIECES_IN_FLIGHT):
+                channel.request(NEXT_PIECE, offer.number, BasePiece, arrived.put_nowait)
+            remaining_bytes = offer.size_bytes
+            while (piece := await arrived.get()) != _END:
+                if piece is None:
+                    raise ConnectionError(f"{channel.name} stopped sending the range")
+                require_room(path, remaining_bytes)
+                writer.write(piece)
+                remaining_bytes -= len(piece.data)
+                channel.request(NEXT_PIECE, offer.number, BasePiece, arrived.put_nowait)
+                await asyncio.sleep(0)
+            writer.finish()
+            if remaining_bytes:
+                raise CorruptData(f"the copy from {channel.name} does not have the announced size")
+    except BaseException:
+        shutil.rmtree(path, ignore_errors=True)
+        raise
+    finally:
+        channel.send(RETURN, offer.number)
