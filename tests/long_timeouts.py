@@ -9,8 +9,11 @@ from __future__ import annotations
 from deploy.cli.main import main
 from tests.tiny_thresholds import replace_constants
 
-TIMEOUTS = {"SILENT_SECONDS": 3600.0, "ANSWER_SECONDS_MAX": 3600.0, "MISSED_SECONDS": 3600.0}
+TIMEOUTS = {
+    "frontend.gateway.region": {"ANSWER_SECONDS_MAX": 3600.0, "MISSED_SECONDS": 3600.0},
+    "journal.remote.channel": {"SILENT_SECONDS": 3600.0},
+}
 
 if __name__ == "__main__":
-    replace_constants({"frontend.gateway.region": TIMEOUTS})
+    replace_constants(TIMEOUTS)
     main()

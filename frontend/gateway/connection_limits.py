@@ -19,7 +19,8 @@ from collections.abc import Callable, Mapping
 import msgspec
 
 from frontend.access.memberships import LoggedIn
-from frontend.gateway.region import ANSWER_SECONDS_MAX, Link, Region, Reply
+from frontend.gateway.region import ANSWER_SECONDS_MAX, Region
+from journal.remote.channel import Channel, Reply
 
 _LOGINS = "logins"
 
@@ -28,6 +29,7 @@ class _Request(msgspec.Struct, array_like=True):
     login: LoggedIn
     ticket: int
     with_streams: bool
+    node: str
 
 
 class ConnectionLimits:
@@ -59,10 +61,10 @@ class ConnectionLimits:
             finally:  # A closed session ends in the next iteration, and must not count as established until then.
                 asyncio.get_running_loop().call_soon(self._undecided.pop, session)
 
-        request = _Request(login, self._clock, with_streams)
+        request = _Request(login, self._clock, with_streams, self._region.name)
         self._region.ask_all(_LOGINS, request, list[LoggedIn], answered, seconds_max=ANSWER_SECONDS_MAX)
 
-    def _answer(self, link: Link, request: _Request, reply: Reply) -> None:
+    def _answer(self, link: Channel, request: _Request, reply: Reply) -> None:
         self._clock = max(self._clock, request.ticket)
         role, database = request.login
         reply(
@@ -70,6 +72,6 @@ class ConnectionLimits:
                 login
                 for session, login in self._logins(request.with_streams).items()
                 if (login.role == role or login.database == database)
-                and (self._undecided.get(session, 0), self._region.name) < (request.ticket, link.name)
+                and (self._undecided.get(session, 0), self._region.name) < (request.ticket, request.node)
             ]
         )

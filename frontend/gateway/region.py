@@ -2,22 +2,15 @@
 
     region.serve("sessions", int, lambda link, database, reply: reply(rows_of(database)))    once, on every node
     region.ask_all("sessions", database, list[Row], done)        done({node name: rows}), from the nodes that answer
-    link.request("sessions", database, list[Row], done)          done(rows), or done(None) if that node is lost
-    link.send("release", body)                                   no reply
 
-`region.links` has a `Link` for every other live node. It is empty on a single node, so callers skip all of this with
-`if region.links`. A session waits for answers with `frontend.session.state.region_requests.ask_region`. Bodies and
-replies are anything that msgspec can encode; the receiver names the type to decode. Add fields only at the end of a
-struct and with a default, because the nodes of a region may run different versions. A node that does not know a kind of
-request replies None.
+`region.links` has a channel (`journal.remote.channel`) to every other live node. It is empty on a single node, so
+callers skip all of this with `if region.links`. A session waits for answers with
+`frontend.session.state.region_requests.ask_region`.
 
-**Transport.** Messages travel on the journal's peer connections (`journal.raft.transport`), whose first frame names the
-sender's region and says that it accepts them. Witnesses and older versions do not, and so never receive one.
-
-**Links.** While a link lasts, messages arrive in order and none is lost. It ends when a connection is closed, or after
-`SILENT_SECONDS` without a message; nodes send a heartbeat every second. Both nodes then learn that it has ended, its
-open requests are answered with None, and the next heartbeat starts a new link. No request therefore waits for a dead
-node for longer than `SILENT_SECONDS` and one heartbeat.
+**Links.** Once a second, a node connects to each node of its roster to which it has no link, and sends its state on all
+links. Either end of a channel can use it, so it is enough that one of two nodes knows the other. If both connect at the
+same time, each uses the channel that it gets first. A link ends with its channel, which limits the wait for a dead node
+to `SILENT_SECONDS`.
 
 **The coordinator** of a region is the live node that has been in service for the longest time. A node that restarts or
 was cut off therefore does not take the role back. There is no election: during a partition two nodes may both have the
@@ -29,144 +22,91 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from functools import partial
-from itertools import count
-from typing import Any, TypeVar
+from typing import TypeVar
 
 import msgspec
 
-SILENT_SECONDS = 5.0
-"""A node that has sent nothing for this long is considered dead, and one without a quorum is out of service."""
+from journal.configuration import Peer
+from journal.remote.channel import SILENT_SECONDS, Channel, Endpoint, Reply
 
 ANSWER_SECONDS_MAX = 2.0
 """How long a statement or a login waits for a node that it can do without."""
+
+JOIN_SECONDS_MAX = 2.0
+"""How long a starting node waits for the nodes of its roster, some of which may be dead."""
 
 MISSED_SECONDS = 60.0
 """How long a lost node stays in `Region.lost_at`. After that it is assumed to have been stopped on purpose."""
 
 _NEVER_US = 1 << 62
-_HEARTBEAT, _END, _REPLY = "heartbeat", "end", "reply"
+_RETRY_SECONDS = 0.05
+_STATE, _LEAVE = "node state", "leave region"
 
 logger = logging.getLogger(__name__)
 
 Body = TypeVar("Body")
-Reply = Callable[[Any], None]
-"""Sends the reply to a request. It may be called later, and does nothing for a message that expects no reply."""
-
-_encode = msgspec.msgpack.Encoder().encode
-_decode = msgspec.msgpack.Decoder(tuple[str, int, msgspec.Raw]).decode
-"""Decodes (kind, request number or 0, body)."""
-
-_request_numbers = count(1)
-"""Shared by all links, because the reply to a request of a lost link can arrive on the next one."""
-
-_decoders: dict[Any, Callable[[msgspec.Raw], Any]] = {}
 
 
-def _decode_body(body: msgspec.Raw, body_type: Any) -> Any:
-    """Return the decoded body, or None if it is nil or does not have this type."""
-    decode = _decoders.get(body_type)
-    if decode is None:
-        decode = _decoders[body_type] = msgspec.msgpack.Decoder(body_type | None).decode
-    try:
-        return decode(body)
-    except msgspec.ValidationError as error:
-        logger.warning("ignored a message from another node of this region: %s", error)
-        return None
-
-
-class Link:
-    """One period of uninterrupted contact with another node of the region.
+class _State(msgspec.Struct, array_like=True):
+    """What a node tells the others about itself.
 
     Attributes:
-        name: The name of the other node.
-        since_us: Since when that node has been in service, in microseconds since the Unix epoch by its own clock.
-        heard_at: The monotonic time of its last heartbeat, in seconds.
-        is_lost: Whether the link has ended. It is never used again.
+        started_us: Distinguishes the processes that have had this name.
+        since_us: Since when it has been in service, in microseconds since the Unix epoch.
+        linked: The addresses of the nodes to which it has links, by name. Only in a reply.
     """
 
-    def __init__(self, name: str, post: Callable[[bytes], None]) -> None:
-        self.name = name
-        self.since_us = _NEVER_US
-        self.heard_at = 0.0
-        self.is_lost = False
-        self._post = post
-        self._open: dict[int, tuple[Any, Callable[[Any], None]]] = {}  # (reply type, callback) by request number
-
-    def send(self, kind: str, body: object) -> None:
-        """Send a message that needs no reply. If the link is lost, the message may still arrive on a later one."""
-        self._post(_encode((kind, 0, body)))
-
-    def request(self, kind: str, body: object, reply_type: type[Body], done: Callable[[Body | None], None]) -> int:
-        """Send a request and return its number for `forget`.
-
-        Args:
-            done: Called once from the event loop, with the reply, or with None if the link is lost first.
-        """
-        number = next(_request_numbers)
-        self._open[number] = reply_type, done
-        if self.is_lost:
-            asyncio.get_running_loop().call_soon(self._lose)
-        else:
-            self._post(_encode((kind, number, body)))
-        return number
-
-    def forget(self, number: int) -> None:
-        """Stop waiting for the reply to a request."""
-        self._open.pop(number, None)
-
-    def _reply(self, number: int, body: object) -> None:
-        if number and not self.is_lost:
-            self._post(_encode((_REPLY, number, body)))
-
-    def _replied(self, number: int, body: msgspec.Raw) -> None:
-        if (found := self._open.pop(number, None)) is not None:
-            found[1](_decode_body(body, found[0]))
-
-    def _lose(self) -> None:
-        self.is_lost = True
-        while self._open:
-            self._open.pop(next(iter(self._open)))[1](None)
+    name: str
+    started_us: int
+    since_us: int
+    linked: dict[str, Peer] = {}
 
 
 class Region:
     """This node's view of the SQL nodes in its region. With the default arguments, the node is alone.
 
-    The owner calls `on_connection` and `on_message` from the event loop, and `maintain` once a second.
+    The owner awaits `join` before it accepts clients, calls `maintain` once a second, and `leave` when it has drained.
 
     Args:
-        name: The name of this node.
-        post: Sends bytes to the named node, in order. If it cannot, the connection ends.
+        name: The name of this node. The gateways of one host have different names, but one certificate.
+        roster: Returns the addresses of the nodes that may be serving SQL in this region, by name.
         monotonic: A monotonic clock, in seconds.
         wall_us: The wall clock, in microseconds since the Unix epoch.
+        since_us: When this node entered service, if not now.
 
     Attributes:
-        links: The other live nodes, by name.
+        links: The channels to the other live nodes, by name.
         coordinator: The link to the region's coordinator, or None if this node has that role.
-        on_lost: Callbacks for a link that has ended.
         lost_at: The monotonic time, in seconds, at which each recently lost node was lost, by name.
     """
 
     def __init__(
         self,
         name: str = "",
-        post: Callable[[str, bytes], None] = lambda name, data: None,
+        endpoint: Endpoint | None = None,
+        roster: Callable[[], Mapping[str, Peer]] = dict,
         monotonic: Callable[[], float] = time.monotonic,
         wall_us: Callable[[], int] = lambda: time.time_ns() // 1000,
+        since_us: int = 0,
     ) -> None:
         self.name = name
         self.wall_us = wall_us
-        self.links: dict[str, Link] = {}
-        self.coordinator: Link | None = None
-        self.on_lost: list[Callable[[Link], None]] = []
+        self.links: dict[str, Channel] = {}
+        self.coordinator: Channel | None = None
         self.lost_at: dict[str, float] = {}
-        self._post = post
+        self._endpoint = endpoint
+        self._roster = roster
         self._monotonic = monotonic
-        self._connected: list[str] = []
-        self._handlers: dict[str, tuple[Any, Callable[[Link, Any, Reply], None]]] = {}
-        self._since_us = wall_us()
+        self._own = _State(name, wall_us(), since_us or wall_us())
+        self._states: dict[str, _State] = {}  # of the nodes in `links`
+        self._connecting: dict[str, asyncio.Task[_State | None]] = {}
+        self._coordinator_name = name
         self._quorum_at = monotonic()
+        self._has_left = False
+        self.serve(_STATE, _State, self._on_state)
+        self.serve(_LEAVE, _State, self._on_leave)
 
     @property
     def is_alone(self) -> bool:
@@ -175,9 +115,10 @@ class Region:
 
     # ── requests ───────────────────────────────────────────────────────────────────────────────────────────────────
 
-    def serve(self, kind: str, body_type: type[Body], handler: Callable[[Link, Body, Reply], None]) -> None:
+    def serve(self, kind: str, body_type: type[Body], handler: Callable[[Channel, Body, Reply], None]) -> None:
         """Register the handler for one kind of message. It runs on the event loop, and must not block or raise."""
-        self._handlers[kind] = body_type, handler
+        if self._endpoint is not None:
+            self._endpoint.serve(kind, body_type, handler)
 
     def ask_all(
         self,
@@ -198,7 +139,7 @@ class Region:
             is_final: Checks whether a reply makes the remaining ones unnecessary.
         """
         replies: dict[str, Body] = {}
-        awaited: dict[Link, int] = {}
+        awaited: dict[Channel, int] = {}
         if not self.links:
             done(replies)
             return
@@ -210,102 +151,132 @@ class Region:
                 link.forget(number)
             done(replies)
 
-        def replied(link: Link, reply: Body | None) -> None:
+        def replied(name: str, link: Channel, reply: Body | None) -> None:
             del awaited[link]
             if reply is not None:
-                replies[link.name] = reply
+                replies[name] = reply
             if not awaited or (reply is not None and is_final(reply)):
                 finish()
 
         timer = None if seconds_max is None else asyncio.get_running_loop().call_later(seconds_max, finish)
-        for link in self.links.values():
-            awaited[link] = link.request(kind, body, reply_type, partial(replied, link))
+        for name, link in self.links.items():
+            awaited[link] = link.request(kind, body, reply_type, partial(replied, name, link))
 
     # ── called by the owner ────────────────────────────────────────────────────────────────────────────────────────
 
-    def on_connection(self, name: str, is_connected: bool) -> None:
-        """Record that a connection to or from a node was opened or closed, so earlier messages may have been lost.
+    async def join(self, others: Mapping[str, Peer] | None = None) -> None:
+        """Connect to the nodes of the roster and to `others`, so that the coordinator is known.
 
-        Args:
-            is_connected: Whether the node is in this region, and connected in both directions.
+        The first node that answers says which are alive. The others are not waited for, and none for longer than
+        `JOIN_SECONDS_MAX`.
         """
-        if name in self._connected:
-            self._connected.remove(name)
-        self._end_link(name)
-        if is_connected:
-            self._connected.append(name)
-            self._send_heartbeat(name)
-
-    def on_message(self, name: str, data: bytes) -> None:
-        """Handle bytes that the named node has passed to its `post`."""
-        try:
-            kind, number, body = _decode(data)
-        except msgspec.MsgspecError as error:
-            logger.warning("ignored a message from %s: %s", name, error)
-            return
-        link = self.links.get(name)
-        if kind == _HEARTBEAT:
-            self._on_heartbeat(name, _decode_body(body, int) or _NEVER_US)
-        elif link is None:
-            return  # the sender is about to learn that the link has ended
-        elif kind == _REPLY:
-            link._replied(number, body)
-        elif kind == _END:
-            self._end_link(name)
-        elif (found := self._handlers.get(kind)) is None or (decoded := _decode_body(body, found[0])) is None:
-            link._reply(number, None)
-        else:
-            found[1](link, decoded, partial(link._reply, number))
+        deadline = self._monotonic() + JOIN_SECONDS_MAX
+        awaited = self._connect({**(others or {}), **self._roster()})
+        has_answer = False
+        while awaited and (seconds := deadline - self._monotonic()) > 0:
+            await asyncio.wait(awaited, timeout=seconds, return_when=asyncio.FIRST_COMPLETED)
+            states = [state for task in awaited if task.done() and not task.cancelled() and (state := task.result())]
+            awaited = [task for task in awaited if not task.done()]
+            if states and not has_answer:
+                has_answer, awaited = True, self._connect(states[0].linked)
 
     def maintain(self, *, has_quorum: bool) -> None:
-        """Send heartbeats, and end the links to silent nodes.
+        """Send this node's state, and connect to the nodes of the roster that have no link.
 
         Args:
             has_quorum: Whether this node is in contact with a majority of the journal's members.
         """
         now = self._monotonic()
         if now - self._quorum_at > SILENT_SECONDS:  # also true after this process was paused
-            self._since_us = self.wall_us() if has_quorum else _NEVER_US
+            self._own.since_us = self.wall_us() if has_quorum else _NEVER_US
         if has_quorum:
             self._quorum_at = now
-        for name in [name for name, link in self.links.items() if now - link.heard_at > SILENT_SECONDS]:
-            self._post(name, _encode((_END, 0, None)))
-            self._end_link(name)
         self.lost_at = {name: at for name, at in self.lost_at.items() if now - at < MISSED_SECONDS}
-        for name in self._connected:
-            self._send_heartbeat(name)
+        for link in self.links.values():
+            link.send(_STATE, self._own)
+        self._connect(self._roster())
         self._choose_coordinator()
+
+    def leave(self) -> None:
+        """Tell the other nodes that this one is stopping on purpose, so that they do not warn their clients."""
+        self._has_left = True
+        for task in self._connecting.values():
+            task.cancel()
+        for link in self.links.values():
+            link.send(_LEAVE, self._own)
+            link.flush()
+        self.links, self._states, self.coordinator = {}, {}, None
 
     # ── links ──────────────────────────────────────────────────────────────────────────────────────────────────────
 
-    def _send_heartbeat(self, name: str) -> None:
-        self._post(name, _encode((_HEARTBEAT, 0, self._since_us)))
+    def _connect(self, peers: Mapping[str, Peer]) -> list[asyncio.Task[_State | None]]:
+        """Start connecting to those of these nodes that have no link, and return the attempts."""
+        names = [name for name in peers if name != self.name and name not in self.links and not self._has_left]
+        for name in names:
+            if name not in self._connecting:
+                self._connecting[name] = asyncio.get_running_loop().create_task(self._greet(name, peers[name]))
+        return [self._connecting[name] for name in names]
 
-    def _on_heartbeat(self, name: str, since_us: int) -> None:
-        link = self.links.get(name)
-        if link is None:
-            if name not in self._connected:
-                return
-            link = self.links[name] = Link(name, partial(self._post, name))
+    async def _greet(self, name: str, peer: Peer) -> _State | None:
+        """Open a link and return the other node's state, or None if it is unreachable or does not serve SQL."""
+        assert self._endpoint is not None
+        channel, state, deadline = None, None, self._monotonic() + JOIN_SECONDS_MAX
+        try:
+            channel = await self._endpoint.connect(peer)
+            while state is None and not channel.is_closed and self._monotonic() < deadline:
+                try:
+                    state = await channel.call(_STATE, self._own, _State)
+                except ConnectionError:  # it accepts channels before it has a gateway
+                    await asyncio.sleep(_RETRY_SECONDS)
+            if state is not None:
+                self._note(channel, state)
+        except OSError as error:
+            logger.debug("could not connect to %s: %s", name, error)
+        finally:
+            del self._connecting[name]
+            if channel is not None and state is None:
+                channel.close()
+        return state
+
+    def _on_state(self, channel: Channel, state: _State, reply: Reply) -> None:
+        is_new = self.links.get(state.name) is not channel
+        self._note(channel, state)
+        linked = {name: peer for name, peer in self._roster().items() if name in self.links} if is_new else {}
+        reply(msgspec.structs.replace(self._own, linked=linked))
+
+    def _note(self, channel: Channel, state: _State) -> None:
+        """Record a node's state, and make `channel` the link to it unless there is one."""
+        assert self._endpoint is not None
+        name = state.name
+        if self._has_left or channel.region != self._endpoint.region or name == self.name:
+            channel.close()  # or the roster had an address that now belongs to another node
+            return
+        if name in self.links and self._states[name].started_us != state.started_us:
+            self.links[name].close()
+            self._end_link(name, self.links[name])
+        if name not in self.links and not channel.is_closed:
+            self.links[name] = channel
+            channel.on_closed.append(partial(self._end_link, name))
             self.lost_at.pop(name, None)
-            self._send_heartbeat(name)  # so that the other node has a link before the first request arrives
             logger.info("%s serves SQL in this region", name)
-        link.since_us, link.heard_at = since_us, self._monotonic()
-        self._choose_coordinator()
+        if name in self.links:
+            self._states[name] = state
+            self._choose_coordinator()
 
-    def _end_link(self, name: str) -> None:
-        link = self.links.pop(name, None)
-        if link is not None:
+    def _on_leave(self, channel: Channel, state: _State, reply: Reply) -> None:
+        if (link := self.links.get(state.name)) is not None:
+            self._end_link(state.name, link)
+        self.lost_at.pop(state.name, None)
+
+    def _end_link(self, name: str, link: Channel) -> None:
+        if self.links.get(name) is link:
+            del self.links[name], self._states[name]
             logger.info("lost contact with %s, which served SQL in this region", name)
             self.lost_at[name] = self._monotonic()
             self._choose_coordinator()
-            link._lose()
-            for callback in self.on_lost:
-                callback(link)
 
     def _choose_coordinator(self) -> None:
-        ranks = [(link.since_us, name) for name, link in self.links.items()]
-        chosen = self.links.get(min([(self._since_us, self.name), *ranks])[1])
-        if (name := chosen.name if chosen else self.name) != (self.coordinator.name if self.coordinator else self.name):
+        name = min([(state.since_us, state.name) for state in (self._own, *self._states.values())])[1]
+        if name != self._coordinator_name and not self._has_left:
             logger.info("%s now manages the row locks of this region", name)
-        self.coordinator = chosen
+        self._coordinator_name, self.coordinator = name, self.links.get(name)

@@ -22,7 +22,7 @@ from itertools import count, islice
 from typing import TYPE_CHECKING
 
 from frontend.errors import SqlError
-from frontend.gateway.region import SILENT_SECONDS, Link, Region, Reply
+from frontend.gateway.region import Region
 from frontend.transaction.locks import LOOK, UPDATE, LockConflict, LockKey, LockTable, Waiter
 from frontend.transaction.remote_locks import (
     AWAITED,
@@ -41,6 +41,7 @@ from frontend.transaction.remote_locks import (
     merged_mode,
 )
 from journal.event import LockStrength, WriteKind
+from journal.remote.channel import SILENT_SECONDS, Channel, Reply
 from storage.encoding.keys import PREFIX_LENGTH
 
 if TYPE_CHECKING:
@@ -156,18 +157,22 @@ class _Peer:
 
 
 class RegionLocks:
-    """This node's part in the region's row locks: it serves other nodes, and finds the table for a new transaction."""
+    """This node's part in the region's row locks: it serves other nodes, and finds the table for a new transaction.
+
+    Attributes:
+        messages_count: How many messages this node has received as the lock manager.
+    """
 
     def __init__(self, region: Region, table: LockTable, view: StorageView, monotonic: Callable[[], float]) -> None:
+        self.messages_count = 0
         self.frontier = ViewFrontier(view, monotonic)
         self._region = region
         self._table = table
         self._monotonic = monotonic
         self._numbers = count(region.wall_us())  # so that a restarted node does not reuse numbers
-        self._peers: dict[Link, _Peer] = {}
+        self._peers: dict[Channel, _Peer] = {}
         region.serve(TAKE, Take, self._on_message)
         region.serve(RELEASE, Release, self._on_message)
-        region.on_lost.append(self._on_lost)
 
     def table_for(self, requester: Requester) -> LockTable:
         """Return the lock table for a transaction that begins now."""
@@ -183,10 +188,12 @@ class RegionLocks:
 
     # ── serving other nodes ────────────────────────────────────────────────────────────────────────────────────────
 
-    def _on_message(self, link: Link, message: Take | Release, reply: Reply) -> None:
+    def _on_message(self, link: Channel, message: Take | Release, reply: Reply) -> None:
+        self.messages_count += 1
         peer = self._peers.get(link)
         if peer is None:
             peer = self._peers[link] = _Peer()
+            link.on_closed.append(self._on_closed)
         peer.queue.append((message, reply, self._monotonic()))
         if len(peer.queue) == 1:
             self._start_first(peer)
@@ -289,13 +296,17 @@ class RegionLocks:
         if owner.waiter is not None:
             self._table.cancel_wait(owner.waiter)
 
-    def _on_lost(self, link: Link) -> None:
-        peer = self._peers.pop(link, None)
-        if peer is None:
-            return
+    def _on_closed(self, link: Channel) -> None:
+        peer = self._peers[link]
+        snapshot = max([message.snapshot for message, _, _ in peer.queue if isinstance(message, Release)], default=0)
         peer.queue.clear()
         for owner in list(peer.owners.values()):
             self._stop_waiting(owner)
+        # A node that has drained closes its links right after its last commits, which the next holders must see.
+        self.frontier.when_applied(snapshot, partial(self._release_peer, link))
+
+    def _release_peer(self, link: Channel) -> None:
+        peer = self._peers.pop(link)
         for owner in list(peer.owners.values()):
             self._release_all(owner)
 

@@ -113,9 +113,9 @@ class Release(msgspec.Struct, array_like=True):
 
 
 class ManagerLink(Protocol):
-    """The part of `frontend.gateway.region.Link` that reaches the lock manager."""
+    """The part of `journal.remote.channel.Channel` that reaches the lock manager."""
 
-    is_lost: bool
+    is_closed: bool
 
     def send(self, kind: str, body: object) -> None: ...
 
@@ -287,7 +287,7 @@ class RemoteLocks(LockTable):
                 places.append(place)
                 requests.append((key, request))
             if not needs_answer:
-                if requests and not self._link.is_lost:
+                if requests and not self._link.is_closed:
                     self._link.send(TAKE, self._message(transaction, requests))
                 self._record(transaction, requests)
                 continue
@@ -317,8 +317,6 @@ class RemoteLocks(LockTable):
 
         def answered(answer: Answer | None) -> None:
             if answer is None:
-                # The manager may not have noticed the loss, and must not keep a queue entry that no session waits for.
-                self._link.send(RELEASE, Release(self._owner, 0))
                 applied(len(requests))
                 return
             if answer.locked:

@@ -21,13 +21,22 @@ import zlib
 from collections.abc import Callable, Iterable
 from typing import Protocol
 
-from journal.environment import Disk, DiskFile, WallClock
+from journal.environment import Disk, DiskFile
 from journal.errors import CorruptData, NodeFatal
 
 NODE_BITS = 10
 """Bits of a transaction id that hold the node number. The other bits are microseconds and last until the year 2255."""
 
 NODE_MAX = (1 << NODE_BITS) - 1
+
+LEASED_NODES = range(767, 511, -1)
+"""The numbers that stateless gateways lease, in order of preference (`frontend.gateway.node_leases`).
+
+Members count up from 1, and inventories count non-voting followers down from `NODE_MAX`.
+"""
+
+TRANSACTION_ID = "transaction id"
+"""The kind of request with which a node that has no number gets one id from a member."""
 
 BLOCK_MAX = 1_000_000
 """Maximum number of ids in one `TransactionIds.block`, which puts the ids one second ahead of the clock."""
@@ -65,15 +74,20 @@ class TransactionIds:
     __slots__ = ("_last_us", "_node", "_reserve", "_reserved_us", "_source")
 
     def __init__(
-        self, source: WallClock, node: int, *, after_us: int = 0, reserve: Callable[[int], None] | None = None
+        self, source: TimestampSource, node: int, *, after_us: int = 0, reserve: Callable[[int], None] | None = None
     ) -> None:
         if not 0 <= node <= NODE_MAX:
             raise ValueError(f"node number {node} is not within 0 … {NODE_MAX}")
-        self._source: TimestampSource = source
+        self._source = source
         self._node = node
         self._reserve = reserve
         self._last_us = after_us
         self._reserved_us = after_us
+
+    @property
+    def last_us(self) -> int:
+        """Return the timestamp (µs) of the newest id."""
+        return self._last_us
 
     def next(self) -> int:
         """Return a new id of at most 63 bits. Errors from `reserve` propagate."""
@@ -104,6 +118,11 @@ class TransactionIds:
             self._reserved_us = last_us + _RESERVED_US
         self._last_us = last_us
         return range(first, first + (count << NODE_BITS), 1 << NODE_BITS)
+
+    def end_reservation(self) -> int:
+        """Give up the reserved ids, so that the next one needs `reserve` again. Return the newest id's timestamp."""
+        self._reserved_us = self._last_us
+        return self._last_us
 
     def several(self, count: int) -> Iterable[int]:
         """Return `count` new ids for the rows of one statement. Errors from `reserve` propagate."""

@@ -106,15 +106,7 @@ class Note(msgspec.Struct, array_like=True, tag=9):
     data: bytes
 
 
-class RegionMessage(msgspec.Struct, array_like=True, tag=10):
-    """A message between the gateways of one region. A peer's hello says whether it accepts one."""
-
-    data: bytes
-
-
-SideMessage = (
-    Forward | Refusal | ReadRequest | ReadAnswer | Closed | Behind | ClockQuestion | ClockAnswer | Note | RegionMessage
-)
+SideMessage = Forward | Refusal | ReadRequest | ReadAnswer | Closed | Behind | ClockQuestion | ClockAnswer | Note
 
 encode_message = msgspec.msgpack.Encoder().encode
 decode_message = msgspec.msgpack.Decoder(SideMessage).decode

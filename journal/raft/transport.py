@@ -87,7 +87,7 @@ class Hello(msgspec.Struct, array_like=True):
         added: When the sender was added to the cluster, according to its own log (`journal.raft.identity`).
         host, port, witness: The sender's address and role, for peers that do not know it yet.
         region: The sender's region label; empty for feeds and from earlier releases.
-        has_gateway: Whether the sender accepts a `RegionMessage`. False from witnesses and earlier releases.
+        has_gateway: Whether the sender serves SQL and accepts channels. False from earlier releases.
     """
 
     version: int
@@ -232,6 +232,7 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
         on_feed, on_channel: Serve connections that request a feed or a channel.
         identity: Identity of this node's data directory.
         region: This node's region label.
+        has_gateway: Whether this node serves SQL.
         own_membership: Returns this node's membership record according to its log, or None.
         has_wrong_directory: Takes (name, identity, added) and returns whether this node's log records a different data
             directory for that member.
@@ -239,7 +240,6 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
         identity_refusal: Takes (name, identity, added) and returns the reason to reject that directory, or "".
         applied: Returns the index of the last Raft entry applied on this node.
         on_turned_away: Called with (peer name, reply) when a peer rejects this node.
-        on_connection: Called with the peer's name whenever a connection to or from it is opened or closed.
     """
 
     ready = True
@@ -275,6 +275,7 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
         self._inbound_of: dict[str, asyncio.StreamWriter] = {}
         self._hellos: dict[str, Hello] = {}
         self.region = ""
+        self.has_gateway = not own.witness
         self._serving: set[asyncio.Task[None]] = set()
         self._writers: dict[str, asyncio.StreamWriter] = {}
         self._connections: dict[str, int] = {}
@@ -296,7 +297,6 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
         self.identity_refusal: Callable[[str, int, Added], str] = lambda name, identity, added: ""
         self.applied: Callable[[], int] = int
         self.on_turned_away: Callable[[str, TurnedAway], None] = lambda name, answer: None
-        self.on_connection: Callable[[str], None] = lambda name: None
         self._last_refusal = ""
         self.acknowledged: dict[str, float] = {}
         """Per peer, the monotonic send time in seconds of the newest heartbeat that it has acknowledged."""
@@ -386,7 +386,6 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
                 del self._inbound_of[name]
                 writer.close()
                 self._forget(name)
-                self.on_connection(name)
 
     def _forget(self, name: str) -> None:
         self.acknowledged.pop(name, None)
@@ -490,15 +489,9 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
         """Check whether this node has an outbound connection to the peer."""
         return name in self._writers
 
-    def is_in_region(self, name: str) -> bool:
-        """Check whether the peer has a gateway in this node's region, and is connected in both directions."""
-        hello = self._hellos[name] if name in self._writers and name in self._inbound_of else None
-        return hello is not None and hello.has_gateway and "" != hello.region == self.region
-
-    def disconnect(self, name: str) -> None:
-        """Close the outbound connection to the peer, if there is one. It is opened again shortly."""
-        if (writer := self._writers.get(name)) is not None:
-            writer.close()
+    def has_gateway_at(self, name: str) -> bool:
+        """Check whether a peer served SQL and accepted channels when it last connected to this node."""
+        return name in self._hellos and self._hellos[name].has_gateway
 
     def identity_of(self, name: str) -> int:
         """Return the directory identity from the peer's inbound connection, or 0 if there is no such connection."""
@@ -523,7 +516,7 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
                     self.identity,
                     self.own_membership(),
                     self.region,
-                    has_gateway=not self._own.witness,
+                    has_gateway=self.has_gateway,
                 )
             except OSError:
                 await asyncio.sleep(_RETRY_SECONDS)
@@ -554,7 +547,6 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
             if node is not None:
                 (self._onNodeConnected if connected else self._onNodeDisconnected)(node)
 
-        self.on_connection(name)
         self._changes.append(notify)
         self._wake()
 
@@ -593,7 +585,6 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
             self._hellos[name] = hello
             if older is not None:
                 older.close()
-            self.on_connection(name)
             await reader.frames(lambda frame: self._take(name, writer, frame), self._taken)
         except (asyncio.IncompleteReadError, OSError):
             return
@@ -603,7 +594,6 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
             self._inbound.discard(writer)
             if name and self._inbound_of.get(name) is writer:
                 del self._inbound_of[name]
-                self.on_connection(name)
                 self._changes.append(lambda: self._lost(name))
                 self._wake()
             writer.close()

@@ -61,7 +61,6 @@ from journal.raft.messages import (
     ReadAnswer,
     ReadRequest,
     Refusal,
-    RegionMessage,
     SideMessage,
 )
 from journal.raft.transport import PeerTransport
@@ -141,7 +140,6 @@ class Replica:
         self.name = settings.name
         self.clock = HybridClock(environment.clock, lead_us=int(settings.commit_lead_ms * 1000))
         self.on_note: Callable[[bytes], None] = lambda data: None
-        self._on_region_message: Callable[[str, bytes], None] = lambda name, data: None
         self.lifetime = Lifetime(environment.clock.monotonic, self._on_failure)
 
     # ---- startup ----------------------------------------------------------------------------------------------------
@@ -527,29 +525,6 @@ class Replica:
             if not peer.witness:
                 self.transport.post(peer.name, Note(note))
 
-    def join_region(self, on_connection: Callable[[str, bool], None], on_message: Callable[[str, bytes], None]) -> None:
-        """Connect this node's gateway to the other gateways of its region. The callbacks run in the order of events.
-
-        Args:
-            on_connection: Called whenever a connection to or from a peer is opened or closed, with the peer's name and
-                whether it is now in this region and connected in both directions.
-            on_message: Called with the sender's name and the bytes that it passed to `post_in_region`.
-        """
-        transport, soon = self.transport, self.lifetime.loop.call_soon
-
-        def changed(name: str) -> None:
-            soon(on_connection, name, transport.is_in_region(name))
-
-        transport.on_connection, self._on_region_message = changed, on_message
-        for peer in transport.peers:
-            changed(peer.name)
-
-    def post_in_region(self, name: str, data: bytes) -> None:
-        """Send bytes to the gateway of a peer in this region. No message is lost unless a connection ends."""
-        transport = self.transport
-        if transport.is_in_region(name) and not transport.post(name, RegionMessage(data)):
-            transport.disconnect(name)
-
     def _on_side_message(self, name: str, message: SideMessage) -> None:
         """Dispatch a non-Raft message on arrival. These messages do not depend on durable state."""
         if not self.lifetime.running:
@@ -558,8 +533,6 @@ class Replica:
             self.notification.mark_active(name)
         if isinstance(message, Forward):
             self.proposer.on_forward(name, message)
-        elif isinstance(message, RegionMessage):
-            self.lifetime.loop.call_soon(self._on_region_message, name, message.data)
         elif isinstance(message, Refusal):
             self.forwarder.refuse(message.txids, Verdict(Outcome(message.outcome), reason=message.reason))
         elif isinstance(message, ReadRequest):

@@ -49,7 +49,8 @@ def ask_region(
             tasks.wait_for_wake(1.0)
     finally:
         is_waiting = False
-    if (missed := expected.difference(found[0])) and not any(map(is_final, found[0].values())):
+    missed = expected.difference(found[0]) & {*region.links, *region.lost_at}  # not those that have left on purpose
+    if missed and not any(map(is_final, found[0].values())):
         _warn_once(client, missed)
     return found[0]
 
