@@ -23,6 +23,7 @@ from msgspec import Meta
 from deploy.logs import LogFormat
 from journal.configuration import MEMBERS_MAX, Peer
 from journal.errors import BorealError
+from journal.proposals.transaction_ids import LEASED_NODES
 from storage import optimizations
 
 Role = Literal["journal", "storage", "frontend"]
@@ -69,8 +70,8 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
         data_directory: Directory for the journal and the storage view. It is created if missing, and only one node can
             use it at a time.
         node_id: Number of this node, unique in the cluster and part of its transaction IDs. It must be the node's
-            position in `members` (starting at 1), or a larger number if the node is not listed there. Gateways and
-            storage nodes do not use it.
+            position in `members` (starting at 1), or a larger number if the node is not listed there. Stateless gateways
+            lease the numbers from 512 to 767. They and storage nodes do not use this setting.
         node_name: Name of the node in the cluster, in its certificate and in its log. Empty means `node-` followed by
             `node_id`. It cannot be changed later.
         cluster: Cluster name, the same on all members. Connections from nodes of another cluster are rejected.
@@ -545,6 +546,11 @@ def _check_members(config: Config) -> None:
         if config.node_id <= len(names):
             raise ConfigError(
                 f"node_id {config.node_id}: IDs up to {len(names)} are reserved for the nodes listed in members"
+            )
+        if config.node_id in LEASED_NODES:
+            raise ConfigError(
+                f"node_id {config.node_id}: IDs from {min(LEASED_NODES)} to {max(LEASED_NODES)} are reserved for "
+                f"stateless gateways; choose an unused one and set node_name to {config.name}"
             )
         if not config.peer_port:
             raise ConfigError(f"peer_port: must be set because {config.name} is not listed in members")

@@ -25,6 +25,7 @@ from deploy.data.view_consumer import BASE_NAME, ViewConsumer, install_received_
 from deploy.monitoring.status import NodeStatus, cluster_status, utc_text
 from journal.environment import Environment
 from journal.event import Verdict
+from journal.remote.gateway_services import GatewayServices
 from journal.runtime.replica import Replica, ReplicaSettings
 from storage.view import StorageView
 
@@ -49,6 +50,7 @@ class Member(JournalPart):
 
     replica: Replica
     retention: Retention
+    gateway_services: GatewayServices | None = None
 
     def __init__(self, context: NodeContext) -> None:
         super().__init__(context)
@@ -94,6 +96,7 @@ class Member(JournalPart):
         config, context, replica = self.config, self.context, self.replica
         endpoint = Endpoint(context.environment, config.cluster, config.name, config.region, *context.peer_tls)
         self.endpoint = endpoint
+        self.gateway_services = GatewayServices(replica, endpoint)
         context.closing.push_async_callback(endpoint.close)
         replica.transport.on_channel = endpoint.accept
 
@@ -177,6 +180,7 @@ def _replica(
         base_directory=config.data_directory,
         joining=config.joins,
         witness=config.is_witness,
+        has_gateway=config.runs_sql,
         window_us=config.conflict_window_seconds * 1_000_000,
         transaction_bytes_max=config.transaction_bytes_max,
         staged_bytes_max=2 * config.transaction_bytes_max,

@@ -10,10 +10,12 @@ from deploy.config import Config
 from deploy.node.journal_adapters import HistoryAdapter, JournalAdapter
 from deploy.node.strong_reads import ReplicaReads
 from frontend.evaluation.strong_reads import LocalReads, StrongReads
+from frontend.gateway.node_leases import gateways_in
 from frontend.gateway.region import Region
 from frontend.stream.retention import SlotRetention
 from frontend.stream.tail import JournalTailer
 from frontend.wire.codec.limits import WireLimits
+from journal.configuration import Peer
 from journal.environment import Environment
 from journal.runtime.replica import Replica
 
@@ -37,8 +39,8 @@ class MemberSql(SqlPart):
         config, replica, view, clock = member.config, member.replica, member.view, member.context.environment.clock
         assert view is not None
         self._replica = replica
-        region = Region(config.name, replica.post_in_region, clock.monotonic, clock.wall_us)
-        replica.join_region(region.on_connection, region.on_message)
+        self._services = member.gateway_services
+        region = Region(config.name, member.endpoint, self._roster, clock.monotonic, clock.wall_us)
         backend = Backend(
             view,
             JournalAdapter(replica, retries=bool(config.members)),
@@ -54,20 +56,30 @@ class MemberSql(SqlPart):
         gateway.region_locks.frontier.hurry = partial(replica.reads.barrier, lambda _: None)
         if config.members:
             gateway.usage.is_multi_region = replica.transport.is_multi_region
-            self.registry.forward = replica.broadcast_note
+            self.cancel_elsewhere = replica.broadcast_note
         replica.on_note = self.registry.forwarded
         gateway.slot_retention = self._slot_retention = SlotRetention(
             gateway.slots, replica.events, bytes_max=config.slot_bytes_max, retention_us=self.context.retention_us
         )
         member.slots_lsn = self._slots_lsn
 
+    def _roster(self) -> dict[str, Peer]:
+        if self._services is None:
+            return {}
+        return gateways_in(self.gateway.view, self.config.region) | self._services.sql_members(self.config.region)
+
+    def _granting_leader(self) -> Peer | None:
+        return self._services.granting_leader() if self._services is not None else None
+
     def leads(self) -> bool:
-        """Check whether this node is the journal's leader."""
-        return self._replica.is_leader
+        """Check whether this node is the journal's leader, or holds the job lease."""
+        return self._replica.is_leader or super().leads()
 
     def is_in_charge(self) -> bool:
-        """Check whether this node holds the leader lease, so that no other node can."""
-        return self._replica.reads.has_lease
+        """Check whether this node holds the leader lease or the job lease, so that no other node can be in charge."""
+        if self._services is None:
+            return self._replica.reads.has_lease
+        return self._services.leads_alone or super().is_in_charge()
 
     def _keep_conflicts_since(self, snapshot: int) -> None:
         self._replica.machine.adjudicator.kept_since = snapshot

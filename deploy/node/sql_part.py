@@ -13,6 +13,7 @@ import math
 import os
 import shutil
 import threading
+import time
 from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
@@ -30,8 +31,9 @@ from frontend.access.memberships import LoggedIn
 from frontend.evaluation import large_values
 from frontend.evaluation.strong_reads import StrongReads
 from frontend.gateway.auto_analyze import AutoAnalyze, Cluster
+from frontend.gateway.node_leases import LeaseExpiry
 from frontend.gateway.node_state import Gateway
-from frontend.gateway.region import Region
+from frontend.gateway.region import ANSWER_SECONDS_MAX, Region
 from frontend.offload.watchdog import Watchdog
 from frontend.offload.worker_pool import WorkerPool
 from frontend.session.protocol.deadlocks import end_deadlocks, serve_lock_waits
@@ -52,6 +54,8 @@ from frontend.wire.codec.limits import WireLimits
 from frontend.wire.listener import Listener
 from frontend.wire.session_contract import Startup
 from frontend.wire.tls import ServerTls
+from journal.configuration import Peer
+from journal.remote.gateway_services import JOB_LEASE_SECONDS, JobLease
 from storage.local.write_spill import Overflow
 from storage.optimizations import ENABLED
 from storage.view import StorageView
@@ -74,7 +78,10 @@ ANALYZE_SECONDS = 2.0
 STATEMENTS_NAME = "pg_stat_statements"
 SEQUENCE_SECONDS_MAX = 1.0
 """How long a draining node waits for its unused sequence values to be returned."""
+USAGE_SECONDS_MAX = 10.0
+"""The same for a stateless gateway, whose usage records are lost unless the journal gets them."""
 SLICE_MS_MIN = 0.5
+_CANCEL = "cancel request"
 SOCKET_PATH_BYTES_MAX = 107  # sockaddr_un, unix(7)
 
 
@@ -96,6 +103,7 @@ class SqlPart(ABC):
 
     Attributes:
         registry: Assigns the process IDs of clients.
+        cancel_elsewhere: Sends a cancel key that no node of this region knows to the nodes of other regions.
         listener, port: None and 0 until `listen`.
     """
 
@@ -112,14 +120,38 @@ class SqlPart(ABC):
         self._usage_saver = UsageSaver(gateway.usage)
         gateway.statement_statistics.load(context.directory / STATEMENTS_NAME)
         gateway.watchdog = self._watch(gateway.workers)
+        self.cancel_elsewhere: Callable[[bytes], None] = lambda key: None
+        self._job_lease: JobLease | None = None
+        if journal.endpoint is not None:
+            self._job_lease = JobLease(journal.endpoint, self._job_grantor)
+            self.registry.forward = self._forward_cancel
+            gateway.region.serve(_CANCEL, bytes, lambda link, key, reply: reply(self.registry.forwarded(key)))
+            context.closing.callback(gateway.region.leave)
 
-    @abstractmethod
     def leads(self) -> bool:
         """Check whether this node should run the cluster-wide jobs that are harmless if two nodes do for a moment."""
+        return self.is_in_charge()
 
-    @abstractmethod
     def is_in_charge(self) -> bool:
         """Check whether this node should run cluster-wide jobs, and no other node can."""
+        return self._job_lease is not None and self._job_lease.is_held
+
+    @abstractmethod
+    def _granting_leader(self) -> Peer | None:
+        """Return the leader if it may grant the job lease, otherwise None."""
+
+    def _job_grantor(self) -> Peer | None:
+        """Return the member to ask for the job lease. Only each region's coordinator asks: it will be the last to go."""
+        return self._granting_leader() if self.gateway.region.coordinator is None and not self.gateway.draining else None
+
+    def _forward_cancel(self, key: bytes) -> None:
+        """Pass on a CancelRequest that is for a session of another node, so that it takes effect at most once."""
+
+        def answered(replies: dict[str, bool]) -> None:
+            if not any(replies.values()):
+                self.cancel_elsewhere(key)
+
+        self.gateway.region.ask_all(_CANCEL, key, bool, answered, seconds_max=ANSWER_SECONDS_MAX, is_final=bool)
 
     @abstractmethod
     def _keep_conflicts_since(self, snapshot: int) -> None:
@@ -152,7 +184,7 @@ class SqlPart(ABC):
             overflow=overflow,
             temporary_bytes_max=config.temporary_bytes_max,
             temporary_directory=temporary_directory,
-            usage_directory=directory / "usage",
+            usage_directory=directory / "usage" if config.is_member else None,  # a leased number's are in the journal
             statistics_directory=directory / "statistics",
             reads=backend.reads,
             facts={
@@ -216,6 +248,7 @@ class SqlPart(ABC):
             client_count: Counts the authenticated clients on both ports.
         """
         config = self.config
+        await self._join_region()
         self.listener = Listener(
             partial(open_session, self.gateway),
             admission=admission,
@@ -238,6 +271,10 @@ class SqlPart(ABC):
         if config.idle_exit_seconds:
             self.context.spawn(end_when_idle(config.idle_exit_seconds, self.listener, client_count))
         return socket_directory or config.pg_host
+
+    async def _join_region(self) -> None:
+        """Find the region's lock manager, which must be known before the first client writes."""
+        await self.gateway.region.join()
 
     async def _listen_locally(self, listener: Listener) -> str:
         """Listen on the Unix socket and return its directory, or "" if there is no socket.
@@ -286,6 +323,8 @@ class SqlPart(ABC):
         spawn(self._periodic_cleanup(gateway))
         spawn(self._analyze(gateway))
         spawn(self._usage_saver.run())
+        if self._job_lease is not None:
+            spawn(self._job_lease.run())
 
     async def _send_webhooks(self, gateway: Gateway, tail: JournalTailer) -> None:
         """Wait until a webhook exists, then load and run webhook delivery."""
@@ -312,7 +351,12 @@ class SqlPart(ABC):
         whose database was dropped. Also give the adjudicator the oldest snapshot for which it must keep conflict
         history.
         """
+        expiry = LeaseExpiry(gateway.view, gateway.journal, gateway.next_transaction_id, time.monotonic)
         while True:
+            self._keep_number()
+            if self.config.members and self.is_in_charge():
+                expiry.poll()
+                gateway.slots.disown_all(gateway.has_left)
             self._keep_conflicts_since(gateway.oldest_changing_snapshot())
             gateway.slots.clean_up()
             gateway.region.maintain(has_quorum=self._journal.has_joined)
@@ -325,9 +369,21 @@ class SqlPart(ABC):
             end_sessions_of_dropped_databases(gateway)
             await asyncio.sleep(PROGRESS_SECONDS)
 
-    def work_due_seconds(self) -> float:
-        """Return the time until a job or a webhook needs this node to run: 0 if one does now, infinity if none will."""
-        gateway = self.gateway
+    def _keep_number(self) -> None:  # noqa: B027 - only a stateless gateway leases its number
+        """Renew the lease on this node's number. Raise LeaseLost if it has been revoked."""
+
+    def work_due_seconds(self, idle_since: float = 0.0) -> float:
+        """Return the time until a job or a webhook needs this node to run: 0 if one does now, infinity if none will.
+
+        Args:
+            idle_since: When the last client left, on the monotonic clock. The work is left to another node only if that
+                has certainly been in charge since then, so that it knows of all commits that were made here.
+        """
+        gateway, lease = self.gateway, self._job_lease
+        if lease is not None and not self.is_in_charge():
+            is_left_to_other = lease.refused_at - max(lease.refused_since, idle_since) > 2 * JOB_LEASE_SECONDS
+            if gateway.region.coordinator is not None or is_left_to_other:
+                return math.inf
         if any(not job.is_over for job, _ in gateway.index_builds.jobs()):
             return 0.0
         if self._webhooks is not None:
@@ -362,7 +418,7 @@ class SqlPart(ABC):
         gateway.presence.leave(usage_cleared.set)
         with contextlib.suppress(TimeoutError):  # without a quorum, the effect is the same as after a crash
             done = asyncio.gather(returned.wait(), usage_cleared.wait(), published.wait())
-            await asyncio.wait_for(done, SEQUENCE_SECONDS_MAX)
+            await asyncio.wait_for(done, SEQUENCE_SECONDS_MAX if self.config.is_member else USAGE_SECONDS_MAX)
 
 
 def wire_limits(config: Config) -> WireLimits:

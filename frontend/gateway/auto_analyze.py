@@ -5,9 +5,9 @@
 Reading costs a third of a microsecond per row, far less than it cost to write the fifth of the rows that makes a table
 due. The result is saved (`frontend.sql.planner.auto_statistics`).
 
-In a cluster the leader analyzes, and publishes the result through the journal with a write that is never checked for
-conflicts. Any other node does the same if no result arrives in time, because the leader may be a witness or run an
-older release.
+In a cluster the leader analyzes, or the holder of the job lease if the leader serves no SQL. It publishes the result
+through the journal with a write that is never checked for conflicts. Any other node does the same if no result arrives
+in time, because the leader may be a witness or run an older release.
 
 A table is not analyzed while it is being loaded. Reading it then takes several times as long, and the work is wasted
 because more rows arrive or the table is rewritten for its primary key.

@@ -2,8 +2,9 @@
 
 Each node has one row, which it rewrites a second or two after its set of databases changes. The information is
 therefore approximate, but connecting has no extra cost. Sessions that the check misses are terminated after the drop
-(`frontend.session.protocol.dropped_databases`). The row of a crashed node remains until the node restarts or the drop
-is forced. DROP DATABASE uses the rows only of nodes that it cannot ask: those of other regions, and silent ones.
+(`frontend.session.protocol.dropped_databases`). The row of a crashed node counts until the node restarts, its leased
+number expires, or the drop is forced. DROP DATABASE uses the rows only of nodes that it cannot ask: those of other
+regions, and silent ones.
 
 The `postgres` database cannot be dropped, so sessions in it are not recorded.
 """
@@ -15,6 +16,7 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
+from frontend.gateway.node_leases import has_left
 from frontend.transaction.proposer import Proposer
 from journal.event import Proposal, Verdict, WriteKind
 from storage.catalog.objects import DATABASE_OID
@@ -90,4 +92,4 @@ class DatabaseUsage:
         scan = view.store.scan(_PREFIX, keys.successor(_PREFIX), view.snapshot)
         while not scan.done:
             found.update(int.from_bytes(key[-4:]) for key, value in scan.fetch(100) if database in _decode(value))
-        return found
+        return {node for node in found if not has_left(view, node)}

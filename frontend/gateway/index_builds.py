@@ -12,11 +12,11 @@ transaction, however long the whole build takes.
 **Hot rows.** A row that is updated constantly would never be indexed. After a conflict, a batch of one row therefore
 takes a row lock, and queues for it like a client's UPDATE.
 
-**Which node builds.** The leader builds, because it orders the transactions of all nodes and so has the shortest
-interval between snapshot and COMMIT. If the leader cannot (a witness has no tables, and an older release does not
-support jobs), the job stalls, and any node takes it over after `GONE_SECONDS`. If two nodes do so, their batches write
-the same job row and one of them is aborted. No batch is applied twice, and the aborted node leaves the job to the
-other.
+**Which node builds.** A leader that serves SQL builds, because it has the shortest interval between snapshot and
+COMMIT. Otherwise the holder of the job lease does (`journal.remote.gateway_services`). If there is neither (the leader
+is a witness, or an older release), the job stalls, and any node takes it over after `GONE_SECONDS`. If two nodes do so,
+their batches write the same job row and one of them is aborted. No batch is applied twice, and the aborted node leaves
+the job to the other.
 
 **Constraint validation** (ALTER TABLE ASYNC) is a job too. Writers enforce the constraint already, so it holds for good
 if it holds at one snapshot. The node scans the whole table at that snapshot, and its batches only record progress.
@@ -40,6 +40,7 @@ import msgspec
 
 from frontend.errors import SqlError
 from frontend.evaluation.context import plain_context
+from frontend.gateway.node_leases import has_left
 from frontend.gateway.usage import Account, Usage
 from frontend.sql.ddl import constraints, table_rewrite
 from frontend.sql.ddl.draft import CatalogDraft, IdentifierAllocator
@@ -170,7 +171,7 @@ class IndexBuilds:
         monotonic: A monotonic clock, in seconds.
 
     Attributes:
-        leads: Returns whether this node is the leader.
+        leads: Returns whether this node runs the cluster-wide jobs, and so counts as the leader here.
         run_in_background: Schedules one step of a build. While clients are using the event loop, each step is followed
             by a pause of about its own length (`journal.pacing`), so that the build does not starve them.
         later: Schedules a callback after a number of seconds.
@@ -226,7 +227,7 @@ class IndexBuilds:
         self._wake(work)
 
     def _is_mine(self, job: Job) -> bool:
-        if job.node == self._node.node_id or (self.leads() and not job.is_pending):
+        if job.node == self._node.node_id or (self.leads() and (not job.is_pending or has_left(self._node.view, job.node))):
             return True
         seen = self._seen.get(job.index)
         return seen is not None and self._monotonic() - seen[1] > (

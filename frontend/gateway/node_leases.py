@@ -29,7 +29,7 @@ from journal.errors import BorealError
 from journal.event import Outcome, Proposal, Verdict, WriteKind
 from journal.proposals.transaction_ids import LEASED_NODES, TransactionIds
 from storage.encoding import keys
-from storage.encoding.messages import PRESENCE_STORAGE_ID
+from storage.encoding.messages import RANGES_STORAGE_ID
 
 if TYPE_CHECKING:
     from frontend.transaction.proposer import Proposer
@@ -48,7 +48,8 @@ SPARE_US = 60_000_000
 """The timestamps of ids stop following the clock this far before the mark, which leaves as many ids for an outage."""
 
 _RETRY_SECONDS = 0.2
-_PREFIX = keys.prefix(PRESENCE_STORAGE_ID, 3)
+_PREFIX = keys.prefix(RANGES_STORAGE_ID, 3)
+"""A restore deletes these rows with the range map, so that a copy of a cluster does not connect to the original."""
 
 logger = logging.getLogger(__name__)
 
@@ -178,7 +179,7 @@ class NodeLease:
         for number in LEASED_NODES:
             row = _read(self._view, number)[0]
             if not row.holder and row.mark_us <= latest_us + SPARE_US:
-                return number, row.mark_us
+                return number, row.mark_us or self._view.snapshot  # a restore has deleted the marks
         raise LeaseLost(f"all {len(LEASED_NODES)} node numbers for stateless gateways are in use")
 
     async def _commit(self, txid: int, number: int, row: LeaseRow) -> Verdict:

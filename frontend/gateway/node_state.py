@@ -26,6 +26,7 @@ from frontend.gateway.cluster_locks import ClusterAdvisoryLocks
 from frontend.gateway.connection_limits import ConnectionLimits
 from frontend.gateway.database_usage import DatabaseUsage
 from frontend.gateway.index_builds import IndexBuilds
+from frontend.gateway.node_leases import has_left
 from frontend.gateway.notifications import Notifications
 from frontend.gateway.plan_cache import NO_ARGUMENTS, PLANS_MAX, Arguments, BoundedCache, LiftedPlan, PlannedStatement
 from frontend.gateway.plan_variants import plan_statement
@@ -346,6 +347,10 @@ class Gateway:
     def timelines(self) -> Timelines:
         """Return the timeline history: the restores from which this database descends."""
         return self.stream.log.timelines if self.stream is not None else Timelines()
+
+    def has_left(self, node_id: int) -> bool:
+        """Check whether a node number belonged to a stateless gateway that has ended."""
+        return has_left(self.view, node_id)
 
     def counts_of(self, database: int) -> DatabaseCounts:
         """Return the activity counters of the database with this OID, creating them if necessary."""

@@ -164,7 +164,8 @@ class Usage:
     """The usage records and budgets of one node.
 
     Args:
-        directory: Where the records are saved. None keeps them only in memory.
+        directory: Where the records are saved. None keeps them in memory until they are published. A stateless gateway
+            continues the published record of the previous holder of its number.
         is_alone: Whether no other node shares the journal, so that nothing is published.
         monotonic: A monotonic clock, in seconds.
 
@@ -200,6 +201,7 @@ class Usage:
         self._records: dict[int, _Record] = {}  # by hour since the Unix epoch: the current one, and those not yet saved
         self._unsaved: set[int] = set()
         self._unpublished: set[int] = set()
+        self._publishing: set[int] = set()
         self._has_compared = False  # whether `_unpublished` includes what an earlier process left unpublished
 
     # ── collecting ────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -265,8 +267,8 @@ class Usage:
     @functools.cached_property
     def _budgets(self) -> dict[int, _Budget]:
         """Return the budgets by role OID. They start as they were last saved, so that a restart cancels no debt."""
-        hours, budgets = self._saved_hours(), {}
-        record = self._own_record(max(hours)) if hours else None
+        hours, budgets = sorted(self._saved_hours())[-1:] or [self._hour(), self._hour() - 1], {}
+        record = next(filter(None, map(self._own_record, hours)), None)
         for role_oid, (per_minute, balance, at) in record.budgets.items() if record else ():
             budgets[role_oid] = _Budget(per_minute, self._monotonic() - max(self.wall_seconds() - at, 0))
             budgets[role_oid].balance = balance
@@ -328,7 +330,8 @@ class Usage:
         if hours and stored is not None:
             record = self._records[max(hours)]
             record.stored, record.measured_at = stored, self.wall_seconds()
-        for hour in self._records.keys() - hours - {self._hour()}:
+        kept = self._unpublished | self._publishing if self._directory is None else set()
+        for hour in self._records.keys() - hours - kept - {self._hour()}:
             del self._records[hour]
             for source in self._sources.values():
                 source.hour = -1  # The clock may be set back into that hour.
@@ -398,6 +401,7 @@ class Usage:
             return
 
         def decided(verdict: Verdict) -> None:
+            self._publishing.discard(hour)
             if verdict.committed:
                 self.publish(done)
             else:
@@ -408,6 +412,7 @@ class Usage:
         expired = view.store.scan(_PREFIX, end, view.snapshot).fetch(_PRUNED_MAX)
         values = {self._key(hour): value, **{key: b"" for key, _ in expired}}
         writes = [(key, value, int(WriteKind.UNCHECKED)) for key, value in values.items()]
+        self._publishing.add(hour)
         self._journal.propose(Proposal(self._next_number(), view.snapshot, writes), decided)
 
     # ── reading ───────────────────────────────────────────────────────────────────────────────────────────────────────

@@ -476,6 +476,13 @@ class Slots:
                 self._cleaning.add(name)
                 self.disown(slot, partial(self._cleanup_done, name))
 
+    def disown_all(self, has_left: Callable[[int], bool]) -> None:
+        """Release the slots of the nodes that will never return, and so cannot do it themselves."""
+        for slot in self._rows():
+            if slot.is_active and slot.name not in self._cleaning and has_left(slot.node):
+                self._cleaning.add(slot.name)
+                self.disown(slot, partial(self._cleanup_done, slot.name))
+
     def _cleanup_done(self, name: str, result: SqlError | Verdict) -> None:
         """Finish a cleanup attempt. If it failed for lack of a quorum, the next `clean_up` retries it."""
         self._cleaning.discard(name)

@@ -73,9 +73,9 @@ class CancelRegistry:
             return True
         return self._cancel_here(process_id, secret)
 
-    def forwarded(self, key: bytes) -> None:
-        """Handle a cancel key forwarded by another node. Keys that belong to a third node are ignored."""
-        self._cancel_here(*_KEY.unpack(key))
+    def forwarded(self, key: bytes) -> bool:
+        """Handle a cancel key forwarded by another node, and return whether it matched a session."""
+        return self._cancel_here(*_KEY.unpack(key))
 
     def _cancel_here(self, process_id: int, secret: int) -> bool:
         entry = self._entries.get(process_id)

@@ -275,7 +275,7 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
         self._inbound_of: dict[str, asyncio.StreamWriter] = {}
         self._hellos: dict[str, Hello] = {}
         self.region = ""
-        self.has_gateway = not own.witness
+        self.has_gateway = False
         self._serving: set[asyncio.Task[None]] = set()
         self._writers: dict[str, asyncio.StreamWriter] = {}
         self._connections: dict[str, int] = {}

@@ -94,12 +94,12 @@ class JobLease:
         leader: Returns the member to ask, or None if there is none or this node does not want the lease.
 
     Attributes:
-        refused_since: Since when the leader has said that another node is in charge, on the monotonic clock, or
-            infinity.
+        refused_since, refused_at: The first and the last time, on the monotonic clock, at which the leader has said
+            that another node is in charge, without another answer in between. The first is infinity if there is none.
     """
 
     def __init__(self, endpoint: Endpoint, leader: Callable[[], Peer | None]) -> None:
-        self.refused_since = math.inf
+        self.refused_since, self.refused_at = math.inf, 0.0
         self._endpoint = endpoint
         self._leader = leader
         self._monotonic = endpoint.environment.clock.monotonic
@@ -133,7 +133,7 @@ class JobLease:
         except OSError:  # also while no node can be in charge
             self.refused_since = math.inf
             return
-        self.refused_since = math.inf if is_granted else min(self.refused_since, sent_at)
+        self.refused_since, self.refused_at = math.inf if is_granted else min(self.refused_since, sent_at), sent_at
         if is_granted:
             self._held_until = sent_at + JOB_LEASE_SECONDS
             if not was_held:

@@ -139,7 +139,7 @@ class Replica:
         self._client_tls = client_tls
         self.name = settings.name
         self.clock = HybridClock(environment.clock, lead_us=int(settings.commit_lead_ms * 1000))
-        self.on_note: Callable[[bytes], None] = lambda data: None
+        self.on_note: Callable[[bytes], object] = lambda data: None
         self.lifetime = Lifetime(environment.clock.monotonic, self._on_failure)
 
     # ---- startup ----------------------------------------------------------------------------------------------------
@@ -198,6 +198,7 @@ class Replica:
             client_tls=self._client_tls,
         )
         self.transport.region = settings.region
+        self.transport.has_gateway = settings.has_gateway and not settings.witness
         self.consensus = Consensus(
             environment,
             self.log,

@@ -31,6 +31,8 @@ from frontend.wire.connection import PostgresConnection
 from frontend.wire.session_contract import Startup
 from frontend.wire.write_batching import WriteBatcher
 from journal.event import Event
+from journal.remote.channel import Endpoint
+from journal.remote.gateway_services import GatewayServices
 from storage.comparison import compare
 from storage.view import StorageView
 from tests.indexes import index_differences
@@ -86,8 +88,10 @@ class Gateways:
             view = _open(path)
         self.views[node.name] = view
         replica.subscribe(view.apply, view.frontier.position, view)
-        region = Region(node.name, replica.post_in_region, self._cluster.loop.time, replica.environment.clock.wall_us)
-        replica.join_region(region.on_connection, region.on_message)
+        endpoint = Endpoint(replica.environment, replica.settings.cluster, node.name, replica.settings.region)
+        replica.transport.on_channel = endpoint.accept
+        roster = partial(GatewayServices(replica, endpoint).sql_members, replica.settings.region)
+        region = Region(node.name, endpoint, roster, self._cluster.loop.time, replica.environment.clock.wall_us)
         gateway = Gateway(
             view,
             JournalAdapter(replica, retries=True),
