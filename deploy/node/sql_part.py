@@ -142,7 +142,9 @@ class SqlPart(ABC):
 
     def _job_grantor(self) -> Peer | None:
         """Return the member to ask for the job lease. Only each region's coordinator asks: it will be the last to go."""
-        return self._granting_leader() if self.gateway.region.coordinator is None and not self.gateway.draining else None
+        return (
+            self._granting_leader() if self.gateway.region.coordinator is None and not self.gateway.draining else None
+        )
 
     def _forward_cancel(self, key: bytes) -> None:
         """Pass on a CancelRequest that is for a session of another node, so that it takes effect at most once."""

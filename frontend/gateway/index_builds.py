@@ -227,7 +227,9 @@ class IndexBuilds:
         self._wake(work)
 
     def _is_mine(self, job: Job) -> bool:
-        if job.node == self._node.node_id or (self.leads() and (not job.is_pending or has_left(self._node.view, job.node))):
+        if job.node == self._node.node_id or (
+            self.leads() and (not job.is_pending or has_left(self._node.view, job.node))
+        ):
             return True
         seen = self._seen.get(job.index)
         return seen is not None and self._monotonic() - seen[1] > (

@@ -211,7 +211,9 @@ class Region:
 
     def _connect(self, peers: Mapping[str, Peer]) -> list[asyncio.Task[_State | None]]:
         """Start connecting to those of these nodes that have no link, and return the attempts."""
-        names = [name for name in peers if name != self.name and name not in self.links and not self._has_left]
+        if self._endpoint is None or not self._endpoint.region or self._has_left:
+            return []
+        names = [name for name in peers if name != self.name and name not in self.links]
         for name in names:
             if name not in self._connecting:
                 self._connecting[name] = asyncio.get_running_loop().create_task(self._greet(name, peers[name]))

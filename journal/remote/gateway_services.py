@@ -116,7 +116,9 @@ class JobLease:
         try:
             while True:
                 leader = self._leader()
-                if self._channel is not None and (self._channel.is_closed or self._channel.name != (leader and leader.name)):
+                if self._channel is not None and (
+                    self._channel.is_closed or self._channel.name != (leader and leader.name)
+                ):
                     self._give_up()
                 if leader is not None:
                     await self._ask(leader)

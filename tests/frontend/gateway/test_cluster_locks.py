@@ -27,20 +27,20 @@ KEY = LockKey(5, 0, 1, 1)
 
 
 class Cluster:
-    """A simulated cluster of nodes 1 and 2.
+    """A simulated cluster, by default of nodes 1 and 2.
 
     Attributes:
         now: Simulated time in seconds.
         cut_off: The nodes that are partitioned from the journal.
     """
 
-    def __init__(self, path: Path) -> None:
+    def __init__(self, path: Path, nodes: tuple[int, ...] = (1, 2)) -> None:
         self.now = 1000.0
         self.cut_off: set[int] = set()
         self.numbers = count(1)
         self._adjudicator = Adjudicator()
         self._events: list[Event] = []
-        self.views = {node: StorageView(path / str(node)) for node in (1, 2)}
+        self.views = {node: StorageView(path / str(node)) for node in nodes}
         self.locks = {node: self.start(node) for node in self.views}
 
     def start(self, node: int) -> ClusterAdvisoryLocks:

@@ -1,134 +1,166 @@
 """The nodes of a region agree on who is alive and on the coordinator, and no request waits for a lost node forever.
 
-Method: `Region` objects exchange their messages through queues, with a clock that the test advances.
+Method: `Region` objects exchange their messages on real channels, over the simulated network and in virtual time.
 """
 
 from __future__ import annotations
 
-from collections import deque
-from collections.abc import Callable
-from functools import partial
+import asyncio
+from collections.abc import Callable, Coroutine
+from dataclasses import replace
+from functools import wraps
+from random import Random
 
 import msgspec
 
-from frontend.gateway.region import SILENT_SECONDS, Region
+from frontend.gateway.region import JOIN_SECONDS_MAX, Region
+from journal.configuration import Peer
 from journal.raft.transport import Hello
+from journal.remote.channel import SILENT_SECONDS, Endpoint
+from journal.runtime.host import real_environment
+from tests.simulation.loop import SimulatedLoop
+from tests.simulation.network import SimulatedNetwork
+
+_HOST = real_environment()
 
 
 class Network:
-    """Nodes that start one second apart. Messages from and to the nodes in `silent` are delayed, as by TCP."""
+    """The nodes of one region. A node's roster has only the nodes that had started before it."""
 
-    def __init__(self, *names: str) -> None:
-        self.now = 0.0
-        self.silent: set[str] = set()
+    def __init__(self, chance: Random | None = None) -> None:
+        self.loop = SimulatedLoop()
+        self.network = SimulatedNetwork(self.loop, chance or Random(1), lambda node, what: None)
         self.without_quorum: set[str] = set()
         self.nodes: dict[str, Region] = {}
-        self._sent: deque[tuple[str, str, bytes]] = deque()
+        self.endpoints: dict[str, Endpoint] = {}
+        self.roster: dict[str, Peer] = {}
+
+    def run(self, work: Coroutine[None, None, None]) -> None:
+        try:
+            self.loop.run_until_complete(work, seconds_max=600)
+            assert not self.loop.failures()
+        finally:
+            self.loop.close()
+
+    async def start(self, *names: str) -> None:
         for name in names:
-            self.start(name)
+            await self.stop(name)
+            endpoint = Endpoint(replace(_HOST, network=self.network.of(name)), "shop", name, "north")
+            await endpoint.listen(name, 1)
+            self.endpoints[name], self.roster[name] = endpoint, Peer(name, name, 1)
+            time = self.loop.time
+            self.nodes[name] = Region(name, endpoint, self.roster.copy().copy, time, lambda: int(time() * 1e6))  # noqa: B023
+            await self.nodes[name].join()
+            await asyncio.sleep(0.001)
 
-    def start(self, name: str) -> None:
-        self.now += 1
-        node = Region(name, partial(self._post, name), lambda: self.now, lambda: int(self.now * 1e6))
-        self.nodes[name] = node
-        for other in self.nodes.keys() - {name}:
-            self.nodes[other].on_connection(name, True)
-            node.on_connection(other, True)
-        self.deliver()
+    async def stop(self, name: str) -> None:
+        if self.nodes.pop(name, None):
+            await self.endpoints[name].close()
 
-    def _post(self, sender: str, receiver: str, data: bytes) -> None:
-        self._sent.append((sender, receiver, data))
+    def silence(self, name: str, *, is_silent: bool = True) -> None:
+        change = self.network.block if is_silent else self.network.unblock
+        for other in "abcd".replace(name, ""):
+            change(name, other)
+            change(other, name)
 
-    def deliver(self) -> None:
-        delayed: deque[tuple[str, str, bytes]] = deque()
-        while self._sent:
-            sender, receiver, data = message = self._sent.popleft()
-            if self.silent & {sender, receiver}:
-                delayed.append(message)
-            else:
-                self.nodes[receiver].on_message(sender, data)
-        self._sent = delayed
-
-    def run(self, seconds: float) -> None:
-        for _ in range(int(seconds)):
-            self.now += 1
+    async def pass_seconds(self, seconds: int) -> None:
+        for _ in range(seconds):
             for name, node in self.nodes.items():
                 node.maintain(has_quorum=name not in self.without_quorum)
-            self.deliver()
+            await asyncio.sleep(1)
 
     def coordinators(self) -> str:
         return "".join(node.coordinator.name if node.coordinator else name for name, node in self.nodes.items())
 
 
-def test_the_oldest_node_coordinates_and_does_not_take_the_role_back() -> None:
-    network = Network("c", "b", "a")
+def simulated(test: Callable[[Network], Coroutine[None, None, None]]) -> Callable[[], None]:
+    def run() -> None:
+        network = Network()
+        network.run(test(network))
+
+    wraps(test)(run)
+    del run.__wrapped__  # type: ignore[attr-defined]  # or pytest would look for a fixture
+    return run
+
+
+@simulated
+async def test_the_oldest_node_coordinates_and_does_not_take_the_role_back(network: Network) -> None:
+    await network.start("c", "b", "a")
     assert network.coordinators() == "ccc"
-    network.start("c")
+    await network.start("c")
     assert network.coordinators() == "bbb"
 
 
-def test_a_node_without_a_quorum_gives_up_the_role() -> None:
-    network = Network("a", "b")
+@simulated
+async def test_a_node_without_a_quorum_gives_up_the_role(network: Network) -> None:
+    await network.start("a", "b")
     network.without_quorum = {"a"}
-    network.run(SILENT_SECONDS - 2)
+    await network.pass_seconds(SILENT_SECONDS - 2)
     assert network.coordinators() == "aa"
-    network.run(3)
+    await network.pass_seconds(4)
     assert network.coordinators() == "bb"
     network.without_quorum = set()
-    network.run(2)
+    await network.pass_seconds(2)
     assert network.coordinators() == "bb"
 
 
-def test_a_silent_node_is_left_out_and_comes_back_on_a_new_link() -> None:
-    network = Network("a", "b", "c")
+@simulated
+async def test_a_silent_node_is_left_out_and_comes_back_on_a_new_link(network: Network) -> None:
+    await network.start("a", "b", "c")
     for name, node in network.nodes.items():
         node.serve("repeat", int, lambda link, count, reply, name=name: reply(name * count))
     asker, found = network.nodes["a"], list[dict[str, str]]()
     old_link = asker.links["c"]
-    network.silent = {"c"}
+    network.silence("c")
     asker.ask_all("repeat", 2, str, found.append)
-    network.run(SILENT_SECONDS)
+    await network.pass_seconds(SILENT_SECONDS - 1)
     assert not found
-    network.run(1)
+    await network.pass_seconds(3)
     assert found == [{"b": "bb"}]
-    assert old_link.is_lost
-    network.silent = set()
-    network.run(2)
+    assert old_link.is_closed
+    assert set(asker.lost_at) == {"c"}
+    network.silence("c", is_silent=False)
+    await network.pass_seconds(4)
     asker.ask_all("repeat", 1, str, found.append)
-    network.deliver()
+    await network.pass_seconds(1)
     assert found[1:] == [{"b": "b", "c": "c"}]
+    assert not asker.lost_at
 
 
-def test_the_reply_to_a_request_of_a_lost_link_is_not_taken_for_another() -> None:
-    network = Network("a", "b")
-    asker, server = network.nodes["a"], network.nodes["b"]
-    held: list[Callable[[], None]] = []
-    server.serve("echo", str, lambda link, text, reply: held.append(partial(reply, text)))
-    found: list[str | None] = []
-    network.now += SILENT_SECONDS + 1
-    server.maintain(has_quorum=True)  # ends the link, which the asker does not know yet
-    asker.on_message("b", msgspec.msgpack.encode(("heartbeat", 0, 1)))
-    asker.maintain(has_quorum=True)
-    asker.links["b"].request("echo", "old", str, found.append)
-    network.deliver()
-    asker.links["b"].request("echo", "new", str, found.append)
-    network.deliver()
-    assert len(held) == 2
-    for answer in held:
-        answer()
-    network.deliver()
-    assert found == [None, "new"]
+@simulated
+async def test_a_new_node_learns_the_others_from_one_and_does_not_wait_for_the_dead(network: Network) -> None:
+    await network.start("a", "b", "c")
+    network.silence("c")
+    await network.pass_seconds(SILENT_SECONDS + 2)
+    del network.roster["a"]
+    began = network.loop.time()
+    await network.start("d")
+    assert network.loop.time() - began < JOIN_SECONDS_MAX / 10
+    assert network.nodes["d"].coordinator is network.nodes["d"].links["a"]
 
 
-def test_a_request_that_a_node_does_not_understand_is_answered() -> None:
-    network = Network("a", "b")
-    network.nodes["b"].serve("number", int, lambda link, number, reply: reply(number))
-    found: list[int | None] = []
-    for kind, body in (("of a later version", 1), ("number", "text"), ("number", 3)):
-        network.nodes["a"].links["b"].request(kind, body, int, found.append)
-    network.nodes["b"].on_message("a", b"\xc1")
-    network.deliver()
-    assert found == [None, None, 3]
+@simulated
+async def test_a_node_that_leaves_on_purpose_is_not_missed(network: Network) -> None:
+    await network.start("a", "b", "c")
+    network.nodes["b"].leave()
+    await network.stop("b")
+    await network.stop("c")
+    await network.pass_seconds(2)
+    assert not network.nodes["a"].links
+    assert set(network.nodes["a"].lost_at) == {"c"}
+
+
+@simulated
+async def test_nodes_that_connect_to_each_other_at_once_keep_their_links(network: Network) -> None:
+    await network.start("a")
+    first, network.roster = network.roster, {}
+    await network.start("b")
+    one, other = network.nodes.values()
+    await asyncio.gather(one.join(network.roster), other.join(first))
+    links = one.links["b"], other.links["a"]
+    await network.pass_seconds(2 * SILENT_SECONDS)
+    assert (one.links["b"], other.links["a"]) == links
+    assert network.coordinators() == "aa"
 
 
 def test_an_older_version_reads_the_hello_and_announces_no_gateway() -> None:
