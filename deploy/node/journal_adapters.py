@@ -1,10 +1,10 @@
-"""Adapters that implement the gateway's journal interfaces with the replica in the same process."""
+"""Adapters that implement the gateway's journal interfaces with a replica or with a client of a member's port."""
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from frontend.gateway.node_state import Foresee
 from journal.event import Proposal, Verdict
@@ -12,15 +12,19 @@ from journal.proposals.large_transaction import Chunk
 from journal.proposals.retry import retrying
 from journal.runtime.replica import Replica
 
+if TYPE_CHECKING:
+    from journal.remote.client import JournalClient
+
 
 class JournalAdapter:
-    """Implementation of `frontend.gateway.node_state.Journal` on the replica in the same process.
+    """Implementation of `frontend.gateway.node_state.Journal` on the local replica or on a journal client.
 
     Args:
         retries: Whether to retry proposals that were rejected during a leadership change (`journal.proposals.retry`).
+            A client retries by itself.
     """
 
-    def __init__(self, replica: Replica, *, retries: bool) -> None:
+    def __init__(self, replica: Replica | JournalClient, *, retries: bool = False) -> None:
         self._replica = replica
         self.propose = retrying(replica.propose) if retries else replica.propose
         self._tasks: set[asyncio.Task[None]] = set()
@@ -40,7 +44,7 @@ class JournalAdapter:
         That function returns the verdict that would abort the transaction if it committed now, or None. Do not cache
         it: catching up replaces the adjudicator.
         """
-        return self._replica.machine.adjudicator.predict_conflict
+        return self._replica.adjudicator.predict_conflict
 
     def resolve(self, txid: int, callback: Callable[[str], None]) -> None:
         """Pass a transaction's status to `callback`: committed, aborted, in progress or unknown.

@@ -1,4 +1,4 @@
-"""Strong reads on a cluster member: implements `frontend.evaluation.strong_reads.StrongReads` on the journal.
+"""Strong reads in a cluster: implements `frontend.evaluation.strong_reads.StrongReads` on the journal.
 
     local    this node holds the leader lease, so it knows what is committed and waits only to apply it
     index    ask the leader how far to read, with one request for all waiting reads (`Reads.barrier`)
@@ -16,18 +16,25 @@ comparison contradicts them (`Reads.may_read_by_clock`).
 
 The clock path also asks the leader and uses whichever confirmation arrives first, since either is sufficient. With
 accurate clocks and a commit lead, the clock confirms the read before the request is even sent.
+
+A stateless gateway asks its member, which answers by one of these paths (`RemoteReads`).
 """
 
 from __future__ import annotations
 
 import asyncio
-from typing import Literal
+from functools import partial
+from typing import TYPE_CHECKING, Literal
 
 from frontend.errors import SqlError
 from frontend.evaluation.strong_reads import BarrierDone
 from journal.environment import WallClock
 from journal.event import Verdict
+from journal.reads.barriers import ReadCallback
 from journal.runtime.reads import Reads
+
+if TYPE_CHECKING:
+    from journal.remote.client import JournalClient
 
 ERROR_US_MAX = 10_000
 """A clock whose error bound exceeds this is not used for reads."""
@@ -103,8 +110,12 @@ class ReplicaReads:
 
         If that cannot be confirmed, call `done` with a 57P03 error.
         """
+        self.confirm(partial(_deliver, done))
+
+    def confirm(self, callback: ReadCallback) -> None:
+        """Like `barrier`, but with the journal's callback, which may run within this call."""
         reads = self._reads
-        pending = _PendingBarrier(done, 1)
+        pending = _PendingBarrier(callback, 1)
         if self.path == "clock" and (uncertainty_us := self._uncertainty_us()) is not None:
             pending.answers_left = 2
             reads.wait_closed(self._clock.wall_us() + uncertainty_us, pending.answer, self._timeout)
@@ -129,22 +140,39 @@ class _PendingBarrier:
 
     __slots__ = ("_done", "answers_left", "ended")
 
-    def __init__(self, done: BarrierDone, answers: int) -> None:
+    def __init__(self, done: ReadCallback, answers: int) -> None:
         self._done = done
         self.answers_left = answers
         self.ended = False
 
     def answer(self, verdict: Verdict | None) -> None:
-        """Record one result, where None means success.
-
-        This may be called synchronously while the barrier is starting, so `done` is always deferred.
-        """
+        """Record one result, where None means success."""
         if self.ended:
             return
         self.answers_left -= 1
         if verdict is None or not self.answers_left:
             self.ended = True
-            asyncio.get_running_loop().call_soon(self._done, None if verdict is None else read_error(verdict))
+            self._done(verdict)
+
+
+class RemoteReads:
+    """Implements `frontend.evaluation.strong_reads.StrongReads` for a stateless gateway, which always has to ask."""
+
+    waits = True
+    path = "index"
+    clock_trusted = False
+
+    def __init__(self, client: JournalClient) -> None:
+        self._client = client
+
+    def barrier(self, done: BarrierDone) -> None:
+        """Call `done` with None once this node has every commit acknowledged before this call, or else with 57P03."""
+        self._client.barrier(lambda verdict: done(None if verdict is None else read_error(verdict)))
+
+
+def _deliver(done: BarrierDone, verdict: Verdict | None) -> None:
+    """Call `done` later, because a barrier may end while it is starting."""
+    asyncio.get_running_loop().call_soon(done, None if verdict is None else read_error(verdict))
 
 
 def read_error(verdict: Verdict) -> SqlError:

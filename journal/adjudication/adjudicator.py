@@ -182,6 +182,7 @@ class Adjudicator:
         self.known_since = commit_ts if history is not None else 0
         self.kept_since = NEVER
         self._history = history
+        self._may_forget = history is not None
         self._removed_through = removed_through
         self._catalog: dict[int, int] = {}
         self._catalog_order: deque[tuple[int, int]] = deque()
@@ -316,7 +317,8 @@ class Adjudicator:
         found: list[Touched] = []
         keys_left = _RENEWAL_STEP_KEYS
         for touched in self._recent.oldest_first(after_ts):
-            if keys_left <= 0 and touched.commit_ts != found[-1].commit_ts:
+            # `restore` may have been given only the first parts of an event.
+            if touched.commit_ts > self.commit_ts or (keys_left <= 0 and touched.commit_ts != found[-1].commit_ts):
                 break
             found.append(touched)
             keys_left -= 1 + len(touched.keys)
@@ -350,6 +352,14 @@ class Adjudicator:
         (`journal.proposals.transaction_status`).
         """
         return txid in self._catalog
+
+    def follow_from(self, position: int, commit_ts: int, bulk_keys_max: int) -> None:
+        """Make an empty adjudicator one that only predicts, from the later events that `restore` is given.
+
+        It cannot reload what it has pruned, and predicts TOO_OLD for a snapshot that would need that.
+        """
+        self.position, self.commit_ts, self.known_since = position, commit_ts, commit_ts
+        self.bulk_keys_max, self._may_forget = bulk_keys_max, True
 
     def restore(self, events: Iterable[Event]) -> None:
         """Load committed events into the state, in order, without checking them for conflicts.
@@ -609,7 +619,7 @@ class Adjudicator:
         recent, dropped_ts = self._recent, 0
         if recent.oldest_ts <= horizon:
             dropped_ts = recent.drop_oldest()
-        while recent.keys_count > self.keys_max and recent.oldest_ts < commit_ts and self._history is not None:
+        while recent.keys_count > self.keys_max and recent.oldest_ts < commit_ts and self._may_forget:
             dropped_ts = recent.drop_oldest()
         if dropped_ts > self.known_since:
             self.known_since = dropped_ts

@@ -115,7 +115,12 @@ class EarlyApplyQueue:
         """Check whether large transactions should pause sending writes, because this queue or the view has a
         backlog.
         """
-        return len(self._queue) >= QUEUE_MAX or self._unmoved >= UNMOVED_MAX or self._view.is_behind
+        return self.is_queue_full or self._view.is_behind
+
+    @property
+    def is_queue_full(self) -> bool:
+        """Check whether this queue has a backlog. `on_room` is called when it shrinks."""
+        return len(self._queue) >= QUEUE_MAX or self._unmoved >= UNMOVED_MAX
 
     def add(self, txid: int, number: int, index: int, writes: list[Write] | None = None) -> None:
         """Queue the next fragment of a transaction, which is stored in the Raft entry `index`.
@@ -158,6 +163,12 @@ class EarlyApplyQueue:
         """
         transaction = self._transactions.get(txid)
         return transaction is not None and transaction.staged == fragments_count
+
+    def finish(self, txid: int) -> None:
+        """Stage the queued fragments of a transaction now, without yielding to the event loop."""
+        transaction = self._transactions[txid]
+        while transaction.staged < transaction.come:
+            self._stage()
 
     def publish(self, event: Event) -> None:
         """Pass the last part of a committed event to the storage view, which already holds its other rows."""

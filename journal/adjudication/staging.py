@@ -14,7 +14,7 @@ arrived for the length of the conflict window.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 
 from journal.adjudication.conflict_keys import STRENGTH, KeyAccesses, TouchedKeys
 from journal.adjudication.early_apply import EarlyApplyQueue
@@ -33,6 +33,7 @@ class StagedTransaction:
 
     Attributes:
         keys: All keys that the transaction writes or locks, or None if they are not kept in memory.
+        summaries: (encoded writes, locks) of the first fragments, reduced by `journal.remote.feed_server`.
     """
 
     __slots__ = (
@@ -47,6 +48,7 @@ class StagedTransaction:
         "relations",
         "sent_at",
         "snapshot",
+        "summaries",
         "txid",
     )
 
@@ -63,6 +65,7 @@ class StagedTransaction:
         self._touches: list[KeyAccesses | None] = []
         self._locks: list[list[Lock] | None] = []
         self.keys: TouchedKeys | None = TouchedKeys()
+        self.summaries: list[tuple[bytes, list[Lock]]] = []
 
     @property
     def fragments_count(self) -> int:
@@ -154,20 +157,26 @@ class Staging:
     def __len__(self) -> int:
         return len(self._transactions)
 
-    def add(self, index: int, fragment: Fragment) -> None:
-        """Add a fragment. Fragments must be added in log order."""
+    def transactions(self) -> Iterable[StagedTransaction]:
+        """Return the transactions in the order of their first fragments."""
+        return self._transactions.values()
+
+    def add(self, index: int, fragment: Fragment) -> StagedTransaction | None:
+        """Add a fragment, in log order. Return its transaction, or None if it is out of sequence and ignored."""
         staged = self._transactions.get(fragment.txid)
         if staged is None:
             staged = StagedTransaction(fragment.txid, fragment.snapshot, self._load)
             self._transactions[fragment.txid] = staged
         keeps_keys = staged.keys_count + fragment.keys_count <= self._keys_max and self.bytes_count < TOUCHES_BYTES_MAX
         writes = decode_writes(fragment.packed) if keeps_keys else None
-        if staged.add(index, fragment, writes):
-            self.bytes_count += len(fragment.packed)
-            if staged.keys_count > self._keys_max:
-                staged.forget_keys()
-            if self.ahead is not None:
-                self.ahead.add(fragment.txid, fragment.number, index, writes)
+        if not staged.add(index, fragment, writes):
+            return None
+        self.bytes_count += len(fragment.packed)
+        if staged.keys_count > self._keys_max:
+            staged.forget_keys()
+        if self.ahead is not None:
+            self.ahead.add(fragment.txid, fragment.number, index, writes)
+        return staged
 
     def get(self, txid: int) -> StagedTransaction | None:
         """Return the fragments received so far for a large, undecided transaction, or None if there are none."""

@@ -15,13 +15,13 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterable, Iterator
-from typing import NamedTuple
+from typing import NamedTuple, Protocol
 
 from journal.adjudication.adjudicator import Adjudicator
 from journal.adjudication.early_apply import EarlyApplyQueue
 from journal.adjudication.staging import FragmentLoader, StagedTransaction, Staging
 from journal.errors import BorealError
-from journal.event import Event, Fragment, Proposal, Verdict, decode_writes, encode_writes
+from journal.event import Event, Fragment, Lock, Proposal, Verdict, decode_writes, encode_writes
 from journal.log.event_log import EventLog, Part
 
 Subscriber = Callable[[list[Event]], None]
@@ -34,6 +34,19 @@ class Frontier(NamedTuple):
     commit_ts: int
 
 
+class Relay(Protocol):
+    """Passes applied entries on to other nodes, without the decoded rows that a subscriber of large events costs."""
+
+    def published(self, events: list[Event]) -> None:
+        """Pass on a batch of small events."""
+
+    def staged(self, transaction: StagedTransaction, fragment: Fragment) -> None:
+        """Pass on the next fragment of an undecided large transaction."""
+
+    def concluded(self, last: Event, summarized: Iterator[Part] | None) -> None:
+        """Pass on a large event, given its last part and, if all `StagedTransaction.summaries` exist, all parts."""
+
+
 class StateMachine:
     """Applies committed Raft entries in order.
 
@@ -44,6 +57,7 @@ class StateMachine:
 
     Attributes:
         is_publishing: True between the first and the last part of a large event.
+        relay: Set while nodes outside the Raft cluster follow this one. It is not given events from a peer's feed.
     """
 
     def __init__(self, events: EventLog, adjudicator: Adjudicator, load: FragmentLoader) -> None:
@@ -56,6 +70,7 @@ class StateMachine:
         self._early: Subscriber | None = None  # the subscriber whose storage view `staging.ahead` feeds
         self._waiters: list[tuple[int, asyncio.Future[None]]] = []
         self.is_publishing = False
+        self.relay: Relay | None = None
 
     def apply(self, index: int, timestamp: int, proposals: list[Proposal]) -> list[Verdict]:
         """Adjudicate a batch of proposals, publish the resulting events, and return one verdict per proposal."""
@@ -88,13 +103,17 @@ class StateMachine:
         if events:
             self._events.append_later(index, events)
             self._publish(events)
+            if self.relay is not None:
+                self.relay.published(events)
         if len(self.staging):
             self.expire()
         return verdicts
 
     def stage(self, index: int, fragment: Fragment) -> None:
         """Keep one batch of a large transaction's writes, from Raft entry `index`, until its proposal arrives."""
-        self.staging.add(index, fragment)
+        transaction = self.staging.add(index, fragment)
+        if transaction is not None and self.relay is not None:
+            self.relay.staged(transaction, fragment)
 
     def abandon(self, txids: Iterable[int]) -> None:
         """Drop the fragments of these transactions."""
@@ -135,8 +154,7 @@ class StateMachine:
                 yield True
             # The event log is written later, as for small events.
             self._events.append_parts_later(index, parts)
-            last = self._end_of(proposal, staged, verdict)
-            last.catalog_changes = proposal.catalog_changes  # the event log stores them in the first part
+            last = self._whole_end_of(proposal, staged, verdict)
             self.is_publishing = False
             ahead.publish(last)
             self._advance(last)
@@ -148,28 +166,39 @@ class StateMachine:
                 self._publish([event])
                 if event.more:
                     yield True
+        if self.relay is not None:
+            is_summarized = len(staged.summaries) == staged.fragments_count
+            summarized = self._parts_of(proposal, staged, verdict, staged.summaries) if is_summarized else None
+            self.relay.concluded(self._whole_end_of(proposal, staged, verdict), summarized)
         self.staging.drop(proposal.txid)
 
-    def _parts_of(self, proposal: Proposal, staged: StagedTransaction, verdict: Verdict) -> Iterator[Part]:
-        """Yield the parts of the event as the event log stores them."""
+    def _parts_of(
+        self,
+        proposal: Proposal,
+        staged: StagedTransaction,
+        verdict: Verdict,
+        contents: Iterable[tuple[bytes, list[Lock]]] | None = None,
+    ) -> Iterator[Part]:
+        """Yield the parts of the event as the event log stores them, or with these (encoded writes, locks)."""
+        contents = contents or ((fragment.packed, fragment.locks) for fragment in staged.fragments())
         adjudicator = self.adjudicator
         bulk = adjudicator.is_bulk(proposal, staged)
         relations = adjudicator.bulk_relations(proposal, staged) if bulk else []
-        for part, fragment in enumerate(staged.fragments()):
+        for part, (packed, locks) in enumerate(contents):
             event = Event(
                 verdict.position,
                 verdict.commit_ts,
                 proposal.txid,
                 proposal.provenance,
                 [] if part else proposal.catalog_changes,
-                [] if bulk else fragment.locks,
+                [] if bulk else locks,
                 part,
                 True,
                 [] if part else relations,
                 bulk,
                 [],
             )
-            yield event, fragment.packed
+            yield event, packed
         yield self._end_of(proposal, staged, verdict), encode_writes(proposal.writes)
 
     def _end_of(self, proposal: Proposal, staged: StagedTransaction, verdict: Verdict) -> Event:
@@ -186,6 +215,12 @@ class StateMachine:
             self.adjudicator.is_bulk(proposal, staged),
             proposal.writes,
         )
+
+    def _whole_end_of(self, proposal: Proposal, staged: StagedTransaction, verdict: Verdict) -> Event:
+        """Return the last part for a storage view that has staged the others."""
+        last = self._end_of(proposal, staged, verdict)
+        last.catalog_changes = proposal.catalog_changes  # the event log stores them in the first part
+        return last
 
     def _ahead_of(self, proposal: Proposal) -> EarlyApplyQueue | None:
         """Return the early-apply queue if it received all fragments of this transaction, otherwise None."""

@@ -9,12 +9,12 @@ The receiver side, which runs on every replica, is `journal.adjudication.staging
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterator
+from collections.abc import AsyncIterable, Callable, Iterable, Iterator
 from typing import NamedTuple, Protocol
 
 import msgspec
 
-from journal.adjudication.adjudicator import LOCK_OF_STRENGTH, relations_of
+from journal.adjudication.adjudicator import LOCK_OF_STRENGTH, Adjudicator, StagedFragments, relations_of
 from journal.adjudication.conflict_keys import STRENGTH
 from journal.event import FIRST_TABLE, Fragment, Lock, Outcome, Proposal, Verdict, Write, decode_writes, encode_writes
 from journal.value_chunks import split_write
@@ -48,6 +48,17 @@ Chunk = list[Write] | PackedWrites
 def pack(writes: list[Write], locks: list[Lock] | None = None) -> PackedWrites:
     """Encode and summarize the writes of one fragment."""
     return PackedWrites(encode_writes(writes), len(writes), *relations_of(writes, locks or ()))
+
+
+async def renew(adjudicator: Adjudicator, header: Proposal, staged: StagedFragments | None) -> int:
+    """Return the result of `Adjudicator.renew_snapshot`, letting other work run between its steps."""
+    steps = adjudicator.renew_snapshot(header, staged)
+    while True:
+        try:
+            next(steps)
+        except StopIteration as end:
+            return int(end.value)
+        await asyncio.sleep(0)
 
 
 class Orderer(Protocol):
@@ -120,6 +131,22 @@ class LargeTransaction:
         self._number = 0
         self._refused: Verdict | None = None
         self._route = replica.route()
+
+    async def run(self, header: Proposal, chunks: Iterable[Chunk] | AsyncIterable[Chunk]) -> Verdict:
+        """Send all chunks and then the proposal, and return its verdict. An exception abandons the transaction."""
+        try:
+            if isinstance(chunks, AsyncIterable):
+                async for chunk in chunks:
+                    if not await self.add(chunk):
+                        break
+            else:
+                for chunk in chunks:
+                    if not await self.add(chunk):
+                        break
+            return await self.commit(header)
+        except BaseException:
+            self.abandon()
+            raise
 
     async def add(self, writes: Chunk, locks: list[Lock] | None = None) -> bool:
         """Send writes and locks as fragments, waiting while the journal is busy.

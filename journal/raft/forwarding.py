@@ -102,9 +102,10 @@ class Forwarder:
 
     def send_fragment(self, fragment: Fragment, data: bytes, refused: Callback) -> None:
         """Forward a fragment. `refused` is called if the leader rejects it."""
-        self._fragments.setdefault(fragment.txid, {})[fragment.number] = len(data)
+        sizes = self._fragments.setdefault(fragment.txid, {})
+        self.fragment_bytes += len(data) - sizes.get(fragment.number, 0)  # a client of the port may repeat a fragment
+        sizes[fragment.number] = len(data)
         self._fragment_refused[fragment.txid] = (self._loop.time(), self._term(), refused)
-        self.fragment_bytes += len(data)
         self._send(ForwardedProposal(fragment.txid, False, data))
 
     def send_entry(self, txid: int, data: bytes) -> None:

@@ -18,7 +18,7 @@ import msgspec
 from journal.adjudication.state_machine import StateMachine
 from journal.clock import HybridClock
 from journal.event import Fragment, Outcome, Proposal, Verdict, encode_block, encode_fragment, encode_proposal
-from journal.proposals.large_transaction import Chunk, LargeTransaction
+from journal.proposals.large_transaction import Chunk, LargeTransaction, renew
 from journal.proposals.pending import Callback, Waiting
 from journal.proposals.queue import ProposalQueue
 from journal.raft.consensus import Consensus
@@ -179,20 +179,7 @@ class Proposer:
             header: The proposal without the streamed writes. Its own writes, if any, are applied last.
             chunks: The writes. A chunk that exceeds one Raft entry is split.
         """
-        large = self.begin_large(header.txid, header.snapshot)
-        try:
-            if isinstance(chunks, AsyncIterable):
-                async for chunk in chunks:
-                    if not await large.add(chunk):
-                        break
-            else:
-                for chunk in chunks:
-                    if not await large.add(chunk):
-                        break
-            return await large.commit(header)
-        except BaseException:
-            large.abandon()
-            raise
+        return await self.begin_large(header.txid, header.snapshot).run(header, chunks)
 
     def begin_large(self, txid: int, snapshot: int) -> LargeTransaction:
         """Start a large transaction, which sends its writes in fragments before its proposal."""
@@ -261,13 +248,7 @@ class Proposer:
         This keeps a long transaction from being rejected only for its age. The result is `header.snapshot` if the
         transaction already conflicts or this node cannot rule out a conflict.
         """
-        steps = self._machine.adjudicator.renew_snapshot(header, self._machine.staging.get(header.txid))
-        while True:
-            try:
-                next(steps)
-            except StopIteration as end:
-                return int(end.value)
-            await asyncio.sleep(0)
+        return await renew(self._machine.adjudicator, header, self._machine.staging.get(header.txid))
 
     def abandon(self, txid: int) -> None:
         """Queue an entry, after the fragments already queued, that discards the transaction's fragments."""

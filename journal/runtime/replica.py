@@ -30,6 +30,7 @@ import asyncio
 import ssl
 from collections.abc import Callable
 
+from journal.adjudication.adjudicator import Adjudicator
 from journal.adjudication.early_apply import EarlyView
 from journal.adjudication.state_machine import Frontier, StateMachine, Subscriber
 from journal.clock import HybridClock
@@ -452,6 +453,11 @@ class Replica:
     def frontier(self) -> Frontier:
         """Return the position and commit timestamp of the last event delivered to the subscribers."""
         return self.machine.frontier
+
+    @property
+    def adjudicator(self) -> Adjudicator:
+        """Return the current adjudicator. Catching up replaces it."""
+        return self.machine.adjudicator
 
     def subscribe(self, subscriber: Subscriber, after: int | None = None, early: EarlyView | None = None) -> None:
         """Call `subscriber(events)` for every batch of committed events, in order.

@@ -1,0 +1,351 @@
+"""The journal as seen by a gateway or storage node that is not a member of it.
+
+| component  | state                                               | module                    |
+| ---------- | --------------------------------------------------- | ------------------------- |
+| `Links`    | a channel to each member; which of them is current  | `journal.remote.links`    |
+| `Follower` | the place in the journal; callers that wait for it  | `journal.remote.follower` |
+| `Commits`  | proposals and fragments without a verdict           | `journal.remote.commits`  |
+
+`JournalClient` connects them, and adds barriers. Its methods have the meaning of those of
+`journal.runtime.replica.Replica`. The member's side is `journal.remote.port`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Callable, Sequence
+from functools import partial
+
+from journal.adjudication.adjudicator import Adjudicator
+from journal.adjudication.early_apply import EarlyView
+from journal.adjudication.state_machine import Frontier, Subscriber
+from journal.clock import HybridClock
+from journal.configuration import Peer
+from journal.errors import BorealError
+from journal.event import Event, Outcome, Proposal, Verdict
+from journal.proposals.transaction_status import TransactionStatus
+from journal.reads.barriers import SPACING_SECONDS, WAITERS_MAX, ReadCallback
+from journal.remote import messages
+from journal.remote.channel import Body, Channel, Endpoint
+from journal.remote.commits import LEADER_SECONDS_MAX, RETRY_SECONDS, Commits, resolve_future
+from journal.remote.follower import EventsUnavailable as EventsUnavailable
+from journal.remote.follower import Follower
+from journal.remote.links import TICK_SECONDS, Links
+from journal.remote.messages import Confirmed, Status
+from journal.runtime.lifecycle import Lifetime
+
+PREDICTED_US = 60_000_000
+"""A gateway remembers the keys of this much log time, and those after `Adjudicator.kept_since`."""
+
+_OWN_REGION_SECONDS = 0.5
+"""How long `start` waits for a member of its own region when another one is ready."""
+
+_POLL_SECONDS = 0.005
+_BEHIND = Verdict(Outcome.NOT_LEADER, reason="this node is catching up with the journal")
+
+
+class JournalClient:
+    """Follows the journal and submits proposals through the port of one member at a time.
+
+    Args:
+        members: Some members of the cluster. The client learns the others from them.
+        predicts: Whether to keep `adjudicator` up to date. Such a client does not stage rows early.
+
+    Attributes:
+        lifetime: The running state. `lifetime.failed` completes with the error that stopped the client:
+            `EventsUnavailable`, or an exception of the subscriber.
+        on_connected: Callbacks that receive the channel whenever another one has become the current one.
+        adjudicator: With `predicts`, knows the keys of the events that the subscriber has been given. Its
+            `predict_conflict` is exact for the snapshots from `kept_since` on, and TOO_OLD if more than
+            `KEYS_MAX_DEFAULT` keys have been written since.
+        propose, propose_large: See `journal.remote.commits`. They need no retries by the caller.
+    """
+
+    def __init__(self, endpoint: Endpoint, members: Sequence[Peer], *, predicts: bool = False) -> None:
+        self.endpoint = endpoint
+        self.environment = endpoint.environment
+        self.clock = HybridClock(self.environment.clock)
+        self.lifetime = Lifetime(self.environment.clock.monotonic, lambda error: self._end())
+        self.on_connected: list[Callable[[Channel], None]] = []
+        self.adjudicator = Adjudicator(window_us=PREDICTED_US)
+        self._predicts = predicts
+        self._links = links = Links(endpoint, self.lifetime, members)
+        self._follower = follower = Follower(endpoint, self.lifetime, links)
+        self._commits = Commits(self.lifetime, links, follower, self.clock)
+        self._reads: list[ReadCallback] = []  # waiting for the next BARRIER request
+        self._barriers_count = 0
+        self.propose, self.propose_large = self._commits.propose, self._commits.propose_large
+        links.on_change, links.on_status, links.on_tick = self._on_change, follower.on_status, follower.on_tick
+
+    # ---- members ----------------------------------------------------------------------------------------------------
+
+    async def start(self, timeout_seconds: float = 60.0) -> None:
+        """Connect, and return once a member with a quorum has answered.
+
+        Raises:
+            ConnectionError: None did in time. The client is then stopped.
+        """
+        lifetime, links = self.lifetime, self._links
+        lifetime.begin()
+        lifetime.running = True
+        links.start()
+        began = lifetime.loop.time()
+        try:
+            channel = await self._connected(timeout_seconds)
+            while (
+                (links.channel or channel).region != self.endpoint.region  # noqa: ASYNC110 - ends at once in most cases
+                and any(not (link.is_ready or link.problem) for link in links.all.values())
+                and lifetime.loop.time() - began < _OWN_REGION_SECONDS
+            ):
+                await asyncio.sleep(_POLL_SECONDS)
+        except BaseException:
+            await self.stop()
+            raise
+        lifetime.ready.set_result(None)
+
+    async def stop(self) -> None:
+        """Close the channels to the members. Proposals that were sent and have no verdict get UNKNOWN."""
+        self.lifetime.running = False
+        self._end()
+        await self.lifetime.ended()
+
+    def _end(self) -> None:
+        self._links.stop()
+        self._follower.stop()
+
+    def _on_change(self, former: Channel | None, channel: Channel) -> None:
+        if former is not None:
+            former.send(messages.UNFOLLOW, 0)
+        self._follower.resume()
+        for callback in self.on_connected:
+            self.lifetime.loop.call_soon(callback, channel)
+
+    @property
+    def channel(self) -> Channel | None:
+        """Return the open channel to the current member, or None."""
+        channel = self._links.channel
+        return None if channel is None or channel.is_closed else channel
+
+    @property
+    def status(self) -> Status:
+        """Return the last status of the current member. It is available once `start` has returned."""
+        assert self._links.status is not None
+        return self._links.status
+
+    @property
+    def has_quorum(self) -> bool:
+        """Check whether the current member answers and is in contact with a quorum."""
+        return self._links.is_ready
+
+    @property
+    def leader_name(self) -> str | None:
+        """Return the leader's name, or None if no leader is known."""
+        return self.status.leader if self.has_quorum else None
+
+    def is_multi_region(self) -> bool:
+        """Check whether any member is known to be in another region than this node."""
+        return any(region not in ("", self.endpoint.region) for _, region in self.status.members)
+
+    def now_us(self) -> int:
+        """Return a timestamp from this host's clock that is later than every event that the subscriber has."""
+        self.clock.observe(self.frontier.commit_ts)
+        return self.clock.now_us()
+
+    async def _connected(self, timeout_seconds: float) -> Channel:
+        links, loop = self._links, self.lifetime.loop
+        deadline = loop.time() + timeout_seconds
+        while not links.is_ready or links.channel is None:
+            if not self.lifetime.running or loop.time() > deadline:
+                raise ConnectionError(links.problems)
+            await asyncio.sleep(_POLL_SECONDS)
+        return links.channel
+
+    async def call(self, kind: str, body: object, reply_type: type[Body]) -> Body:
+        """Send a request to the current member, once, and return its reply.
+
+        Raises:
+            ConnectionError: No member was ready within `LEADER_SECONDS_MAX`, or the member did not answer.
+        """
+        return await (await self._connected(LEADER_SECONDS_MAX)).call(kind, body, reply_type)
+
+    async def _call_again(self, kind: str, body: object, reply_type: type[Body]) -> Body:
+        """Like `call`, but repeat the request once if its member is lost."""
+        channel = await self._connected(LEADER_SECONDS_MAX)
+        try:
+            return await channel.call(kind, body, reply_type)
+        except ConnectionError:
+            return await self.call(kind, body, reply_type)
+
+    # ---- events -----------------------------------------------------------------------------------------------------
+
+    def subscribe(
+        self,
+        subscriber: Subscriber,
+        after: int | None = None,
+        early: EarlyView | None = None,
+        *,
+        commit_ts: int | None = None,
+        rows: bool = True,
+    ) -> None:
+        """Call `subscriber(events)` for every batch of committed events, in order, as `Replica.subscribe` does.
+
+        Past events are delivered after this call has returned (see `reached`). Events carry no hashes.
+
+        Args:
+            after: The position that the subscriber already has. None means the member's last reported position.
+            early: The storage view behind `subscriber`, if it accepts rows of large transactions before they commit.
+            commit_ts: The commit timestamp of `after`. The client fails if the journal has another one there.
+            rows: False if the subscriber does not need the table rows of large events. It must then take each table
+                write in such an event for a change to the whole relation (`journal.remote.feed_server.summarize`).
+        """
+        if after is None:
+            after, commit_ts = self.status.position, self.status.commit_ts
+        if self._predicts:
+            if commit_ts is None and after:
+                raise ValueError("a client that predicts conflicts needs the commit timestamp of its position")
+            self.adjudicator.follow_from(after, commit_ts or 0, self.status.bulk_keys_max)
+            self._commits.adjudicator = self.adjudicator
+            subscriber = partial(self._restore, subscriber)
+        early = early if rows and not self._predicts else None
+        self._follower.subscribe(subscriber, after, commit_ts, early, has_rows=rows)
+
+    def _restore(self, subscriber: Subscriber, events: list[Event]) -> None:
+        self.adjudicator.restore(events)  # first, because the subscriber hands out the new snapshot
+        subscriber(events)
+
+    @property
+    def frontier(self) -> Frontier:
+        """Return the position and commit timestamp of the last event delivered to the subscriber."""
+        return self._follower.frontier
+
+    @property
+    def is_publishing(self) -> bool:
+        """Check whether some but not all parts of a large event have been received."""
+        return self._follower.is_publishing
+
+    async def reached(self, position: int) -> None:
+        """Wait until the event at `position` has been delivered to the subscriber.
+
+        Raises:
+            BorealError: The client has stopped.
+        """
+        while self.frontier.position < position:
+            if not self.lifetime.running:
+                raise self.lifetime.failed.result() if self.lifetime.failed.done() else BorealError("the node stopped")
+            await self._wait(position)
+
+    async def _wait(self, position: int) -> bool:
+        waited: asyncio.Future[bool] = self.lifetime.loop.create_future()
+        self._follower.wait(position, partial(resolve_future, waited))
+        return await waited
+
+    def restage(self) -> None:
+        """Unstage all rows that `early` has been given, and stage them again from each transaction's beginning."""
+        self._follower.restage()
+
+    def events(self, after: int) -> AsyncIterator[list[Event]]:
+        """Yield the events after a position with all their rows, in batches as a subscriber receives them.
+
+        The iteration never passes `frontier`, and ends when it is there and no large event is partly delivered. A
+        caller that does not await in between can therefore continue with the subscriber's next batch. Without a
+        subscriber, it ends at the member's frontier.
+
+        Raises:
+            EventsUnavailable: No member has the next event any more. The client keeps running.
+            ConnectionError: No member could be reached for ten seconds.
+        """
+        return self._follower.events(after)
+
+    async def commit_ts(self, position: int) -> int | None:
+        """Return the commit timestamp of an event, or None if the current member has removed it or it does not exist.
+
+        Raises:
+            ConnectionError: No member answered.
+        """
+        found = await self._call_again(messages.COMMIT_TS, position, int)
+        return None if found < 0 else found
+
+    def closed_now_us(self) -> int | None:
+        """Return the timestamp up to which the subscriber is known to have every event, or None after a stop.
+
+        It advances with each barrier and each status of the member.
+        """
+        return max(self._follower.closed_us, self.frontier.commit_ts) if self.lifetime.running else None
+
+    # ---- transactions -----------------------------------------------------------------------------------------------
+
+    async def submit(self, proposal: Proposal) -> Verdict:
+        """Submit a transaction's proposal for commit, and wait for its verdict."""
+        decided: asyncio.Future[Verdict] = self.lifetime.loop.create_future()
+        self.propose(proposal, partial(resolve_future, decided))
+        return await decided
+
+    async def resolve(self, txid: int) -> TransactionStatus:
+        """Return the outcome of a transaction. If it is undecided, fence it so that it can no longer commit."""
+        if txid in self._commits.undecided:
+            return TransactionStatus.PENDING
+        try:
+            status, position = await self._call_again(messages.RESOLVE, txid, tuple[TransactionStatus, int])
+        except ConnectionError:
+            return TransactionStatus.UNKNOWN
+        has_event = self._follower.expect(None, position) or await self._wait(position)
+        return status if has_event else TransactionStatus.UNKNOWN
+
+    # ---- strong reads -----------------------------------------------------------------------------------------------
+
+    def barrier(self, callback: ReadCallback) -> None:
+        """Call `callback(None)` once the subscriber has every commit that may have been acknowledged before this call.
+
+        The reads of one event loop iteration share a request, and so do those that arrive within a millisecond while
+        another is in flight. The callback receives a refusal instead if no member confirms the read, or this node does
+        not catch up, within `LEADER_SECONDS_MAX`. It never runs within this call.
+        """
+        loop = self.lifetime.loop
+        if len(self._reads) >= WAITERS_MAX:
+            loop.call_soon(callback, Verdict(Outcome.OVERLOADED, reason=f"{WAITERS_MAX} reads are waiting"))
+            return
+        if not self._reads:
+            if self._barriers_count:
+                loop.call_later(SPACING_SECONDS, self._start_barrier, self._reads)
+            else:
+                loop.call_soon(self._start_barrier, self._reads)
+        self._reads.append(callback)
+
+    def _start_barrier(self, reads: list[ReadCallback]) -> None:
+        if reads is self._reads and reads:
+            self._reads = []
+            self._barriers_count += 1
+            self._ask_barrier(reads, self.lifetime.loop.time() + LEADER_SECONDS_MAX)
+
+    def _ask_barrier(self, reads: list[ReadCallback], deadline: float) -> None:
+        channel = self._links.channel
+        if channel is not None and self._links.is_ready:
+            channel.request(messages.BARRIER, 0, Confirmed, partial(self._on_barrier, reads, deadline, channel))
+            channel.flush()
+        else:
+            self._on_barrier(reads, deadline, None, None)
+
+    def _on_barrier(
+        self, reads: list[ReadCallback], deadline: float, channel: Channel | None, reply: Confirmed | None
+    ) -> None:
+        loop, links = self.lifetime.loop, self._links
+        refusal, position, closed_us = reply or (Verdict(Outcome.NOT_LEADER, reason=links.problems), 0, 0)
+        has_time = links.lost_ticks * TICK_SECONDS < LEADER_SECONDS_MAX and self.lifetime.running
+        if refusal is not None and has_time and loop.time() < deadline:
+            loop.call_later(RETRY_SECONDS, self._ask_barrier, reads, deadline)
+            return
+        self._barriers_count -= 1
+        self._start_barrier(self._reads)
+        if refusal is not None or self._follower.expect(channel, position, closed_us):
+            self._release(reads, refusal)
+        else:
+            self._follower.wait(
+                position, lambda is_reached: self._release(reads, None if is_reached else _BEHIND), deadline
+            )
+
+    def _release(self, reads: list[ReadCallback], refusal: Verdict | None) -> None:
+        for callback in reads:
+            try:
+                callback(refusal)
+            except Exception as error:
+                self.lifetime.loop.call_exception_handler({"message": "a strong read failed", "exception": error})

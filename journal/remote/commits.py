@@ -1,0 +1,282 @@
+"""A client's proposals: sends each to the current member, and repeats it until it has a verdict.
+
+**A proposal whose verdict was lost is sent again**, unchanged, to whichever member is current then. This cannot commit
+it twice. If the first copy has committed, the adjudicator answers the second with the same verdict, or with TOO_OLD
+once that event has left the conflict window. If a copy conflicts, so does every later one, because they have the same
+snapshot. Any other verdict says nothing about the first copy, so the result is then UNKNOWN.
+
+**Fragments** are acknowledged once they are in the replicated log, and those not acknowledged are sent again. Members
+ignore a fragment that is not the next of its transaction. A large transaction therefore survives the loss of its member
+and a change of leader.
+
+A verdict is passed on only when the subscriber has every event that the member had at that time. After COMMITTED a
+session reads its own writes, and after a conflict its retry sees those of the winner.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterable, Callable, Iterable
+from functools import partial
+from typing import TypeVar
+
+import msgspec
+
+from journal.adjudication.adjudicator import Adjudicator
+from journal.adjudication.conflict_keys import STRENGTH
+from journal.adjudication.staging import StagedTransaction
+from journal.clock import HybridClock
+from journal.errors import NodeFatal
+from journal.event import Fragment, Outcome, Proposal, Verdict, decode_writes, encode_proposal
+from journal.proposals.large_transaction import Chunk, LargeTransaction, renew
+from journal.proposals.pending import Callback
+from journal.raft.forwarding import REFUSALS
+from journal.remote import messages
+from journal.remote.channel import Channel, encode
+from journal.remote.follower import Follower
+from journal.remote.links import TICK_SECONDS, Links
+from journal.remote.messages import Decided, Status
+from journal.runtime.lifecycle import Lifetime
+
+LEADER_SECONDS_MAX = 3.0
+"""How long a request waits for a member with a quorum. This covers the detection of a failure and an election."""
+
+IN_DOUBT_SECONDS_MAX = 10.0
+"""How long a proposal that may have been ordered is repeated before its verdict is UNKNOWN."""
+
+RETRY_SECONDS = 0.02
+
+PROPOSALS_MAX = 20_000
+BYTES_MAX = 32 << 20
+"""Limit on the size of the proposals without a verdict. Further ones get OVERLOADED, and fragments wait."""
+
+FRAGMENTS_PER_REQUEST = 4
+
+Result = TypeVar("Result")
+
+_INCONCLUSIVE = frozenset({Outcome.TOO_OLD, Outcome.MALFORMED})
+_FINAL = frozenset(Outcome) - REFUSALS - {Outcome.UNKNOWN}
+_STOPPED = Verdict(Outcome.NOT_LEADER, reason="this node is stopping")
+_LOST = Verdict(Outcome.UNKNOWN, reason="the connection to the journal was lost before this node learned the outcome")
+
+
+class _Request(msgspec.Struct):
+    """A proposal or a list of fragments without a verdict.
+
+    Attributes:
+        failed_at: Event loop time of the first attempt that failed.
+        is_in_doubt: Whether an earlier attempt may have been ordered.
+    """
+
+    kind: str
+    txid: int
+    data: msgspec.Raw
+    callback: Callback
+    failed_at: float | None = None
+    is_in_doubt: bool = False
+
+
+class Commits:
+    """Submits the proposals of one client.
+
+    Attributes:
+        adjudicator: Rechecks large and old transactions, if the client has one.
+        undecided: The number of requests without a verdict, by transaction id.
+    """
+
+    def __init__(self, lifetime: Lifetime, links: Links, follower: Follower, clock: HybridClock) -> None:
+        self.lifetime = lifetime
+        self.links = links
+        self.clock = clock
+        self.adjudicator: Adjudicator | None = None
+        self.undecided: dict[int, int] = {}
+        self.bytes_count = 0
+        self._follower = follower
+
+    def propose(self, proposal: Proposal, callback: Callback) -> None:
+        """Submit a proposal. `callback(verdict)` runs later on the event loop, never from within this call."""
+        data, status = encode_proposal(proposal), self.links.status
+        if len(self.undecided) >= PROPOSALS_MAX or self.bytes_count >= BYTES_MAX:
+            reason = f"{len(self.undecided)} proposals are waiting for a verdict"
+            self.lifetime.loop.call_soon(callback, Verdict(Outcome.OVERLOADED, reason=reason))
+        elif status is not None and len(data) > status.entry_bytes_max:
+            self.lifetime.spawn(self._propose_in_fragments(proposal, status, callback))
+        else:
+            self.request(messages.PROPOSE, proposal.txid, data, callback)
+
+    async def _propose_in_fragments(self, proposal: Proposal, status: Status, callback: Callback) -> None:
+        large = self._begin_large(proposal, status)
+        await large.add(proposal.writes, proposal.locks)
+        self._call(callback, await large.commit(msgspec.structs.replace(proposal, writes=[], locks=[])))
+
+    async def propose_large(self, header: Proposal, chunks: Iterable[Chunk] | AsyncIterable[Chunk]) -> Verdict:
+        """Commit a transaction whose writes are streamed in chunks, like `journal.runtime.proposer.Proposer`."""
+        status = self.links.status
+        if status is None:
+            return Verdict(Outcome.NOT_LEADER, reason=self.links.problems)
+        return await self._begin_large(header, status).run(header, chunks)
+
+    def _begin_large(self, header: Proposal, status: Status) -> LargeTransaction:
+        sender = _FragmentSender(self, header, status)
+        return LargeTransaction(
+            sender, header.txid, header.snapshot, status.transaction_bytes_max, status.bulk_keys_max
+        )
+
+    def request(self, kind: str, txid: int, data: bytes, callback: Callback) -> None:
+        """Send an encoded PROPOSE or STAGE request until it has a verdict."""
+        self.undecided[txid] = self.undecided.get(txid, 0) + 1
+        self.bytes_count += len(data)
+        self._send(_Request(kind, txid, msgspec.Raw(data), callback))
+
+    def _send(self, request: _Request) -> None:
+        channel = self.links.channel
+        if channel is not None and self.links.is_ready:
+            channel.request(request.kind, request.data, Decided, partial(self._on_reply, request, channel))
+        else:
+            refusal = Verdict(Outcome.NOT_LEADER, reason=self.links.problems) if self.lifetime.running else _STOPPED
+            self.lifetime.loop.call_soon(self._retry, request, refusal)
+
+    def _on_reply(self, request: _Request, channel: Channel, reply: Decided | None) -> None:
+        verdict, position = reply or (_LOST, 0)
+        outcome = verdict.outcome
+        if outcome not in _FINAL:
+            request.is_in_doubt |= outcome is Outcome.UNKNOWN
+            self.links.refresh()
+            self._retry(request, verdict)
+        elif request.is_in_doubt and outcome in _INCONCLUSIVE:
+            self._answer(request, _LOST)
+        elif self._follower.expect(channel, position):
+            self._answer(request, verdict)
+        else:
+            self._follower.wait(position, partial(self._on_waited, request, verdict))
+
+    def _on_waited(self, request: _Request, verdict: Verdict, is_reached: bool) -> None:
+        has_event = is_reached or verdict.position <= self._follower.frontier.position
+        self._answer(request, verdict if has_event else _LOST)
+
+    def _retry(self, request: _Request, verdict: Verdict) -> None:
+        now = self.lifetime.loop.time()
+        if request.failed_at is None:
+            request.failed_at = now
+        seconds = now - request.failed_at
+        if request.is_in_doubt:
+            verdict, retries = _LOST, seconds < IN_DOUBT_SECONDS_MAX
+        else:
+            seconds = max(seconds, self.links.lost_ticks * TICK_SECONDS)
+            retries = verdict.outcome is Outcome.NOT_LEADER and seconds < LEADER_SECONDS_MAX
+        if retries and self.lifetime.running:
+            self.lifetime.loop.call_later(RETRY_SECONDS, self._send, request)
+        else:
+            self._answer(request, verdict)
+
+    def _answer(self, request: _Request, verdict: Verdict) -> None:
+        self.bytes_count -= len(request.data)
+        if (count := self.undecided.pop(request.txid)) > 1:
+            self.undecided[request.txid] = count - 1
+        self._call(request.callback, verdict)
+
+    def _call(self, callback: Callback, verdict: Verdict) -> None:
+        try:
+            callback(verdict)
+        except Exception as error:
+            self.lifetime.loop.call_exception_handler({"message": "verdict callback failed", "exception": error})
+
+
+def _not_kept(index: int) -> Fragment:
+    raise NodeFatal("the keys of a large transaction were not kept")
+
+
+class _FragmentSender:
+    """Sends one large transaction through a port. Implements `journal.proposals.large_transaction.Orderer`.
+
+    One request is in flight at a time, which keeps the fragments in order, while those of the next are prepared.
+    """
+
+    def __init__(self, commits: Commits, header: Proposal, status: Status) -> None:
+        self._commits = commits
+        self._txid = header.txid
+        self._bulk_keys_max = status.bulk_keys_max
+        self._staged = StagedTransaction(header.txid, header.snapshot, _not_kept)
+        self._queued: list[Fragment] = []
+        self._is_sending = self._is_abandoned = False
+        self._answered = asyncio.Event()
+        self._refusal: Verdict | None = None
+        self.entry_bytes_max = status.entry_bytes_max
+        self.now_us = commits.clock.now_us
+
+    def route(self) -> object:
+        """Return a constant, because no fragment is lost when the route to the leader changes."""
+        return None
+
+    def has_staged(self, txid: int, fragments_count: int) -> bool:
+        """Return True, because the member waits for the storage views."""
+        return True
+
+    async def enqueue_fragment(self, fragment: Fragment, refused: Callback) -> Verdict | None:
+        """Queue a fragment and wait until there is room for the next. Return the refusal of any earlier one."""
+        staged = self._staged
+        if self._commits.adjudicator is None or staged.keys_count + fragment.keys_count > self._bulk_keys_max:
+            staged.add(0, fragment)
+            staged.forget_keys()
+        else:
+            writes = decode_writes(fragment.packed) if fragment.keys_count else []
+            staged.add(0, fragment, [write for write in writes if STRENGTH[write[2]]])
+        self._queued.append(fragment)
+        self._send()
+        await self._while_sending(
+            lambda: len(self._queued) >= FRAGMENTS_PER_REQUEST or self._commits.bytes_count >= BYTES_MAX // 2
+        )
+        return self._refusal
+
+    async def _while_sending(self, condition: Callable[[], bool] = lambda: True) -> None:
+        while self._is_sending and condition():
+            self._answered.clear()
+            await self._answered.wait()
+
+    def _send(self) -> None:
+        if self._queued and not self._is_sending and self._refusal is None:
+            fragments, self._queued, self._is_sending = self._queued, [], True
+            self._commits.request(messages.STAGE, self._txid, encode(fragments), self._on_verdict)
+
+    def _on_verdict(self, verdict: Verdict) -> None:
+        self._is_sending = False
+        if not verdict.committed:  # without its proposal, the transaction certainly does not commit
+            self._refusal = Verdict(Outcome.NOT_LEADER, reason=verdict.reason) if verdict is _LOST else verdict
+        if self._is_abandoned:
+            self.abandon(self._txid)
+        self._send()
+        self._answered.set()
+
+    def abandon(self, txid: int) -> None:
+        """Ask the members to discard the fragments, after those in flight. If that is lost, they expire."""
+        self._queued, self._is_abandoned = [], True
+        if not self._is_sending and (channel := self._commits.links.channel) is not None:
+            channel.send(messages.ABANDON, txid)
+
+    async def renewed(self, header: Proposal) -> int:
+        """Wait until all fragments are in the log, and return the newest snapshot that gives the same verdict."""
+        await self._while_sending()
+        adjudicator = self._commits.adjudicator
+        if adjudicator is None:
+            return header.snapshot
+        return await renew(adjudicator, header, self._staged if header.fragments else None)
+
+    async def submit(self, proposal: Proposal) -> Verdict:
+        """Submit the transaction's proposal and wait for its verdict."""
+        verdict, data = self._refusal, encode_proposal(proposal)
+        if verdict is None and len(data) > self.entry_bytes_max:
+            reason = "the transaction's read set and dependencies do not fit into one journal entry"
+            verdict = Verdict(Outcome.TOO_LARGE, reason=reason)
+        if verdict is None:
+            decided: asyncio.Future[Verdict] = self._commits.lifetime.loop.create_future()
+            self._commits.request(messages.PROPOSE, self._txid, data, partial(resolve_future, decided))
+            verdict = await decided
+        if proposal.fragments and (verdict.outcome in REFUSALS or verdict.outcome is Outcome.TOO_LARGE):
+            self.abandon(self._txid)
+        return verdict
+
+
+def resolve_future(future: asyncio.Future[Result], result: Result) -> None:
+    """Set the result of a future, unless its waiter has been canceled."""
+    if not future.done():
+        future.set_result(result)

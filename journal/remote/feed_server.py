@@ -1,0 +1,315 @@
+"""A member's side of the feed: sends committed events to clients that are not members.
+
+    behind    client ── READ ──▶ a page of the event log, as background work; the last page makes the client a follower
+    follower  each batch is encoded once and pushed to all followers
+
+The member keeps no queue for a follower. One that does not read its messages stops being a follower, notices the gap
+from the position in the next reply, and reads pages again.
+
+**Large transactions.** A follower that stores rows fetches their fragments one at a time while they are undecided, and
+at the commit receives only the event's last part. Any other follower receives a summary of each part, which is made
+when the fragment arrives. A follower that lacks fragments reads the missing parts from the event log.
+
+Hot path: `published` runs once per batch while there are followers. Measured by tests/journal/remote/bench_port.py.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from functools import partial
+
+import msgspec
+
+from journal.adjudication.conflict_keys import STRENGTH
+from journal.adjudication.staging import StagedTransaction
+from journal.event import (
+    FIRST_TABLE,
+    RELATION_BYTES,
+    Event,
+    Fragment,
+    Lock,
+    Verdict,
+    Write,
+    WriteKind,
+    decode_event,
+    decode_writes,
+    encode_writes,
+)
+from journal.log.event_log import Part, RecordBoundary
+from journal.log.event_records import KIND_EVENTS, bodies_of
+from journal.reads.barriers import ReadCallback
+from journal.remote import messages
+from journal.remote.channel import Channel, Endpoint, Reply, encode
+from journal.remote.messages import Page, Read, Staged
+from journal.runtime.recovery import load_fragment
+from journal.runtime.replica import Replica
+
+PAGE_BYTES = 256 << 10
+"""A page ends with the record that brings it to this size."""
+
+UNSENT_BYTES_MAX = 8 << 20
+"""A follower with this much unsent data receives no more events until it asks for them."""
+
+READS_MAX = 64
+"""Limit on the unanswered reads of one channel, and on its remembered places in the event log."""
+
+_RESPONSIVE_SECONDS = 0.75
+_RETRY_SECONDS = 0.005
+_UNLISTED = int(WriteKind.ENTRY_PUT)
+
+
+def summarize(writes: list[Write], *, is_bulk: bool) -> list[Write]:
+    """Reduce part of a large transaction to what a node without tables needs.
+
+    Writes to system relations are kept. Keys that are checked for conflicts are kept without their values, unless the
+    transaction is checked by relation. All other writes to a relation are replaced by one write of its prefix, which
+    the adjudicator takes for a write to every range of that relation.
+    """
+    kept = [write for write in writes if write[0] < FIRST_TABLE]
+    if not is_bulk:
+        kept += [(key, b"", kind) for key, _, kind in writes if STRENGTH[kind] and key >= FIRST_TABLE]
+    others = {key[:RELATION_BYTES] for key, _, kind in writes if is_bulk or not STRENGTH[kind]}
+    return kept + [(prefix, b"", _UNLISTED) for prefix in sorted(others) if prefix >= FIRST_TABLE]
+
+
+class _PartHead(msgspec.Struct, array_like=True):
+    """The fields of an `Event` up to its part number."""
+
+    position: int
+    commit_ts: int
+    txid: int
+    provenance: msgspec.Raw
+    catalog_changes: msgspec.Raw
+    locks: msgspec.Raw
+    part: int
+
+
+_decode_part_head = msgspec.msgpack.Decoder(_PartHead).decode
+
+
+class _Reader:
+    """The state of one channel that reads events.
+
+    Attributes:
+        places: Where in the event log to continue, by (position, part). A search would start at the event's first part.
+        fragments: The number of fragments that the client has of each transaction. None if it does not fetch them.
+        wants_fragment: Replies to its open FRAGMENT request.
+    """
+
+    def __init__(self) -> None:
+        self.has_rows = True
+        self.reads_count = 0
+        self.places: dict[tuple[int, int], RecordBoundary] = {}
+        self.fragments: dict[int, int] | None = None
+        self.wants_fragment: Reply | None = None
+        self.heard_at = 0.0
+
+
+class FeedServer:
+    """Serves the events of one replica. Implements `journal.adjudication.state_machine.Relay`.
+
+    Args:
+        confirm: Calls back once the replica has every commit that has been acknowledged anywhere.
+
+    Attributes:
+        followers: The channels to which new events are pushed.
+    """
+
+    def __init__(self, replica: Replica, endpoint: Endpoint, confirm: Callable[[ReadCallback], None]) -> None:
+        self._replica = replica
+        self._lifetime = replica.lifetime
+        self._machine = replica.machine
+        self._events = replica.events
+        self._confirm = confirm
+        self._readers: dict[Channel, _Reader] = {}
+        self.followers: dict[Channel, _Reader] = {}
+        endpoint.serve(messages.COMMIT_TS, int, self._on_commit_ts)
+        endpoint.serve(messages.READ, Read, self._on_read)
+        endpoint.serve(messages.UNFOLLOW, int, lambda channel, _, reply: self._unfollow(channel))
+        endpoint.serve(messages.FRAGMENT, dict[int, int], self._on_fragment)
+
+    def _reader(self, channel: Channel) -> _Reader:
+        if channel not in self._readers:
+            self._readers[channel] = _Reader()
+            channel.on_closed += [self._unfollow, self._readers.__delitem__]
+        return self._readers[channel]
+
+    def _unfollow(self, channel: Channel) -> None:
+        self.followers.pop(channel, None)
+        if not self.followers:
+            self._machine.relay = None
+
+    def heard(self, channel: Channel) -> None:
+        """Record that a client is responsive, and tell it of large transactions that have ended."""
+        if (reader := self.followers.get(channel)) is not None:
+            reader.heard_at = self._lifetime.loop.time()
+            self._offer(reader)
+
+    # ---- pushing ----------------------------------------------------------------------------------------------------
+
+    def published(self, events: list[Event]) -> None:
+        """Push a batch of small events to all followers."""
+        self._push([*self.followers], messages.EVENTS, events)
+
+    def staged(self, transaction: StagedTransaction, fragment: Fragment) -> None:
+        """Offer a fragment to the followers that store rows, and summarize it for the others."""
+        self._lifetime.soon(self._offer_all)
+        summaries = transaction.summaries
+        if len(summaries) == fragment.number and not all(each.has_rows for each in self.followers.values()):
+            is_bulk = transaction.keys_count > self._replica.settings.bulk_keys_max
+            locks: list[Lock] = [] if is_bulk else fragment.locks
+            summaries.append((encode_writes(summarize(decode_writes(fragment.packed), is_bulk=is_bulk)), locks))
+
+    def concluded(self, last: Event, summarized: Iterator[Part] | None) -> None:
+        """Push a large event: its summarized parts if they are available and wanted, and otherwise its last part."""
+        channels = [channel for channel, each in self.followers.items() if not each.has_rows]
+        parts = [*summarized] if channels and summarized is not None else []
+        if not parts or sum([len(packed) for _, packed in parts]) > UNSENT_BYTES_MAX:
+            channels = []
+        others = [channel for channel in self.followers if channel not in channels]
+        whole = [msgspec.structs.replace(event, writes=msgspec.Raw(packed)) for event, packed in parts]
+        self._push(channels, messages.EVENTS, whole)
+        self._push(others, messages.PUBLISH, last)
+
+    def _push(self, channels: list[Channel], kind: str, body: object) -> None:
+        encoded = msgspec.Raw(encode(body)) if channels else None
+        for channel in channels:
+            if channel.unsent_bytes > UNSENT_BYTES_MAX:
+                self._unfollow(channel)
+            else:
+                channel.send(kind, encoded)
+
+    # ---- fragments --------------------------------------------------------------------------------------------------
+
+    def is_fetched(self, txid: int, fragments_count: int) -> bool:
+        """Check whether every responsive follower that stages rows has this many fragments of a transaction."""
+        since = self._lifetime.loop.time() - _RESPONSIVE_SECONDS
+        return all(
+            each.fragments is None or each.heard_at < since or each.fragments.get(txid, 0) >= fragments_count
+            for each in self.followers.values()
+        )
+
+    def _on_fragment(self, channel: Channel, fragments: dict[int, int], reply: Reply) -> None:
+        if any(count < 0 for count in fragments.values()):
+            raise msgspec.ValidationError("a negative number of fragments")
+        reader = self._reader(channel)
+        reader.fragments, reader.wants_fragment = fragments, reply
+        self.heard(channel)
+
+    def _offer_all(self) -> None:
+        for reader in self.followers.values():
+            self._offer(reader)
+
+    def _offer(self, reader: _Reader) -> None:
+        reply, has, staging = reader.wants_fragment, reader.fragments, self._machine.staging
+        if reply is None or has is None:
+            return
+        news = Staged(self._machine.frontier.position, [txid for txid in has if staging.get(txid) is None], None)
+        lacking = [
+            (each.indices[has.get(each.txid, 0)], each.txid)
+            for each in staging.transactions()
+            if each.fragments_count > has.get(each.txid, 0)
+        ]
+        if lacking:
+            index, txid = min(lacking)
+            news.fragment = txid, has.get(txid, 0), load_fragment(self._replica.log, index).packed
+        if lacking or news.ended:
+            reader.wants_fragment = None
+            reply(news)
+
+    # ---- reading the event log --------------------------------------------------------------------------------------
+
+    def _in_background(self, channel: Channel, read: Callable[[], None]) -> None:
+        """Run `read` as a background step, once the event log ends with a complete event."""
+        reader = self._reader(channel)
+        if reader.reads_count >= READS_MAX:
+            raise msgspec.ValidationError(f"more than {READS_MAX} reads of the event log at once")
+        reader.reads_count += 1
+        schedule: Callable[[], None]
+
+        def step() -> None:
+            if channel.is_closed:
+                return
+            if self._machine.is_publishing:
+                self._lifetime.later(_RETRY_SECONDS, schedule)
+            elif self._events.large_behind:  # a read would write all of it at once
+                self._events.write_some()
+                schedule()
+            else:
+                reader.reads_count -= 1
+                read()
+
+        schedule = partial(self._lifetime.in_background, step)
+        schedule()
+
+    def _on_commit_ts(self, channel: Channel, position: int, reply: Reply) -> None:
+        def read() -> None:
+            events = self._events
+            if position >= events.first_position:
+                reply(next(events.read(position)).commit_ts)
+            else:
+                reply(events.retained_after if position == events.first_position - 1 else messages.REMOVED)
+
+        def confirmed(refusal: Verdict | None) -> None:
+            frontier = self._machine.frontier
+            if position == frontier.position:
+                reply(frontier.commit_ts)
+            elif position > frontier.position:
+                reply(messages.ABSENT if refusal is None else None)
+            elif channel.is_closed or self._reader(channel).reads_count >= READS_MAX:
+                reply(None)
+            else:
+                self._in_background(channel, read)
+
+        if position > self._machine.frontier.position:
+            self._confirm(confirmed)
+        else:
+            confirmed(None)
+
+    def _on_read(self, channel: Channel, request: Read, reply: Reply) -> None:
+        reader = self._reader(channel)
+
+        def read() -> None:
+            page = self._page(reader, request)
+            if page.is_last and request.follows:
+                reader.has_rows = request.has_rows
+                self.followers[channel] = reader
+                self._machine.relay = self
+                self._replica.applier.mark_active()
+            reply(page)
+
+        if request.follows:
+            self._unfollow(channel)
+        if request.position > self._machine.frontier.position:
+            read()
+        else:
+            self._in_background(channel, read)
+
+    def _page(self, reader: _Reader, request: Read) -> Page:
+        position, part, log = request.position, request.part, self._events
+        found: list[msgspec.Raw | Event] = []
+        is_last, size = position >= log.first_position, 0
+        if is_last and position <= self._machine.frontier.position:
+            for each in log.records(position, reader.places.pop((position, part), None), read_bytes=PAGE_BYTES):
+                record = each.record
+                bodies = [body for _, body in bodies_of("the event log", record)]
+                if record.kind == KIND_EVENTS:
+                    found += map(msgspec.Raw, bodies[position - record.term :])
+                    position, part = each.last + 1, 0
+                elif _decode_part_head(bodies[0]).part == part:
+                    found.append(msgspec.Raw(bodies[0]) if request.has_rows else _summarized(bodies[0]))
+                    position, part = (position + 1, 0) if each.is_complete else (position, part + 1)
+                size += len(record.payload)
+                if size >= PAGE_BYTES and position <= log.position:
+                    if len(reader.places) >= READS_MAX:
+                        del reader.places[next(iter(reader.places))]
+                    reader.places[position, part] = each.place
+                    is_last = False
+                    break
+        return Page(msgspec.Raw(encode(found)), is_last, log.first_position)
+
+
+def _summarized(body: bytes) -> Event:
+    event = decode_event(body, b"", b"")
+    event.writes = summarize(event.writes, is_bulk=event.bulk)
+    return event

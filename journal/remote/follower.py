@@ -1,0 +1,393 @@
+"""A client's side of the feed: receives the committed events in order, from whichever member is current.
+
+    new member ─▶ same history? ─▶ read pages ─▶ last page ─▶ live: the member pushes ──a gap──▶ read pages
+
+The place in the journal is (position, part), so the feed resumes exactly, also inside a large event. Every reply of a
+member names its frontier. Messages arrive in order, so a live follower that is behind that frontier has missed events.
+`journal.remote.feed_server` is the other side.
+
+Hot path: `_on_events` runs once per batch. Measured by tests/journal/remote/bench_port.py.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import AsyncIterator, Callable
+from functools import partial
+from itertools import groupby
+
+import msgspec
+
+from journal.adjudication.early_apply import PAUSE_SECONDS, EarlyApplyQueue, EarlyView
+from journal.adjudication.state_machine import Frontier, Subscriber
+from journal.errors import NodeFatal
+from journal.event import Event, decode_writes
+from journal.remote import messages
+from journal.remote.channel import Body, Channel, Endpoint, Reply
+from journal.remote.links import TICK_SECONDS, Links
+from journal.remote.messages import Page, Read, Staged, Status
+from journal.runtime.lifecycle import Lifetime
+
+STALLED_SECONDS_MAX = 10.0
+"""Callers stop waiting for a position when the feed has made no progress for this long."""
+
+_RETRY_SECONDS = 0.05
+_RECENT_BATCHES_MAX = 256
+
+_decode_events = msgspec.msgpack.Decoder(list[Event]).decode
+
+Reached = Callable[[bool], None]
+"""Receives True once the subscriber has a position, or False if the wait has ended without it."""
+
+
+class EventsUnavailable(NodeFatal):
+    """The journal cannot continue this node's data: it has removed the next events, or has another history."""
+
+
+def _removed(position: int) -> EventsUnavailable:
+    return EventsUnavailable(f"no journal member has position {position} any more; this node needs a newer copy")
+
+
+def _batches(events: list[Event]) -> list[list[Event]]:
+    """Divide events as a subscriber expects them: small events together, and each part of a large one alone."""
+    return [[*run] for _, run in groupby(events, lambda each: (each.part or each.more) and (each.position, each.part))]
+
+
+def _not_kept(index: int) -> bytes:
+    raise NodeFatal("a fragment was queued without its writes")
+
+
+class Follower:
+    """Delivers the journal's events to one subscriber.
+
+    Attributes:
+        frontier: The last event that the subscriber has completely.
+        closed_us: The subscriber has every event up to this timestamp.
+    """
+
+    def __init__(self, endpoint: Endpoint, lifetime: Lifetime, links: Links) -> None:
+        self._lifetime = lifetime
+        self._links = links
+        self.frontier = Frontier(0, 0)
+        self.closed_us = 0
+        self._subscriber: Subscriber | None = None
+        self._has_rows = True
+        self._is_unchecked = False  # whether the commit timestamp of the frontier is unknown
+        self._part = 0  # the next part of the event after the frontier
+        self._first: Event | None = None  # the first part of that event, if `_part` is not 0
+        self._live: Channel | None = None
+        self._round = 0  # replies to the requests of earlier rounds are ignored
+        self._ahead: EarlyApplyQueue | None = None
+        self._fragments: dict[int, int] = {}  # the number of fragments given to `_ahead`, by transaction id
+        self._is_fetching = False
+        self._waiters: list[tuple[int, float, Reached]] = []
+        self._stalled: tuple[object, int] = None, 0  # (a place in the journal, ticks spent there)
+        self._recent: dict[object, deque[list[Event]]] = {}  # the latest batches, for each running `events`
+        endpoint.serve(messages.EVENTS, list[Event], self._on_events)
+        endpoint.serve(messages.PUBLISH, Event, self._on_publish)
+
+    def subscribe(
+        self, subscriber: Subscriber, after: int, commit_ts: int | None, early: EarlyView | None, *, has_rows: bool
+    ) -> None:
+        """Start the feed. See `JournalClient.subscribe`."""
+        if self._subscriber is not None:
+            raise RuntimeError("a journal client has only one subscriber")
+        self._subscriber, self._has_rows = subscriber, has_rows
+        self.frontier, self._is_unchecked = Frontier(after, commit_ts or 0), commit_ts is None
+        self._links.wanted = lambda: self.frontier.position + 1
+        if early is not None:
+            lifetime = self._lifetime
+            first = partial(lifetime.in_background, is_first=True)
+            self._ahead = EarlyApplyQueue(early, _not_kept, lifetime.soon, first, lifetime.later, self._fetch)
+        self.resume()
+
+    @property
+    def is_publishing(self) -> bool:
+        """Check whether some but not all parts of a large event have been received."""
+        return self._part > 0
+
+    # ---- catching up ------------------------------------------------------------------------------------------------
+
+    def resume(self) -> None:
+        """Continue at the current member, after checking that it has the same history."""
+        self._next_round()
+        channel = self._links.channel
+        if self._subscriber is not None and channel is not None:
+            position = self.frontier.position + bool(self._part)
+            self._request(channel, messages.COMMIT_TS, position, int, self._on_commit_ts)
+
+    def _next_round(self) -> None:
+        self._round += 1
+        self._live, self._is_fetching = None, False
+
+    def _request(
+        self, channel: Channel, kind: str, body: object, reply_type: type[Body], done: Callable[[Channel, Body], None]
+    ) -> None:
+        began = self._round
+
+        def replied(reply: Body | None) -> None:
+            if began == self._round and self._lifetime.running:
+                if reply is None:
+                    self._resume_later()
+                else:
+                    try:
+                        done(channel, reply)
+                    except Exception as error:
+                        self._lifetime.fail(error)
+
+        channel.request(kind, body, reply_type, replied)
+
+    def _resume_later(self) -> None:
+        self._next_round()
+        began = self._round
+        self._lifetime.later(_RETRY_SECONDS, lambda: self.resume() if began == self._round else None)
+
+    def _on_commit_ts(self, channel: Channel, commit_ts: int) -> None:
+        if commit_ts == messages.REMOVED:
+            self._links.refresh()
+            self._resume_later()
+            return
+        if self._is_unchecked and commit_ts != messages.ABSENT:
+            self.frontier, self._is_unchecked = Frontier(self.frontier.position, commit_ts), False
+        own = self._first if self._part and self._first is not None else self.frontier
+        if commit_ts != own.commit_ts:
+            found = "has not reached it" if commit_ts == messages.ABSENT else f"has it at {commit_ts}"
+            raise EventsUnavailable(
+                f"this node has position {own.position} at {own.commit_ts}, but the journal of {channel.name} {found}. "
+                "The cluster has been restored or replaced; this node needs a new copy"
+            )
+        self._read(channel)
+
+    def _read(self, channel: Channel) -> None:
+        self._next_round()
+        request = Read(self.frontier.position + 1, self._part, self._has_rows, follows=True)
+        self._request(channel, messages.READ, request, Page, self._on_page)
+
+    def _on_page(self, channel: Channel, page: Page) -> None:
+        began = self._round
+        if page.first_position > self.frontier.position + 1:
+            self._on_commit_ts(channel, messages.REMOVED)
+            return
+        for events in _batches(_decode_events(page.events)):
+            if began == self._round:
+                self._take(events)
+        if began != self._round:
+            return
+        if page.is_last:
+            self._live = channel
+            self._fetch()
+        else:
+            self._read(channel)
+
+    def on_status(self, status: Status) -> None:
+        """Take note of the current member's frontier and closed timestamp."""
+        self.expect(self._links.channel, status.position, status.closed_us)
+        if self._subscriber is not None and self._links.is_removed(self.frontier.position + 1) and self._live is None:
+            self._lifetime.fail(_removed(self.frontier.position + 1))
+
+    def expect(self, channel: Channel | None, position: int, closed_us: int = 0) -> bool:
+        """Check whether the subscriber has the position that a reply on `channel` named, and otherwise catch up."""
+        if position <= self.frontier.position or self._subscriber is None:
+            if closed_us > self.closed_us:
+                self.closed_us = closed_us
+            return True
+        if channel is self._live and channel is not None:
+            self._read(channel)
+        return False
+
+    # ---- delivering -------------------------------------------------------------------------------------------------
+
+    def _on_events(self, channel: Channel, events: list[Event], reply: Reply) -> None:
+        if channel is not self._live or not events or not self._lifetime.running:
+            return
+        first = events[0]
+        if first.position != self.frontier.position + 1:
+            self._read(channel)
+            return
+        try:
+            if first.more:
+                for event in events:
+                    self._take([event])
+            else:
+                self._deliver(events)
+        except Exception as error:
+            self._lifetime.fail(error)
+
+    def _on_publish(self, channel: Channel, last: Event, reply: Reply) -> None:
+        if channel is not self._live or not self._lifetime.running:
+            return
+        if last.position != self.frontier.position + 1 or self._fragments.get(last.txid) != last.part:
+            self._read(channel)
+            return
+        try:
+            self._publish(last)
+        except Exception as error:
+            self._lifetime.fail(error)
+
+    def _take(self, events: list[Event]) -> None:
+        """Take the next small events, or the next part of a large one."""
+        event, ahead = events[0], self._ahead
+        staged = self._fragments.get(event.txid, 0) if event.part or event.more else 0
+        if staged and 0 < event.part < staged:
+            return
+        if (event.position, event.part) != (self.frontier.position + 1, self._part):
+            raise NodeFatal(f"received part {event.part} of position {event.position} after {self.frontier.position}")
+        if event.more and not event.part:
+            self._first = event
+        if not staged or ahead is None or self._first is None:
+            self._part = event.part + 1 if event.more else 0
+            self._deliver(events)
+        elif not event.part:
+            self._part = staged
+        elif event.more:
+            ahead.finish(event.txid)
+            ahead.add(event.txid, event.part, 0, event.writes)
+            self._part = self._fragments[event.txid] = event.part + 1
+        else:
+            event.catalog_changes = self._first.catalog_changes
+            self._publish(event)
+
+    def _deliver(self, events: list[Event]) -> None:
+        assert self._subscriber is not None
+        self._subscriber(events)
+        last = events[-1]
+        if not last.more:
+            if self._recent and not last.part:
+                for recent in self._recent.values():
+                    recent.append(events)
+            self._advance(last)
+
+    def _publish(self, last: Event) -> None:
+        assert self._ahead is not None
+        self._ahead.finish(last.txid)
+        del self._fragments[last.txid]
+        self._part = 0
+        self._ahead.publish(last)
+        self._advance(last)
+
+    def _advance(self, last: Event) -> None:
+        self.frontier = Frontier(last.position, last.commit_ts)
+        if self._waiters:
+            self._end_waits(lambda position, _: position <= last.position, is_reached=True)
+
+    # ---- fragments --------------------------------------------------------------------------------------------------
+
+    def restage(self) -> None:
+        """Discard the rows of all undecided large transactions, and fetch them again."""
+        if self._ahead is not None and self._fragments:
+            if self._part and self._first is not None and self._first.txid in self._fragments:
+                self._part = 0
+            self._ahead.clear()
+            self._fragments.clear()
+            self.resume()
+
+    def _fetch(self) -> None:
+        if self._ahead is None or self._live is None or self._is_fetching:
+            return
+        self._is_fetching, began = True, self._round
+
+        def again() -> None:
+            if began == self._round:
+                self._is_fetching = False
+                self._fetch()
+
+        if self._ahead.is_queue_full:
+            self._is_fetching = False  # the queue calls again when it has room
+        elif self._ahead.is_full:
+            self._lifetime.later(PAUSE_SECONDS, again)
+        else:
+            self._request(self._live, messages.FRAGMENT, self._fragments, Staged, self._on_staged)
+
+    def _on_staged(self, channel: Channel, news: Staged) -> None:
+        assert self._ahead is not None
+        if not self.expect(channel, news.position):
+            return  # an event that this node has missed may need the staged rows
+        for txid in news.ended:
+            if self._fragments.pop(txid, None):
+                self._ahead.drop(txid)
+        if news.fragment is not None:
+            txid, number, packed = news.fragment
+            if number == self._fragments.get(txid, 0):
+                self._fragments[txid] = number + 1
+                self._ahead.add(txid, number, 0, decode_writes(packed))
+        self._is_fetching = False
+        self._fetch()
+
+    # ---- waiting ----------------------------------------------------------------------------------------------------
+
+    def wait(self, position: int, done: Reached, deadline: float = float("inf")) -> None:
+        """Call `done` when the subscriber has `position`, which it lacks now, or at `deadline` (event loop time)."""
+        if self._lifetime.running:
+            self._waiters.append((position, deadline, done))
+        else:
+            self._lifetime.loop.call_soon(done, False)
+
+    def on_tick(self) -> None:
+        """End the waits that have timed out."""
+        place = self.frontier.position, self._part
+        ticks = self._stalled[1] + 1 if self._waiters and place == self._stalled[0] else 0
+        self._stalled = place, ticks
+        now = float("inf") if ticks * TICK_SECONDS > STALLED_SECONDS_MAX else self._lifetime.loop.time()
+        self._end_waits(lambda _, deadline: deadline <= now, is_reached=False)
+
+    def stop(self) -> None:
+        """End all waits."""
+        self._end_waits(lambda position, deadline: True, is_reached=False)
+
+    def _end_waits(self, is_due: Callable[[int, float], bool], *, is_reached: bool) -> None:
+        waiters, self._waiters = self._waiters, []
+        for waiter in waiters:
+            if is_due(waiter[0], waiter[1]):
+                self._lifetime.loop.call_soon(waiter[2], is_reached)
+            else:
+                self._waiters.append(waiter)
+
+    # ---- past events ------------------------------------------------------------------------------------------------
+
+    async def events(self, after: int) -> AsyncIterator[list[Event]]:
+        """Yield the events after a position. See `JournalClient.events`."""
+        position, part, failures, key = after + 1, 0, 0, object()
+        recent = self._recent[key] = deque(maxlen=_RECENT_BATCHES_MAX)
+        try:
+            while self._subscriber is None or position <= self.frontier.position or self._part:
+                while recent and recent[0][-1].position < position:
+                    recent.popleft()
+                is_last = False
+                if recent and recent[0][0].position <= position:  # under load, pages alone might never catch up
+                    found = [each for each in recent.popleft() if each.position >= position]
+                elif (page := await self._page(Read(position, part, has_rows=True, follows=False))) is None:
+                    failures += 1
+                    if failures * _RETRY_SECONDS > STALLED_SECONDS_MAX or not self._lifetime.running:
+                        raise ConnectionError(self._links.problems)
+                    await asyncio.sleep(_RETRY_SECONDS)
+                    continue
+                else:
+                    found, is_last, failures = _decode_events(page.events), page.is_last, 0
+                for events in _batches(found):
+                    if self._subscriber is not None:
+                        events = [each for each in events if each.position <= self.frontier.position]  # noqa: PLW2901
+                    if not events or events[0].position != position:
+                        await asyncio.sleep(_RETRY_SECONDS if position > self.frontier.position and self._part else 0)
+                        break
+                    last = events[-1]
+                    position, part = (last.position, last.part + 1) if last.more else (last.position + 1, 0)
+                    yield events
+                if is_last and self._subscriber is None:
+                    return
+        finally:
+            del self._recent[key]
+
+    async def _page(self, request: Read) -> Page | None:
+        """Return a page from the preferred member that has it, or None if the request has to be repeated."""
+        if self._links.is_removed(request.position):
+            raise _removed(request.position)
+        channel = self._links.best(request.position)
+        try:
+            page = None if channel is None else await channel.call(messages.READ, request, Page)
+        except ConnectionError:
+            return None
+        if page is not None and page.first_position > request.position:
+            self._links.refresh()
+            return None
+        return page

@@ -1,0 +1,215 @@
+"""A client's channels to the journal's members, and its choice of the one that it uses.
+
+The client keeps a channel open to every member but the witnesses, and asks each for its status. A change of members
+therefore needs no connection setup, and requests that are open at the former member can still be answered there.
+
+Among the members that are ready and have the events that the client needs, it prefers those of its own region, then
+those that do not lead, then the first by name. The clients of a region thus use the same member, and a storage node
+receives an event at the same time as the gateway that will ask for its rows.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable, Sequence
+from functools import partial
+from itertools import count
+
+from journal.configuration import Peer
+from journal.remote.channel import Channel, Endpoint
+from journal.remote.messages import STATUS, Status
+from journal.runtime.lifecycle import Lifetime
+
+TICK_SECONDS = 0.2
+"""Interval at which the current member is asked for its status."""
+
+SILENT_TICKS = 6
+"""A member that has not answered for this many ticks is not ready. A pause of this process counts as one tick."""
+
+_STANDBY_TICKS = 5
+_RECONNECT_SECONDS_MAX = 0.5
+
+logger = logging.getLogger(__name__)
+
+
+class Link:
+    """The connection to one member.
+
+    Attributes:
+        addresses: The address that the client was given, and the one in the cluster's configuration.
+        channel, status: The open channel and the last status received on it, if any.
+        problem: Why the member is not ready; empty before the first attempt has ended.
+    """
+
+    task: asyncio.Task[None]
+
+    def __init__(self, peer: Peer) -> None:
+        self.name = peer.name
+        self.addresses = [peer]
+        self.channel: Channel | None = None
+        self.status: Status | None = None
+        self.problem = ""
+        self.unanswered_ticks: int | None = None
+
+    @property
+    def is_ready(self) -> bool:
+        """Check whether the member answers and is in contact with a quorum."""
+        return (
+            self.channel is not None
+            and not self.channel.is_closed
+            and self.status is not None
+            and self.status.is_ready
+            and (self.unanswered_ticks or 0) < SILENT_TICKS
+        )
+
+
+class Links:
+    """The connections of one client to all members.
+
+    Attributes:
+        channel: The channel to the current member. It may have been closed since.
+        status: The last status of the current member.
+        wanted: Returns the next position that the client needs, or None if it does not follow the journal.
+        on_change: Called with the former channel and the new one.
+        on_status: Called with each status of the current member.
+        on_tick: Called every `TICK_SECONDS`.
+        lost_ticks: For how many ticks no member has been ready.
+    """
+
+    def __init__(self, endpoint: Endpoint, lifetime: Lifetime, members: Sequence[Peer]) -> None:
+        self._endpoint = endpoint
+        self._lifetime = lifetime
+        self._seeds = members
+        self._current: Link | None = None
+        self._ticks = 0
+        self.all: dict[str, Link] = {}
+        self.channel: Channel | None = None
+        self.status: Status | None = None
+        self.lost_ticks = 0
+        self.wanted: Callable[[], int | None] = lambda: None
+        self.on_change: Callable[[Channel | None, Channel], None] = lambda former, channel: None
+        self.on_status: Callable[[Status], None] = lambda status: None
+        self.on_tick: Callable[[], None] = lambda: None
+
+    def start(self) -> None:
+        """Begin to connect to the members."""
+        for peer in self._seeds:
+            if not peer.witness:
+                self._add(peer)
+        self._lifetime.later(TICK_SECONDS, self._tick)
+
+    def stop(self) -> None:
+        """Close all channels."""
+        for link in self.all.values():
+            link.task.cancel()
+            if link.channel is not None:
+                link.channel.flush()
+                link.channel.close()
+
+    @property
+    def is_ready(self) -> bool:
+        """Check whether the current member answers and is in contact with a quorum."""
+        return self._current is not None and self._current.channel is self.channel and self._current.is_ready
+
+    @property
+    def problems(self) -> str:
+        """Return a description of why no member can be used, for error messages."""
+        details = "; ".join(f"{name}: {link.problem or 'no answer'}" for name, link in self.all.items())
+        return f"no journal member with a quorum can be reached ({details})"
+
+    def best(self, position: int | None) -> Channel | None:
+        """Return the channel to the preferred ready member whose event log begins at or before `position`."""
+        ready = [
+            (link.channel.region != self._endpoint.region, link.status.leader == link.name, link.name, link.channel)
+            for link in self.all.values()
+            if link.is_ready and link.channel and link.status
+            if position is None or link.status.first_position <= position
+        ]
+        return min(ready)[-1] if ready else None
+
+    def is_removed(self, position: int) -> bool:
+        """Check whether members are ready and none of them has `position` any more."""
+        return self.best(position) is None and self.best(None) is not None
+
+    def refresh(self) -> None:
+        """Ask all members for their status now, because the current one has refused a request."""
+        for link in self.all.values():
+            self._ask(link)
+
+    def _add(self, peer: Peer) -> None:
+        link = self.all[peer.name] = Link(peer)
+        link.task = self._lifetime.spawn(self._keep_connected(link))
+
+    async def _keep_connected(self, link: Link) -> None:
+        for attempt in count():
+            try:
+                channel = await self._endpoint.connect(link.addresses[attempt % len(link.addresses)])
+            except OSError as error:
+                link.problem = str(error) or type(error).__name__
+            else:
+                link.channel, link.unanswered_ticks = channel, None
+                try:
+                    self._ask(link)
+                    await asyncio.wait([self._endpoint.channels[channel]])
+                finally:
+                    channel.close()
+                link.channel, link.status, link.problem = None, None, "the connection was lost"
+                self._choose()
+                self.refresh()
+            await asyncio.sleep(min(0.05 * (attempt + 1), _RECONNECT_SECONDS_MAX))
+
+    def _ask(self, link: Link) -> None:
+        if link.channel is not None and link.unanswered_ticks is None:
+            link.unanswered_ticks = 0
+            link.channel.request(STATUS, 0, Status, partial(self._on_status, link))
+
+    def _on_status(self, link: Link, status: Status | None) -> None:
+        link.unanswered_ticks, link.status = None, status
+        if status is None or not self._lifetime.running:
+            return
+        link.problem = "it is stopping" if status.is_stopping else "" if status.is_ready else "it has no quorum"
+        self._choose()
+        if link.channel is self.channel:
+            self.status = status
+            self.on_status(status)
+        if link.channel is self.channel or not self.is_ready:
+            self._learn(link, status)
+
+    def _learn(self, source: Link, status: Status) -> None:
+        """Adopt a member's list of members. Only a member with a quorum can tell that one has been removed."""
+        peers = {peer.name: peer for peer, _ in status.members if not peer.witness}
+        for name, peer in peers.items():
+            if name not in self.all:
+                self._add(peer)
+            elif peer not in self.all[name].addresses:
+                self.all[name].addresses[1:] = [peer]
+        for name in [name for name in self.all if status.is_ready and name not in peers and name != source.name]:
+            self.all.pop(name).task.cancel()
+
+    def _choose(self) -> None:
+        channel = self.best(self.wanted()) or self.best(None)
+        if channel is None or channel is self.channel:
+            return
+        former, left = self.channel, self._current
+        has_failed = not self.is_ready and not (left and left.status and left.status.is_stopping)
+        self.channel, self._current, self.lost_ticks = channel, self.all[channel.name], 0
+        self.status = self._current.status
+        logger.info("using the journal member %s", channel.name)
+        if former is not None and has_failed:
+            former.close()  # its open requests are repeated at the new member
+        self.on_change(former, channel)
+
+    def _tick(self) -> None:
+        self._lifetime.later(TICK_SECONDS, self._tick)
+        self._ticks += 1
+        for link in self.all.values():
+            if link.unanswered_ticks is not None:
+                link.unanswered_ticks += 1
+        self._choose()
+        self.lost_ticks = 0 if self.is_ready else self.lost_ticks + 1
+        if self.lost_ticks or self._ticks % _STANDBY_TICKS == 0:
+            self.refresh()
+        elif self._current is not None:
+            self._ask(self._current)
+        self.on_tick()

@@ -1,0 +1,235 @@
+"""The member's port: what a journal member offers to gateways and storage nodes, which are not Raft members.
+
+    client ── proposals, fragments, barriers ──▶ port ──▶ replica
+           ◀─ verdicts, positions, events ──────┘
+
+The port holds nothing that a client depends on. Every request may be repeated, at this member or any other, so a client
+can change members at any time (`journal.remote.client`). `journal.remote.messages` lists the requests, and
+`journal.remote.feed_server` serves the events. A port without clients has no timer and is never called by the replica.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Coroutine
+
+import msgspec
+
+from journal.adjudication.conflict_keys import strengths_of
+from journal.errors import CorruptData
+from journal.event import Fragment, Outcome, Proposal, Verdict, decode_writes
+from journal.frames import PeerReader, write_frame
+from journal.raft.transport import Hello
+from journal.reads.barriers import ReadCallback
+from journal.remote import messages
+from journal.remote.channel import Channel, Endpoint, Reply, Welcome, encode
+from journal.remote.feed_server import FeedServer
+from journal.remote.messages import Status
+from journal.runtime.replica import Replica
+
+CHANNELS_MAX = 2048
+"""A member with this many open channels refuses further ones."""
+
+TASKS_MAX = 1024
+"""Limit on the status lookups and steps of large transactions that are in progress."""
+
+STAGED_SECONDS_MAX = 2.0
+"""How long one step of a large transaction waits for storage views to take the fragments before it."""
+
+_PROBE_SECONDS = 0.4
+_POLL_SECONDS = 0.002
+
+_STAGED = Verdict(Outcome.COMMITTED)
+_BUSY = Verdict(Outcome.OVERLOADED, reason="too many concurrent large transactions")
+_LOST = Verdict(Outcome.NOT_LEADER, reason="the leader changed while the transaction was being sent")
+
+
+class MemberPort:
+    """Serves the clients of one started replica on its peer port. It ends with the replica.
+
+    Attributes:
+        confirm: Answers the clients' barriers. It can be replaced by a function that also uses clocks.
+    """
+
+    def __init__(self, replica: Replica, endpoint: Endpoint) -> None:
+        self._replica = replica
+        self._endpoint = endpoint
+        self._lifetime = replica.lifetime
+        self._machine = replica.machine
+        self._tasks_count = 0
+        self._is_confirmed = False
+        self._probed_at = 0.0
+        self.confirm: Callable[[ReadCallback], None] = replica.reads.barrier
+        self.feed = FeedServer(replica, endpoint, self._ask_quorum)
+        endpoint.serve(messages.STATUS, int, self._on_status)
+        endpoint.serve(messages.BARRIER, int, self._on_barrier)
+        endpoint.serve(messages.PROPOSE, Proposal, self._on_propose)
+        endpoint.serve(messages.STAGE, list[Fragment], self._on_stage)
+        endpoint.serve(messages.ABANDON, int, lambda channel, txid, reply: replica.proposer.abandon(txid))
+        endpoint.serve(messages.RESOLVE, int, self._on_resolve)
+        replica.transport.on_channel = self._accept
+
+    async def _accept(self, hello: Hello, reader: PeerReader, writer: asyncio.StreamWriter) -> None:
+        endpoint = self._endpoint
+        if len(endpoint.channels) < CHANNELS_MAX:
+            await endpoint.accept(hello, reader, writer)
+        else:
+            write_frame(writer, encode(Welcome(endpoint.name, endpoint.region, f"it has {CHANNELS_MAX} connections")))
+
+    # ---- status and barriers ----------------------------------------------------------------------------------------
+
+    def _ask_quorum(self, callback: ReadCallback, *, for_client: bool = False) -> None:
+        if self._is_alone():
+            callback(None)
+        else:
+            self._replica.reads.barrier(callback, for_client=for_client)
+
+    def _is_alone(self) -> bool:
+        """Check whether this is the only member. Its frontier is then always current, and barriers are not driven."""
+        return self._lifetime.running and self._replica.membership.is_alone
+
+    def _has_leader(self) -> bool:
+        replica = self._replica
+        consensus = replica.consensus
+        if not self._lifetime.running or self._lifetime.draining or replica.applier.is_suspended:
+            return False
+        if consensus.is_leader:
+            return consensus.has_lease
+        return consensus.leader_name is not None and consensus.silence_seconds < replica.settings.election_seconds_min
+
+    def _on_status(self, channel: Channel, _: int, reply: Reply) -> None:
+        # A barrier shows whether this member keeps up with the leader. One that is made for clients also has new
+        # entries announced to this member, and applied here, without delay.
+        waits, now = not self._is_confirmed and self._has_leader(), self._lifetime.loop.time()
+
+        def probed(refusal: Verdict | None) -> None:
+            self._is_confirmed = refusal is None
+            if waits:
+                reply(self._status())
+
+        self.feed.heard(channel)
+        if waits or now - self._probed_at > _PROBE_SECONDS:
+            self._probed_at = now
+            self._ask_quorum(probed, for_client=bool(self.feed.followers))
+        if not waits:
+            reply(self._status())
+
+    def _status(self) -> Status:
+        replica = self._replica
+        transport, settings = replica.transport, replica.settings
+        return Status(
+            self._is_confirmed and self._has_leader(),
+            self._lifetime.draining,
+            replica.leader_name,
+            *replica.frontier,
+            self._closed_us() if self.feed.followers else 0,
+            replica.events.first_position,
+            [
+                (each.peer, transport.region if each.name == replica.name else transport.region_of(each.name))
+                for each in replica.membership.configuration.members
+            ],
+            settings.entry_bytes_max,
+            settings.transaction_bytes_max,
+            settings.bulk_keys_max,
+        )
+
+    def _closed_us(self) -> int:
+        return self._replica.reads.closed_now_us() or 0
+
+    def _on_barrier(self, channel: Channel, _: int, reply: Reply) -> None:
+        def confirmed(refusal: Verdict | None) -> None:
+            reply((refusal, self._machine.frontier.position, self._closed_us()))
+
+        if self._is_alone():
+            confirmed(None)
+        else:
+            self.confirm(confirmed)
+
+    # ---- proposals --------------------------------------------------------------------------------------------------
+
+    def _on_propose(self, channel: Channel, proposal: Proposal, reply: Reply) -> None:
+        def answer(verdict: Verdict) -> None:
+            reply((verdict, self._machine.frontier.position))
+
+        if not proposal.fragments:
+            self._replica.propose(proposal, answer)
+        elif not self._spawn(self._conclude(proposal, answer)):
+            answer(_BUSY)
+
+    def _on_resolve(self, channel: Channel, txid: int, reply: Reply) -> None:
+        async def resolve() -> None:
+            reply((await self._replica.resolve(txid), self._machine.frontier.position))
+
+        if not self._spawn(resolve()):
+            reply(None)
+
+    def _spawn(self, work: Coroutine[None, None, None]) -> bool:
+        """Run `work` in the background, or return False if there is too much such work."""
+
+        def ended(task: asyncio.Task[None]) -> None:
+            self._tasks_count -= 1
+            if not task.cancelled() and (error := task.exception()) is not None:
+                self._lifetime.fail(error)
+
+        if self._tasks_count >= TASKS_MAX or not self._lifetime.running:
+            work.close()
+            return False
+        self._tasks_count += 1
+        self._lifetime.spawn(work).add_done_callback(ended)
+        return True
+
+    # ---- large transactions -----------------------------------------------------------------------------------------
+
+    def _on_stage(self, channel: Channel, fragments: list[Fragment], reply: Reply) -> None:
+        # Every member would stop at a fragment in the log that it cannot read.
+        try:
+            for each in fragments:
+                kinds = {kind for _, _, kind in decode_writes(each.packed)}
+                strengths_of(kinds | {kind for _, kind in [*each.locks, *each.relations]})
+                if len(each.packed) > 2 * self._replica.settings.entry_bytes_max:
+                    raise IndexError(f"it has {len(each.packed)} bytes")
+            last = fragments[-1]
+        except (CorruptData, IndexError) as error:
+            raise msgspec.ValidationError(f"invalid fragment: {error}") from error
+
+        async def stage() -> None:
+            reply((await self._stage(fragments, last), 0))
+
+        if not self._spawn(stage()):
+            reply((_BUSY, 0))
+
+    async def _stage(self, fragments: list[Fragment], last: Fragment) -> Verdict:
+        """Order consecutive fragments of one transaction, and wait until this member has applied them."""
+        replica, txid = self._replica, last.txid
+        await self._until(lambda: self.feed.is_fetched(txid, fragments[0].number), STAGED_SECONDS_MAX)
+        refusals: list[Verdict] = []
+        route = replica.proposer.route()
+
+        def is_applied(fragment: Fragment) -> bool:
+            staged = self._machine.staging.get(txid)
+            return staged is not None and staged.fragments_count > fragment.number
+
+        for fragment in fragments:
+            if not refusals and not is_applied(fragment):
+                fragment.sent_at = replica.proposer.now_us()  # expiry must not depend on the client's clock
+                if (refusal := await replica.proposer.enqueue_fragment(fragment, refusals.append)) is not None:
+                    return refusal
+        await self._until(
+            lambda: is_applied(last) or bool(refusals) or route != replica.proposer.route(),
+            replica.settings.unknown_after_seconds,
+        )
+        return _STAGED if is_applied(last) else refusals[0] if refusals else _LOST
+
+    async def _conclude(self, proposal: Proposal, answer: Callable[[Verdict], None]) -> None:
+        """Propose a large transaction once the storage views have its rows, so that its event does not delay others."""
+        txid, count, replica = proposal.txid, proposal.fragments, self._replica
+        await self._until(
+            lambda: replica.proposer.has_staged(txid, count) and self.feed.is_fetched(txid, count), STAGED_SECONDS_MAX
+        )
+        replica.propose(proposal, answer)
+
+    async def _until(self, condition: Callable[[], bool], seconds_max: float) -> None:
+        for _ in range(int(seconds_max / _POLL_SECONDS)):
+            if not self._lifetime.running or condition():
+                return
+            await asyncio.sleep(_POLL_SECONDS)
