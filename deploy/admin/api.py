@@ -58,7 +58,7 @@ class ControlFile(msgspec.Struct):
         url, token: The admin API's URL or the path of its Unix socket, and its bearer token.
         database: The cluster name or, for a single node, a name derived from the identity of its data directory.
         pg_host, pg_port: Where `boreal sql` connects. The host is the directory of the Unix socket, if there is one.
-            The port is 0 on a witness and while the node is starting.
+            The port is 0 on a node that runs no SQL or is starting.
     """
 
     url: str
@@ -138,24 +138,28 @@ class Control:
     """Server-side state of the admin API: its token and the control file. `deploy.admin.handlers` has the handlers.
 
     Args:
+        replica, retention: None on a gateway or a storage node, which are not members.
         cluster: The cluster name, or "" for a single node.
-        checkpoints: None on a witness, which has no tables.
+        checkpoints: None on a node that lacks the tables.
+        position: Callback that returns the position of the last event that the node has received.
         picture: Callback that returns the node's diagnostic state.
     """
 
     def __init__(
         self,
-        replica: Replica,
+        replica: Replica | None,
         directory: Path,
         cluster: str,
         checkpoints: Checkpoints | None,
-        retention: Retention,
+        retention: Retention | None,
+        position: Callable[[], int],
         picture: Callable[[], msgspec.Struct],
     ) -> None:
         self.replica = replica
         self.cluster = cluster
         self.checkpoints = checkpoints
         self.retention = retention
+        self.position = position
         self.picture = picture
         self.token = secrets.token_urlsafe(32)
         self.is_closed = False
@@ -163,7 +167,7 @@ class Control:
 
     def open(self, url: str, pg_host: str = "", pg_port: int = 0) -> None:
         """Write the control file, which publishes the node's addresses and the admin API's token."""
-        database = database_name(self.cluster, self.replica.members.identities.own)
+        database = database_name(self.cluster, self.replica.members.identities.own if self.replica is not None else 0)
         body = msgspec.json.encode(ControlFile(url, self.token, database, pg_host, pg_port))
         temporary = self._file.with_suffix(".new")
         temporary.unlink(missing_ok=True)

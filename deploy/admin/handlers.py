@@ -32,11 +32,13 @@ from deploy.admin.api import (
 from deploy.data.checkpoints import CheckpointRefused
 from journal.configuration import Change, Member
 from journal.event import Outcome, Verdict
+from journal.runtime.replica import Replica
 
 FREE_SECONDS_MAX = 3.0
 """How long a membership change waits for the previous one to finish."""
 
 ALONE = "this node is not a member of a cluster"
+NO_JOURNAL = "gateways and storage nodes are not members; run this command on a member's host"
 _LENT_POLL_SECONDS = 0.2
 
 Order = TypeVar("Order", MemberOrder, LeaderOrder, CheckpointOrder, PositionOrder, PictureOrder, RetentionOrder)
@@ -80,42 +82,47 @@ class AdminHandlers:
 
     async def _member(self, request: web.Request) -> web.Response:
         order = await self._decode_request(request, MemberOrder)
-        if not self._control.cluster:
-            return _answer(ALONE)
+        if (replica := self._control.replica) is None or not self._control.cluster:
+            return _answer(NO_JOURNAL if replica is None else ALONE)
         member = Member(order.name, order.host, order.port, voter=False, witness=order.witness)
         if order.change == "add" and not (order.name and order.host and 0 < order.port < 65536):
             return _answer("adding a member requires a name, a host and a port")
-        await self._free_for_change()
+        await self._free_for_change(replica)
         verdict = await self._decided(
-            lambda callback: self._control.replica.members.change(Change(order.change), member, callback)
+            lambda callback: replica.members.change(Change(order.change), member, callback)
         )
         if verdict is not None and verdict.outcome is not Outcome.COMMITTED:
-            return self._refused(verdict)
+            return self._refused(replica, verdict)
         return _answer("")
 
     async def _leader(self, request: web.Request) -> web.Response:
         order = await self._decode_request(request, LeaderOrder)
-        if not self._control.cluster:
-            return _answer(ALONE)
+        if (replica := self._control.replica) is None or not self._control.cluster:
+            return _answer(NO_JOURNAL if replica is None else ALONE)
         verdict = await self._decided(
-            lambda callback: self._control.replica.members.transfer(order.name or None, callback)
+            lambda callback: replica.members.transfer(order.name or None, callback)
         )
-        return _answer("") if verdict is None else self._refused(verdict)
+        return _answer("") if verdict is None else self._refused(replica, verdict)
 
     async def _position(self, request: web.Request) -> web.Response:
         await self._decode_request(request, PositionOrder)
-        return web.Response(body=msgspec.json.encode(Position(self._control.replica.frontier.position)))
+        return web.Response(body=msgspec.json.encode(Position(self._control.position())))
 
     async def _picture(self, request: web.Request) -> web.Response:
         await self._decode_request(request, PictureOrder)
         return web.Response(body=msgspec.json.encode(self._control.picture()))
 
     async def _retention(self, request: web.Request) -> web.Response:
-        self._control.retention.set_age((await self._decode_request(request, RetentionOrder)).age_us)
+        order = await self._decode_request(request, RetentionOrder)
+        if self._control.retention is None:
+            return _answer(NO_JOURNAL)
+        self._control.retention.set_age(order.age_us)
         return _answer("")
 
     async def _checkpoint(self, request: web.Request) -> web.StreamResponse:
         order = await self._decode_request(request, CheckpointOrder)
+        if self._control.retention is None:
+            return _answer(NO_JOURNAL)
         if self._control.checkpoints is None:
             return _answer("a witness has no tables")
         lend = self._control.retention.pause if order.oldest else self._control.checkpoints.lend
@@ -140,15 +147,14 @@ class AdminHandlers:
         except msgspec.MsgspecError as error:
             raise web.HTTPBadRequest(reason="invalid admin request") from error
 
-    async def _free_for_change(self) -> None:
+    async def _free_for_change(self, replica: Replica) -> None:
         """Wait briefly while the leader cannot accept a membership change (newly elected, or one is in progress)."""
-        deadline, replica = time.monotonic() + FREE_SECONDS_MAX, self._control.replica
+        deadline = time.monotonic() + FREE_SECONDS_MAX
         while replica.is_leader and replica.members.change_refusal and time.monotonic() < deadline:  # noqa: ASYNC110 - there is no event to wait for
             await asyncio.sleep(0.02)
 
-    def _refused(self, verdict: Verdict) -> web.Response:
-        leader = self._control.replica.leader_name
-        hint = "" if self._control.replica.is_leader else f"; the leader is {leader or 'not known'}"
+    def _refused(self, replica: Replica, verdict: Verdict) -> web.Response:
+        hint = "" if replica.is_leader else f"; the leader is {replica.leader_name or 'not known'}"
         return _answer(f"{verdict.reason}{hint}")
 
     async def _decided(self, order: Callable[[Callable[[Verdict | None], None]], None]) -> Verdict | None:

@@ -146,8 +146,13 @@ def _backup(value: Callable[[BackupRecord], float]) -> Callable[[Node], float | 
 
 
 def _served(value: Callable[[Gateway], float]) -> Callable[[Node], float | None]:
-    """Build a metric callback that reads the gateway, and returns None on a witness."""
+    """Build a metric callback that reads the gateway, and returns None on a node that runs no SQL."""
     return lambda node: None if node.gateway is None else value(node.gateway)
+
+
+def _replicated(value: Callable[[Replica], float | Histogram]) -> Callable[[Node], float | Histogram | None]:
+    """Build a metric callback that reads the journal replica, and returns None on a node that is not a member."""
+    return lambda node: value(node.replica) if node.config.is_member else None
 
 
 def _kept(value: Callable[[RetainedEvents], float]) -> Callable[[Node], float | None]:
@@ -164,7 +169,7 @@ def _members(value: Callable[[MemberReport], float | None]) -> Callable[[Node], 
     """Build a metric callback that returns one value per cluster member, as seen from this node."""
 
     def values(node: Node) -> Labelled:
-        members = node.replica.report().members if node.config.members else ()
+        members = node.replica.report().members if node.config.members and node.config.is_member else ()
         found = {each.member.name: value(each) for each in members}
         return {name: number for name, number in found.items() if number is not None}
 
@@ -182,13 +187,13 @@ METRICS: tuple[Metric, ...] = (
         "boreal_disk_synchronization_seconds",
         "gauge",
         "Recent average fsync latency of the Raft log. Every COMMIT waits for an fsync.",
-        lambda node: node.replica.driver.disk_seconds,
+        _replicated(lambda replica: replica.driver.disk_seconds),
     ),
     Metric(
         "boreal_log_synchronization_seconds",
         "histogram",
         "Latency of each fsync of the Raft log. One fsync serves all COMMITs that are waiting for it.",
-        lambda node: node.replica.driver.synchronizations,
+        _replicated(lambda replica: replica.driver.synchronizations),
     ),
     Metric(
         "boreal_commit_seconds",
@@ -365,7 +370,7 @@ METRICS: tuple[Metric, ...] = (
         "boreal_clock_distrusted",
         "gauge",
         "1 if comparison with the other members' clocks shows that this host's clock skew exceeds its error bound.",
-        lambda node: node.replica.reads.clock_watch.distrusted,
+        _replicated(lambda replica: replica.reads.clock_watch.distrusted),
     ),
     Metric(
         "boreal_member_connected",

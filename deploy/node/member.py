@@ -18,6 +18,7 @@ from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING
 
 from deploy.config import Config
 from deploy.data.retention import Limits, Retention
@@ -35,6 +36,9 @@ if TYPE_CHECKING:
 from deploy.node.context import HOUR_US, NodeContext, naming
 from deploy.node.journal_part import JournalPart
 
+if TYPE_CHECKING:
+    from storage.ranges.placer import Placer
+
 logger = logging.getLogger(__name__)
 
 READ_SECONDS_MAX = 0.9
@@ -45,11 +49,13 @@ class Member(JournalPart):
     """A journal replica with its view.
 
     Attributes:
+        placer: None on a witness and on a single node.
         slots_lsn: Callback that returns the oldest LSN that a replication slot needs, or None.
     """
 
     replica: Replica
     retention: Retention
+    placer: Placer | None = None
     gateway_services: GatewayServices | None = None
 
     def __init__(self, context: NodeContext) -> None:
@@ -92,16 +98,26 @@ class Member(JournalPart):
     def _serve_other_nodes(self, view: StorageView) -> None:
         """Accept the channels of gateways and storage nodes on the peer port."""
         from journal.remote.channel import Endpoint  # a single node needs none of these
+        from storage.ranges.placement import PlacementLimits
+        from storage.ranges.placer import Placer
+        from storage.ranges.system_view import serve_system_keys
 
         config, context, replica = self.config, self.context, self.replica
         endpoint = Endpoint(context.environment, config.cluster, config.name, config.region, *context.peer_tls)
         self.endpoint = endpoint
         self.gateway_services = GatewayServices(replica, endpoint)
         context.closing.push_async_callback(endpoint.close)
+        serve_system_keys(endpoint, view)
+        limits = PlacementLimits(config.range_bytes_max, config.range_replicas, config.replica_lost_seconds)
+        self.placer = Placer(
+            endpoint, view, replica.propose, replica.transaction_ids.next, lambda: replica.is_leader, limits
+        )
         replica.transport.on_channel = endpoint.accept
 
     def run(self) -> None:
-        """Start removing old events."""
+        """Start removing old events, and placing ranges."""
+        if self.placer is not None:
+            self.context.spawn(self.placer.run())
         self.context.spawn(self.retention.run())
 
     def _retention(self) -> Retention:

@@ -198,9 +198,15 @@ class Node:
         roles = CatalogRoles(self.view) if self.view is not None else None
         self._admission = Authenticator(access, roles, tls_required=config.tls_required, cluster=config.cluster)
         self._closing.callback(self._admission.close)
-        checkpoints = Checkpoints(self.view, directory) if self.view is not None else None
-        cluster = config.cluster if config.members else ""
-        control = Control(self.replica, directory, cluster, checkpoints, journal.retention, self._diagnostic_state)
+        control = Control(
+            self.replica if config.is_member else None,
+            directory,
+            config.cluster if config.members else "",
+            Checkpoints(self.view, directory) if self.view is not None and config.is_member else None,
+            self.retention,
+            lambda: journal.position,
+            self._diagnostic_state,
+        )
         url = await (self._listen_admin_only if context.hosted_as else self._listen_http)(control)
         control.open(url)
         self._closing.callback(control.close)
