@@ -30,6 +30,7 @@ import asyncio
 import ssl
 from collections.abc import Callable
 
+from journal.adjudication.adjudicator import Adjudicator
 from journal.adjudication.early_apply import EarlyView
 from journal.adjudication.state_machine import Frontier, StateMachine, Subscriber
 from journal.clock import HybridClock
@@ -61,7 +62,6 @@ from journal.raft.messages import (
     ReadAnswer,
     ReadRequest,
     Refusal,
-    RegionMessage,
     SideMessage,
 )
 from journal.raft.transport import PeerTransport
@@ -140,8 +140,7 @@ class Replica:
         self._client_tls = client_tls
         self.name = settings.name
         self.clock = HybridClock(environment.clock, lead_us=int(settings.commit_lead_ms * 1000))
-        self.on_note: Callable[[bytes], None] = lambda data: None
-        self._on_region_message: Callable[[str, bytes], None] = lambda name, data: None
+        self.on_note: Callable[[bytes], object] = lambda data: None
         self.lifetime = Lifetime(environment.clock.monotonic, self._on_failure)
 
     # ---- startup ----------------------------------------------------------------------------------------------------
@@ -200,6 +199,7 @@ class Replica:
             client_tls=self._client_tls,
         )
         self.transport.region = settings.region
+        self.transport.has_gateway = settings.has_gateway and not settings.witness
         self.consensus = Consensus(
             environment,
             self.log,
@@ -454,6 +454,11 @@ class Replica:
         """Return the position and commit timestamp of the last event delivered to the subscribers."""
         return self.machine.frontier
 
+    @property
+    def adjudicator(self) -> Adjudicator:
+        """Return the current adjudicator. Catching up replaces it."""
+        return self.machine.adjudicator
+
     def subscribe(self, subscriber: Subscriber, after: int | None = None, early: EarlyView | None = None) -> None:
         """Call `subscriber(events)` for every batch of committed events, in order.
 
@@ -527,29 +532,6 @@ class Replica:
             if not peer.witness:
                 self.transport.post(peer.name, Note(note))
 
-    def join_region(self, on_connection: Callable[[str, bool], None], on_message: Callable[[str, bytes], None]) -> None:
-        """Connect this node's gateway to the other gateways of its region. The callbacks run in the order of events.
-
-        Args:
-            on_connection: Called whenever a connection to or from a peer is opened or closed, with the peer's name and
-                whether it is now in this region and connected in both directions.
-            on_message: Called with the sender's name and the bytes that it passed to `post_in_region`.
-        """
-        transport, soon = self.transport, self.lifetime.loop.call_soon
-
-        def changed(name: str) -> None:
-            soon(on_connection, name, transport.is_in_region(name))
-
-        transport.on_connection, self._on_region_message = changed, on_message
-        for peer in transport.peers:
-            changed(peer.name)
-
-    def post_in_region(self, name: str, data: bytes) -> None:
-        """Send bytes to the gateway of a peer in this region. No message is lost unless a connection ends."""
-        transport = self.transport
-        if transport.is_in_region(name) and not transport.post(name, RegionMessage(data)):
-            transport.disconnect(name)
-
     def _on_side_message(self, name: str, message: SideMessage) -> None:
         """Dispatch a non-Raft message on arrival. These messages do not depend on durable state."""
         if not self.lifetime.running:
@@ -558,8 +540,6 @@ class Replica:
             self.notification.mark_active(name)
         if isinstance(message, Forward):
             self.proposer.on_forward(name, message)
-        elif isinstance(message, RegionMessage):
-            self.lifetime.loop.call_soon(self._on_region_message, name, message.data)
         elif isinstance(message, Refusal):
             self.forwarder.refuse(message.txids, Verdict(Outcome(message.outcome), reason=message.reason))
         elif isinstance(message, ReadRequest):
