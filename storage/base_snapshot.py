@@ -23,8 +23,10 @@ from pathlib import Path
 
 from rocksdict import Checkpoint
 
+from journal.errors import NodeFatal
 from journal.event import Event
 from storage.comparison import contents
+from storage.encoding.versions import failure
 from storage.view import StorageView
 
 CACHE_BYTES = 8 << 20
@@ -121,8 +123,13 @@ async def link_files(view: StorageView, path: Path) -> None:
 
     The checkpoint consists of hard links to the storage view's files and must not be modified. Raises NodeFatal.
     """
-    await view.flush_async()
-    Checkpoint(view.written_database()).create_checkpoint(str(path))
+    try:
+        await view.flush_async()
+        Checkpoint(view.written_database()).create_checkpoint(str(path))
+    except NodeFatal:
+        raise
+    except Exception as error:  # rocksdict raises plain Exception, also if the view is closed during the flush
+        raise failure(view.path, error) from error
 
 
 def copy_durably(source: Path, target: Path) -> None:

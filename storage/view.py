@@ -165,6 +165,8 @@ class StorageView:
         needs_sizes: Whether to recount the sizes of a storage view that an earlier release has written, which reads all
             its rows. If False, the sizes of such a storage view are meaningless.
         block_cache: A block cache shared with other storage views, to use instead of half of `cache_bytes`.
+        defers_moves: Whether to leave the rows of committed large transactions where a crash has left them, because
+            moving them may take seconds. The storage view must then not be used until `trim` has moved them.
         seed: The initial contents. The storage view must be new and partial.
 
     Attributes:
@@ -190,6 +192,7 @@ class StorageView:
         later: Callable[[Callable[[], None]], object] | None = None,
         needs_sizes: bool = True,
         block_cache: Cache | None = None,
+        defers_moves: bool = False,
         seed: Seed | None = None,
     ) -> None:
         self.path = path
@@ -230,7 +233,10 @@ class StorageView:
             commit_ts = self.frontier.commit_ts
             self._garbage = GarbageCollector(self._database, self.layers, self._row_counts, self._sizes, commit_ts)
             self.layers.recover()
-            if needs_sizes and not self._sizes.is_current:
+            needs_recount = needs_sizes and not self._sizes.is_current
+            while (needs_recount or not defers_moves) and self.layers.move():
+                pass
+            if needs_recount:
                 self._sizes.recount(commit_ts)
             self.catalogs = self.load_catalogs(commit_ts)
         except Exception as error:  # RocksDB's get reports corruption as a plain Exception
@@ -239,7 +245,7 @@ class StorageView:
         self.snapshot = self.frontier.commit_ts
         self.store = self._new_store(_UpToDate(self), cache_bytes // 8, cache_bytes * 3 // 8)
         self.store.count_rows, self.store.estimate_bytes = self._rows_at, self.estimate_bytes
-        self.store.direct_loads = self.layers.store.direct_loads
+        self.store.direct_loads, self.store.layers = self.layers.store.direct_loads, self.layers.store.layers
         self.layers.store = self.store
         self._ahead = ReadAhead(self.store)
         self.store.archived_us = self._garbage.archived_us
@@ -291,6 +297,11 @@ class StorageView:
         """Check whether RocksDB has a flush or compaction backlog, so that bulk writers should wait. Costs 2 µs."""
         files = int(self._database.property_value("rocksdb.num-files-at-level0") or 0)
         return files >= LEVEL0_FILES_MAX or self.rocksdb_property("rocksdb.num-immutable-mem-table") > 1
+
+    @property
+    def memtable_bytes(self) -> int:
+        """Return the size of the writes that RocksDB holds in memory and has not begun to flush."""
+        return self.rocksdb_property("rocksdb.cur-size-active-mem-table")
 
     def _write_waiting(self) -> None:
         if not self._waiting:
@@ -424,8 +435,9 @@ class StorageView:
 
     def skip_to(self, frontier: Frontier) -> None:
         """Move the frontier of a partial storage view over events that have no writes for it. `flush` stores it."""
-        self.frontier = frontier
-        self.snapshot = frontier.commit_ts
+        if frontier.position > self.frontier.position:
+            self.frontier = frontier if frontier.format is self._format else Frontier(*frontier[:2], self._format)
+            self.snapshot = frontier.commit_ts
 
     def _select(self, event: Event) -> Event:
         """Return a copy of the event with only the writes that this storage view stores."""
@@ -654,13 +666,13 @@ class StorageView:
             ValueError: The bounds are wider, or the storage view has rows of an uncommitted transaction.
         """
         bounds = Bounds(low, high)
-        if bounds == self.bounds:
-            return
         if not self.bounds.covers(bounds) or self.layers.has_uncommitted:
             raise ValueError(f"view {self.path} with the keys {self.bounds} cannot be trimmed to {bounds} now")
         database = self.written_database()
         while self.move():
             yield
+        if bounds == self.bounds:
+            return
         batch = yield from trim_keys(database, self.bounds, bounds, self.snapshot, self._row_counts, self._sizes)
         self.bounds, self._is_partial, self._format = bounds, True, self.partial_format
         self.frontier = self.frontier._replace(format=self._format)
@@ -707,6 +719,11 @@ class StorageView:
         catalogs = dict(self.catalogs.by_database)
         sizes = yield from self.measure_sizes()
         return {oid: database_bytes(catalog, sizes) for oid, catalog in catalogs.items()}
+
+    def version_bytes(self) -> Sizes:
+        """Return the bytes in the versions that are not archived, by table or index, without any read."""
+        self.written_database()
+        return self._sizes.unarchived()
 
     def estimate_bytes(self, storage: int) -> int:
         """Return the logical size of a table's rows without any read, from the mean size of its unarchived versions."""
@@ -766,10 +783,17 @@ class StorageView:
 
         RocksDB's background threads do the work, and the call returns when they have finished.
         """
-        self._flush(wait=False)
-        while self.rocksdb_property("rocksdb.num-immutable-mem-table"):  # noqa: ASYNC110 - RocksDB has no completion callback
-            await asyncio.sleep(FLUSH_POLL_SECONDS)
+        await self.flush_applied()
         self._flush(wait=True)
+
+    async def flush_applied(self) -> None:
+        """Like `flush_async`, but leave out the events applied during the call, for which it would have to block."""
+        errors = self.rocksdb_property("rocksdb.background-errors")
+        self._flush(wait=False)
+        while self.rocksdb_property("rocksdb.num-immutable-mem-table"):
+            if self.rocksdb_property("rocksdb.background-errors") > errors:
+                self._flush(wait=True)  # raises the error
+            await asyncio.sleep(FLUSH_POLL_SECONDS)
 
     def close(self) -> None:
         """Flush and close the storage view."""

@@ -33,6 +33,7 @@ CHUNK_BYTES = 128 << 10
 RECEIVED_NAME = "received"
 RECEIVED_FILES_NAME = "base.received"
 _CHECKSUM_BYTES = 4
+_SYNC_BYTES = 4 << 20  # one fsync for a whole large file would block the event loop for too long
 
 
 class BaseWanted(enum.IntEnum):
@@ -127,6 +128,8 @@ class BaseWriter:
                 raise CorruptData(f"file {self._name} of the base snapshot has a checksum mismatch")
             self._file.fsync()
             self.close()
+        elif self._size % _SYNC_BYTES < len(piece.data):
+            self._file.fsync()
 
     def close(self) -> None:
         """Close the file that is being written."""

@@ -226,6 +226,11 @@ class ReadCache:
 
     # ── writes ─────────────────────────────────────────────────────────────────────────────────────────────────────
 
+    @property
+    def used_bytes(self) -> int:
+        """Return the approximate memory that the cache uses."""
+        return self._bytes + self.column_bytes
+
     def clear(self) -> None:
         """Invalidate the whole cache."""
         self.begun.clear()

@@ -31,6 +31,8 @@ BYTES_MAX = 8 << 20
 EVENT_WRITES_MAX = 500
 """An event with more writes than this is not cached."""
 
+_ENTRY_BYTES = 200
+
 Version = tuple[int, bytes]
 """(commit timestamp in µs, value). The value b"" is a tombstone."""
 
@@ -61,7 +63,7 @@ class RecentVersions:
             writes = event.writes
             commit_ts = event.commit_ts
             if event.more or event.part or len(writes) > EVENT_WRITES_MAX or not ENABLED.recent_writes:
-                self._forget(commit_ts)
+                self.forget(commit_ts)
                 young = self.young
                 continue
             for key, value, _ in writes:
@@ -75,7 +77,13 @@ class RecentVersions:
                 self.gaps += 1
                 young = self.young = {}
 
-    def _forget(self, commit_ts: int) -> None:
+    @property
+    def used_bytes(self) -> int:
+        """Return the approximate memory of both generations, assuming that they have values of the same size."""
+        return (len(self.young) + len(self.older)) * (_ENTRY_BYTES + self._bytes // max(len(self.young), 1))
+
+    def forget(self, commit_ts: int) -> None:
+        """Empty the cache. `commit_ts` is that of the last applied event."""
         self.young = {}
         self.older = {}
         self._bytes = 0

@@ -150,6 +150,10 @@ class VersionBytes:
                 self.save(batch, key, value)
         write_batch(database, batch)
 
+    def unarchived(self) -> dict[bytes, int]:
+        """Return the bytes of each table and index, including superseded versions that are still in place."""
+        return {prefix: total % _VERSION for prefix, total in self.by_prefix.items()}
+
     def estimate(self, prefix: bytes, rows: int) -> int:
         """Return the size of a table's `rows` live rows. It is exact once its superseded versions are archived."""
         versions, size = divmod(self.by_prefix.get(prefix, 0), _VERSION)
@@ -172,8 +176,7 @@ class VersionBytes:
         """
         if self._measured[0] == commit_ts:
             return known(self._measured[1])
-        sizes = {prefix: total % _VERSION for prefix, total in self.by_prefix.items()}
-        return self._subtract(commit_ts, sizes, self._database.iter(), superseded(), layers)
+        return self._subtract(commit_ts, self.unarchived(), self._database.iter(), superseded(), layers)
 
     def _subtract(
         self,

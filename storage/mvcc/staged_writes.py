@@ -349,8 +349,8 @@ class StagedWrites:
     def recover(self) -> None:
         """Finish or discard the writes of large transactions that a crash or shutdown interrupted.
 
-        Rows that were already visible are moved from their temporary key ranges to their final keys. Rows that were not
-        are deleted; if their transaction did commit, its event is delivered again.
+        Rows that were not visible yet are deleted; if their transaction did commit, its event is delivered again. The
+        caller must `move` the others to their final keys before anything is read or staged.
         """
         batch = WriteBatch(raw_mode=True)
         for stored, value in self._database.items(from_key=DIRECT_LOADS_PREFIX):
@@ -371,13 +371,12 @@ class StagedWrites:
             commit_ts = _U64.unpack_from(stored, keys.PREFIX_LENGTH)[0]
             published.insert(0, StagedLayer(self._database, prefix, commit_ts))
         self.store.layers = (*published, *self.store.layers)
-        while self.move():
-            pass
-        first = next(iter(self._database.items(from_key=LAYERS_PREFIX)), (b"", b""))[0]
-        if first.startswith(LAYERS_PREFIX):
-            batch = WriteBatch(raw_mode=True)
-            batch.delete_range(LAYERS_PREFIX, keys.successor(LAYERS_PREFIX))
-            write_batch(self._database, batch)
+        batch, low = WriteBatch(raw_mode=True), LAYERS_PREFIX
+        for high in [*sorted(layer.prefix for layer in published), keys.successor(LAYERS_PREFIX)]:
+            if next(iter(self._database.keys(from_key=low)), SENTINEL) < high:
+                batch.delete_range(low, high)
+            low = keys.successor(high)
+        write_batch(self._database, batch)
 
     def forget(self, dropped: bytes, batch: WriteBatch) -> None:
         """Add to `batch` the deletion of the direct-load records of a dropped table or index.

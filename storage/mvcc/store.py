@@ -226,6 +226,19 @@ class VersionedStore:
         self._iterator = None
         self._iterator_age = 0
 
+    @property
+    def cached_bytes(self) -> int:
+        """Return the approximate memory that the read cache and the recent versions use."""
+        return self.cache.used_bytes + self.recent.used_bytes
+
+    def drop_caches(self) -> None:
+        """Empty the read cache and the recent versions, and free their memory."""
+        self.cache.clear()
+        while self.cache.free_some():
+            pass
+        self.recent.forget(self.first_live_keys.newest)
+        self.release()
+
     def take_iterator(self) -> Any:
         """Transfer ownership of the shared iterator, if any, to the caller. The next read creates a new one."""
         iterator, self._iterator = self._iterator, None

@@ -1,0 +1,121 @@
+"""Building a replica of a range: obtain the files of a view that covers it, and trim that copy to the range.
+
+| case                 | the files come from                                               |
+| -------------------- | ----------------------------------------------------------------- |
+| split                | hard links to a view of this node                                 |
+| move, repair         | a storage node or a full member, own region first (`transfer`)    |
+| no node has a copy   | nowhere: an empty view will do if the journal begins at position 1 |
+
+The result is at some earlier position, from which the storage node catches it up. The source keeps serving throughout
+and is never changed, so a build can be abandoned at any point.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Iterator
+from contextlib import suppress
+from itertools import islice
+from pathlib import Path
+
+from rocksdict import ReadOptions
+
+from journal.configuration import Peer
+from journal.errors import CorruptData, NodeFatal
+from journal.remote.client import JournalClient
+from storage.encoding.bounds import Bounds
+from storage.encoding.versions import SENTINEL, damage
+from storage.ranges.range_map import RangeMap
+from storage.ranges.transfer import LenderBusy, RangeUnavailable, background_turn, fetch_range, require_room
+from storage.view import StorageView
+
+CACHE_BYTES = 2 << 20
+KEYS_PER_STEP = 4000
+BEHIND_PAUSE_SECONDS = 0.05
+
+logger = logging.getLogger(__name__)
+
+
+def sources_of(client: JournalClient, range_map: RangeMap, bounds: Bounds, attempt: int) -> list[Peer]:
+    """Return the other nodes that may have a copy of the range, in the order in which to ask them.
+
+    Each `attempt` starts with another one, so that a node whose copy is damaged does not prevent the build.
+    """
+    endpoint = client.endpoint
+    names = [each.node for key_range in range_map.overlapping(*bounds) for each in key_range.replicas]
+    nodes = [range_map.nodes[name] for name in dict.fromkeys(names) if name in range_map.nodes]
+    found = [(Peer(node.name, node.host, node.port), node.region) for node in nodes if node.port]
+    found += [(peer, region) for peer, region in client.status.members if not peer.witness]
+    found.sort(key=lambda source: source[1] != endpoint.region)
+    peers = [peer for peer, _ in found if peer.name != endpoint.name]
+    first = attempt % max(len(peers), 1)
+    return peers[first:] + peers[:first]
+
+
+async def obtain_files(client: JournalClient, sources: list[Peer], bounds: Bounds, path: Path) -> str:
+    """Copy a view that covers `bounds` to `path`, or leave `path` absent if the range is to be replayed.
+
+    Returns:
+        Where the replica comes from, for the log.
+
+    Raises:
+        RangeUnavailable: No node can send the range now, and it cannot or should not be replayed.
+        OSError: The disk is too full or cannot be written.
+    """
+    require_room(path.parent)
+    reasons, has_copy = [], False
+    for peer in sources:
+        try:
+            channel = await client.endpoint.connect(peer)
+        except OSError as error:
+            reasons.append(f"{peer.name} is unreachable ({error!r})")
+            continue
+        try:
+            await fetch_range(channel, bounds, path)
+            return peer.name
+        except (RangeUnavailable, ConnectionError, CorruptData) as error:
+            reasons.append(str(error))
+            has_copy = has_copy or isinstance(error, LenderBusy)
+        finally:
+            channel.close()
+    if not has_copy and client.status.first_position <= 1:
+        return "the journal"
+    raise RangeUnavailable("; ".join(reasons) or "no other node has a copy, and the journal has removed its first events")
+
+
+async def trim_copy(client: JournalClient, path: Path, bounds: Bounds, *, verifies: bool) -> None:
+    """Trim the view at `path` to `bounds` as background work, and close it. Create an empty one if there is none.
+
+    Args:
+        verifies: Whether to read the whole result. Otherwise a move could replace the last sound replica with a copy of
+            a damaged one.
+
+    Raises:
+        NodeFatal: The view is damaged (CorruptData) or cannot be written.
+    """
+    view = StorageView(path, bounds=bounds, cache_bytes=CACHE_BYTES, defers_moves=True)
+    try:
+        for steps in (view.trim(*bounds), _read_all(view) if verifies else ()):
+            for _ in steps:
+                await background_turn(client.lifetime)
+                while view.is_behind:  # noqa: ASYNC110 - RocksDB has no completion callback
+                    await asyncio.sleep(BEHIND_PAUSE_SECONDS)
+        await view.flush_async()
+    except BaseException:
+        with suppress(NodeFatal):  # the caller deletes the view, and the first error says why
+            view.close()
+        raise
+    view.close()
+
+
+def _read_all(view: StorageView) -> Iterator[None]:
+    """Read every block of the view, so that RocksDB checks it, yielding between steps. Raises DamagedView."""
+    database, options, last = view.written_database(), ReadOptions(), b""
+    options.fill_cache(False)  # type: ignore[call-arg]  # the stub lacks the argument
+    stored = database.keys(read_opt=options)
+    while batch := [*islice(stored, KEYS_PER_STEP)]:
+        last = batch[-1]
+        yield
+    if last != SENTINEL:
+        raise damage(database, last)

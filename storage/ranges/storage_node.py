@@ -1,0 +1,641 @@
+"""A storage node: keeps one storage view for each range that the map assigns to it, and keeps them current.
+
+    the map names this node ──build──▶ on disk ──history check──▶ readable ──catch up──▶ current (in the live feed)
+    found on disk at start ───────────────┘                                                  │
+    deleted ◀── replaced by its halves, or the map has not named it for some seconds ◀───────┘
+
+A view's bounds never change. A split builds two new views from hard links (`storage.ranges.replica_builder`) while the
+old one keeps serving, so splits, moves and repairs are one procedure, and none has a state to recover after a crash.
+
+A view that is damaged, or whose next events no member has, is replaced like a missing one, and the node's other ranges
+do not notice. It stays on disk until its replacement is current.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import shutil
+from bisect import bisect_right
+from collections.abc import Callable, Coroutine, Hashable, Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+import msgspec
+
+from journal.errors import CorruptData, NodeFatal
+from journal.event import Event, Proposal, Verdict, WriteKind
+from journal.proposals.transaction_ids import TRANSACTION_ID
+from journal.remote.client import EventsUnavailable, JournalClient
+from storage.base_snapshot import link_files
+from storage.encoding.bounds import NO_KEYS, Bounds
+from storage.maintenance import COLLECT_SECONDS, maintain
+from storage.ranges import range_sizes
+from storage.ranges.dealer import Dealer
+from storage.ranges.range_map import END_KEY, FIRST_KEY, NODE_PREFIX, RangeMap, StorageNodeRecord, changes_map
+from storage.ranges.replica_builder import BEHIND_PAUSE_SECONDS, obtain_files, sources_of, trim_copy
+from storage.ranges.replica_files import ReplicaFiles, State, delete_files
+from storage.ranges.reports import REPORT, ReplicaReport, StorageReport
+from storage.ranges.transfer import RangeLender, RangeUnavailable, background_turn, require_room
+from storage.view import StorageView, new_block_cache
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable
+
+TICK_SECONDS = 0.5
+FLUSH_SECONDS = 30.0
+UNWANTED_SECONDS = 5.0
+"""How long a view is kept after the map has stopped naming it, for the reads of gateways that have an older map."""
+RETRY_SECONDS = 0.25
+RETRY_SECONDS_MAX = 10.0
+COPIES_MAX = 2
+"""How many ranges the node fetches from others at a time."""
+WRITE_BUFFER_BYTES = 16 << 20
+MEMORY_BYTES_MIN = 32 << 20
+"""Allowance, beyond their shares of `cache_bytes`, for all memtables and for all caches of recent writes."""
+
+logger = logging.getLogger(__name__)
+
+
+class StorageLimits(NamedTuple):
+    """The settings of a storage node.
+
+    Attributes:
+        cache_bytes: For all ranges together: half for RocksDB's blocks, and half for rows and pages. Memtables take up
+            to another quarter.
+        retention_us: How long old versions are kept, or 0 to keep them forever.
+    """
+
+    cache_bytes: int = 64 << 20
+    range_bytes_max: int = 1 << 30
+    retention_us: int = 0
+
+
+class _Replica:
+    """One open storage view of a range."""
+
+    def __init__(self, view: StorageView, *, is_expendable: bool) -> None:
+        self.view = view
+        self.durable_position = view.frontier.position
+        self.is_expendable = is_expendable  # copied or being replayed, and never current so far
+        self.is_checked = False  # its last event is known to be the journal's
+        self.is_current = False
+        self.is_outdated = False  # no member has its next events
+        self.dealer: Dealer | None = None
+        self.unwanted_ticks = 0
+        self.middle_key = b""
+        self.middle_size_bytes = 0  # the size at which the last search for the middle key began
+        self.middle_search: asyncio.Task[None] | None = None
+        self.tasks: list[asyncio.Task[None]] = []
+
+
+class StorageNode:
+    """The range replicas of one storage node.
+
+    Args:
+        client: A started client without a subscriber. An error that must stop the node goes to `client.lifetime`.
+        system_view: This node's system view. The node subscribes and maintains it, and the caller closes it.
+        directory: The node's data directory (`storage.ranges.replica_files`).
+        record: What the node registers in the range map.
+        needed_us: Returns the commit timestamp (µs) from which replication slots need old versions.
+
+    Attributes:
+        range_map: The map as of the system view's frontier.
+        views: The views that may be read, up to their own frontiers. They overlap during a split.
+        on_progress: Callbacks that run when a frontier has advanced or `views` has changed. They must not raise.
+        on_closing: Callbacks that receive a view just before it is closed. They must release its scans.
+    """
+
+    def __init__(
+        self,
+        client: JournalClient,
+        system_view: StorageView,
+        directory: Path,
+        record: StorageNodeRecord,
+        limits: StorageLimits,
+        needed_us: Callable[[], Awaitable[int]],
+    ) -> None:
+        self._client = client
+        self._lifetime = client.lifetime
+        self._system_view = system_view
+        self._record = record
+        self._limits = limits
+        self._needed_us = needed_us
+        self._files = ReplicaFiles(directory)
+        self._block_cache = new_block_cache(limits.cache_bytes // 2)
+        self._lender = RangeLender(client.endpoint, self._lifetime, self._files.folder / "lent.links", self._covering)
+        self._live = _LiveDealer(self._on_error, self._progressed)
+        self._replicas: dict[StorageView, _Replica] = {}
+        self._builds: dict[Bounds, asyncio.Task[None]] = {}
+        self._copies = asyncio.Semaphore(COPIES_MAX)
+        self._tasks: dict[asyncio.Task[None], None] = {}
+        self._holds: dict[Hashable, int] = {}
+        self._horizon = 0
+        self._changed = asyncio.Event()
+        self._edges: list[bytes] = []
+        self._routes: list[StorageView | None] = [None]  # for the keys below each edge, and above the last
+        self.range_map = RangeMap.read(system_view.store, system_view.snapshot)
+        self.views: tuple[StorageView, ...] = ()
+        self.on_progress: list[Callable[[], None]] = []
+        self.on_closing: list[Callable[[StorageView], None]] = []
+
+    async def start(self) -> None:
+        """Open the views on disk and start following the journal. They catch up after the call has returned."""
+        system_view = self._system_view
+        for path in self._files.find(""):
+            self._adopt(path)
+            await asyncio.sleep(0)
+        system_view.observers += (self._on_system_events,)
+        self._live.add(system_view)
+        self._client.subscribe(
+            self._live.apply, system_view.frontier.position, self._live, commit_ts=system_view.snapshot
+        )
+        self._client.endpoint.serve(REPORT, int, lambda channel, _, reply: reply(self.report()))
+        self._spawn(self._catch_up([*self._replicas.values()]))
+        self._spawn(self._reconcile())
+        self._spawn(self._register())
+        self._spawn(self._update_horizon())
+        self._spawn(self._maintain_system_view())
+
+    async def stop(self) -> None:
+        """End all work, and flush and close the views of the ranges."""
+        self._client.endpoint.handlers.pop(REPORT, None)  # an empty report would mean that the replicas are lost
+        while self._tasks:
+            for task in self._tasks:
+                task.cancel()
+            await asyncio.wait(self._tasks)
+        await self._lender.close()
+        for replica in [*self._replicas.values()]:
+            self._close(replica)
+
+    # ── for the read server and the placer ─────────────────────────────────────────────────────────────────────────
+
+    def replica_for(self, key: bytes) -> StorageView | None:
+        """Return the view from which to read a key, preferring a current one, or None if no view has the key."""
+        return self._routes[bisect_right(self._edges, key)]
+
+    def hold_snapshot(self, owner: Hashable, snapshot: int | None) -> None:
+        """Keep what `snapshot` sees from being archived or deleted, in place of the owner's last one. None releases."""
+        if snapshot is None:
+            self._holds.pop(owner, None)
+        else:
+            self._holds[owner] = snapshot
+
+    def report_damage(self, view: StorageView, error: CorruptData) -> None:
+        """Close a view in which a read has found damage, and replace it."""
+        self._on_error(view, error)
+
+    def report(self) -> StorageReport:
+        """Describe the node's copies, and start searching for the middle key of any that is too large."""
+        reports = []
+        for view, replica in [*self._replicas.items()]:
+            if replica.is_outdated:
+                continue
+            try:
+                size = range_sizes.size_bytes(view)
+            except NodeFatal as error:
+                self._on_error(view, error)
+                continue
+            is_large = size > self._limits.range_bytes_max
+            is_searching = replica.middle_search is not None and not replica.middle_search.done()
+            if is_large and replica.is_current and not is_searching and size > replica.middle_size_bytes * 5 // 4:
+                replica.middle_size_bytes = size
+                replica.middle_search = self._spawn_for(replica, self._find_middle(replica))
+            position, middle = view.frontier.position, replica.middle_key if is_large else b""
+            reports.append(
+                ReplicaReport(*view.bounds, position, replica.durable_position, replica.is_current, size, middle)
+            )
+        total, _, free = shutil.disk_usage(self._files.folder)
+        return StorageReport(self._system_view.frontier.position, total, free, tuple(reports))
+
+    async def _find_middle(self, replica: _Replica) -> None:
+        view, began_at = replica.view, replica.view.snapshot
+        while any(layer.commit_ts <= began_at for layer in view.store.layers):  # noqa: ASYNC110 - it cannot see their rows
+            await asyncio.sleep(BEHIND_PAUSE_SECONDS)
+        search = range_sizes.middle_key(view)
+        try:
+            while True:
+                next(search)
+                await background_turn(self._lifetime)
+        except StopIteration as end:
+            replica.middle_key = end.value
+
+    def _covering(self, bounds: Bounds) -> StorageView | None:
+        """Return the narrowest current view that covers the bounds, or None."""
+        return next((view for view in self.views if view.bounds.covers(bounds) and self._replicas[view].is_current), None)
+
+    def _update_routes(self) -> None:
+        readable = [each for each in self._replicas.values() if each.is_checked and not each.is_outdated]
+        # Current views come first, and then a view before any that contains it.
+        readable.sort(key=lambda each: each.view.bounds.high)
+        readable.sort(key=lambda each: (each.is_current, each.view.bounds.low), reverse=True)
+        self.views = views = tuple(each.view for each in readable)
+        self._edges = sorted({edge for view in views for edge in view.bounds})
+        self._routes = [None] + [
+            next((view for view in views if view.bounds.low <= low < view.bounds.high), None) for low in self._edges
+        ]
+        self._changed.set()
+        self._lifetime.soon(self._progressed)
+
+    def _progressed(self) -> None:
+        for callback in self.on_progress:
+            callback()
+
+    # ── opening and closing views ──────────────────────────────────────────────────────────────────────────────────
+
+    def _adopt(self, path: Path) -> None:
+        """Open a view that was found on disk. One that a restore has left there may still have system keys."""
+        view = None
+        try:
+            if not (path / "CURRENT").exists():  # RocksDB would create an empty database
+                raise CorruptData(f"view {path} has no file CURRENT")
+            view = self._open(path)
+            for _ in view.trim(max(view.bounds.low, FIRST_KEY), min(view.bounds.high, END_KEY)):
+                pass
+        except CorruptData as error:
+            if view is not None:
+                with suppress(NodeFatal):
+                    view.close()
+            logger.error("%s; keeping it as %s until it is replaced", error, self._files.rename(path, ".damaged"))
+        else:
+            self._add(view, is_expendable=False)
+
+    def _open(self, path: Path) -> StorageView:
+        return StorageView(
+            path,
+            bounds=NO_KEYS,
+            cache_bytes=self._limits.cache_bytes,
+            write_buffer_bytes=WRITE_BUFFER_BYTES,
+            block_cache=self._block_cache,
+        )
+
+    def _add(self, view: StorageView, *, is_expendable: bool) -> _Replica:
+        replica = self._replicas[view] = _Replica(view, is_expendable=is_expendable)
+        return replica
+
+    def _close(self, replica: _Replica) -> None:
+        view = replica.view
+        del self._replicas[view]
+        replica.is_current = False
+        if replica.dealer is not None:
+            replica.dealer.remove(view)
+        for task in replica.tasks:
+            task.cancel()
+        self._update_routes()
+        for callback in self.on_closing:
+            callback(view)
+        try:
+            view.close()
+        except NodeFatal as error:  # it is still at the position of its last flush
+            logger.warning("could not flush a view before closing it: %s", error)
+
+    def _discard(self, replica: _Replica, state: State) -> Path:
+        self._close(replica)
+        return self._set_aside(replica.view.path, state)
+
+    def _set_aside(self, path: Path, state: State) -> Path:
+        path = self._files.rename(path, state)
+        if state == ".old":
+            self._spawn(delete_files(self._lifetime, path))
+        return path
+
+    def _on_error(self, view: StorageView, error: NodeFatal | OSError) -> None:
+        """Give up a view that is damaged, or a new copy that cannot be written. Raise any other error."""
+        replica = self._replicas.get(view)
+        if view is self._system_view:
+            raise error
+        if replica is None:
+            return
+        if replica.is_expendable:
+            logger.warning("abandoned the new copy of range %s: %s", view.bounds, error)
+            self._discard(replica, ".old")
+        elif isinstance(error, CorruptData):
+            path = self._discard(replica, ".damaged")
+            logger.error("%s; keeping it as %s until range %s has been copied again", error, path, view.bounds)
+        else:
+            raise error
+
+    def _spawn(self, work: Coroutine[Any, Any, None], view: StorageView | None = None) -> asyncio.Task[None]:
+        """Run a task until `stop`. An error in it stops the node, unless `_on_error` can confine it to `view`."""
+
+        def ended(task: asyncio.Task[None]) -> None:
+            del self._tasks[task]
+            try:
+                error = None if task.cancelled() else task.exception()
+                if view is not None and isinstance(error, NodeFatal):
+                    self._on_error(view, error)
+                elif error is not None:
+                    raise error
+            except Exception as fatal:
+                self._lifetime.fail(fatal)
+
+        task = asyncio.ensure_future(work)
+        self._tasks[task] = None
+        task.add_done_callback(ended)
+        return task
+
+    def _spawn_for(self, replica: _Replica, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+        task = self._spawn(work, replica.view)
+        replica.tasks = [*(each for each in replica.tasks if not each.done()), task]
+        return task
+
+    # ── catching up ────────────────────────────────────────────────────────────────────────────────────────────────
+
+    async def _catch_up(self, replicas: list[_Replica], delay_seconds: float = 0) -> None:
+        """Apply the events that the replicas lack, reading each only once, and add them to the live feed."""
+        while replicas := self._still_open(replicas):
+            await asyncio.sleep(delay_seconds)
+            delay_seconds = RETRY_SECONDS
+            concerned = replicas
+            try:
+                for replica in replicas:
+                    concerned = [replica]
+                    await self._check_history(replica)
+                concerned = replicas
+                await self._replay(self._still_open(replicas))
+                return
+            except ConnectionError as error:
+                logger.warning("could not read past events: %s", error)
+            except EventsUnavailable as error:
+                if concerned := self._still_open(concerned):
+                    oldest = min(concerned, key=lambda each: each.view.frontier.position)
+                    replicas, delay_seconds = [each for each in replicas if each is not oldest], 0
+                    self._on_outdated(oldest, error)
+
+    def _still_open(self, replicas: list[_Replica]) -> list[_Replica]:
+        return [each for each in replicas if each.view in self._replicas]
+
+    async def _check_history(self, replica: _Replica) -> None:
+        """Make the view readable if its last event is in the journal, and otherwise set it aside."""
+        if replica.is_checked:
+            return
+        client, view = self._client, replica.view
+        position, commit_ts, _ = view.frontier
+        if position > client.frontier.position:  # this node's member may be behind
+            confirmed: asyncio.Future[Verdict | None] = self._lifetime.loop.create_future()
+            client.barrier(confirmed.set_result)
+            if (refusal := await asyncio.shield(confirmed)) is not None:
+                raise ConnectionError(refusal.reason)
+        found = await _commit_ts(client, position) if 0 < position <= client.frontier.position else 0
+        if view not in self._replicas:
+            return
+        if found == commit_ts:
+            replica.is_checked = True
+            self._update_routes()
+            self._spawn_for(replica, self._flush_regularly(replica))
+            self._spawn_for(replica, self._maintain(view, self._oldest_snapshot, self._kept_since))
+        else:
+            logger.error(
+                "the view of range %s has an event at position %d that the journal does not have, so the cluster has "
+                "been restored or replaced; moved it to %s, which you can delete",
+                view.bounds,
+                position,
+                self._discard(replica, ".foreign"),
+            )
+
+    async def _replay(self, replicas: list[_Replica]) -> None:
+        if not replicas:
+            return
+        dealer = Dealer(self._on_error)
+        for replica in replicas:
+            replica.dealer = dealer
+            dealer.add(replica.view)
+        async for events in self._client.events(min(view.frontier.position for view in dealer.views)):
+            if replicas[0].is_expendable:
+                try:
+                    require_room(self._files.folder)
+                except OSError as error:
+                    self._on_error(replicas[0].view, error)
+            dealer.apply(events)
+            self._progressed()
+            while dealer.is_behind:  # noqa: ASYNC110 - RocksDB has no completion callback
+                await asyncio.sleep(BEHIND_PAUSE_SECONDS)
+            if not dealer.views:
+                return
+        for replica in self._still_open(replicas):
+            replica.dealer, replica.is_current = self._live, True
+            replica.is_outdated = replica.is_expendable = False
+            self._live.add(replica.view)
+            self._spawn_for(replica, self._flush(replica))
+        self._client.restage()  # the views lack the rows that large transactions have staged so far
+        self._update_routes()
+
+    def _on_outdated(self, replica: _Replica, error: EventsUnavailable) -> None:
+        if replica.is_expendable:
+            self._on_error(replica.view, error)
+            return
+        if not replica.is_outdated:
+            logger.warning("range %s must be copied again: %s", replica.view.bounds, error)
+            replica.is_outdated = True
+            self._update_routes()
+        self._spawn(self._catch_up([replica], RETRY_SECONDS_MAX))  # a member that has the events may come back
+
+    # ── following the map ──────────────────────────────────────────────────────────────────────────────────────────
+
+    def _on_system_events(self, events: Sequence[Event]) -> None:
+        if changes_map(events):
+            self.range_map = RangeMap.read(self._system_view.store, self._system_view.snapshot)
+            self._changed.set()
+
+    async def _register(self) -> None:
+        """Keep this node's record in the map."""
+        client, name = self._client, self._record.name
+        while True:
+            stored, snapshot = self.range_map.nodes.get(name), self._system_view.snapshot
+            record = msgspec.structs.replace(self._record, is_draining=stored is not None and stored.is_draining)
+            if record != stored:
+                write = NODE_PREFIX + name.encode(), msgspec.msgpack.encode(record), int(WriteKind.UPDATE)
+                try:
+                    verdict = await client.submit(Proposal(await client.call(TRANSACTION_ID, 0, int), snapshot, [write]))
+                    problem = "" if verdict.committed else verdict.reason or verdict.outcome.name.lower()
+                except ConnectionError as error:
+                    problem = str(error)
+                if problem:
+                    logger.warning("could not register this storage node yet: %s", problem)
+            await asyncio.sleep(TICK_SECONDS)
+
+    async def _reconcile(self) -> None:
+        """Build the views that the map asks for, and delete those that nobody needs."""
+        self._lifetime.later(TICK_SECONDS, self._tick)
+        while True:
+            self._changed.clear()
+            wanted = [
+                Bounds(each.low, each.high)
+                for each in self.range_map.ranges
+                if any(replica.node == self._record.name for replica in each.replicas)
+            ]
+            for bounds, build in [*self._builds.items()]:
+                if build.done() or bounds not in wanted:
+                    self._builds.pop(bounds).cancel()
+            present = {view.bounds for view, replica in self._replicas.items() if not replica.is_outdated}
+            for bounds in wanted:
+                if bounds not in present and bounds not in self._builds:
+                    self._builds[bounds] = self._spawn(self._build(bounds))
+            self._delete_unneeded(wanted)
+            await self._changed.wait()
+
+    def _delete_unneeded(self, wanted: list[Bounds]) -> None:
+        current = {view.bounds: view for view, replica in self._replicas.items() if replica.is_current}
+
+        def is_safe(low: bytes, high: bytes) -> bool:
+            """Check whether every range with some of these keys is served without the view in question."""
+            ranges = self.range_map.overlapping(low, high)
+            return bool(ranges) and all(
+                (each.low, each.high) in current
+                if (each.low, each.high) in wanted
+                else any(replica.state == "serving" for replica in each.replicas)
+                for each in ranges
+            )
+
+        for view, replica in [*self._replicas.items()]:
+            is_in_use = view.bounds in wanted and current.get(view.bounds, view) is view
+            is_newer_than_map = view.frontier.position > self._system_view.frontier.position
+            if is_in_use or is_newer_than_map or not (is_safe(*view.bounds) or replica.is_expendable):
+                replica.unwanted_ticks = 0
+                continue
+            replica.unwanted_ticks = replica.unwanted_ticks or 1
+            is_replaced = all((each.low, each.high) in current for each in self.range_map.overlapping(*view.bounds))
+            if is_replaced or replica.unwanted_ticks * TICK_SECONDS > UNWANTED_SECONDS:
+                logger.info("deleting the view of range %s", view.bounds)
+                self._discard(replica, ".old")
+        if is_safe(FIRST_KEY, END_KEY):
+            for path in self._files.find(".damaged"):
+                self._set_aside(path, ".old")
+
+    async def _build(self, bounds: Bounds) -> None:
+        """Build a replica of a range and catch it up, trying again until it is current."""
+        attempt = 0
+        while True:
+            while any(_may_become_source(each, bounds) for each in self._replicas.values()):  # noqa: ASYNC110 - rare
+                await asyncio.sleep(BEHIND_PAUSE_SECONDS)
+            if (source := self._covering(bounds)) is not None and source.bounds == bounds:
+                return
+            path = self._files.unused(".new")
+            try:
+                origin = await self._build_files(bounds, source, path, attempt)
+                path = self._files.rename(path, "")
+                replica = self._add(self._open(path), is_expendable=source is None)
+            except (RangeUnavailable, NodeFatal, OSError) as error:
+                logger.warning("could not build a replica of range %s yet: %s", bounds, error)
+                if path.exists():
+                    shutil.rmtree(path)
+                if source is not None and isinstance(error, CorruptData) and "Corruption" in str(error):
+                    self._on_error(source, error)  # it has the same files
+            except asyncio.CancelledError:
+                shutil.rmtree(path, ignore_errors=True)
+                raise
+            else:
+                await asyncio.wait([self._spawn(self._catch_up([replica]))])
+                if replica.is_current:
+                    logger.info("built a replica of range %s from %s", bounds, origin)
+                    return
+            await asyncio.sleep(min(RETRY_SECONDS * 2 ** min(attempt, 10), RETRY_SECONDS_MAX))
+            attempt += 1
+
+    async def _build_files(self, bounds: Bounds, source: StorageView | None, path: Path, attempt: int) -> str:
+        """Make `path` a closed view with exactly these bounds, and return where it came from."""
+        client = self._client
+        if source is not None:
+            await link_files(source, path)
+            await trim_copy(client, path, bounds, verifies=False)
+            return f"range {source.bounds}"
+        async with self._copies:
+            origin = await obtain_files(client, sources_of(client, self.range_map, bounds, attempt), bounds, path)
+            await trim_copy(client, path, bounds, verifies=True)
+            return origin
+
+    # ── maintenance ────────────────────────────────────────────────────────────────────────────────────────────────
+
+    def _tick(self) -> None:
+        if not self._tasks:
+            return
+        self._lifetime.later(TICK_SECONDS, self._tick)
+        for view, replica in self._replicas.items():
+            view.store.release()  # the iterator of an idle view would keep obsolete files and memtables
+            if replica.unwanted_ticks:
+                replica.unwanted_ticks += 1
+                self._changed.set()
+        # Each view may use the whole allowance, so that a single busy range gets all of it.
+        cache_bytes = self._limits.cache_bytes
+        for view in _largest({view: view.store.cached_bytes for view in self._replicas}, cache_bytes // 2):
+            view.store.drop_caches()
+        for view in _largest({view: view.memtable_bytes for view in self._replicas}, cache_bytes // 4):
+            self._spawn_for(self._replicas[view], self._flush(self._replicas[view]))
+
+    async def _flush(self, replica: _Replica) -> None:
+        position = replica.view.frontier.position
+        await replica.view.flush_applied()
+        replica.durable_position = max(replica.durable_position, position)
+
+    async def _flush_regularly(self, replica: _Replica) -> None:
+        while True:
+            await asyncio.sleep(FLUSH_SECONDS * (0.75 + self._client.environment.random.random() / 4))
+            if replica.view.frontier.position > replica.durable_position:
+                await self._flush(replica)
+
+    async def _maintain(
+        self, view: StorageView, oldest_snapshot: Callable[[], int], horizon: Callable[[], Awaitable[int]]
+    ) -> None:
+        await maintain(view, self._lifetime, self._client.environment.clock.wall_us, oldest_snapshot, horizon)
+
+    async def _maintain_system_view(self) -> None:
+        view = self._system_view
+
+        async def newest() -> int:  # nothing here reads system keys at an older snapshot
+            return view.snapshot
+
+        await self._maintain(view, lambda: view.snapshot, newest)
+
+    def _oldest_snapshot(self) -> int:
+        return min(self._holds.values(), default=self._system_view.snapshot)
+
+    async def _kept_since(self) -> int:
+        return self._horizon
+
+    async def _update_horizon(self) -> None:
+        while self._limits.retention_us:
+            expired_us = self._client.now_us() - self._limits.retention_us
+            self._horizon = min(expired_us, await self._needed_us())
+            await asyncio.sleep(COLLECT_SECONDS)
+
+
+class _LiveDealer(Dealer):
+    """The dealer of the live feed, which announces each advance of the frontier."""
+
+    def __init__(self, on_error: Callable[[StorageView, NodeFatal], None], on_progress: Callable[[], None]) -> None:
+        super().__init__(on_error)
+        self._on_progress = on_progress
+
+    def apply(self, events: Sequence[Event]) -> None:
+        super().apply(events)
+        self._on_progress()
+
+    def publish(self, event: Event) -> None:
+        super().publish(event)
+        self._on_progress()
+
+
+def _may_become_source(replica: _Replica, bounds: Bounds) -> bool:
+    return replica.view.bounds.covers(bounds) and not (replica.is_current or replica.is_outdated)
+
+
+def _largest(sizes: dict[StorageView, int], share_bytes: int) -> list[StorageView]:
+    """Return the largest views, as many as must be emptied to bring the sum of the sizes within the allowance."""
+    excess, found = sum(sizes.values()) - share_bytes - MEMORY_BYTES_MIN, []
+    for view in sorted(sizes, key=sizes.__getitem__, reverse=True):
+        if excess <= 0:
+            break
+        found.append(view)
+        excess -= sizes[view]
+    return found
+
+
+async def _commit_ts(client: JournalClient, position: int) -> int:
+    """Return the commit timestamp of an event from any member that has it. Raises EventsUnavailable."""
+    found = await client.commit_ts(position)
+    if found is not None:
+        return found
+    async for events in client.events(position - 1):
+        return events[0].commit_ts
+    raise AssertionError("the position is not beyond the frontier")
