@@ -92,8 +92,8 @@ class JournalClient:
         began = lifetime.loop.time()
         try:
             channel = await self._connected(timeout_seconds)
-            while (
-                (links.channel or channel).region != self.endpoint.region  # noqa: ASYNC110 - ends at once in most cases
+            while (  # noqa: ASYNC110 - ends at once in most cases
+                (links.channel or channel).region != self.endpoint.region
                 and any(not (link.is_ready or link.problem) for link in links.all.values())
                 and lifetime.loop.time() - began < _OWN_REGION_SECONDS
             ):
@@ -154,11 +154,11 @@ class JournalClient:
     async def _connected(self, timeout_seconds: float) -> Channel:
         links, loop = self._links, self.lifetime.loop
         deadline = loop.time() + timeout_seconds
-        while not links.is_ready or links.channel is None:
+        while (channel := self._follower.channel) is None:
             if not self.lifetime.running or loop.time() > deadline:
                 raise ConnectionError(links.problems)
             await asyncio.sleep(_POLL_SECONDS)
-        return links.channel
+        return channel
 
     async def call(self, kind: str, body: object, reply_type: type[Body]) -> Body:
         """Send a request to the current member, once, and return its reply.
@@ -298,7 +298,7 @@ class JournalClient:
 
         The reads of one event loop iteration share a request, and so do those that arrive within a millisecond while
         another is in flight. The callback receives a refusal instead if no member confirms the read, or this node does
-        not catch up, within `LEADER_SECONDS_MAX`. It never runs within this call.
+        not catch up, within a few seconds. It never runs within this call.
         """
         loop = self.lifetime.loop
         if len(self._reads) >= WAITERS_MAX:
@@ -318,8 +318,8 @@ class JournalClient:
             self._ask_barrier(reads, self.lifetime.loop.time() + LEADER_SECONDS_MAX)
 
     def _ask_barrier(self, reads: list[ReadCallback], deadline: float) -> None:
-        channel = self._links.channel
-        if channel is not None and self._links.is_ready:
+        channel = self._follower.channel
+        if channel is not None:
             channel.request(messages.BARRIER, 0, Confirmed, partial(self._on_barrier, reads, deadline, channel))
             channel.flush()
         else:

@@ -129,8 +129,8 @@ class Commits:
         self._send(_Request(kind, txid, msgspec.Raw(data), callback))
 
     def _send(self, request: _Request) -> None:
-        channel = self.links.channel
-        if channel is not None and self.links.is_ready:
+        channel = self._follower.channel
+        if channel is not None:
             channel.request(request.kind, request.data, Decided, partial(self._on_reply, request, channel))
         else:
             refusal = Verdict(Outcome.NOT_LEADER, reason=self.links.problems) if self.lifetime.running else _STOPPED

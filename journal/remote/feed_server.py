@@ -15,6 +15,7 @@ Hot path: `published` runs once per batch while there are followers. Measured by
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Iterator
 from functools import partial
 
@@ -55,21 +56,24 @@ READS_MAX = 64
 
 _RESPONSIVE_SECONDS = 0.75
 _RETRY_SECONDS = 0.005
-_UNLISTED = int(WriteKind.ENTRY_PUT)
 
 
 def summarize(writes: list[Write], *, is_bulk: bool) -> list[Write]:
     """Reduce part of a large transaction to what a node without tables needs.
 
     Writes to system relations are kept. Keys that are checked for conflicts are kept without their values, unless the
-    transaction is checked by relation. All other writes to a relation are replaced by one write of its prefix, which
-    the adjudicator takes for a write to every range of that relation.
+    transaction is checked by relation. All other writes are counted: (relation prefix, count as 4 bytes, kind). The
+    adjudicator takes a prefix for a write to every range of that relation.
     """
     kept = [write for write in writes if write[0] < FIRST_TABLE]
     if not is_bulk:
         kept += [(key, b"", kind) for key, _, kind in writes if STRENGTH[kind] and key >= FIRST_TABLE]
-    others = {key[:RELATION_BYTES] for key, _, kind in writes if is_bulk or not STRENGTH[kind]}
-    return kept + [(prefix, b"", _UNLISTED) for prefix in sorted(others) if prefix >= FIRST_TABLE]
+    others = Counter([(key[:RELATION_BYTES], kind) for key, _, kind in writes if is_bulk or not STRENGTH[kind]])
+    return kept + [
+        (prefix, count.to_bytes(4), kind)
+        for (prefix, kind), count in others.items()
+        if prefix >= FIRST_TABLE and kind != WriteKind.PIECE
+    ]
 
 
 class _PartHead(msgspec.Struct, array_like=True):
@@ -136,6 +140,10 @@ class FeedServer:
 
     def _unfollow(self, channel: Channel) -> None:
         self.followers.pop(channel, None)
+        reader = self._readers.get(channel)
+        if reader is not None and reader.wants_fragment is not None:
+            reader.wants_fragment(None)
+            reader.wants_fragment = reader.fragments = None
         if not self.followers:
             self._machine.relay = None
 

@@ -76,6 +76,7 @@ class Follower:
         self._is_unchecked = False  # whether the commit timestamp of the frontier is unknown
         self._part = 0  # the next part of the event after the frontier
         self._first: Event | None = None  # the first part of that event, if `_part` is not 0
+        self._checked: Channel | None = None  # the channel to a member that has the same history
         self._live: Channel | None = None
         self._round = 0  # replies to the requests of earlier rounds are ignored
         self._ahead: EarlyApplyQueue | None = None
@@ -106,6 +107,15 @@ class Follower:
     def is_publishing(self) -> bool:
         """Check whether some but not all parts of a large event have been received."""
         return self._part > 0
+
+    @property
+    def channel(self) -> Channel | None:
+        """Return the channel to the current member, if that is ready and known to have the subscriber's history.
+
+        In another history, a snapshot of this node would pass the conflict check and a barrier without meaning.
+        """
+        channel = self._links.channel
+        return channel if self._links.is_ready and (channel is self._checked or self._subscriber is None) else None
 
     # ---- catching up ------------------------------------------------------------------------------------------------
 
@@ -157,6 +167,7 @@ class Follower:
                 f"this node has position {own.position} at {own.commit_ts}, but the journal of {channel.name} {found}. "
                 "The cluster has been restored or replaced; this node needs a new copy"
             )
+        self._checked = channel
         self._read(channel)
 
     def _read(self, channel: Channel) -> None:
@@ -183,7 +194,7 @@ class Follower:
     def on_status(self, status: Status) -> None:
         """Take note of the current member's frontier and closed timestamp."""
         self.expect(self._links.channel, status.position, status.closed_us)
-        if self._subscriber is not None and self._links.is_removed(self.frontier.position + 1) and self._live is None:
+        if self._subscriber is not None and self._live is None and self._links.is_removed(self.frontier.position + 1):
             self._lifetime.fail(_removed(self.frontier.position + 1))
 
     def expect(self, channel: Channel | None, position: int, closed_us: int = 0) -> bool:
@@ -366,7 +377,7 @@ class Follower:
                     found, is_last, failures = _decode_events(page.events), page.is_last, 0
                 for events in _batches(found):
                     if self._subscriber is not None:
-                        events = [each for each in events if each.position <= self.frontier.position]  # noqa: PLW2901
+                        events = [each for each in events if each.position <= self.frontier.position]
                     if not events or events[0].position != position:
                         await asyncio.sleep(_RETRY_SECONDS if position > self.frontier.position and self._part else 0)
                         break
@@ -382,7 +393,7 @@ class Follower:
         """Return a page from the preferred member that has it, or None if the request has to be repeated."""
         if self._links.is_removed(request.position):
             raise _removed(request.position)
-        channel = self._links.best(request.position)
+        channel = self.channel and self._links.best(request.position)
         try:
             page = None if channel is None else await channel.call(messages.READ, request, Page)
         except ConnectionError:

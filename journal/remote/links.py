@@ -37,7 +37,6 @@ class Link:
     """The connection to one member.
 
     Attributes:
-        addresses: The address that the client was given, and the one in the cluster's configuration.
         channel, status: The open channel and the last status received on it, if any.
         problem: Why the member is not ready; empty before the first attempt has ended.
     """
@@ -46,7 +45,7 @@ class Link:
 
     def __init__(self, peer: Peer) -> None:
         self.name = peer.name
-        self.addresses = [peer]
+        self.peer = peer
         self.channel: Channel | None = None
         self.status: Status | None = None
         self.problem = ""
@@ -80,7 +79,7 @@ class Links:
     def __init__(self, endpoint: Endpoint, lifetime: Lifetime, members: Sequence[Peer]) -> None:
         self._endpoint = endpoint
         self._lifetime = lifetime
-        self._seeds = members
+        self._seeds = {peer.name: peer for peer in members}  # their addresses override the configuration's
         self._current: Link | None = None
         self._ticks = 0
         self.all: dict[str, Link] = {}
@@ -94,7 +93,7 @@ class Links:
 
     def start(self) -> None:
         """Begin to connect to the members."""
-        for peer in self._seeds:
+        for peer in self._seeds.values():
             if not peer.witness:
                 self._add(peer)
         self._lifetime.later(TICK_SECONDS, self._tick)
@@ -129,8 +128,10 @@ class Links:
         return min(ready)[-1] if ready else None
 
     def is_removed(self, position: int) -> bool:
-        """Check whether members are ready and none of them has `position` any more."""
-        return self.best(position) is None and self.best(None) is not None
+        """Check whether members are ready, and none that can be reached has `position` any more."""
+        return self.is_ready and all(
+            link.status.first_position > position if link.status else link.problem for link in self.all.values()
+        )
 
     def refresh(self) -> None:
         """Ask all members for their status now, because the current one has refused a request."""
@@ -144,20 +145,25 @@ class Links:
     async def _keep_connected(self, link: Link) -> None:
         for attempt in count():
             try:
-                channel = await self._endpoint.connect(link.addresses[attempt % len(link.addresses)])
+                channel = await self._endpoint.connect(link.peer)
             except OSError as error:
                 link.problem = str(error) or type(error).__name__
             else:
-                link.channel, link.unanswered_ticks = channel, None
-                try:
-                    self._ask(link)
-                    await asyncio.wait([self._endpoint.channels[channel]])
-                finally:
-                    channel.close()
+                await self._use(link, channel)
                 link.channel, link.status, link.problem = None, None, "the connection was lost"
                 self._choose()
                 self.refresh()
             await asyncio.sleep(min(0.05 * (attempt + 1), _RECONNECT_SECONDS_MAX))
+
+    async def _use(self, link: Link, channel: Channel) -> None:
+        closed = asyncio.Event()
+        channel.on_closed.append(lambda _: closed.set())
+        link.channel, link.unanswered_ticks = channel, None
+        try:
+            self._ask(link)
+            await closed.wait()
+        finally:
+            channel.close()
 
     def _ask(self, link: Link) -> None:
         if link.channel is not None and link.unanswered_ticks is None:
@@ -167,6 +173,7 @@ class Links:
     def _on_status(self, link: Link, status: Status | None) -> None:
         link.unanswered_ticks, link.status = None, status
         if status is None or not self._lifetime.running:
+            link.problem = "it does not answer"
             return
         link.problem = "it is stopping" if status.is_stopping else "" if status.is_ready else "it has no quorum"
         self._choose()
@@ -178,12 +185,11 @@ class Links:
 
     def _learn(self, source: Link, status: Status) -> None:
         """Adopt a member's list of members. Only a member with a quorum can tell that one has been removed."""
-        peers = {peer.name: peer for peer, _ in status.members if not peer.witness}
+        peers = {peer.name: self._seeds.get(peer.name, peer) for peer, _ in status.members if not peer.witness}
         for name, peer in peers.items():
             if name not in self.all:
                 self._add(peer)
-            elif peer not in self.all[name].addresses:
-                self.all[name].addresses[1:] = [peer]
+            self.all[name].peer = peer
         for name in [name for name in self.all if status.is_ready and name not in peers and name != source.name]:
             self.all.pop(name).task.cancel()
 
@@ -206,6 +212,8 @@ class Links:
         for link in self.all.values():
             if link.unanswered_ticks is not None:
                 link.unanswered_ticks += 1
+                if link.unanswered_ticks >= SILENT_TICKS:
+                    link.problem = "it does not answer"
         self._choose()
         self.lost_ticks = 0 if self.is_ready else self.lost_ticks + 1
         if self.lost_ticks or self._ticks % _STANDBY_TICKS == 0:
