@@ -168,14 +168,6 @@ class JournalClient:
         """
         return await (await self._connected(LEADER_SECONDS_MAX)).call(kind, body, reply_type)
 
-    async def _call_again(self, kind: str, body: object, reply_type: type[Body]) -> Body:
-        """Like `call`, but repeat the request once if its member is lost."""
-        channel = await self._connected(LEADER_SECONDS_MAX)
-        try:
-            return await channel.call(kind, body, reply_type)
-        except ConnectionError:
-            return await self.call(kind, body, reply_type)
-
     # ---- events -----------------------------------------------------------------------------------------------------
 
     def subscribe(
@@ -257,13 +249,16 @@ class JournalClient:
         return self._follower.events(after)
 
     async def commit_ts(self, position: int) -> int | None:
-        """Return the commit timestamp of an event, or None if the current member has removed it or it does not exist.
+        """Return the commit timestamp of an event, or None if the journal has not reached that position.
 
         Raises:
-            ConnectionError: No member answered.
+            EventsUnavailable: No member has the events after that position any more.
+            ConnectionError: No member could be reached for ten seconds.
         """
-        found = await self._call_again(messages.COMMIT_TS, position, int)
-        return None if found < 0 else found
+        found = await self._follower.ask(
+            position + 1, messages.COMMIT_TS, position, int, lambda found: found != messages.REMOVED
+        )
+        return None if found == messages.ABSENT else found
 
     def closed_now_us(self) -> int | None:
         """Return the timestamp up to which the subscriber is known to have every event, or None after a stop.
@@ -285,7 +280,7 @@ class JournalClient:
         if txid in self._commits.undecided:
             return TransactionStatus.PENDING
         try:
-            status, position = await self._call_again(messages.RESOLVE, txid, tuple[TransactionStatus, int])
+            status, position = await self._follower.ask(None, messages.RESOLVE, txid, tuple[TransactionStatus, int])
         except ConnectionError:
             return TransactionStatus.UNKNOWN
         has_event = self._follower.expect(None, position) or await self._wait(position)

@@ -12,6 +12,7 @@ Hot path: `_on_events` runs once per batch. Measured by tests/journal/remote/ben
 from __future__ import annotations
 
 import asyncio
+import contextlib
 from collections import deque
 from collections.abc import AsyncIterator, Callable
 from functools import partial
@@ -358,47 +359,63 @@ class Follower:
 
     async def events(self, after: int) -> AsyncIterator[list[Event]]:
         """Yield the events after a position. See `JournalClient.events`."""
-        position, part, failures, key = after + 1, 0, 0, object()
+        position, part, key = after + 1, 0, object()
         recent = self._recent[key] = deque(maxlen=_RECENT_BATCHES_MAX)
         try:
             while self._subscriber is None or position <= self.frontier.position or self._part:
+                if self._subscriber is not None and position > self.frontier.position:
+                    await asyncio.sleep(_RETRY_SECONDS)  # until the subscriber has all of the large event
+                    if not self._lifetime.running:
+                        raise ConnectionError("this node is stopping")
+                    continue
                 while recent and recent[0][-1].position < position:
                     recent.popleft()
                 is_last = False
                 if recent and recent[0][0].position <= position:  # under load, pages alone might never catch up
                     found = [each for each in recent.popleft() if each.position >= position]
-                elif (page := await self._page(Read(position, part, has_rows=True, follows=False))) is None:
-                    failures += 1
-                    if failures * _RETRY_SECONDS > STALLED_SECONDS_MAX or not self._lifetime.running:
-                        raise ConnectionError(self._links.problems)
-                    await asyncio.sleep(_RETRY_SECONDS)
-                    continue
                 else:
-                    found, is_last, failures = _decode_events(page.events), page.is_last, 0
+                    page = await self._page(Read(position, part, has_rows=True, follows=False))
+                    found, is_last = _decode_events(page.events), page.is_last
                 for events in _batches(found):
                     if self._subscriber is not None:
                         events = [each for each in events if each.position <= self.frontier.position]
                     if not events or events[0].position != position:
-                        await asyncio.sleep(_RETRY_SECONDS if position > self.frontier.position and self._part else 0)
                         break
                     last = events[-1]
                     position, part = (last.position, last.part + 1) if last.more else (last.position + 1, 0)
                     yield events
                 if is_last and self._subscriber is None:
                     return
+                if is_last and not found:
+                    await asyncio.sleep(_RETRY_SECONDS)  # this member is behind the one that feeds the subscriber
         finally:
             del self._recent[key]
 
-    async def _page(self, request: Read) -> Page | None:
-        """Return a page from the preferred member that has it, or None if the request has to be repeated."""
-        if self._links.is_removed(request.position):
-            raise _removed(request.position)
-        channel = self.channel and self._links.best(request.position)
-        try:
-            page = None if channel is None else await channel.call(messages.READ, request, Page)
-        except ConnectionError:
-            return None
-        if page is not None and page.first_position > request.position:
-            self._links.refresh()
-            return None
-        return page
+    async def _page(self, request: Read) -> Page:
+        position = request.position
+        return await self.ask(position, messages.READ, request, Page, lambda page: page.first_position <= position)
+
+    async def ask(
+        self,
+        position: int | None,
+        kind: str,
+        body: object,
+        reply_type: type[Body],
+        is_retained: Callable[[Body], bool] = lambda reply: True,
+    ) -> Body:
+        """Send a request to the preferred member that has `position`, and repeat it until there is a reply.
+
+        Args:
+            is_retained: Returns False for a reply that says that the member has removed the position meanwhile.
+        """
+        deadline = self._lifetime.loop.time() + STALLED_SECONDS_MAX
+        while self._lifetime.running and self._lifetime.loop.time() < deadline:
+            if position is not None and self._links.is_removed(position):
+                raise _removed(position)
+            if (channel := self.channel and self._links.best(position)) is not None:
+                with contextlib.suppress(ConnectionError):  # the member was lost, and the next attempt uses another
+                    if is_retained(reply := await channel.call(kind, body, reply_type)):
+                        return reply
+                self._links.refresh()
+            await asyncio.sleep(_RETRY_SECONDS)
+        raise ConnectionError(self._links.problems)
