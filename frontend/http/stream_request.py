@@ -22,7 +22,7 @@ from frontend.stream.jsonlines import WORDS, CommitPoint, Format
 from frontend.stream.selection import OPERATIONS, parse_tables
 from frontend.stream.tail import JournalTailer
 from journal.log.event_log import FIRST_LSN
-from journal.log.lookup import lsn_of, position_after, position_at_lsn
+from journal.log.lookup import lsn_of, place_of, position_after, position_at_lsn
 
 HEARTBEAT_SECONDS = 10.0
 HEARTBEAT_SECONDS_MIN = 0.1
@@ -165,7 +165,7 @@ class StreamStart(NamedTuple):
 
 
 def find_begin(tail: JournalTailer, wanted: StreamRequest, now_us: int, *, is_current: bool) -> StreamStart:
-    """Resolve the `from` parameter to the point at which the stream starts.
+    """Resolve the `from` parameter to the point at which the stream starts. This may wait (`storage.waiting`).
 
     Args:
         now_us: Current time in microseconds since the Unix epoch.
@@ -236,7 +236,7 @@ def oldest_position(tail: JournalTailer) -> int:
 
 
 def not_retained(tail: JournalTailer) -> HttpError:
-    """Build the error (72000) for a request that needs history that is no longer retained."""
+    """Build the error (72000) for a request that needs history that is no longer retained. This may wait."""
     oldest = oldest_position(tail)
     return HttpError(
         "72000",
@@ -254,7 +254,7 @@ def _commit_before(tail: JournalTailer, position: int) -> CommitPoint:
         return CommitPoint(position - 1, frontier.commit_ts, lsn)
     if position == log.first_position:
         return CommitPoint(position - 1, log.retained_after, lsn)
-    return CommitPoint(position - 1, next(log.read(position - 1)).commit_ts, lsn)
+    return CommitPoint(position - 1, place_of(log, position - 1).commit_ts, lsn)
 
 
 def _unix_us(text: str, now_us: int) -> int:

@@ -13,6 +13,7 @@ import asyncio
 import time
 from collections.abc import Awaitable, Sequence
 from dataclasses import replace
+from functools import partial
 
 from aiohttp import web
 
@@ -24,7 +25,7 @@ from frontend.gateway.node_state import Gateway
 from frontend.http.auth import Login
 from frontend.http.connections import CONNECTIONS
 from frontend.http.errors import HttpError
-from frontend.http.stream_request import StreamRequest, find_begin, not_retained, parse_request
+from frontend.http.stream_request import StreamRequest, StreamStart, find_begin, not_retained, parse_request
 from frontend.http.stream_writers import StreamWriter, WebSocketWriter, writer_for
 from frontend.session.state.clock import postgres_now
 from frontend.session.state.identity import check_in_region, has_regional_limit
@@ -39,6 +40,7 @@ from frontend.wire.auth.admission import credential_revoked
 from frontend.wire.cancellation import CancelRegistry
 from frontend.wire.session_contract import Startup
 from journal.errors import NodeFatal
+from storage import waiting
 from storage.before_images import HistoryRemoved
 from storage.catalog.catalog import Catalog
 
@@ -96,14 +98,18 @@ class StreamEndpoint:
             reader, startup = await self._login.enter(request, request.query.get("database"))
             names = [name for name, _ in request.query.items()]
             wanted = parse_request(request.query, names, request.headers.get("Last-Event-ID"))
+            find = partial(find_begin, self.tail, wanted, time.time_ns() // 1000, is_current=is_current)
+            begin = await waiting.call(find)
             self._require_capacity()
             process_id, secret = self._registry.allocate()
             startup = replace(startup, process_id=process_id)
-            stream = Stream(self, reader, startup, request, wanted, is_current=is_current)
+            stream = Stream(self, reader, startup, request, wanted, begin)
         except HttpError as refusal:
             return refusal.response()
         except SqlError as error:
             return HttpError.of(error).response()
+        except waiting.ReadFailed as error:
+            return _unavailable(error).response()
         self._streams.add(stream)
         self._registry.register(process_id, secret, stream)
         self.gateway.http_streams[process_id] = stream
@@ -133,11 +139,15 @@ class StreamEndpoint:
             raise HttpError("53300", f"this node has reached its limit of {STREAMS_MAX} streams")
 
 
+def _unavailable(error: waiting.ReadFailed) -> HttpError:
+    return HttpError(error.sqlstate, str(error), "Resume from the last cursor, here or at another node.")
+
+
 class Stream:
     """The change stream of one HTTP client.
 
     Raises:
-        HttpError, SqlError: The requested start point or tables are unavailable, or the role may not read them.
+        HttpError, SqlError: The requested tables are unavailable, or the role may not read them.
     """
 
     def __init__(
@@ -147,8 +157,7 @@ class Stream:
         startup: Startup,
         request: web.Request,
         wanted: StreamRequest,
-        *,
-        is_current: bool,
+        begin: StreamStart,
     ) -> None:
         self.reader = reader
         self._startup = startup
@@ -162,8 +171,6 @@ class Stream:
         self._writer: StreamWriter = writer_for(request)
         self._heartbeat_seconds = wanted.heartbeat_seconds
         self._selection = Selection(tail.view, reader, wanted.tables, wanted.operations, messages=wanted.messages)
-        now_us = time.time_ns() // 1000
-        begin = find_begin(tail, wanted, now_us, is_current=is_current)
         self._snapshot_ts = max(begin.before.commit_ts, tail.view.horizon)
         self._relations = Relations(tail.view.catalogs_at(self._snapshot_ts))
         try:
@@ -275,6 +282,8 @@ class Stream:
             error = HttpError("57P01", "this node is stopping: connect to another node")
         elif isinstance(error, SqlError):
             error = HttpError.of(error)
+        elif isinstance(error, waiting.ReadFailed):
+            error = _unavailable(error)
         if error is not None and not isinstance(error, HttpError):
             raise error
         try:
@@ -295,7 +304,7 @@ class Stream:
             try:
                 parts = await self._follower.next(min(PRIVILEGE_CHECK_SECONDS, max(0.0, self._heartbeat_due - now())))
             except (IndexError, HistoryRemoved):
-                raise not_retained(self._tail) from None
+                raise await waiting.call(not_retained, self._tail) from None
             if parts:
                 await self._send_parts(parts)
             else:
@@ -352,7 +361,7 @@ class Stream:
             try:
                 found = await snapshot.next()
             except HistoryRemoved:
-                raise not_retained(self._tail) from None
+                raise await waiting.call(not_retained, self._tail) from None
             if found is None:
                 break
             self._selection.renew()

@@ -46,6 +46,7 @@ from frontend.stream.webhooks import (
 from journal.errors import NodeFatal
 from journal.event import Proposal, Verdict, Write, WriteKind
 from journal.log.lookup import position_at_lsn
+from storage import waiting
 from storage.before_images import HistoryRemoved
 
 logger = logging.getLogger(__name__)
@@ -158,7 +159,7 @@ class WebhookSender:
             asyncio.get_running_loop().call_exception_handler(
                 {"message": "fatal error during webhook delivery", "exception": error}
             )
-        except (SqlError, IndexError, HistoryRemoved) as error:
+        except (SqlError, IndexError, HistoryRemoved, waiting.ReadFailed) as error:
             await self._note(self._webhook.attempts, str(error))
         except Exception:
             logger.exception("the sender of webhook %s failed", self._slot.name)
@@ -172,7 +173,7 @@ class WebhookSender:
         selection = Selection(tail.view, LoggedIn(self._slot.owner, self._slot.database), tables)
         begin = Cursor(self._slot.confirmed_lsn - 1)
         encoder = LineEncoder(Format(hook.form), selection, begin, self._version)
-        position = position_at_lsn(tail.log, self._slot.confirmed_lsn)
+        position = await waiting.call(position_at_lsn, tail.log, self._slot.confirmed_lsn)
         follower = tail.follow(position, self._slot.database, before_images=True, tables=tables)
         try:
             while True:

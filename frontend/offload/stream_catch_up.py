@@ -7,19 +7,22 @@ is available, the consumer reads in the node, within its share of event loop tim
 from __future__ import annotations
 
 import gc
-from collections.abc import Callable, Generator
+from collections.abc import Callable, Generator, Iterable
+from itertools import takewhile
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from frontend.offload.background_jobs import BackgroundJob, run_background_job
 from frontend.offload.tasks import TICK
 from frontend.stream.decoder import Decoder
-from journal.log.lookup import lsn_of
+from storage import waiting
 from storage.before_images import HistoryRemoved
 
 if TYPE_CHECKING:
     from frontend.offload.worker_pool import WorkerPool
     from frontend.stream.changes import Part
     from frontend.stream.tail import ChangeReader, JournalTailer
+    from journal.event import Event
+    from journal.log.event_log import LocatedRecord
 
 BACKLOG_BYTES_MIN = 1 << 20
 """The smallest backlog that is worth a fork, which costs the node a few milliseconds, as much as reading part of it."""
@@ -72,10 +75,15 @@ async def send_backlog(
     log = tail.log
     if follower.is_at_end or not workers.enabled or log.large_behind or follower.is_inside_large:
         return None
-    if log.lsn - lsn < BACKLOG_BYTES_MIN or not workers.has_room(BackgroundJob.login_role_oid):
+    if log.written_lsn - lsn < BACKLOG_BYTES_MIN or not workers.has_room(BackgroundJob.login_role_oid):
         return None
+    records: Iterable[LocatedRecord] = log.records(follower.position, read_bytes=BACKLOG_BYTES_MIN)
+    if log.is_remote:  # The worker has no connection to the journal member.
+        records = await waiting.call(_small_events, records)
+        if not workers.has_room(BackgroundJob.login_role_oid):
+            return None
     job = BackgroundJob(tail.view, deliver)
-    work = _send(tail, follower, encode, job)
+    work = _send(tail, follower, records, encode, job)
     passed: CatchUpProgress = await run_background_job(workers, job, work)
     if passed.position == follower.position:
         return None  # The worker could not proceed. The node reads the same event and reports any error.
@@ -83,8 +91,23 @@ async def send_backlog(
     return passed
 
 
+def _small_events(records: Iterable[LocatedRecord]) -> list[LocatedRecord]:
+    """Return the records for one worker, up to the first large event."""
+    found, size = [], 0
+    for each in takewhile(lambda each: each.is_complete, records):
+        found.append(each)
+        size += len(each.record.payload)
+        if size > JOB_BYTES_MAX:
+            break
+    return found
+
+
 def _send(
-    tail: JournalTailer, follower: ChangeReader, encode: Callable[[Part], bytes | None], job: BackgroundJob
+    tail: JournalTailer,
+    follower: ChangeReader,
+    records: Iterable[LocatedRecord],
+    encode: Callable[[Part], bytes | None],
+    job: BackgroundJob,
 ) -> Generator[Any, None, CatchUpProgress]:
     """Encode and send events in the worker.
 
@@ -94,17 +117,23 @@ def _send(
     position, database = follower.position, follower.database
     decoder: Decoder | None = None
     out: list[bytes] = []
-    size = byte_count = transactions = non_silent_lsn = 0
-    begin = end_lsn = lsn_of(tail.log, position)
+    size = byte_count = transactions = non_silent_lsn = begin = end_lsn = 0
     last = tail.log.position
+
+    def upcoming() -> Iterable[Event]:
+        """Called only with a remote log, whose records are a list."""
+        return (each.event for later in records if later.last >= position for each in later.events())
+
     try:
-        for events, _ in tail.log.located(position):
-            for located in events:
+        for found in records:
+            for located in found.events():
                 event = located.event
                 if event.position < position:
                     continue
                 if decoder is None:
                     decoder = Decoder(tail.view, event.commit_ts - 1, before_images=follower.before_images)
+                    decoder.expect(upcoming)
+                    begin = located.lsn
                 if event.more:
                     last = 0  # Stop: consuming a large transaction may take longer than a worker should live.
                     break
@@ -126,7 +155,7 @@ def _send(
                 yield TICK
             if position > last or end_lsn - begin > JOB_BYTES_MAX:
                 break
-    except (IndexError, HistoryRemoved):
+    except (IndexError, HistoryRemoved, waiting.ReadFailed):
         pass  # The node will hit the same error and can report it.
     if out:
         job.send(b"".join(out))

@@ -20,6 +20,7 @@ A large event is read twice. The first pass only surveys its contents.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
+from functools import partial
 from itertools import chain
 from typing import Any
 
@@ -30,7 +31,7 @@ from frontend.stream.relations import KeyOnly, Relations, StreamedRelation
 from journal.event import Event, Write, WriteKind
 from journal.log.event_log import LocatedEvent
 from journal.value_chunks import ChunkAssembler
-from storage.before_images import BeforeImages, HistoryRemoved
+from storage.before_images import HistoryRemoved, Upcoming, before_images_of, old_versions
 from storage.catalog.databases import Catalogs
 from storage.encoding import keys
 from storage.encoding.messages import (
@@ -102,7 +103,8 @@ class Decoder:
         self._beyond_history = beyond_history
         self._catalogs_ts = 0  # timestamp as of which the current catalogs are valid
         self._relations = Relations(self._catalogs_at(commit_ts), known)
-        self._old_rows = BeforeImages(view)
+        self._old_rows = before_images_of(view)
+        self._upcoming: Upcoming = tuple
         self._removed: _RemovedKeys | None = None  # set for an event older than the retention horizon
         self.tables = tables
         self._by_prefix = self._wanted()
@@ -116,6 +118,10 @@ class Decoder:
     def release(self) -> None:
         """Release the storage files held for before-images, because the decoder will be idle for a while."""
         self._old_rows.release()
+
+    def expect(self, upcoming: Upcoming) -> None:
+        """Name the events that are being decoded or come next, so that remote before-images are fetched in batches."""
+        self._upcoming = self._old_rows.upcoming = upcoming
 
     def decode(self, located: LocatedEvent) -> Part:
         """Decode the next journal event into a transaction with its row changes. Hot path.
@@ -190,9 +196,11 @@ class Decoder:
         self._begin(part, survey)
 
         def writes() -> Iterator[list[Write]]:
-            return (located.event.writes for located in read())
+            for located in read():
+                self._old_rows.upcoming = partial(iter, (located.event,))
+                yield located.event.writes
 
-        self._note_age(event, writes)
+        self._note_age(event, lambda: (located.event.writes for located in read()))
         for change in self._changes(survey, writes, event.commit_ts, first.lsn):
             if change is None:
                 yield None
@@ -205,6 +213,7 @@ class Decoder:
         # Update the state before yielding the last part, because callers do not resume the generator after it.
         self._end(survey)
         self._old_rows.advance_past(last.event)
+        self.expect(self._upcoming)
         yield _following(part, more=False)
 
     # ── Catalogs ─────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -328,7 +337,9 @@ class Decoder:
             raise HistoryRemoved(view.horizon)
         scan = view.store.scan(relation.prefix, keys.successor(relation.prefix), commit_ts - 1)
         while not scan.done:
-            yield [relation.decode(value) for _, value in scan.fetch(CHANGES_PER_PART)]
+            with old_versions(commit_ts):
+                rows = scan.fetch(CHANGES_PER_PART)
+            yield [relation.decode(value) for _, value in rows]
 
     def _exchanges(
         self,

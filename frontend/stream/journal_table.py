@@ -14,6 +14,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Generator, Iterator
 from functools import partial
+from itertools import takewhile
 from time import perf_counter
 from typing import Any, NamedTuple
 
@@ -157,7 +158,13 @@ class JournalScan:
         decoder: Decoder | None = None
         done = first - 1
         before: RecordBoundary | None = None
-        for found in self._records(first, None):
+        batch: list[LocatedRecord] = []
+
+        def upcoming() -> Iterator[Event]:
+            events = (each.event for found in batch if found.last >= done for each in found.events())
+            return takewhile(lambda event: event.position <= last, events)
+
+        for found in self._records(first, None, batch):
             record, lsn = found.record, found.place.lsn - len(found.record.payload)
             position = record.term
             for own, body in bodies_of("event log", record):
@@ -166,6 +173,7 @@ class JournalScan:
                     done = position
                     if decoder is None:
                         decoder = self._decoder(decode_event_head(body).commit_ts - 1)
+                        decoder.expect(upcoming)
                     self._update_prefixes(decoder.relations)
                     concerns = self._concerns(body)
                     if record.kind != KIND_EVENTS and not concerns:
@@ -187,8 +195,13 @@ class JournalScan:
             if done >= last:
                 return
 
-    def _records(self, position: int, place: RecordBoundary | None) -> Iterator[LocatedRecord]:
+    def _records(
+        self, position: int, place: RecordBoundary | None, batch: list[LocatedRecord] | None = None
+    ) -> Iterator[LocatedRecord]:
+        """Yield the records from `position` or `place` on, and keep the ones that were read last in `batch`."""
         while found := self._read(position, place):
+            if batch is not None:
+                batch[:] = found
             yield from found
             place = found[-1].place
 

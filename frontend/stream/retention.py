@@ -19,13 +19,12 @@ from typing import TYPE_CHECKING, Literal, NamedTuple
 
 from frontend.stream.slots import Slots
 from journal.errors import BorealError
-from journal.log.lookup import event_at_lsn
 
 if TYPE_CHECKING:
     from frontend.errors import SqlError
     from frontend.stream.slots import Slot
     from journal.event import Verdict
-    from journal.log.event_log import EventLog
+    from journal.log.lookup import ReadableLog
     from journal.log.timelines import Timelines
     from journal.remote.channel import Endpoint
     from journal.runtime.replica import Replica
@@ -63,7 +62,7 @@ class SlotRetention:
         retention_us: How long history is kept regardless of slots, or 0 to keep it forever.
     """
 
-    def __init__(self, slots: Slots, log: EventLog, *, bytes_max: int, retention_us: int) -> None:
+    def __init__(self, slots: Slots, log: ReadableLog, *, bytes_max: int, retention_us: int) -> None:
         self._slots = slots
         self._log = log
         self._bytes_max = bytes_max
@@ -139,12 +138,12 @@ class SlotRetention:
         lsn = max(slot.confirmed_lsn, self._log.first_lsn)
         needed = self._found.get(lsn)
         if needed is None:
-            located = event_at_lsn(self._log, lsn)
-            if located is None:
+            place = self._log.find("lsn", lsn)
+            if not place.commit_ts:
                 return None
             if len(self._found) >= FOUND_MAX:
                 self._found.clear()
-            needed = self._found[lsn] = OldestNeededEvent(located.lsn, located.event.commit_ts)
+            needed = self._found[lsn] = OldestNeededEvent(place.lsn, place.commit_ts)
         return needed
 
 

@@ -12,9 +12,10 @@ from collections.abc import Sequence
 from frontend.stream.changes import Row
 from frontend.stream.relations import StreamedRelation
 from frontend.stream.tail import STEP_SECONDS, JournalTailer
-from storage.before_images import HistoryRemoved
+from storage import waiting
+from storage.before_images import HistoryRemoved, old_versions
 from storage.encoding import keys
-from storage.mvcc.store import StoredScan
+from storage.store import Scan
 
 ROWS_MAX = 500
 _BEHIND_KEY = b"\xff" * 9
@@ -42,17 +43,24 @@ class TableSnapshot:
         self._commit_ts = commit_ts
         self._left = sorted([each for each in relations if each.oid >= table], key=lambda each: each.oid, reverse=True)
         self._key = key if self._left and self._left[-1].oid == table else b""
-        self._scan: StoredScan | None = None  # kept while a scan has found only deleted rows
+        self._scan: Scan | None = None  # kept while it has found only deleted rows, or if it is remote and reads ahead
 
     async def next(self) -> tuple[StreamedRelation, list[tuple[bytes, Row]]] | None:
         """Return the next (table, [(key, row), ...]) batch, which may be empty, or None at the end.
 
         Raises:
             HistoryRemoved: Row versions for the snapshot's timestamp have been garbage-collected.
+            ReadFailed: No storage node has answered.
         """
         if not self._left:
             return None
         began = time.monotonic()
+        with old_versions(self._commit_ts + 1):
+            batch = await waiting.call(self._read, began)
+        await self._tail.throttle(time.monotonic() - began)
+        return batch
+
+    def _read(self, began: float) -> tuple[StreamedRelation, list[tuple[bytes, Row]]]:
         view, relation = self._tail.view, self._left[-1]
         scan, self._scan = self._scan, None
         if scan is None:
@@ -68,7 +76,6 @@ class TableSnapshot:
         if scan.done:
             self._left.pop()
             self._key = b""
-        elif not rows:
+        elif not rows or view.store.is_remote:
             self._scan = scan
-        await self._tail.throttle(time.monotonic() - began)
         return relation, rows

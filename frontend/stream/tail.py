@@ -7,6 +7,9 @@ Each consumer has a `ChangeReader`, also called a follower of the tailer (unrela
 decoded while there are no readers. A caught-up reader costs only its share of encoding and sending. A lagging reader
 reads the event log at its own pace, and all lagging readers together use at most `LOOP_SHARE` of the event loop's time.
 A stalled reader costs nothing, because nothing is queued for it.
+
+On a stateless gateway, the event log is a journal member's and the before-images are on storage nodes. Reading and
+decoding may then wait, and therefore run on a greenlet (`storage.waiting`).
 """
 
 from __future__ import annotations
@@ -15,10 +18,14 @@ import asyncio
 import time
 from collections import deque
 from collections.abc import Callable, Iterator
+from functools import partial
 
 from frontend.stream.changes import Part, TableName
 from frontend.stream.decoder import Decoder
-from journal.log.event_log import EventLog, LocatedEvent, RecordBoundary
+from journal.log.event_log import LocatedEvent, LocatedRecord, RecordBoundary
+from journal.log.lookup import ReadableLog, next_records
+from storage import waiting
+from storage.before_images import HistoryRemoved
 from storage.view import StorageView
 
 INTERVAL_SECONDS = 0.004
@@ -26,6 +33,8 @@ INTERVAL_SECONDS = 0.004
 PARTS_MAX = 5000
 BYTES_MAX = 8 << 20
 """Size limit of the cache of decoded transactions, measured in bytes of their events."""
+QUEUED_MAX = 20_000
+"""Limit on the events that wait for the shared decoder. Beyond it, followers read the event log."""
 BATCH_BYTES_MAX = 256 << 10
 """Size limit of one batch for a follower, which may hold the batch while its consumer is not reading."""
 STEP_SECONDS = 0.002
@@ -44,7 +53,7 @@ class JournalTailer:
         stay_awake: Makes the journal apply committed entries without delay for a while (`journal.runtime.applier`).
     """
 
-    def __init__(self, log: EventLog, view: StorageView, stay_awake: Callable[[], None] = lambda: None) -> None:
+    def __init__(self, log: ReadableLog, view: StorageView, stay_awake: Callable[[], None] = lambda: None) -> None:
         self.log = log
         self.view = view
         self.stay_awake = stay_awake
@@ -55,7 +64,7 @@ class JournalTailer:
         self._parts: deque[Part] = deque()
         self._bytes = 0
         self._decoder: Decoder | None = None
-        self._timer: asyncio.Handle | None = None
+        self._is_dispatching = False  # `_dispatch` is scheduled, or is waiting for before-images
 
     # ── Followers ────────────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -68,12 +77,7 @@ class JournalTailer:
             database: OID of the database whose changes it receives.
             before_images: Whether updates include the complete old row.
             tables: The tables whose changes it needs, or None for all. It may also receive changes to other tables.
-
-        Raises:
-            IndexError: The position is no longer retained.
         """
-        if position < self.log.first_position:
-            raise IndexError(f"position {position} is not retained; the oldest is {self.log.first_position}")
         follower = ChangeReader(self, position, database, before_images, tables)
         self.followers.add(follower)
         decoder = self._decoder
@@ -87,8 +91,7 @@ class JournalTailer:
         self.followers.discard(follower)
         if not self.followers:
             self.log.on_append = None
-            self._forget()
-            self._new.clear()
+            self._abandon()
 
     def has_more(self, position: int) -> bool:
         """Check whether a reader at `position` should read the event log itself instead of waiting.
@@ -115,6 +118,8 @@ class JournalTailer:
 
         The pause limits all such readers together to the fraction `LOOP_SHARE` of the event loop's time.
         """
+        if self.log.is_remote:
+            worked = min(worked, STEP_SECONDS)  # the rest was spent waiting for other nodes
         self.reading += 1
         try:
             await asyncio.sleep(min(worked * (self.reading / LOOP_SHARE - 1), PAUSE_SECONDS_MAX))
@@ -143,42 +148,67 @@ class JournalTailer:
         return found
 
     def _appended(self, located: list[LocatedEvent]) -> None:
+        if len(self._new) > QUEUED_MAX:
+            self._abandon()
         self._new.extend(located)
-        if self._timer is None:
-            self._timer = asyncio.get_running_loop().call_later(INTERVAL_SECONDS, self._dispatch)
+        if not self._is_dispatching:
+            self._is_dispatching = True
+            asyncio.get_running_loop().call_later(INTERVAL_SECONDS, self._dispatch)
 
     def _dispatch(self) -> None:
         """Decode new events for up to `STEP_SECONDS`, then wake the waiting followers."""
-        self._timer = None
-        new = self._new
         oldest = self._parts[0].position if self._parts else 0
         if not any(follower.is_at_end and follower.position >= oldest for follower in self.followers):
-            self._forget()
-            new.clear()
+            self._abandon()
+        waiting.start(self._decode_new, self._dispatched)
+
+    def _decode_new(self) -> None:
         deadline = time.monotonic() + STEP_SECONDS
-        while new and time.monotonic() < deadline:
-            self._decode(new.popleft())
-        if new:
-            self._timer = asyncio.get_running_loop().call_soon(self._dispatch)
-        waiting, self._waiting = self._waiting, set()
-        for future in waiting:
+        while self._new and time.monotonic() < deadline:
+            self._decode_next()
+
+    def _dispatched(self, _: None, error: BaseException | None) -> None:
+        if error is not None:
+            self._abandon()  # Each follower decodes for itself, and so only those that need the failed read fail.
+        self._is_dispatching = bool(self._new)
+        if self._is_dispatching:
+            asyncio.get_running_loop().call_soon(self._dispatch)
+        futures, self._waiting = self._waiting, set()
+        for future in futures:
             if not future.done():
                 future.set_result(None)
+        if error is not None and not isinstance(error, HistoryRemoved | waiting.ReadFailed):
+            raise error
 
-    def _decode(self, located: LocatedEvent) -> None:
+    def _decode_next(self) -> None:
+        """Move the first queued event to the cache. It stays queued while the decoder waits, for `has_more`."""
+        new = self._new
+        located = new[0]
         event = located.event
         if len(event.writes) > WRITES_MAX:
+            new.popleft()
             self._forget()
             return
         if self._parts and event.position != self._parts[-1].position + 1:
             self._forget()  # the events in between bypassed the cache
-        if self._decoder is None:
-            self._decoder = self._new_decoder(event.commit_ts - 1)
-        self._parts.append(self._decoder.decode(located))
+        decoder = self._decoder
+        if decoder is None:
+            decoder = self._decoder = self._new_decoder(event.commit_ts - 1)
+            decoder.expect(lambda: (each.event for each in new))
+        part = decoder.decode(located)
+        if decoder is not self._decoder:
+            return  # followers have come or gone while it waited
+        new.popleft()
+        self._parts.append(part)
         self._bytes += located.end_lsn - located.lsn
         while self._bytes > BYTES_MAX or len(self._parts) > PARTS_MAX:
             oldest = self._parts.popleft()
             self._bytes -= oldest.end_lsn - oldest.lsn
+
+    def _abandon(self) -> None:
+        """Clear the cache and the queue."""
+        self._forget()
+        self._new.clear()
 
     def _new_decoder(self, commit_ts: int) -> Decoder:
         """Create a decoder that covers the tables and before-images needed by all followers."""
@@ -220,7 +250,8 @@ class ChangeReader:
         self.tables = tables
         self.is_at_end = False
         self._decoder: Decoder | None = None
-        self._place: RecordBoundary | None = None
+        self._place: RecordBoundary | None = None  # after the last record that is completely decoded
+        self._records: deque[LocatedRecord] = deque()  # the records that follow it, as far as they have been read
         self._large: Iterator[Part | None] | None = None
 
     @property
@@ -232,6 +263,7 @@ class ChangeReader:
         """Continue at `position`, because the consumer received the transactions before it by other means."""
         self.position = position
         self._decoder = self._place = None
+        self._records.clear()
 
     def close(self) -> None:
         """Unregister this change stream reader and release its decoder."""
@@ -247,6 +279,7 @@ class ChangeReader:
         Raises:
             IndexError: The position is no longer retained.
             HistoryRemoved: The before-images of the next changes have been garbage-collected.
+            ReadFailed: No journal member or storage node has answered.
         """
         database = self.database
         return [part.of(database) for part in await self._next(seconds_max)]
@@ -271,8 +304,7 @@ class ChangeReader:
                     return parts
             if parts:
                 self.is_at_end = True
-                self.position = parts[-1].position + 1
-                self._decoder = self._place = None
+                self.skip_to(parts[-1].position + 1)
                 return parts
         return await self._read()
 
@@ -280,15 +312,18 @@ class ChangeReader:
         """Read and decode from the event log for one time slice, then yield to the event loop."""
         tail = self._tail
         began = time.monotonic()
-        parts = self._read_large() if self._large is not None else self._read_some(began + STEP_SECONDS)
+        parts = await waiting.call(self._read_large if self._large is not None else self._read_some)
         await tail.throttle(time.monotonic() - began)
         return parts
 
-    def _read_some(self, deadline: float) -> list[Part]:
+    def _read_some(self) -> list[Part]:
+        log, records = self._tail.log, self._records
+        if not records:
+            records += next_records(log, self.position, self._place, READ_BYTES)
+        deadline = time.monotonic() + STEP_SECONDS
         parts: list[Part] = []
-        before = self._place
-        for events, place in self._tail.log.located(self.position, self._place, read_bytes=READ_BYTES):
-            for located in events:
+        while records:
+            for located in records[0].events():
                 event = located.event
                 if event.position < self.position:
                     continue
@@ -296,13 +331,14 @@ class ChangeReader:
                     self._decoder = Decoder(
                         self._tail.view, event.commit_ts - 1, before_images=self.before_images, tables=self.tables
                     )
+                    self._decoder.expect(lambda: (each.event for found in records for each in found.events()))
                 if event.more or len(event.writes) > WRITES_MAX:
-                    self._place = before
-                    self._large = self._decoder.decode_large(parts_of(self._tail.log, event.position, before))
+                    read = parts_of(log, event.position, self._place) if event.more else partial(iter, (located,))
+                    self._large = self._decoder.decode_large(read)
                     return parts
                 parts.append(self._decoder.decode(located))
                 self.position = event.position + 1
-            self._place = before = place
+            self._place = records.popleft().place
             if time.monotonic() > deadline:
                 break
         return parts
@@ -313,12 +349,15 @@ class ChangeReader:
         if part is None:
             return []
         if not part.more:
+            if not self._records[0].is_complete:  # look the next event up, instead of reading all parts once more
+                self._place = None
+                self._records.clear()
             self._large = None
             self.position = part.position + 1
         return [part]
 
 
-def parts_of(log: EventLog, position: int, before: RecordBoundary | None) -> Callable[[], Iterator[LocatedEvent]]:
+def parts_of(log: ReadableLog, position: int, before: RecordBoundary | None) -> Callable[[], Iterator[LocatedEvent]]:
     """Return a function that iterates over the log records of the event at `position`, from the first on each call.
 
     Args:
@@ -326,8 +365,8 @@ def parts_of(log: EventLog, position: int, before: RecordBoundary | None) -> Cal
     """
 
     def read() -> Iterator[LocatedEvent]:
-        for events, _ in log.located(position, before):
-            for located in events:
+        for found in log.records(position, before):
+            for located in found.events():
                 if located.event.position == position:
                     yield located
                     if not located.event.more:

@@ -49,7 +49,7 @@ ROWS_MAX = 100_000
 BYTES_MAX = 32 << 20
 """Limit on the stored size of a transaction's rows, before and after together."""
 BATCH_ROWS = 100
-"""Rows in one INSERT, and in one step of a scan."""
+"""Rows in one INSERT, in one step of a scan, and in one read from a storage node."""
 KEYS_SHOWN_MAX = 20
 KEY_CHARACTERS_MAX = 200
 CLOCKS_CLOSE_US = 1_000_000
@@ -172,13 +172,14 @@ def _read_changes(
             catalog = view.catalogs_at(event.commit_ts).of(context.catalog.database_oid)
             objects = catalog.objects.values() if catalog is not None else ()
             then = {keys.prefix(item.storage, 0): item for item in objects if isinstance(item, Table)}
-        for key, after, _ in event.writes:
+        writes = [write for write in event.writes if write[0][: keys.PREFIX_LENGTH] in then]
+        for place, (key, after, _) in enumerate(writes):
             yield None
             prefix = key[: keys.PREFIX_LENGTH]
-            if prefix not in then:
-                continue
             if prefix not in tables:
                 tables[prefix] = _TableUndo(_current_table(context, then[prefix], txid), context)
+            if not place % BATCH_ROWS:
+                view.store.prefetch([write[0] for write in writes[place : place + BATCH_ROWS]], event.commit_ts - 1)
             before = view.store.get(key, event.commit_ts - 1)
             _require_retained(view, event)
             rows, size = rows + 1, size + len(before or b"") + len(after)
@@ -261,8 +262,11 @@ class _TableUndo:
     def changed_since(self, transaction: Transaction) -> Work[list[str]]:
         """Return a description of each row that is not as the transaction left it."""
         changed: list[Texts] = []
-        for key, before, after in self._changes:
+        for place, (key, before, after) in enumerate(self._changes):
             yield None
+            if not place % BATCH_ROWS:
+                batch = self._changes[place : place + BATCH_ROWS]
+                transaction.store.prefetch([change.key for change in batch], transaction.snapshot)
             now = self._texts(transaction.get(key))
             self.is_restored &= now == before
             if now != after:

@@ -36,7 +36,7 @@ import errno
 from bisect import bisect_right
 from collections import deque
 from collections.abc import Callable, Iterator
-from typing import NamedTuple
+from typing import Literal, NamedTuple
 
 import msgspec
 
@@ -85,7 +85,7 @@ from journal.log.segment import (
     preallocated_bytes,
     scan,
 )
-from journal.log.sparse_index import ScanStart, SparseIndex
+from journal.log.sparse_index import STEP_BYTES, ScanStart, SparseIndex
 from journal.log.timelines import Timelines, load_timelines, save_timelines
 
 SEGMENT_BYTES_DEFAULT = 64 << 20
@@ -116,6 +116,16 @@ class LocatedRecord(NamedTuple):
     is_complete: bool
     place: RecordBoundary
 
+    def events(self, source: str = "event log") -> list[LocatedEvent]:
+        """Decode the record's events. Raises CorruptData, whose message names `source`."""
+        lsn = self.place.lsn - len(self.record.payload)
+        events = []
+        for own, body in bodies_of(source, self.record):
+            end = lsn + EVENT_PREFIX_BYTES + len(body)
+            events.append(LocatedEvent(decode_event(body, b"", own), lsn, end))
+            lsn = end
+        return events
+
 
 class LocatedEvent(NamedTuple):
     """An event or event part, with the LSN of its first byte and the LSN just past its last byte."""
@@ -123,6 +133,17 @@ class LocatedEvent(NamedTuple):
     event: Event
     lsn: int
     end_lsn: int
+
+
+class EventPlace(NamedTuple):
+    """An event's position, commit timestamp (0 for the event that comes next) and first LSN."""
+
+    position: int
+    commit_ts: int
+    lsn: int
+
+
+LookupKey = Literal["position", "lsn", "time"]
 
 
 class EventLog:
@@ -144,6 +165,8 @@ class EventLog:
     Raises:
         CorruptData, UnknownFormat: The existing files cannot be loaded.
     """
+
+    is_remote = False
 
     def __init__(
         self, disk: Disk, directory: str, *, segment_bytes: int = SEGMENT_BYTES_DEFAULT, compressed: bool = False
@@ -487,13 +510,7 @@ class EventLog:
         The first record is the one that contains `position`. Pass a yielded boundary as `after` to resume there.
         """
         for found in self.records(position, after, read_bytes=read_bytes):
-            lsn = found.place.lsn - len(found.record.payload)
-            events = []
-            for own, body in bodies_of(self._directory, found.record):
-                end = lsn + EVENT_PREFIX_BYTES + len(body)
-                events.append(LocatedEvent(decode_event(body, b"", own), lsn, end))
-                lsn = end
-            yield events, found.place
+            yield found.events(self._directory), found.place
 
     @property
     def lsn(self) -> int:
@@ -511,11 +528,34 @@ class EventLog:
         """Return the LSN of the oldest retained event."""
         return self._segments[0].header.lsn + self._lsn_offset
 
-    def position_near(self, lsn: int) -> int:
-        """Return a position at or shortly before the event that contains `lsn`, which must be retained."""
+    def boundary_near(self, lsn: int) -> RecordBoundary:
+        """Return a record boundary at or shortly before `lsn`, or the oldest one if `lsn` is not retained."""
         lsn -= self._lsn_offset
         segment = self._segments[max(0, bisect_right([each.header.lsn for each in self._segments], lsn) - 1)]
-        return max(self.first_position, self._files.index(segment).position_near(lsn) or segment.header.next_position)
+        start = self._files.index(segment).before_lsn(lsn) or ScanStart(0, segment.header.lsn)
+        return RecordBoundary(segment.header.sequence, start.offset, start.lsn + self._lsn_offset)
+
+    def find(self, key: LookupKey, value: int) -> EventPlace:
+        """Return the place of the first retained event that is not before `value`, or else that of the next event.
+
+        Args:
+            key: What `value` is. "position"; "lsn", which finds the event or event part that contains it; or "time",
+                which finds the first event committed after this timestamp (µs since the Unix epoch).
+        """
+        end_lsn = self.lsn
+        end = EventPlace(self.position + 1, 0, end_lsn)
+        if key == "time":
+            value = next((head.position for head in self.heads(value) if head.commit_ts > value), end.position)
+        position, lsn = (0, value) if key == "lsn" else (value, 0)
+        if position < end.position and lsn < end.lsn:
+            after = self.boundary_near(lsn) if key == "lsn" else None
+            for found in self.records(max(position, self.first_position), after, read_bytes=2 * STEP_BYTES):
+                following = found.place.lsn - len(found.record.payload)
+                for own_position, (_, body) in enumerate(bodies_of(self._directory, found.record), found.record.term):
+                    own_lsn, following = following, following + EVENT_PREFIX_BYTES + len(body)
+                    if own_position >= position and following > lsn:
+                        return EventPlace(own_position, decode_event_head(body).commit_ts, own_lsn)
+        return end
 
     def heads(self, after_ts: int) -> Iterator[EventHead]:
         """Yield the leading fields of each event or part of a large event, without decoding its writes.

@@ -60,9 +60,9 @@ class SparseIndex:
         """
         return self._start(bisect_left(self.positions, position) - 1)
 
-    def position_near(self, lsn: int) -> int:
-        """Return the position of an indexed record at or before `lsn`, or 0 if the segment has no records."""
-        return self.positions[max(0, bisect_right(self.lsns, lsn) - 1)] if self.positions else 0
+    def before_lsn(self, lsn: int) -> ScanStart | None:
+        """Return an indexed record at or before `lsn`, or the first. Return None if the segment has no records."""
+        return self._start(bisect_right(self.lsns, lsn) - 1)
 
     def before_time(self, commit_ts: int) -> ScanStart | None:
         """Return an indexed record before the first event after `commit_ts`.

@@ -27,6 +27,7 @@ from frontend.wire.auth.admission import credential_revoked
 from frontend.wire.codec import messages
 from journal.errors import BorealError
 from journal.log.lookup import position_at_lsn
+from storage import waiting
 from storage.before_images import HistoryRemoved
 from storage.catalog.objects import Role
 
@@ -168,6 +169,8 @@ class WalSender:
             self._connection.resume(error)
         except (IndexError, HistoryRemoved) as error:
             self._connection.resume(removed(self.flushed_lsn, f"{error}."))
+        except waiting.ReadFailed as error:
+            self._connection.resume(SqlError(error.sqlstate, str(error), hint=error.hint))
         except BorealError as error:
             self._connection.terminate(SqlError(error.sqlstate, str(error)))
         except Exception as error:
@@ -175,7 +178,8 @@ class WalSender:
             self._connection.terminate(SqlError("XX000", f"internal error: {type(error).__name__}: {error}"))
 
     async def _stream(self) -> None:
-        self._follower = follower = self._tail.follow(position_at_lsn(self._tail.log, self._start), self.slot.database)
+        position = await waiting.call(position_at_lsn, self._tail.log, self._start)
+        self._follower = follower = self._tail.follow(position, self.slot.database)
         while True:
             if self._needs_keepalive:
                 self._keepalive()

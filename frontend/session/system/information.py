@@ -56,7 +56,8 @@ if TYPE_CHECKING:
     from frontend.session.state.client import Client
     from frontend.stream.slots import Done
     from journal.event import Provenance
-    from journal.log.event_log import EventLog, LocatedRecord, RecordBoundary
+    from journal.log.event_log import LocatedRecord, RecordBoundary
+    from journal.log.lookup import ReadableLog
     from storage.catalog.catalog import Catalog
     from storage.catalog.objects import Sequence
 
@@ -146,7 +147,7 @@ class SessionInformation:
         if (worker_side := self._client.replies.worker_side) is not None:
             position: int = worker_side.ask("system", "oldest_position")
             return position
-        return self._client.slots.tail.log.first_position
+        return self._written_log().find("position", 0).position
 
     def oldest_readable_time(self) -> int | None:
         """Return the time of the first commit or the storage view's horizon, whichever is later."""
@@ -157,6 +158,10 @@ class SessionInformation:
         if not gateway.view.frontier.position:
             return None
         return max(gateway.view.horizon, gateway.history.commit_ts(1) or 0) + UNIX_EPOCH_MICROSECONDS
+
+    def commit_ts(self, position: int) -> int | None:
+        """Return `History.commit_ts` for a forked worker."""
+        return self._client.gateway.history.commit_ts(position)
 
     def changes(
         self, wanted: JournalRange, columns: frozenset[int], *, is_reversed: bool
@@ -216,12 +221,11 @@ class SessionInformation:
             return records
         return some_records(self._written_log(), position, place)
 
-    def _written_log(self) -> EventLog:
-        """Return the event log with all committed events written out, first waiting for any large event."""
+    def _written_log(self) -> ReadableLog:
+        """Return the event log, first waiting for any large event, which a read would have to write out at once."""
         log = self._client.slots.tail.log
         while log.large_behind:
             self._client.tasks.wait_for_wake(STATUS_WAIT_SECONDS)
-        log.write_behind()
         return log
 
     @_in_node
@@ -455,11 +459,17 @@ class SessionInformation:
             return found
         return self._activity.signal(process_id, name, role)
 
-    def replication_slots(self) -> Iterator[SlotRow]:
-        """Yield all replication slots.
+    def replication_slots(self) -> list[SlotRow]:
+        """Return all replication slots.
 
         For a consumer connected to this node, the reported LSN can be up to a second ahead of the slot's stored row.
         """
+        if (worker_side := self._client.replies.worker_side) is not None:
+            rows: list[SlotRow] = worker_side.ask("system", "replication_slots")
+            return rows
+        return list(self._slot_rows())
+
+    def _slot_rows(self) -> Iterator[SlotRow]:
         gateway = self._client.gateway
         slots, retention, now_us = gateway.slots, gateway.slot_retention, time.time_ns() // 1000
         streaming = {

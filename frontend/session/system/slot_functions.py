@@ -21,6 +21,7 @@ from frontend.stream.output_options import Option, OutputOptions, output_of
 from frontend.stream.privileges import Permission
 from frontend.stream.slots import Slot, lost, removed, require_database, snapshot_name
 from journal.log.lookup import position_after, position_at_lsn
+from storage import waiting
 from storage.before_images import HistoryRemoved
 from storage.catalog.objects import Role
 
@@ -198,8 +199,9 @@ class SlotFunctions:
         rows: list[ChangeRow] = []
         counters = self._slots.counters[slot.name]
         reached, is_silent, used = slot.confirmed_lsn, True, 0
-        last = position_at_lsn(tail.log, end) - 1
-        follower = tail.follow(position_at_lsn(tail.log, slot.confirmed_lsn), slot.database, before_images=True)
+        last = await waiting.call(position_at_lsn, tail.log, end) - 1
+        first = await waiting.call(position_at_lsn, tail.log, slot.confirmed_lsn)
+        follower = tail.follow(first, slot.database, before_images=True)
         try:
             while follower.position <= last:
                 for part in await follower.next(POLL_SECONDS):

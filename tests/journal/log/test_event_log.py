@@ -350,7 +350,7 @@ def test_compressed_records_have_the_same_content_in_less_space() -> None:
     ]
     assert said[0] == said[1]
     assert [record.payload for record, *_ in plain.records(30)] == [record.payload for record, *_ in packed.records(30)]
-    assert packed.position_near(packed.lsn - 1) <= packed.position
+    assert packed.find("lsn", packed.lsn - 1).position == packed.position
     assert len(disks[1].names(DIRECTORY)) < len(disks[0].names(DIRECTORY)) / 2
     packed.close()
     for compressed in (False, True):  # each setting continues a log written with the other
