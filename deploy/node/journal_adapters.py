@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 from frontend.gateway.node_state import Foresee
 from journal.event import Proposal, Verdict
+from journal.log.lookup import ReadableLog, place_of
 from journal.proposals.large_transaction import Chunk
 from journal.proposals.retry import retrying
 from journal.runtime.replica import Replica
@@ -69,16 +70,16 @@ class JournalAdapter:
 
 
 class HistoryAdapter:
-    """Implementation of `frontend.gateway.node_state.History` on the event log and replica in the same process."""
+    """Implementation of `frontend.gateway.node_state.History` on a local or remote event log."""
 
-    def __init__(self, replica: Replica) -> None:
-        self._replica = replica
-        self.closed_us = replica.reads.closed_now_us
+    def __init__(self, log: ReadableLog, closed_us: Callable[[], int | None]) -> None:
+        self._log = log
+        self.closed_us = closed_us
 
     def commit_ts(self, position: int) -> int | None:
         """Return the commit timestamp of the event at `position`, or None if the event log does not have it."""
         try:
-            return next(self._replica.events.read(position)).commit_ts
+            return place_of(self._log, position).commit_ts
         except IndexError:
             return None
 

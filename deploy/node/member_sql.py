@@ -44,7 +44,7 @@ class MemberSql(SqlPart):
         backend = Backend(
             view,
             JournalAdapter(replica, retries=bool(config.members)),
-            HistoryAdapter(replica),
+            HistoryAdapter(replica.events, replica.reads.closed_now_us),
             replica.transaction_ids,
             config.node_id,
             _reads(config, replica, member.context.environment) if config.members else LocalReads(),

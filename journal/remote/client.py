@@ -209,6 +209,10 @@ class JournalClient:
         early = early if rows and not self._predicts else None
         self._follower.subscribe(subscriber, after, commit_ts, early, has_rows=rows)
 
+    def observe(self, observer: Subscriber | None) -> None:
+        """Call `observer` with each batch right after the subscriber, except for events published from staged rows."""
+        self._follower.observer = observer
+
     def _restore(self, subscriber: Subscriber, events: list[Event]) -> None:
         self.adjudicator.restore(events)  # first, because the subscriber hands out the new snapshot
         subscriber(events)

@@ -72,6 +72,7 @@ class Follower:
         self.frontier = Frontier(0, 0)
         self.closed_us = 0
         self._subscriber: Subscriber | None = None
+        self.observer: Subscriber | None = None
         self._has_rows = True
         self._is_unchecked = False  # whether the commit timestamp of the frontier is unknown
         self._part = 0  # the next part of the event after the frontier
@@ -251,6 +252,8 @@ class Follower:
     def _deliver(self, events: list[Event]) -> None:
         assert self._subscriber is not None
         self._subscriber(events)
+        if self.observer is not None:
+            self.observer(events)
         last = events[-1]
         if not last.more:
             if self._recent and not last.part:

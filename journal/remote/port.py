@@ -24,6 +24,7 @@ from journal.reads.barriers import ReadCallback
 from journal.remote import messages
 from journal.remote.channel import Channel, Endpoint, Reply, Welcome, encode
 from journal.remote.feed_server import FeedServer
+from journal.remote.log_server import LogServer
 from journal.remote.messages import Status
 from journal.runtime.replica import Replica
 
@@ -61,6 +62,7 @@ class MemberPort:
         self._probed_at = 0.0
         self.confirm: Callable[[ReadCallback], None] = replica.reads.barrier
         self.feed = FeedServer(replica, endpoint, self._ask_quorum)
+        LogServer(replica, endpoint)
         endpoint.serve(messages.STATUS, int, self._on_status)
         endpoint.serve(messages.BARRIER, int, self._on_barrier)
         endpoint.serve(messages.PROPOSE, Proposal, self._on_propose)

@@ -95,7 +95,7 @@ class Gateways:
         gateway = Gateway(
             view,
             JournalAdapter(replica, retries=True),
-            HistoryAdapter(replica),
+            HistoryAdapter(replica.events, replica.reads.closed_now_us),
             replica.transaction_ids.next,
             node_id=node.number,
             monotonic=self._cluster.loop.time,

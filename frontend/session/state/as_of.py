@@ -4,10 +4,10 @@
     … AS OF POSITION <expression> ────┴─▶ target ──▶ snapshot ──▶ read-only Transaction, with that snapshot's schema
 
 The storage view keeps superseded row versions for the retention period, so an old snapshot is read like any other.
-Nothing is rebuilt and no other node is contacted, so this works even on a partitioned node. The exception is a position
-that this node has not applied yet: the node then runs a read barrier and waits for it. Outside a transaction block, an
-AS OF statement is its own transaction. In a block that has no snapshot yet, it sets the snapshot for the whole block,
-as `BEGIN … AS OF` does.
+Nothing is rebuilt and a full node contacts no other node, so this works even if it is partitioned. The exception is a
+position that this node has not applied yet: the node then runs a read barrier and waits for it. Outside a transaction
+block, an AS OF statement is its own transaction. In a block that has no snapshot yet, it sets the snapshot for the
+whole block, as `BEGIN … AS OF` does.
 
 **Results are repeatable.** A target in the future is rejected with 22023. A target before the storage view's horizon,
 where garbage collection has removed row versions, is rejected with 72000. If a timestamp is so recent that an earlier
@@ -205,11 +205,20 @@ def _closed(context: SessionContext, wanted_us: int) -> bool:
     return closed_us is None or wanted_us <= closed_us
 
 
+def _commit_ts(context: SessionContext, position: int) -> int | None:
+    """Return `History.commit_ts`. A forked worker asks the node, which may have to ask a journal member."""
+    worker_side = context.gateway.workers.worker_side
+    if worker_side is None:
+        return context.gateway.history.commit_ts(position)
+    found: int | None = worker_side.ask("system", "commit_ts", position)
+    return found
+
+
 def _snapshot(context: SessionContext, clause: ast.AsOf, wanted: int) -> int:
     """Return the snapshot for a target timestamp or position. Raise 72000 if it is no longer retained."""
     view = context.gateway.view
     if clause.kind == "position":
-        found = context.gateway.history.commit_ts(wanted) if wanted else 0
+        found = _commit_ts(context, wanted) if wanted else 0
         if found is None:
             raise SqlError(
                 "72000",

@@ -147,7 +147,7 @@ class SessionInformation:
         if (worker_side := self._client.replies.worker_side) is not None:
             position: int = worker_side.ask("system", "oldest_position")
             return position
-        return self._written_log().find("position", 0).position
+        return self._current_log().first_position
 
     def oldest_readable_time(self) -> int | None:
         """Return the time of the first commit or the storage view's horizon, whichever is later."""
@@ -226,6 +226,13 @@ class SessionInformation:
         log = self._client.slots.tail.log
         while log.large_behind:
             self._client.tasks.wait_for_wake(STATUS_WAIT_SECONDS)
+        return log
+
+    def _current_log(self) -> ReadableLog:
+        """Return the event log without waiting for large events. If it is remote, ask the member for its bounds."""
+        log = self._client.slots.tail.log
+        if log.is_remote:
+            log.find("position", log.position + 1)
         return log
 
     @_in_node
@@ -475,6 +482,8 @@ class SessionInformation:
         streaming = {
             client.sender.slot.name: client.sender for client in clients_of(gateway) if client.sender is not None
         }
+        if retention is not None and slots.all():
+            self._current_log()
         for slot in slots.all():
             confirmed = slot.confirmed_lsn
             if slot.name in streaming:

@@ -1,0 +1,133 @@
+"""A member's side of reading its event log from a node that has none (`storage.ranges.remote_log`).
+
+Requests name positions and LSNs, which are the same on every member, so the member keeps no state for a reader and any
+member can answer the next request. Records are sent as the log holds them. Each request is one short step of background
+work.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Generic, TypeVar
+
+import msgspec
+
+from journal.log.event_log import EventLog, EventPlace, LookupKey
+from journal.log.lookup import RECORDS_BYTES
+from journal.log.timelines import Timelines
+from journal.remote.channel import Channel, Endpoint, Reply
+from journal.runtime.replica import Replica
+
+FIND = "log.find"
+RECORDS = "log.records"
+
+REQUESTS_MAX = 4096
+"""Limit on the requests that wait at one member. Further ones are answered with None, and the reader repeats them."""
+
+BEHIND_SECONDS_MAX = 2.0
+"""How long a request waits for the member to write the events that the reader already has."""
+
+_RETRY_SECONDS = 0.005
+
+Found = TypeVar("Found")
+
+SentRecord = tuple[int, int, int, int, bytes]
+"""(kind, first position, last position, LSN after the record, payload)"""
+
+
+class Find(msgspec.Struct, array_like=True, frozen=True):
+    """A request for `EventLog.find`, as if the log ended with the position `through`."""
+
+    through: int
+    key: LookupKey
+    value: int
+
+
+class Records(msgspec.Struct, array_like=True, frozen=True):
+    """A request for about `size` bytes of the records that have events from `position` to `through`.
+
+    Records that end at or before `after_lsn` are left out. There are none if `position` is not retained.
+    """
+
+    through: int
+    position: int
+    after_lsn: int
+    size: int
+
+
+class Extent(msgspec.Struct, array_like=True, frozen=True):
+    """The attributes of the same names of a member's `EventLog`."""
+
+    first_position: int
+    first_lsn: int
+    retained_after: int
+    written_lsn: int
+    timelines: Timelines
+
+
+class Answer(msgspec.Struct, Generic[Found], array_like=True, frozen=True):
+    """The reply to either request."""
+
+    extent: Extent
+    found: Found
+
+
+class LogServer:
+    """Answers the requests for the event log of one started replica."""
+
+    def __init__(self, replica: Replica, endpoint: Endpoint) -> None:
+        self._replica = replica
+        self._count = 0
+        endpoint.serve(FIND, Find, self._on_request)
+        endpoint.serve(RECORDS, Records, self._on_request)
+
+    def _on_request(self, channel: Channel, request: Find | Records, reply: Reply) -> None:
+        if self._count >= REQUESTS_MAX:
+            reply(None)
+            return
+        self._count += 1
+        lifetime = self._replica.lifetime
+        deadline = lifetime.loop.time() + BEHIND_SECONDS_MAX
+        lifetime.in_background(partial(self._answer, request, reply, deadline))
+
+    def _answer(self, request: Find | Records, reply: Reply, deadline: float) -> None:
+        replica = self._replica
+        lifetime, log = replica.lifetime, replica.events
+        answer: Answer[EventPlace | list[SentRecord]] | None = None
+        # Any read would write a queued large event out at once, and commits would wait for that.
+        if replica.frontier.position >= request.through and not log.large_behind:
+            log.write_behind()
+            found = _find(log, request) if isinstance(request, Find) else _records(log, request)
+            extent = Extent(log.first_position, log.first_lsn, log.retained_after, log.written_lsn, log.timelines)
+            answer = Answer(extent, found)
+        elif lifetime.loop.time() < deadline:
+            replica.applier.mark_active()
+            again = partial(self._answer, request, reply, deadline)
+            lifetime.later(_RETRY_SECONDS, partial(lifetime.in_background, again))
+            return
+        self._count -= 1
+        reply(answer)
+
+
+def _find(log: EventLog, request: Find) -> EventPlace:
+    place = log.find(request.key, request.value)
+    if place.position > request.through:
+        return log.find("position", request.through + 1)._replace(commit_ts=0)
+    return place
+
+
+def _records(log: EventLog, request: Records) -> list[SentRecord]:
+    records: list[SentRecord] = []
+    if request.position < log.first_position:
+        return records
+    size = max(1, min(request.size, RECORDS_BYTES))
+    after = log.boundary_near(request.after_lsn) if request.after_lsn else None
+    for record, last, _, place in log.records(request.position, after, read_bytes=RECORDS_BYTES):
+        if record.term > request.through:
+            break
+        if place.lsn > request.after_lsn:
+            records.append((record.kind, record.term, last, place.lsn, record.payload))
+            size -= len(record.payload)
+            if size <= 0:
+                break
+    return records
