@@ -75,7 +75,8 @@ async def send_backlog(
     log = tail.log
     if follower.is_at_end or not workers.enabled or log.large_behind or follower.is_inside_large:
         return None
-    if log.written_lsn - lsn < BACKLOG_BYTES_MIN or not workers.has_room(BackgroundJob.login_role_oid):
+    end_lsn = log.written_lsn if log.is_remote else log.lsn  # `lsn` writes queued events, which a worker must not do
+    if end_lsn - lsn < BACKLOG_BYTES_MIN or not workers.has_room(BackgroundJob.login_role_oid):
         return None
     records: Iterable[LocatedRecord] = log.records(follower.position, read_bytes=BACKLOG_BYTES_MIN)
     if log.is_remote:  # The worker has no connection to the journal member.
@@ -120,8 +121,7 @@ def _send(
     size = byte_count = transactions = non_silent_lsn = begin = end_lsn = 0
     last = tail.log.position
 
-    def upcoming() -> Iterable[Event]:
-        """Called only with a remote log, whose records are a list."""
+    def upcoming() -> Iterable[Event]:  # called only with a remote log, whose records are a list
         return (each.event for later in records if later.last >= position for each in later.events())
 
     try:

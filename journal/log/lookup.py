@@ -20,8 +20,8 @@ class ReadableLog(Protocol):
     """What change streams and history queries need of an event log. `EventLog` documents the members.
 
     On a node without a log of its own (`storage.ranges.remote_log`), `lsn`, `find` and `records` wait for a journal
-    member, and new events arrive meanwhile. The bounds of the retained events, and `written_lsn`, are as of the member's
-    last reply.
+    member, and new events arrive meanwhile. The bounds of the retained events, and `written_lsn`, are as of the
+    member's last reply.
     """
 
     on_append: Callable[[list[LocatedEvent]], None] | None
