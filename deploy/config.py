@@ -196,8 +196,14 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
             than 20 December 2026 cannot read compressed events, so a node that has had this enabled cannot be
             downgraded to them.
         drain_seconds: How long open transactions may take to finish after SIGTERM.
-        idle_exit_seconds: Stop the node after it has had no client for this long. Intended for gateways, which systemd
-            restarts on the next connection. 0 disables this.
+        idle_exit_seconds: Stop the node after it has had no client for this long, unless an index build or a webhook
+            needs it. Intended for gateways, which systemd restarts on the next connection. 0 disables this.
+        fork_gateways: On a stateless gateway, run as many gateway processes as the load needs, behind the same ports.
+            `idle_exit_seconds` then applies to the last one. Limits such as `connections_max` and `cache_bytes` apply
+            to each. If `peer_port` is set, they use that port and the following ones.
+        gateways_max: With `fork_gateways`, the maximum number of gateway processes. 0 means the number of cores.
+        monitor_port: With `fork_gateways`, a further port on `http_host` for health checks and metrics over HTTPS,
+            which on `http_port` would start a gateway. 0 means none.
         log_level: Minimum level of the messages that the node logs to standard error.
         log_format: `text`, or `json` for one object per line. When logging to journald, each line is also prefixed with
             its priority.
@@ -284,6 +290,9 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     journal_compressed: bool = True
     drain_seconds: Duration = 10.0
     idle_exit_seconds: Duration = 0.0
+    fork_gateways: bool = False
+    gateways_max: Annotated[int, Meta(ge=0, le=len(LEASED_NODES))] = 0
+    monitor_port: Port = 0
     log_level: Literal["debug", "info", "warning", "error"] = "info"
     log_format: LogFormat = "text"
     audit_log: bool = False
@@ -506,6 +515,13 @@ def _check_together(config: Config) -> None:
             "roles: must be one of journal, storage and frontend; or all three; or storage and frontend (a non-voting "
             "follower). For another combination, run one node for each role"
         )
+    if config.fork_gateways and config.kind != "gateway":
+        raise ConfigError(
+            f"fork_gateways: {config.name} is a {config.kind}; only the role frontend alone can be forked"
+        )
+    for key in ("gateways_max", "monitor_port"):
+        if getattr(config, key) and not config.fork_gateways:
+            raise ConfigError(f"{key} requires fork_gateways")
     if config.without_tables and config.kind != "member without tables":
         raise ConfigError(f"without_tables: {config.name} is a {config.kind} according to roles and members")
     if not config.members:

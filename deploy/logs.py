@@ -48,9 +48,9 @@ class JournalFormatter(logging.Formatter):
 class JsonFormatter(logging.Formatter):
     """Formats each record as one line of JSON. Entries of the record's `facts` become top-level fields."""
 
-    def __init__(self, cluster: str = "") -> None:
+    def __init__(self, **common: object) -> None:
         super().__init__()
-        self._common = {"cluster": cluster} if cluster else {}
+        self._common = common
 
     def format(self, record: logging.LogRecord) -> str:
         time = datetime.fromtimestamp(record.created, UTC).isoformat(timespec="milliseconds")
@@ -67,17 +67,18 @@ class JsonFormatter(logging.Formatter):
         return msgspec.json.encode(found).decode()
 
 
-def configure(level: str = "info", form: LogFormat = "text", *, audits: bool = False, cluster: str = "") -> None:
+def configure(level: str = "info", form: LogFormat = "text", *, audits: bool = False, **process: object) -> None:
     """Configure this process to log to standard error.
 
-    `audits` enables the audit log. Every record names `cluster`, the identifier of a cluster in `boreal serve`, if set.
+    `audits` enables the audit log. Every record has the fields of `process`, which tell apart the processes that share
+    a log: `cluster` in `boreal serve`, and `gateway` on a gateway host.
     """
     is_journal = goes_to_journal(os.environ, sys.stderr.fileno())
     formatter: logging.Formatter
     if form == "json":
-        formatter = JsonFormatter(cluster)
+        formatter = JsonFormatter(**process)
     else:
-        text = f"%(name)s: cluster {cluster}: %(message)s" if cluster else "%(name)s: %(message)s"
+        text = "".join(["%(name)s: ", *(f"{name} {value}: " for name, value in process.items()), "%(message)s"])
         formatter = logging.Formatter(text if is_journal else f"%(asctime)s %(levelname)s {text}")
     handler = logging.StreamHandler(sys.stderr)
     handler.setFormatter(JournalFormatter(formatter) if is_journal else formatter)

@@ -133,6 +133,11 @@ def _serve(config: configuration.Config, prepare: Prepare | None = None) -> NoRe
             "local clients and uses READ COMMITTED. Restart with --profile, or delete %s if this is intended",
             left,
         )
+    if config.fork_gateways:
+        from deploy.service.gateway_host import run_gateway_host
+
+        run_gateway_host(config, lambda *ports: click.echo(_ready_message(config, *ports, has_joined=True)))
+        sys.exit(0)
     import uvloop
 
     sys.exit(uvloop.run(_run(config, prepare)))
@@ -192,7 +197,7 @@ async def _run_once(config: configuration.Config, prepare: Prepare | None) -> in
     tune_garbage_collection()
     notifier = sdnotify.SystemdNotifier()
     try:
-        message = _ready_message(config, node)
+        message = _ready_message(config, node.pg_port, node.http_port, has_joined=node.has_joined)
         notifier.notify("READY=1")
         click.echo(message + (await prepare(node) if prepare else ""))
     except Exception:
@@ -219,18 +224,18 @@ async def _run_once(config: configuration.Config, prepare: Prepare | None) -> in
     return 0
 
 
-def _ready_message(config: configuration.Config, node: Node) -> str:
+def _ready_message(config: configuration.Config, pg_port: int, http_port: int, *, has_joined: bool) -> str:
     """Return what a node prints once it has started. For a dsql profile, also write its clients' variables."""
-    state = "Boreal is ready" if node.has_joined else "Boreal is waiting for a majority of its members"
-    http = f"web console and HTTP on {config.http_host}:{node.http_port}, data in {config.data_directory}"
+    state = "Boreal is ready" if has_joined else "Boreal is waiting for a majority of its members"
+    http = f"web console and HTTP on {config.http_host}:{http_port}, data in {config.data_directory}"
     if not config.runs_sql:
         return f"{state}: {config.kind} {config.name}   ({http})"
     if config.profile != "postgres":
         from deploy.client_environment import publish_for_node
 
-        variables = publish_for_node(config, node.pg_port, shows_secret=sys.stdout.isatty())
-        return f"{state}: {config.endpoint_name} on {config.pg_host}:{node.pg_port}   ({http})\n\n{variables}"
-    return f"{state}: psql -h {config.pg_host} -p {node.pg_port} -U postgres postgres   ({http})"
+        variables = publish_for_node(config, pg_port, shows_secret=sys.stdout.isatty())
+        return f"{state}: {config.endpoint_name} on {config.pg_host}:{pg_port}   ({http})\n\n{variables}"
+    return f"{state}: psql -h {config.pg_host} -p {pg_port} -U postgres postgres   ({http})"
 
 
 @contextlib.contextmanager

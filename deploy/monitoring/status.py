@@ -95,6 +95,7 @@ class NodeStatus(msgspec.Struct, kw_only=True, omit_defaults=True):
         backup_at: When this node's backup was last up to date.
         member, leader_name: For a gateway or a storage node, the member that it is connected to, and the leader.
         replicas, replica_bytes: The number and size of a storage node's range replicas.
+        gateways, gateway_load: On a host with `fork_gateways`, its gateway processes and `boreal_gateway_load`.
         problems: Messages about conditions that need an operator's attention.
     """
 
@@ -127,6 +128,8 @@ class NodeStatus(msgspec.Struct, kw_only=True, omit_defaults=True):
     leader_name: str = ""
     replicas: int | None = None
     replica_bytes: int | None = None
+    gateways: int | None = None
+    gateway_load: float | None = None
     problems: list[str] = []
     cluster: ClusterStatus | None = None
 

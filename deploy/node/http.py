@@ -80,10 +80,16 @@ class NodeHttpServer:
         browsers = BrowserPolicy([config.http_host, *config.http_allowed_hosts], config.http_allowed_origins)
         self._server = HttpServer(node, login, metrics.NodeMetrics(node), browsers, routes)
         self.set_tls = self._server.set_tls
+        self.adopt = self._server.adopt
 
     async def start(self, sockets: Sequence[socket.socket], tls: ServerTls | None) -> None:
         """Start serving on the given listening sockets."""
         await self._server.start(sockets, tls, http_connections_max(descriptor_limit()))
+
+    @property
+    def connection_count(self) -> int:
+        """Return an upper bound on the number of open connections."""
+        return self._server.connection_count
 
     @property
     def readers(self) -> list[LoggedIn]:

@@ -17,14 +17,14 @@ from deploy.debug import stacks
 from storage import optimizations
 
 
-def prepare_process(config: Config, cluster_id: str = "") -> None:
-    """Set up this process to run a node. Log records name `cluster_id`, if it is set."""
+def prepare_process(config: Config, **process: object) -> None:
+    """Set up this process to run a node. Log records have the fields of `process`."""
     gc.disable()  # startup creates no garbage, and collecting would take a tenth of the startup time
     from deploy.node.file_limits import raise_limit
 
     raise_limit()
     os.umask(0o077)
-    logs.configure(config.log_level, config.log_format, audits=config.audit_log, cluster=cluster_id)
+    logs.configure(config.log_level, config.log_format, audits=config.audit_log, **process)
     optimizations.turn_off(config.optimizations_off)
     if config.optimizations_off:
         logging.getLogger(__name__).warning("optimizations are off: %s", ", ".join(config.optimizations_off))

@@ -41,8 +41,6 @@ from deploy.admin.api import SOCKET_NAME, Control
 from deploy.backup.status_file import read_record
 from deploy.certificates import (
     certificate_expiry_times,
-    ensure_local_tls,
-    make_self_signed,
     names_in,
     peer_contexts,
     renew_peer_contexts,
@@ -57,6 +55,7 @@ from deploy.monitoring.diagnostics import problems_of
 from deploy.monitoring.loop_lag import LoopLagMonitor
 from deploy.monitoring.status import NodeStatus, utc_text
 from deploy.node.auth_config import CatalogRoles, load_access
+from deploy.node.client_tls import RENEWAL_CHECK_SECONDS, load_tls
 from deploy.node.context import NodeContext, load_module, naming
 from deploy.node.exit_status import EXIT_AGAIN, EXIT_VIEW, exit_status
 from deploy.node.journal_part import JournalPart
@@ -66,7 +65,7 @@ from deploy.sandbox.faulty_disk import FaultyDisk, FaultySynchronizer
 from frontend.access.memberships import LoggedIn
 from frontend.http import lazy_listener
 from frontend.wire.auth.admission import Authenticator
-from frontend.wire.tls import ServerTls, load_server_tls
+from frontend.wire.tls import ServerTls
 from journal.environment import Environment, FixedClockError
 from journal.errors import BorealError, NodeFatal
 from journal.runtime.host import real_environment
@@ -81,8 +80,6 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger(__name__)
 
-RENEWAL_CHECK_SECONDS = 86_400.0
-
 
 class Node:
     """A running node.
@@ -90,9 +87,9 @@ class Node:
     Args:
         config: See `deploy.config`.
         environment: Sources of time, randomness, disk and network. None means those of the host.
-        hosted_as: For a cluster of `boreal serve`, a number from 1 that distinguishes its cancel keys from those of the
-            others. Such a node opens no TCP port: the service passes it its clients (`Listener.adopt`), and its admin
-            API is a Unix socket in `pg_socket_directory`.
+        hosted_as: For a cluster of `boreal serve` or a forked gateway, a number from 1 that distinguishes it from its
+            siblings. Such a node opens no port for clients: its parent passes them (`Listener.adopt`, `adopt_http`).
+            Its admin API is a Unix socket in `pg_socket_directory`.
 
     Attributes:
         stopped: Set when the node has stopped, on request or because of a fatal error (`fatal`).
@@ -186,7 +183,7 @@ class Node:
         self._closing.enter_context(lock(directory))
         refuse_unfinished(directory)
         make_private(directory)
-        self._tls = _load_tls(config)  # under the lock, because it may create or renew certificates
+        self._tls = load_tls(config)  # under the lock, because it may create or renew certificates
         context.peer_tls = _peer_tls(config)
         if self._faults is not None:
             context.spawn(self._faults.run())
@@ -198,7 +195,7 @@ class Node:
         roles = CatalogRoles(self.view) if self.view is not None else None
         self._admission = Authenticator(access, roles, tls_required=config.tls_required, cluster=config.cluster)
         self._closing.callback(self._admission.close)
-        control = Control(
+        control = self._control = Control(
             self.replica if config.is_member else None,
             directory,
             config.cluster if config.members else "",
@@ -246,7 +243,7 @@ class Node:
         If a file is invalid, log the error and keep the old configuration.
         """
         try:
-            tls, access = _load_tls(self.config), load_access(self.config)
+            tls, access = load_tls(self.config), load_access(self.config)
             if self._context.peer_tls[0] is not None:
                 renew_peer_contexts(self._context.peer_tls, *_peer_files(self.config))
         except BorealError as error:
@@ -268,7 +265,7 @@ class Node:
         while True:
             await asyncio.sleep(RENEWAL_CHECK_SECONDS)
             try:
-                self._use_tls(_load_tls(self.config))
+                self._use_tls(load_tls(self.config))
             except BorealError as error:
                 logger.error("could not renew the certificates of the local CA: %s", error)
 
@@ -305,6 +302,17 @@ class Node:
         """Wait for the first HTTP connection, then load and start the HTTP server (`frontend.http.lazy_listener`)."""
         await lazy_listener.wait_until_readable(sockets)
         await load_module("deploy.node.http")
+        await self._start_http(sockets, control)
+
+    async def adopt_http(self, client: socket.socket) -> None:
+        """Serve an HTTP connection that another process has accepted. Calls must not overlap."""
+        if self.http is None:
+            self._closing.push_async_callback(self._close_http, [])
+            await self._start_http([], self._control)
+        assert self.http is not None
+        await self.http.adopt(client)
+
+    async def _start_http(self, sockets: list[socket.socket], control: Control) -> None:
         from deploy.node.http import NodeHttpServer
 
         self.http = NodeHttpServer(self, self._admission, control, self._logged_in)
@@ -329,10 +337,10 @@ class Node:
         is_waiting = self.sql is not None and self.sql.waiting_for
         return self._is_serving and self.has_joined and not is_waiting and not self._draining
 
-    def work_due_seconds(self) -> float:
+    def work_due_seconds(self, idle_since: float = 0.0) -> float:
         """Return the time until a job or a webhook needs this node to run: 0 if one does now, infinity if none will."""
         assert self.sql is not None
-        return self.sql.work_due_seconds()
+        return self.sql.work_due_seconds(idle_since)
 
     def status(self) -> NodeStatus:
         """Return the status reported by `GET /status` and `boreal status`."""
@@ -436,23 +444,3 @@ def _peer_tls(config: Config) -> tuple[ssl.SSLContext, ssl.SSLContext] | tuple[N
             f"peer_certificate_file {config.peer_certificate_file}: the certificate is for {names}, not {config.name}"
         )
     return peer_contexts(*_peer_files(config))
-
-
-def _load_tls(config: Config) -> ServerTls | None:
-    certificate, key = config.tls_certificate_file, config.tls_key_file
-    if config.local_ca_directory is not None:
-        with naming("data_directory", config.data_directory):
-            local = ensure_local_tls(config.local_ca_directory, [config.endpoint_name])
-        certificate, key = str(local.certificate_file), str(local.key_file)
-    elif not certificate:
-        if not config.is_reachable:
-            return None
-        own = make_self_signed(Path(config.data_directory), [config.pg_host, config.http_host])
-        certificate, key = map(str, own)
-    try:
-        return load_server_tls(certificate, key, config.tls_client_ca_file or None)
-    except (OSError, ValueError) as error:  # includes ssl.SSLError
-        files = f"tls_certificate_file {certificate}, tls_key_file {key}"
-        if config.tls_client_ca_file:
-            files += f", tls_client_ca_file {config.tls_client_ca_file}"
-        raise ConfigError(f"{files}: {error}") from error

@@ -8,13 +8,21 @@ resources.
 from __future__ import annotations
 
 import asyncio
+import logging
+import math
 import os
 import signal
 import socket
+import time
 from collections.abc import Callable
+from pathlib import Path
 
+from deploy.config import Config, ConfigError
 from frontend.wire.listener import Listener
 
+logger = logging.getLogger(__name__)
+
+SOCKET_PATH_BYTES_MAX = 107  # sockaddr_un, unix(7)
 _FIRST = 3
 """File descriptor of the first socket passed by systemd (SD_LISTEN_FDS_START)."""
 IDLE_CHECKS = 4
@@ -31,14 +39,38 @@ def passed_socket() -> socket.socket | None:
     return socket.socket(fileno=_FIRST) if is_ours and count else None
 
 
-async def end_when_idle(idle_seconds: float, listener: Listener, stream_count: Callable[[], int]) -> None:
+def unix_socket_path(config: Config, port: int) -> Path | None:
+    """Return the path of the Unix socket for PostgreSQL clients. Raise ConfigError if a configured one is too long.
+
+    By default the socket is in the data directory, where it gives access to the owner of the data. If that default path
+    is too long, only log a warning and return None, so that the node can still start.
+    """
+    directory = config.pg_socket_directory
+    path = Path(directory or config.data_directory).absolute() / f".s.PGSQL.{port}"
+    if len(os.fsencode(path)) <= SOCKET_PATH_BYTES_MAX:
+        return path
+    message = f"the path of the Unix socket, {path}, is longer than {SOCKET_PATH_BYTES_MAX} bytes"
+    if directory:
+        raise ConfigError(f"pg_socket_directory: {message}")
+    logger.warning("%s; no socket was created; set pg_socket_directory to a shorter path", message)
+    return None
+
+
+async def end_when_idle(
+    idle_seconds: float, listener: Listener, stream_count: Callable[[], int], due_seconds: Callable[[float], float]
+) -> None:
     """Send SIGTERM to this process once it has had no client for `idle_seconds`.
 
     HTTP streams, connections that are still authenticating, and connections that opened and closed between two checks
-    all count as clients.
+    all count as clients. The node also stays while a job or a webhook will need it, because only a client would wake it.
+
+    Args:
+        due_seconds: See `deploy.node.sql_part.SqlPart.work_due_seconds`.
     """
     idle_checks, accepted_count = 0, 0
-    while idle_checks < IDLE_CHECKS:
+    while (
+        idle_checks < IDLE_CHECKS or due_seconds(time.monotonic() - idle_checks * idle_seconds / IDLE_CHECKS) < math.inf
+    ):
         await asyncio.sleep(idle_seconds / IDLE_CHECKS)
         pending = listener.pending_connections
         is_used = listener.connections or len(pending) or pending.entered_count != accepted_count or stream_count()

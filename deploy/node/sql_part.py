@@ -10,14 +10,12 @@ import asyncio
 import contextlib
 import logging
 import math
-import os
 import shutil
 import threading
 import time
 from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
-from pathlib import Path
 from typing import TYPE_CHECKING
 
 from deploy import VERSION
@@ -25,7 +23,7 @@ from deploy.config import Config, ConfigError
 from deploy.monitoring.status import NodeStatus
 from deploy.node.auth_config import read_mappings, read_rules
 from deploy.node.file_limits import clients_max, descriptor_limit, pending_connections_max
-from deploy.node.socket_activation import end_when_idle, passed_socket
+from deploy.node.socket_activation import end_when_idle, passed_socket, unix_socket_path
 from deploy.node.usage_saver import UsageSaver
 from frontend.access.memberships import LoggedIn
 from frontend.evaluation import large_values
@@ -82,7 +80,6 @@ USAGE_SECONDS_MAX = 10.0
 """The same for a stateless gateway, whose usage records are lost unless the journal gets them."""
 SLICE_MS_MIN = 0.5
 _CANCEL = "cancel request"
-SOCKET_PATH_BYTES_MAX = 107  # sockaddr_un, unix(7)
 
 
 class Backend(NamedTuple):
@@ -110,7 +107,9 @@ class SqlPart(ABC):
     def __init__(self, journal: JournalPart, backend: Backend, limits: WireLimits, *, has_tls: bool) -> None:
         self.context = context = journal.context
         self.config = context.config
-        self.registry = CancelRegistry(context.hosted_as or backend.node_id)
+        self.registry = CancelRegistry(
+            backend.node_id if context.config.members else context.hosted_as or backend.node_id
+        )
         self.listener: Listener | None = None
         self.port = 0
         self._journal = journal
@@ -271,7 +270,9 @@ class SqlPart(ABC):
                 )
         socket_directory = await self._listen_locally(self.listener)
         if config.idle_exit_seconds:
-            self.context.spawn(end_when_idle(config.idle_exit_seconds, self.listener, client_count))
+            self.context.spawn(
+                end_when_idle(config.idle_exit_seconds, self.listener, client_count, self.work_due_seconds)
+            )
         return socket_directory or config.pg_host
 
     async def _join_region(self) -> None:
@@ -279,18 +280,8 @@ class SqlPart(ABC):
         await self.gateway.region.join()
 
     async def _listen_locally(self, listener: Listener) -> str:
-        """Listen on the Unix socket and return its directory, or "" if there is no socket.
-
-        By default the socket is in the data directory, where it gives access to the owner of the data. If that default
-        path is too long, only log a warning, so that the node can still start.
-        """
-        directory = self.config.pg_socket_directory
-        path = Path(directory or self.config.data_directory).absolute() / f".s.PGSQL.{self.port}"
-        if len(os.fsencode(path)) > SOCKET_PATH_BYTES_MAX:
-            message = f"the path of the Unix socket, {path}, is longer than {SOCKET_PATH_BYTES_MAX} bytes"
-            if directory:
-                raise ConfigError(f"pg_socket_directory: {message}")
-            logger.warning("%s; no socket was created; set pg_socket_directory to a shorter path", message)
+        """Listen on the Unix socket and return its directory, or "" if there is no socket."""
+        if (path := unix_socket_path(self.config, self.port)) is None:
             return ""
         with naming("pg_socket_directory", str(path.parent)):
             await listener.start_unix(str(path))

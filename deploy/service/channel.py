@@ -2,6 +2,7 @@
 
     service ──Start──▶ fork server
     service ──Client, Cancel, Reload, Sleep, end of file──▶ cluster ──Forked, Status, Stopping, Stopped──▶ service
+    gateway host ──Accepted, Reload, end of file──▶ gateway ──Forked, Load, Report, Stopping, Stopped──▶ gateway host
 
 Messages arrive whole and in order, and each may carry one socket (unix(7)). End of file asks a cluster to stop, and
 tells the service that the process has exited.
@@ -12,17 +13,23 @@ from __future__ import annotations
 import pickle
 import select
 import socket
+from typing import TYPE_CHECKING
 
 import msgspec
 
 from deploy.config import Config
 from frontend.http.lazy_listener import wait_until_readable
 
+if TYPE_CHECKING:
+    from prometheus_client.core import Metric
+
+    from deploy.monitoring.status import NodeStatus
+
 MESSAGE_BYTES_MAX = 64 << 10
 
 
 class Start(msgspec.Struct, frozen=True):
-    """Fork the process of a cluster. The attached socket is its end of a new channel."""
+    """Fork the process of a cluster or a gateway. The attached socket is its end of a new channel."""
 
     config: Config
     number: int
@@ -90,7 +97,43 @@ class Stopped(msgspec.Struct, frozen=True):
     wake_at: float | None
 
 
-Message = Start | Client | RelayedClient | Cancel | Reload | Sleep | Forked | Status | Stopping | Stopped
+class Accepted(msgspec.Struct, frozen=True):
+    """Serve the attached client socket, from which nothing has been read."""
+
+    is_http: bool
+
+
+class Load(msgspec.Struct, frozen=True):
+    """A gateway has started. Sent several times a second.
+
+    Attributes:
+        busy: The share, from 0 to 1, of its time or of its connection slots that is in use.
+        client_count: Its connections on both ports, whether or not they have logged in.
+        received_count: How many `Accepted` it has handled. The parent stops it only when no client is on its way.
+        idle_seconds: For how long it has had no session, and has managed no locks for other nodes.
+        due_seconds: The time until a job or a webhook needs it.
+    """
+
+    busy: float = 0.0
+    client_count: int = 0
+    received_count: int = 0
+    idle_seconds: float = 0.0
+    due_seconds: float = 0.0
+    is_lock_manager: bool = False
+    is_ready: bool = False
+
+
+class Report(msgspec.Struct, frozen=True):
+    """What a gateway contributes to its host's /status and /metrics."""
+
+    status: NodeStatus
+    metrics: list[Metric]
+
+
+Message = (
+    Start | Client | RelayedClient | Cancel | Reload | Sleep | Accepted
+    | Forked | Status | Load | Report | Stopping | Stopped
+)  # fmt: skip
 
 
 class Channel:

@@ -61,7 +61,7 @@ OOM_SCORE_ADJUSTMENT = 500
 
 def run_cluster(start: Start, end: socket.socket) -> NoReturn:
     """Run a cluster in this newly forked process until it sleeps or is stopped, and exit."""
-    prepare_process(start.config, start.config.cluster_id)
+    prepare_process(start.config, cluster=start.config.cluster_id)
     end.setblocking(False)
     channel = Channel(end)
     channel.offer(Forked(os.getpid()))

@@ -1,4 +1,4 @@
-"""The parent of all cluster processes. It has imported everything, so a cluster starts with a fork.
+"""The parent of the service's clusters, or of a host's gateways. It has imported everything, so they start with a fork.
 
 It has no thread, event loop or open RocksDB, none of which would survive a fork. The kernel kills it when the service
 exits, and its clusters when it exits, so no process outlives a killed service.
@@ -22,7 +22,13 @@ from deploy.service.channel import Channel, Forked, Start
 from journal.errors import BorealError
 
 _PROGRAM = f"import sys; sys.path[:] = sys.argv[3:]; import {__name__} as it; it.main(*map(int, sys.argv[1:3]))"
-_MODULES = ("deploy.admin.handlers", "deploy.monitoring.metrics", "deploy.node.member_sql")
+_MODULES = (
+    "deploy.node.gateway_sql",
+    "deploy.node.http",
+    "deploy.admin.handlers",
+    "deploy.monitoring.metrics",
+    "deploy.node.member_sql",
+)
 _PACKAGES = ("journal", "storage", "frontend")
 
 
@@ -79,6 +85,7 @@ def main(descriptor: int, service: int) -> None:
     """Fork a process for each `Start` on the socket `descriptor`, for as long as the process `service` lives."""
     gc.disable()
     from deploy.service.cluster_process import run_cluster
+    from deploy.service.gateway_process import run_gateway
     from frontend.offload.worker import exit_with_parent
 
     exit_with_parent(service)
@@ -93,7 +100,7 @@ def main(descriptor: int, service: int) -> None:
             exit_with_parent(pid)
             signal.signal(signal.SIGCHLD, signal.SIG_DFL)
             orders.socket.close()
-            run_cluster(start, end)
+            (run_gateway if start.config.fork_gateways else run_cluster)(start, end)
         except BaseException:
             traceback.print_exc()
         os._exit(1)
@@ -107,7 +114,7 @@ def main(descriptor: int, service: int) -> None:
                 if not os.fork():
                     child(start, end)
             except OSError as error:
-                print(f"could not fork cluster {start.config.cluster_id}: {error}", file=sys.stderr)
+                print(f"could not fork a node for {start.config.data_directory}: {error}", file=sys.stderr)
 
 
 def _preload() -> None:

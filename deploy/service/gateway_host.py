@@ -15,7 +15,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-import os
 import re
 import signal
 import socket
@@ -92,6 +91,7 @@ class _Parent:
         self._forks = forks
         self._passed = passed
         self._access, self._tls = load_access(config), load_tls(config)
+        self._certificate_files = certificate_files(config)
         self._monitor: GatewayMonitor | None = None
         self._listening: list[socket.socket] = []
         self._tasks: set[asyncio.Task[None]] = set()
@@ -103,8 +103,8 @@ class _Parent:
         loop, notifier, config = asyncio.get_running_loop(), sdnotify.SystemdNotifier(), self._config
         for number in (signal.SIGTERM, signal.SIGINT):
             loop.add_signal_handler(number, self._stop.set)
-        count_max, waiting_max = config.gateways_max or len(os.sched_getaffinity(0)), descriptor_limit() // 4
-        pool = self._pool = GatewayPool(self._forks.fork, self._config_of, count_max, config.idle_exit_seconds, waiting_max)
+        waiting_max = descriptor_limit() // 4
+        pool = self._pool = GatewayPool(self._forks.fork, config, self._config_of, waiting_max)
         self._silent = PendingConnections(waiting_max, SILENT_ADDRESS_COUNT_MAX, SILENT_SECONDS_MAX)
         loop.add_signal_handler(signal.SIGHUP, self._reload)
         async with contextlib.AsyncExitStack() as self._closing:
@@ -135,7 +135,9 @@ class _Parent:
 
         async def opened(setting: str, host: str, port: int) -> list[socket.socket]:
             with naming(setting, port):
-                sockets = await listen(host, port, backlog=BACKLOG, is_shared=setting == "pg_port" and config.pg_port_shared)
+                sockets = await listen(
+                    host, port, backlog=BACKLOG, is_shared=setting == "pg_port" and config.pg_port_shared
+                )
             return [closing.enter_context(each) for each in sockets]
 
         self._listening = [self._passed] if self._passed else await opened("pg_port", config.pg_host, config.pg_port)
@@ -148,7 +150,9 @@ class _Parent:
         if (path := unix_socket_path(config, pg_port)) is not None:
             with naming("pg_socket_directory", str(path.parent)):
                 path.unlink(missing_ok=True)
-                self._listening.append(closing.enter_context(socket.create_server(str(path), family=socket.AF_UNIX, backlog=BACKLOG)))
+                self._listening.append(
+                    closing.enter_context(socket.create_server(str(path), family=socket.AF_UNIX, backlog=BACKLOG))
+                )
             closing.callback(path.unlink, missing_ok=True)
             path.chmod(0o777)  # as in PostgreSQL, pg_hba.conf and the directory's permissions control access
         url = f"http://{f'[{config.http_host}]' if ':' in config.http_host else config.http_host}:{http_port}"
@@ -160,7 +164,7 @@ class _Parent:
     def _config_of(self, number: int) -> Config:
         """Return the settings of a gateway. It has a directory of its own, and the host's certificates and keys."""
         config = self._config
-        certificate, key = certificate_files(config)
+        certificate, key = self._certificate_files
         return msgspec.structs.replace(
             config,
             data_directory=str(Path(config.data_directory, f"gateway-{number}")),
@@ -198,6 +202,8 @@ class _Parent:
                 loop.call_later(_ACCEPT_PAUSE_SECONDS, partial(self._start_accepting, listening, is_http=is_http))
                 return
             client.setblocking(False)
+            if client.family != socket.AF_UNIX:
+                client.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             silent = _Silent(client)
             self._silent.enter(silent, address[0] if isinstance(address, tuple) else None)
             loop.add_reader(client, self._route, silent, is_http)

@@ -22,7 +22,7 @@ from deploy.service.gateway_pool import BUSY_SHARES, GatewayPool
 from frontend.http.app import HttpServer
 from frontend.http.auth import Login
 from frontend.http.browsers import BrowserPolicy
-from frontend.wire.auth.admission import Access, Authenticator
+from frontend.wire.auth.admission import AuthConfig, Authenticator
 from frontend.wire.tls import ServerTls
 
 
@@ -33,7 +33,7 @@ class GatewayMonitor(Collector):
         began: When the parent started, on the monotonic clock.
     """
 
-    def __init__(self, config: Config, pool: GatewayPool, access: Access, began: float) -> None:
+    def __init__(self, config: Config, pool: GatewayPool, access: AuthConfig, began: float) -> None:
         self._config = config
         self._pool = pool
         self._began = began
@@ -52,7 +52,7 @@ class GatewayMonitor(Collector):
         await self.server.stop()
         self._admission.close()
 
-    def reload(self, access: Access, tls: ServerTls | None) -> None:
+    def reload(self, access: AuthConfig, tls: ServerTls | None) -> None:
         """Use these access rules and certificates for new connections."""
         self._admission.access = access
         self.server.set_tls(tls)
@@ -112,4 +112,6 @@ class GatewayMonitor(Collector):
 
     async def _load(self, request: web.Request) -> web.Response:
         pool = self._pool
-        return web.json_response({"gateways": len(pool.gateways), "gateways_max": pool.count_max, "load": round(pool.load, 3)})
+        return web.json_response(
+            {"gateways": len(pool.gateways), "gateways_max": pool.count_max, "load": round(pool.load, 3)}
+        )

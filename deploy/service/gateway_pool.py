@@ -26,7 +26,7 @@ from typing import Literal, NamedTuple
 
 from deploy.config import Config
 from deploy.service.channel import Accepted, Channel, Forked, Load, Reload, Report, Start, Stopped, Stopping
-from deploy.service.supervisor import HEALTHY_SECONDS, PAUSE_SECONDS, SILENT_SECONDS_MAX
+from deploy.service.supervisor import HEALTHY_SECONDS, SILENT_SECONDS_MAX
 from frontend.errors import SqlError
 from frontend.wire.codec import messages
 
@@ -44,6 +44,8 @@ LINGER_SECONDS = 10.0
 """A gateway whose work is due within this time does not stop."""
 WAIT_SECONDS_MAX = 30.0
 """How long a client waits for a gateway."""
+PAUSE_SECONDS = (0.1, 5.0)
+"""The (first, longest) pause after a gateway has failed. Each failure in a row doubles it."""
 LATE_SECONDS = 2.0
 """A gateway that has not reported for this long counts as fully busy."""
 CLIENT_SHARE_MIN = 0.02
@@ -75,7 +77,8 @@ class GatewayHandle:
     report: Report | None = None
     sent_count: int = 0
     ready_at: float = math.inf
-    heard_at: float = math.inf
+    heard_at: float = field(default_factory=time.monotonic)
+    kill_at: float = math.inf
 
     @property
     def client_count(self) -> int:
@@ -85,7 +88,12 @@ class GatewayHandle:
     @property
     def busy(self) -> float:
         """Return the share of its capacity that is in use, from 0 to 1."""
-        return 1.0 if time.monotonic() - self.heard_at > LATE_SECONDS else self.load.busy
+        return 1.0 if self.is_late and self.phase in ("serving", "retiring") else self.load.busy
+
+    @property
+    def is_late(self) -> bool:
+        """Check whether it has not reported for `LATE_SECONDS`, or has not started in that time."""
+        return time.monotonic() - self.heard_at > LATE_SECONDS
 
 
 class GatewayPool:
@@ -93,8 +101,8 @@ class GatewayPool:
 
     Args:
         fork: Starts a gateway and returns the channel to it. It may raise OSError.
+        config: The settings of the host.
         config_of: Returns the settings of the gateway with this number.
-        idle_seconds: How long the last gateway stays without a client. 0 means forever.
         waiting_max: The number of clients that may wait. Further ones are refused with 53300.
 
     Attributes:
@@ -106,19 +114,19 @@ class GatewayPool:
     def __init__(
         self,
         fork: Callable[[Start], Channel],
+        config: Config,
         config_of: Callable[[int], Config],
-        count_max: int,
-        idle_seconds: float,
         waiting_max: int,
     ) -> None:
         self.gateways: list[GatewayHandle] = []
-        self.count_max = count_max
+        self.count_max = config.gateways_max or len(os.sched_getaffinity(0))
         self.failures = 0
         self.is_closed = False
         self.on_idle: Callable[[], None] = lambda: None
         self._fork = fork
         self._config_of = config_of
-        self._idle_seconds = idle_seconds or math.inf
+        self._idle_seconds = config.idle_exit_seconds or math.inf
+        self._silent_seconds_max = SILENT_SECONDS_MAX + config.drain_seconds
         self._waiting_max = waiting_max
         self._waiting: deque[_Client] = deque()
         self._loop = asyncio.get_running_loop()
@@ -177,7 +185,9 @@ class GatewayPool:
     def _offer(self, client: _Client) -> bool:
         """Pass a client to the least busy gateway that takes it, and return whether there was one."""
         serving = self.in_phase("serving")
-        share = max(sum(each.busy for each in serving) / (sum(each.client_count for each in serving) or 1), CLIENT_SHARE_MIN)
+        share = max(
+            sum(each.busy for each in serving) / (sum(each.client_count for each in serving) or 1), CLIENT_SHARE_MIN
+        )
 
         def expected_load(each: GatewayHandle) -> tuple[bool, float]:
             # The measured load lags, and clients that are idle now may not stay so.
@@ -205,17 +215,20 @@ class GatewayPool:
             _refuse(self._waiting.popleft(), SqlError("57P03", "no gateway has started in time", hint=hint))
         for each in self.gateways:
             # An unread message means that it was the parent that stalled.
-            if now - each.heard_at > SILENT_SECONDS_MAX and not each.channel.has_input():
+            if now > each.kill_at and not each.channel.has_input():
                 self._kill(each)
         if not self.is_closed:
             self._scale(now)
         if self.is_idle:
             self.on_idle()
         else:
-            seconds = _RETRY_SECONDS if self._waiting else 1.0 if self.gateways else max(self._due_at, self._not_before) - now
-            self._timer = self._loop.call_later(max(seconds, _RETRY_SECONDS), self._schedule)
+            seconds = LATE_SECONDS if self.gateways else max(self._due_at - now, _RETRY_SECONDS)
+            self._timer = self._loop.call_later(_RETRY_SECONDS if self._waiting else seconds, self._schedule)
 
     def _scale(self, now: float) -> None:
+        for each in self.in_phase("retiring"):
+            if each.load.is_lock_manager:  # the previous one has failed
+                each.phase = "serving"
         serving, retiring = self.in_phase("serving"), self.in_phase("retiring")
         if self.in_phase("starting"):
             self._changed_at = self._needed_at = now
@@ -231,13 +244,14 @@ class GatewayPool:
             if busy > BUSY_SHARES[1] and now - self._changed_at > GROW_SECONDS:
                 self._add(now)
             elif len(serving) > 1 and now - self._needed_at > SHRINK_SECONDS:
-                youngest = next(each for each in [*reversed(serving[1:]), serving[0]] if not each.load.is_lock_manager or each is serving[0])
-                logger.info("gateway %d takes no more clients: the gateways are %.0f %% busy", youngest.number, 100 * busy)
+                youngest = min(reversed(serving), key=lambda each: each.load.is_lock_manager)
+                logger.info(
+                    "gateway %d takes no more clients: the gateways are %.0f %% busy", youngest.number, 100 * busy
+                )
                 youngest.phase, self._changed_at, self._needed_at = "retiring", now, now
-        for each in retiring if len(self.gateways) > 1 else serving:
-            load, seconds = each.load, UNUSED_SECONDS if each.phase == "retiring" else self._idle_seconds
-            is_unused = not each.client_count and load.idle_seconds >= seconds and load.due_seconds > LINGER_SECONDS
-            if is_unused and (each.phase == "retiring" or len(self.gateways) == 1):
+        for each in serving if len(self.gateways) == 1 else self.in_phase("retiring"):
+            seconds = UNUSED_SECONDS if each.phase == "retiring" else self._idle_seconds
+            if not each.client_count and each.load.idle_seconds >= seconds and each.load.due_seconds > LINGER_SECONDS:
                 self._stop(each)
 
     def _add(self, now: float) -> None:
@@ -265,6 +279,7 @@ class GatewayPool:
                     gateway.pid = message.pid
                 case Load():
                     gateway.load, gateway.heard_at = message, time.monotonic()
+                    gateway.kill_at = gateway.heard_at + self._silent_seconds_max
                     if gateway.phase == "starting":
                         gateway.phase, gateway.ready_at = "serving", gateway.heard_at
                         logger.info("gateway %d is ready after %.3f s", gateway.number, gateway.ready_at - began)
@@ -288,20 +303,20 @@ class GatewayPool:
         self._changed()
 
     def _failed(self, reason: str) -> None:
-        pause = min(PAUSE_SECONDS[0] * 2 ** min(self.failures, 20), WAIT_SECONDS_MAX / 6)
+        pause = min(PAUSE_SECONDS[0] * 2 ** min(self.failures, 20), PAUSE_SECONDS[1])
         self.failures += 1
         self._due_at = self._not_before = time.monotonic() + pause  # it may have left work behind
         logger.error("%s; the next one starts in %g s at the earliest", reason, pause)
 
     def _stop(self, gateway: GatewayHandle) -> None:
         if gateway in self.gateways:
-            gateway.phase, gateway.heard_at = "stopping", time.monotonic()
+            gateway.phase, gateway.kill_at = "stopping", time.monotonic() + self._silent_seconds_max
             gateway.channel.socket.shutdown(socket.SHUT_WR)
             self._changed()
 
     def _kill(self, gateway: GatewayHandle) -> None:
         logger.error("killing gateway %d, which hangs", gateway.number)
-        gateway.phase, gateway.heard_at = "stopping", math.inf
+        gateway.phase, gateway.kill_at = "stopping", math.inf
         with contextlib.suppress(ProcessLookupError):  # it has just exited
             if gateway.pid:
                 os.kill(gateway.pid, signal.SIGKILL)

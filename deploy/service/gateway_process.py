@@ -118,7 +118,8 @@ class _GatewayProcess:
         if now > then:
             share = min((self._measured[1] - before) / (now - then), 1.0)
             self._busy += (share - self._busy) * -math.expm1((then - now) / SMOOTHING_SECONDS)
-        clients = len(listener.connections) + len(listener.pending_connections) + node.http_connection_count
+        clients = len(listener.connections) + len(listener.pending_connections)
+        clients += node.http.connection_count if node.http is not None else 0
         # The lock manager is in use as long as any node of the region writes.
         uses, self._uses = self._uses, (listener.admitted_count, gateway.region_locks.messages_count)
         if listener.connections or gateway.http_streams or uses != self._uses or any(gateway.region_locks.owners()):

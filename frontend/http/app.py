@@ -99,6 +99,13 @@ async def _refuse_malformed(request: web.Request, handler: Handler) -> web.Strea
     return await handler(request)
 
 
+@web.middleware
+async def _close_afterward(request: web.Request, handler: Handler) -> web.StreamResponse:
+    response = await handler(request)
+    response.force_close()
+    return response
+
+
 def _is_well_formed(name: str, value: str) -> bool:
     if name in ("host", "origin"):
         try:
@@ -122,11 +129,20 @@ class HttpServer:
         metrics: The collector behind /metrics.
         browsers: The host names and origins to accept.
         routes: Additional routes to serve.
+        keeps_alive: Whether a connection may carry more than one request.
     """
 
     def __init__(
-        self, node: NodeState, login: Login, metrics: Collector, browsers: BrowserPolicy, routes: Sequence[web.RouteDef]
+        self,
+        node: NodeState,
+        login: Login,
+        metrics: Collector,
+        browsers: BrowserPolicy,
+        routes: Sequence[web.RouteDef],
+        *,
+        keeps_alive: bool = True,
     ) -> None:
+        self._keeps_alive = keeps_alive
         self._browsers = browsers
         self._node = node
         self._login = login
@@ -152,6 +168,8 @@ class HttpServer:
             client_max_size=1 << 20,
             middlewares=[connections.track_request, _refuse_malformed, self._browsers.refuse_foreign],
         )
+        if not self._keeps_alive:
+            application.middlewares.insert(0, _close_afterward)
         application[BROWSERS] = self._browsers
         application.on_response_prepare.append(self._browsers.add_cors_header)
         application[CONNECTIONS] = connections
@@ -164,13 +182,29 @@ class HttpServer:
         # aiohttp would also decompress the bodies of refused requests, at a thousand times the cost of sending them.
         self._runner = web.AppRunner(application, access_log=None, logger=request_logger(), auto_decompress=False)
         await self._runner.setup()
-        handlers = self._runner.server
-        assert handlers is not None  # created by setup()
-        loop = asyncio.get_running_loop()
+        await self.listen(sockets)
+
+    async def listen(self, sockets: Sequence[socket.socket]) -> None:
+        """Accept connections on these listening sockets too. The server must have started."""
         for each in sockets:
             self._listeners.append(
-                await loop.create_server(lambda: connections.admit(handlers()), sock=each, backlog=BACKLOG)
+                await asyncio.get_running_loop().create_server(self._admit, sock=each, backlog=BACKLOG)
             )
+
+    async def adopt(self, client: socket.socket) -> None:
+        """Serve a connection that was accepted elsewhere. The server must have started."""
+        await asyncio.get_running_loop().connect_accepted_socket(self._admit, client)
+
+    def _admit(self) -> asyncio.Protocol:
+        assert self._connections is not None
+        assert self._runner is not None
+        assert self._runner.server is not None  # created by setup()
+        return self._connections.admit(self._runner.server())
+
+    @property
+    def connection_count(self) -> int:
+        """Return the number of open connections. Those that have not authenticated may count twice."""
+        return 0 if self._connections is None else len(self._connections.present) + len(self._connections.pending)
 
     async def stop(self) -> None:
         """Close the listener and its connections."""

@@ -14,15 +14,15 @@ from collections.abc import Sequence
 BACKLOG = 1024
 
 
-async def listen(host: str, port: int) -> list[socket.socket]:
-    """Open a listening socket on every address that `host` resolves to. Raise OSError on failure."""
+async def listen(host: str, port: int, *, backlog: int = BACKLOG, is_shared: bool = False) -> list[socket.socket]:
+    """Open a listening socket, with SO_REUSEPORT if `is_shared`, on every address of `host`. Raise OSError on failure."""
     found = await asyncio.get_running_loop().getaddrinfo(
         host or None, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE
     )
     opened: list[socket.socket] = []
     try:
         for family, address in dict.fromkeys((each[0], each[4][:2]) for each in found):
-            opened.append(socket.create_server(address, family=family, backlog=BACKLOG))
+            opened.append(socket.create_server(address, family=family, backlog=backlog, reuse_port=is_shared))
             opened[-1].setblocking(False)
     except OSError:
         for each in opened:
