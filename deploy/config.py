@@ -70,8 +70,8 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
         data_directory: Directory for the journal and the storage view. It is created if missing, and only one node can
             use it at a time.
         node_id: Number of this node, unique in the cluster and part of its transaction IDs. It must be the node's
-            position in `members` (starting at 1), or a larger number if the node is not listed there. Stateless gateways
-            lease the numbers from 512 to 767. They and storage nodes do not use this setting.
+            position in `members` (starting at 1), or a larger number if the node is not listed there. Stateless
+            gateways lease the numbers from 512 to 767. They and storage nodes do not use this setting.
         node_name: Name of the node in the cluster, in its certificate and in its log. Empty means `node-` followed by
             `node_id`. It cannot be changed later.
         cluster: Cluster name, the same on all members. Connections from nodes of another cluster are rejected.

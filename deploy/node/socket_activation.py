@@ -62,7 +62,7 @@ async def end_when_idle(
     """Send SIGTERM to this process once it has had no client for `idle_seconds`.
 
     HTTP streams, connections that are still authenticating, and connections that opened and closed between two checks
-    all count as clients. The node also stays while a job or a webhook will need it, because only a client would wake it.
+    all count as clients. The node also stays while a job or a webhook will need it, as only a client can wake it.
 
     Args:
         due_seconds: See `deploy.node.sql_part.SqlPart.work_due_seconds`.

@@ -140,7 +140,7 @@ class SqlPart(ABC):
         """Return the leader if it may grant the job lease, otherwise None."""
 
     def _job_grantor(self) -> Peer | None:
-        """Return the member to ask for the job lease. Only each region's coordinator asks: it will be the last to go."""
+        """Return the member to ask for the job lease. Only a region's coordinator asks: it is the last to go."""
         return (
             self._granting_leader() if self.gateway.region.coordinator is None and not self.gateway.draining else None
         )

@@ -15,7 +15,7 @@ BACKLOG = 1024
 
 
 async def listen(host: str, port: int, *, backlog: int = BACKLOG, is_shared: bool = False) -> list[socket.socket]:
-    """Open a listening socket, with SO_REUSEPORT if `is_shared`, on every address of `host`. Raise OSError on failure."""
+    """Listen on every address of `host`, with SO_REUSEPORT if `is_shared`. Raise OSError on failure."""
     found = await asyncio.get_running_loop().getaddrinfo(
         host or None, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE
     )
