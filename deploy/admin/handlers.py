@@ -88,9 +88,7 @@ class AdminHandlers:
         if order.change == "add" and not (order.name and order.host and 0 < order.port < 65536):
             return _answer("adding a member requires a name, a host and a port")
         await self._free_for_change(replica)
-        verdict = await self._decided(
-            lambda callback: replica.members.change(Change(order.change), member, callback)
-        )
+        verdict = await self._decided(lambda callback: replica.members.change(Change(order.change), member, callback))
         if verdict is not None and verdict.outcome is not Outcome.COMMITTED:
             return self._refused(replica, verdict)
         return _answer("")
@@ -99,9 +97,7 @@ class AdminHandlers:
         order = await self._decode_request(request, LeaderOrder)
         if (replica := self._control.replica) is None or not self._control.cluster:
             return _answer(NO_JOURNAL if replica is None else ALONE)
-        verdict = await self._decided(
-            lambda callback: replica.members.transfer(order.name or None, callback)
-        )
+        verdict = await self._decided(lambda callback: replica.members.transfer(order.name or None, callback))
         return _answer("") if verdict is None else self._refused(replica, verdict)
 
     async def _position(self, request: web.Request) -> web.Response:

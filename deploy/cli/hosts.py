@@ -131,7 +131,7 @@ def hosts_replace(inventory: Path, name: str, package: Path | None, yes: bool) -
     """Replace the lost host of node NAME with a new one.
 
     The new host must be empty and reachable at the address now in the inventory. The other nodes keep running. The new
-    node gets its data from them and then takes over the old node's vote.
+    node gets its data from them, and a member then takes over the old node's vote.
     """
     _run_rollout(inventory, package, yes, upgrade=False, lost=name)
 
@@ -143,7 +143,7 @@ def _run_rollout(inventory: Path, package: Path | None, yes: bool, *, upgrade: b
         if lost and lost not in rollout.facts:
             raise CommandError(f"the inventory has no host named {lost}", f"Name one of {', '.join(rollout.facts)}.")
         plans = _show_plans(rollout, upgrade=upgrade)
-        changes = any(not plan.is_empty for plan in plans)
+        changes = any(not plan.is_empty for plan in plans) or bool(rollout.retired or rollout.returned)
         if changes and not yes:
             click.confirm("Continue?", abort=True)
         if lost:
@@ -189,16 +189,17 @@ def hosts_status(inventory: Path, as_json: bool) -> None:
         if as_json:
             click.echo(msgspec.json.encode(statuses))
         else:
-            found = table("node", "region", "address", "version", "state", "position", "sessions")
+            found = table("node", "role", "region", "address", "version", "state", "position", "sessions")
             for name, status in statuses.items():
                 host = nodes.inventory.hosts[name]
+                place = (name, host.kind, host.region, host.address)
                 if isinstance(status, str):
-                    found.add_row(name, host.region, host.address, "–", status if status == IDLE else "not responding")
+                    found.add_row(*place, "–", status if status == IDLE else "not responding")
                     continue
                 state = "ready" if status.ready else "not ready"
                 state += ", leader" if status.leader else ""
                 position = str(status.journal_position)
-                found.add_row(name, host.region, host.address, status.version, state, position, str(status.sessions))
+                found.add_row(*place, status.version, state, position, str(status.sessions))
             show(found)
             for sentence in (*problems(statuses), *backup_state(nodes.inventory, statuses)):
                 click.echo(sentence)
@@ -230,4 +231,8 @@ def _show_plans(rollout: Rollout, *, upgrade: bool) -> list[Plan]:
     plans = rollout.plan(upgrade=upgrade)
     for plan in plans:
         click.echo(f"{plan.name}: {'; '.join(plan.sentences) or 'up to date'}")
+    for name in rollout.retired:
+        click.echo(f"{name}: is not in the inventory; move its replicas to the other storage nodes")
+    for name in rollout.returned:
+        click.echo(f"{name}: is in the inventory; stop draining it")
     return plans

@@ -9,7 +9,7 @@ import tomllib
 
 import msgspec
 
-from deploy.config import Config
+from deploy.config import KINDS, Config, NodeKind
 from deploy.hosts.inventory import CONFIGURATION
 from deploy.hosts.package import Package
 
@@ -19,6 +19,8 @@ SYNCHRONIZATION_MS_MAX = 20.0
 CLOCK_SECONDS_MAX = 60.0
 """Members whose clocks differ by minutes cannot determine the outcome of each other's transactions."""
 CLOCK_SECONDS_GOOD = 0.5
+CONVERSIONS: tuple[tuple[NodeKind, NodeKind], ...] = (("full node", "member without tables"), ("follower", "gateway"))
+"""The changes of roles that are possible on a host that keeps its data directory. Each drops the node's tables."""
 
 
 class Facts(msgspec.Struct, frozen=True):
@@ -34,6 +36,7 @@ class Facts(msgspec.Struct, frozen=True):
         files: File contents by path, with "" for a missing file.
         taken: For each listen address, the error from binding it, or "" if it is free.
         backup_is_active: Whether the backup unit is running and has caught up at least once.
+        table_bytes: Size of the storage view of a member.
     """
 
     python: str
@@ -57,6 +60,7 @@ class Facts(msgspec.Struct, frozen=True):
     taken: dict[str, str]
     backup_is_active: bool = False
     has_ca_certificates: bool = True
+    table_bytes: int = 0
 
 
 class Finding(msgspec.Struct, frozen=True):
@@ -64,6 +68,14 @@ class Finding(msgspec.Struct, frozen=True):
 
     text: str
     stops: bool = True
+
+
+def kind_in(configuration: str) -> NodeKind | None:
+    """Return the kind of node that a configuration file of any release describes, or None if the text is empty."""
+    settings = tomllib.loads(configuration)
+    if any(each["name"] == settings.get("node_name") and each.get("witness") for each in settings.get("members", ())):
+        return "witness"
+    return KINDS.get(frozenset(settings.get("roles", Config().roles))) if settings else None
 
 
 def check_host(node: Config, facts: Facts, package: Package | None, clock_ahead_seconds: float) -> list[Finding]:
@@ -78,11 +90,9 @@ def check_host(node: Config, facts: Facts, package: Package | None, clock_ahead_
     found += [Finding(f"cannot listen on {address}: {reason}") for address, reason in facts.taken.items() if reason]
     if facts.disk_free_bytes < DISK_BYTES_MIN:
         found.append(Finding(f"only {facts.disk_free_bytes >> 20} MB are free in {node.data_directory}"))
-    if facts.memory_bytes < MEMORY_BYTES_MIN and not node.is_witness:
+    if facts.memory_bytes < MEMORY_BYTES_MIN and node.roles != ("journal",):
         found.append(
-            Finding(
-                f"only {facts.memory_bytes >> 20} MB of memory, which is low for a node that stores data", stops=False
-            )
+            Finding(f"only {facts.memory_bytes >> 20} MB of memory, which is low for a {node.kind}", stops=False)
         )
     if facts.synchronization_ms > SYNCHRONIZATION_MS_MAX:
         found.append(
@@ -139,8 +149,11 @@ def _names(node: Config, facts: Facts) -> list[Finding]:
         return [Finding(f"{CONFIGURATION} cannot be read: {error}")]
     found = []
     for key, wanted in (("cluster", node.cluster), ("node_name", node.name), ("node_id", node.node_id)):
-        if key in settings and settings[key] != wanted:
+        if key in settings and settings[key] != wanted and (node.is_member or key != "node_id"):
             found.append(Finding(f"this host already has a node whose {key} is {settings[key]}, not {wanted}"))
+    kind = kind_in(present)
+    if not found and facts.has_data and kind != node.kind and (kind, node.kind) not in CONVERSIONS:
+        found.append(Finding(f"a {kind} cannot become a {node.kind}; keep its roles, and add a new host instead"))
     return found
 
 

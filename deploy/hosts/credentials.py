@@ -28,8 +28,8 @@ def authority(kept: Path, kind: str) -> Path:
     return directory
 
 
-def is_certificate_current(certificate: str, authority_certificate: str, name: str, address: str) -> bool:
-    """Check whether the CA issued the certificate for this name and address, and it needs no renewal yet.
+def is_certificate_current(certificate: str, authority_certificate: str, name: str, *addresses: str) -> bool:
+    """Check whether the CA issued the certificate for this name and these addresses, and it needs no renewal yet.
 
     Both certificates are PEM text. Return False if `certificate` is "" or expires within `RENEW_DAYS` days.
     """
@@ -43,17 +43,17 @@ def is_certificate_current(certificate: str, authority_certificate: str, name: s
     except (ValueError, InvalidSignature, x509.ExtensionNotFound):
         return False
     soon = datetime.datetime.now(datetime.UTC) + datetime.timedelta(days=RENEW_DAYS)
-    return {str(each.value) for each in names} == {name, address} and found.not_valid_after_utc > soon
+    return {str(each.value) for each in names} == {name, *addresses} and found.not_valid_after_utc > soon
 
 
-def make(directory: Path, name: str, address: str) -> dict[str, str]:
+def make(directory: Path, name: str, *addresses: str) -> dict[str, str]:
     """Issue a node certificate and return the contents of node.key, node.pem and ca.pem by file name.
 
     No copy is kept on the operator's machine.
     """
     with tempfile.TemporaryDirectory() as temporary:
         made = Path(temporary)
-        make_node(name, [address], directory, made)
+        make_node(name, addresses, directory, made)
         return {
             "node.key": (made / f"{name}.key").read_text(),
             "node.pem": (made / f"{name}.pem").read_text(),

@@ -21,11 +21,17 @@
     [hosts.g1]
     address = "10.0.1.9"
     region = "north"
-    gateway = true
+    roles = ["frontend"]
+
+    [hosts.s1]
+    address = "10.0.1.5"
+    region = "north"
+    roles = ["storage"]
 
 Everything that must agree between nodes (names, IDs, addresses, certificates) is derived from this file and written
 only once. The order of the hosts determines the node IDs, so a new host must be added last. Members are numbered upward
-from 1 and gateways downward from the highest ID, so adding one kind never renumbers the other.
+from 1 and followers downward from the highest ID, so adding one kind never renumbers the other. Storage nodes and
+stateless gateways have no ID.
 
 The operator's state (the keys of both CAs, packages and the initial password) is in a directory next to the inventory,
 named like it without `.toml`. Relative paths in authentication settings (`ACCESS_FILES`) also refer to the operator's
@@ -48,10 +54,9 @@ import msgspec
 from msgspec import Meta
 
 from deploy.backup.encryption import is_public_key
-from deploy.config import Config, ConfigError, NodeName, load
+from deploy.config import KINDS, Config, ConfigError, NodeKind, NodeName, Role, load
 from deploy.node.auth_config import load_access
 from frontend.wire.auth.hba import Caller
-from journal.configuration import MEMBERS_MAX
 
 SETTINGS_DIRECTORY = "/etc/boreal"
 CONFIGURATION = f"{SETTINGS_DIRECTORY}/boreal.toml"
@@ -61,6 +66,7 @@ DATA_DIRECTORY = "/var/lib/boreal"
 SOCKET_DIRECTORY = "/run/boreal"
 PEER_PORT = 7433
 GATEWAY_NUMBER_MAX = 1023
+HOSTS_MAX = 1000
 IDLE_EXIT_SECONDS = 300
 """Default idle time after which a gateway stops, unless its settings override it."""
 SOCKET_UNIT = "/etc/systemd/system/boreal.socket.d/address.conf"
@@ -73,10 +79,12 @@ ACCESS_FILES = {
 }
 """Paths of the copies on a host. An absolute path in a setting names a file on the host, which is not managed here."""
 
+_ALL_ROLES: tuple[Role, ...] = ("journal", "storage", "frontend")
 _DERIVED_SETTINGS = frozenset(
     (
         *("cluster", "data_directory", "faults_file", "joining", "members", "node_id", "node_name", "region", "roles"),
         *("peer_ca_file", "peer_certificate_file", "peer_host", "peer_key_file", "peer_tls", "pg_socket_directory"),
+        "without_tables",
     )
 )
 """Settings that are derived from the inventory and cannot be overridden."""
@@ -88,23 +96,43 @@ class HostSetting(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     Attributes:
         address: Address used by clients and other members: an IP address, or a name that resolves everywhere.
         region: Region label of the node.
+        roles: The node's roles (`Config.roles`). Empty means all three, unless `witness` or `gateway` is set. A node
+            that serves clients without voting starts on the first connection and stops when idle (`idle_exit_seconds`).
         witness: Whether the node only votes and stores the journal, with no tables and no clients.
-        gateway: Whether the node stores data and serves clients without voting. It starts on the first connection and
-            stops when idle (`idle_exit_seconds`).
+        gateway: Short for the roles `storage` and `frontend`: a follower, which has all tables.
+        aliases: Further names and addresses by which clients reach the host, for its certificate.
         ssh: Destination for `ssh`, such as a name in ~/.ssh/config. Empty means `address`.
         settings: Settings for this node only.
     """
 
     address: Annotated[str, Meta(min_length=1)]
     region: Annotated[str, Meta(min_length=1)]
+    roles: tuple[Role, ...] = ()
     witness: bool = False
     gateway: bool = False
+    aliases: tuple[Annotated[str, Meta(pattern=r"^[A-Za-z0-9.:-]+\Z")], ...] = ()
     ssh: str = ""
     settings: dict[str, Any] = {}
 
+    @property
+    def node_roles(self) -> list[Role]:
+        """Return the node's roles, in a fixed order."""
+        implied = ("journal",) if self.witness else ("storage", "frontend") if self.gateway else _ALL_ROLES
+        return [role for role in _ALL_ROLES if role in (self.roles or implied)]
+
+    @property
+    def kind(self) -> NodeKind:
+        """Return what the roles make the node. Raise KeyError if they are not a valid combination."""
+        return "witness" if self.witness else KINDS[frozenset(self.node_roles)]
+
+    @property
+    def starts_on_demand(self) -> bool:
+        """Check whether systemd starts the node for its first client."""
+        return self.kind in ("follower", "gateway")
+
 
 class BackupSetting(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The continuous backup, which every voting member that stores data writes (docs/guides/backups.md).
+    """The continuous backup, which every voting member but a witness writes (docs/guides/backups.md).
 
     Attributes:
         target: A bucket URL, such as s3://backups/shop.
@@ -169,7 +197,7 @@ class Inventory(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """
 
     cluster: Annotated[str, Meta(min_length=1)]
-    hosts: Annotated[dict[NodeName, HostSetting], Meta(min_length=1, max_length=MEMBERS_MAX)]
+    hosts: Annotated[dict[NodeName, HostSetting], Meta(min_length=1, max_length=HOSTS_MAX)]
     settings: dict[str, Any] = {}
     backup: BackupSetting | None = None
 
@@ -181,7 +209,11 @@ class Inventory(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     @property
     def members(self) -> list[str]:
         """Return the names of the voting members."""
-        return [name for name, host in self.hosts.items() if not host.gateway]
+        return [name for name, host in self.hosts.items() if "journal" in host.node_roles]
+
+    def of_kind(self, *kinds: NodeKind) -> list[str]:
+        """Return the names of the hosts whose nodes are of these kinds."""
+        return [name for name, host in self.hosts.items() if host.kind in kinds]
 
     def configuration(self, name: str) -> str:
         """Return the contents of a node's configuration file."""
@@ -197,16 +229,19 @@ class Inventory(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
             "peer_certificate_file": f"{SETTINGS_DIRECTORY}/members/node.pem",
             "peer_key_file": f"{SETTINGS_DIRECTORY}/members/node.key",
         }
-        if host.witness:
-            values["roles"] = ["journal"]
-        else:
+        if host.kind in ("gateway", "storage node"):
+            del values["node_id"]
+        if host.kind != "full node":
+            values["roles"] = host.node_roles
+        if "frontend" in host.node_roles:
             values["pg_host"] = host.address
             values["pg_socket_directory"] = SOCKET_DIRECTORY
+        if not host.witness:
             values["tls_certificate_file"] = f"{SETTINGS_DIRECTORY}/clients/node.pem"
             values["tls_key_file"] = f"{SETTINGS_DIRECTORY}/clients/node.key"
-        if host.gateway:
-            values["roles"] = ["storage", "frontend"]
+        if name not in self.members:
             values["peer_host"], values["peer_port"] = host.address, self.peer_port(name)
+        if host.starts_on_demand:
             values["idle_exit_seconds"] = IDLE_EXIT_SECONDS
         values |= {key: value for key, value in self._settings(name).items() if key != "peer_port"}
         values |= {key: ACCESS_FILES[key] for key in self.own_files(name)}
@@ -221,9 +256,11 @@ class Inventory(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         return "\n".join(lines) + "\n"
 
     def _number(self, name: str) -> int:
-        if not self.hosts[name].gateway:
+        if name in self.members:
             return self.members.index(name) + 1
-        return GATEWAY_NUMBER_MAX - [each for each, host in self.hosts.items() if host.gateway].index(name)
+        # Stateless gateways count, so that a follower can become one without renumbering the others.
+        on_demand = self.of_kind("follower", "gateway")
+        return GATEWAY_NUMBER_MAX - on_demand.index(name) if name in on_demand else 0
 
     def _settings(self, name: str) -> dict[str, Any]:
         """Return the common settings merged with the node's own.
@@ -256,7 +293,7 @@ class Inventory(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
                 raise ConfigError(f"{key}: {error}") from error
         if self.backup is not None and name in self.backup_hosts:
             files[BACKUP_FILE] = self.backup.environment(directory)
-        if self.hosts[name].gateway:
+        if self.hosts[name].starts_on_demand:
             files[SOCKET_UNIT] = _socket(self.node(name))
         return files
 
@@ -271,7 +308,7 @@ class Inventory(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
                 raise ConfigError(f"{name}: {str(error).removeprefix(f'configuration file {file.name}: ')}") from error
 
     def peer_port(self, name: str) -> int:
-        """Return the port at which a node listens for other members."""
+        """Return the port at which a node listens for other nodes."""
         return int(self._settings(name).get("peer_port", PEER_PORT))
 
 
@@ -292,17 +329,32 @@ def read(file: Path) -> Inventory:
             if key in _DERIVED_SETTINGS:
                 raise ConfigError(f"inventory {file}: {where}: {key} is derived from the inventory and cannot be set")
     try:
-        if not inventory.members:
-            raise ConfigError("hosts: all hosts are gateways; at least one must be a voting member")
+        _check_roles(inventory)
         if inventory.backup is not None:
             inventory.backup.environment(file.parent)
-        for name, host in inventory.hosts.items():
-            if host.witness and host.gateway:
-                raise ConfigError(f"{name}: a host cannot be both a witness and a gateway")
+        for name in inventory.hosts:
             _check_access(name, inventory.node(name), inventory.own_files(name), file.parent)
     except ConfigError as error:
         raise ConfigError(f"inventory {file}: {error}") from error
     return inventory
+
+
+def _check_roles(inventory: Inventory) -> None:
+    """Raise ConfigError unless each host's roles are valid, and the journal, the tables and SQL all have a host."""
+    for name, host in inventory.hosts.items():
+        if host.witness and host.gateway:
+            raise ConfigError(f"{name}: a host cannot be both a witness and a gateway")
+        if frozenset(host.node_roles) not in KINDS:
+            raise ConfigError(f"{name}: roles must be one role, or all three, or storage and frontend")
+        if (host.witness and host.node_roles != ["journal"]) or (host.gateway and host.kind != "follower"):
+            raise ConfigError(f"{name}: roles contradicts {'witness' if host.witness else 'gateway'} = true; omit one")
+    if not inventory.members:
+        raise ConfigError("hosts: all hosts are gateways or storage nodes; at least one must be a voting member")
+    lacking = inventory.of_kind("member without tables", "gateway")
+    if lacking and not inventory.of_kind("storage node"):
+        raise ConfigError(f'{lacking[0]} has no tables, so they need a place; add hosts with roles = ["storage"]')
+    if lacking and not inventory.of_kind("full node", "follower", "gateway"):
+        raise ConfigError('no host serves SQL; add one with roles = ["frontend"]')
 
 
 def _check_access(name: str, node: Config, own_files: Mapping[str, str], directory: Path) -> None:

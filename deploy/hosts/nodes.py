@@ -14,6 +14,7 @@ import msgspec
 from deploy.hosts.inventory import DATA_DIRECTORY, Inventory
 from deploy.hosts.remote import Remote, RemoteError
 from deploy.monitoring.status import ClusterStatus, NodeStatus
+from storage.ranges.reports import Overview
 
 Answer = TypeVar("Answer")
 
@@ -46,9 +47,9 @@ class Nodes:
         self.remotes = {name: Remote(name, host.ssh or host.address, sockets) for name, host in inventory.hosts.items()}
 
     @property
-    def full(self) -> list[str]:
-        """Return the names of the nodes that store data and serve clients (all but the witnesses)."""
-        return [name for name, node in self.configurations.items() if not node.is_witness]
+    def serving(self) -> list[str]:
+        """Return the names of the nodes that serve SQL."""
+        return [name for name, node in self.configurations.items() if node.runs_sql]
 
     def each(self, work: Callable[[Remote], Answer], names: Iterable[str] | None = None) -> dict[str, Answer]:
         """Run `work` concurrently on all hosts, or on the named ones, and return the results by name.
@@ -71,8 +72,8 @@ class Nodes:
         return f"http://{f'[{host}]' if ':' in host else host}:{node.http_port}"
 
     def is_gateway(self, name: str) -> bool:
-        """Check whether the node is a gateway: non-voting and started by its first client."""
-        return self.inventory.hosts[name].gateway
+        """Check whether the node is started by its first client: a stateless gateway or a follower."""
+        return self.inventory.hosts[name].starts_on_demand
 
     def status(self, name: str) -> NodeStatus:
         """Return a node's status. Raise RemoteError if it does not respond."""
@@ -88,7 +89,7 @@ class Nodes:
         except msgspec.MsgspecError as error:
             raise RemoteError(f"{name}: {_failure_text(answer)}") from error
 
-    def statuses(self) -> dict[str, NodeStatus | str]:
+    def statuses(self, names: Iterable[str] | None = None) -> dict[str, NodeStatus | str]:
         """Return, by name, each node's status, or else `IDLE` or the reason why the status is unavailable."""
 
         def ask(remote: Remote) -> NodeStatus | str:
@@ -97,7 +98,7 @@ class Nodes:
             except RemoteError as error:
                 return str(error).removeprefix(f"{remote.name}: ")
 
-        return self.each(ask)
+        return self.each(ask, names)
 
     def cluster(self) -> ClusterStatus:
         """Return the cluster status from the leader, or else from a node that knows the leader.
@@ -107,7 +108,7 @@ class Nodes:
         """
         deadline = time.monotonic() + LEADER_SECONDS_MAX
         while True:
-            found = [status for status in self.statuses().values() if isinstance(status, NodeStatus)]
+            found = [each for each in self.statuses(self.inventory.members).values() if isinstance(each, NodeStatus)]
             found.sort(key=lambda status: (status.leader, status.cluster.term if status.cluster else 0), reverse=True)
             for status in found:
                 if status.cluster is not None and status.cluster.has_majority and status.cluster.leader:
@@ -116,11 +117,22 @@ class Nodes:
                 raise RemoteError("no node has a majority; run `boreal hosts status` for details")
             time.sleep(0.5)
 
-    def run_member_command(self, *words: str) -> None:
-        """Run `boreal member` with these arguments on the leader's host. Raise RemoteError if it fails."""
+    def storage(self) -> Overview | None:
+        """Return the ranges and storage nodes as a ready member sees them, preferably the leader.
+
+        Return None if no member is ready, or if one runs a release that cannot serve storage nodes.
+        """
+        names = self.inventory.of_kind("full node", "member without tables")
+        found = [each for each in self.statuses(names).values() if isinstance(each, NodeStatus) and each.ready]
+        if not found or not all(each.kind for each in found):
+            return None
+        return max(found, key=lambda status: status.leader).storage or Overview()
+
+    def run_at_leader(self, *words: str) -> None:
+        """Run `boreal` with these arguments on the leader's host. Raise RemoteError if it fails."""
         leader = self.cluster().leader
         assert leader is not None  # guaranteed by `cluster`
-        self.remotes[leader].run(shlex.join(("boreal", "member", *words, "--data", DATA_DIRECTORY)))
+        self.remotes[leader].run(shlex.join(("boreal", *words, "--data", DATA_DIRECTORY)))
 
     def sql(self, name: str, statement: str) -> str:
         """Run SQL on a node as the administrator and return the rows as text. Raise RemoteError on failure."""

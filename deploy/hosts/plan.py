@@ -12,7 +12,7 @@ from typing import Any, Literal
 
 import msgspec
 
-from deploy.hosts.checks import Facts
+from deploy.hosts.checks import CONVERSIONS, Facts, kind_in
 from deploy.hosts.inventory import BACKUP_FILE, CONFIGURATION, SETTINGS_DIRECTORY, SOCKET_UNIT
 
 SETTINGS_WITHOUT_RESTART = frozenset(("members",))
@@ -37,6 +37,7 @@ class Plan(msgspec.Struct, frozen=True):
         files: File contents to write, by path.
         sentences: A human-readable description of every change.
         backup: What to do with the backup unit once all nodes are ready.
+        drops_tables: Whether the node's new roles leave its tables to the storage nodes.
     """
 
     name: str
@@ -47,6 +48,7 @@ class Plan(msgspec.Struct, frozen=True):
     effect: Effect
     sentences: list[str]
     backup: Literal["", "start", "stop"] = ""
+    drops_tables: bool = False
 
     @property
     def is_empty(self) -> bool:
@@ -76,6 +78,11 @@ def make(
         sentences.append(f"write {CONFIGURATION}" + (f": {', '.join(changed)}" if present and changed else ""))
         if not present or any(each.split(" ")[0] not in SETTINGS_WITHOUT_RESTART for each in changed):
             effect = Effect.RESTART
+    drops_tables = facts.has_data and (kind_in(present), kind_in(configuration)) in CONVERSIONS
+    if drops_tables:
+        sentences.append("delete its tables once the storage nodes serve them")
+        if kind_in(configuration) != "gateway":
+            sentences.append("STOP SERVING SQL, so its clients must be able to reach a gateway")
     for path, text in texts.items():
         if path != CONFIGURATION and facts.files.get(path, "") != text:
             files[path] = text
@@ -93,13 +100,13 @@ def make(
             {Effect.RELOAD: "reload the node", Effect.RESTART: "restart the node"}.get(effect, "start the node")
         )
     backup: Literal["", "start", "stop"] = ""
-    if BACKUP_FILE in texts and (BACKUP_FILE in files or activates or not facts.backup_is_active):
+    if BACKUP_FILE in texts and (BACKUP_FILE in files or activates or drops_tables or not facts.backup_is_active):
         backup = "start"
         sentences.append("restart the backup" if facts.backup_is_active else "start the backup")
     elif BACKUP_FILE not in texts and facts.files.get(BACKUP_FILE):
         backup = "stop"
         sentences.append("stop the backup")
-    return Plan(name, release, unpacks, activates, files, effect, sentences, backup)
+    return Plan(name, release, unpacks, activates, files, effect, sentences, backup, drops_tables)
 
 
 def _changed(before: dict[str, Any], after: dict[str, Any]) -> list[str]:

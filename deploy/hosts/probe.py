@@ -8,6 +8,7 @@ the other hosts, which reveals obstacles such as firewalls before anything is in
 
 from __future__ import annotations
 
+import contextlib
 import ctypes
 import json
 import os
@@ -54,7 +55,8 @@ def gather_facts(order: dict[str, Any]) -> dict[str, Any]:
         "clock_is_synchronized": _output("timedatectl", "show", "--property=NTPSynchronized", "--value") == "yes",
         "is_active": is_active,
         "backup_is_active": _output("systemctl", "is-active", "boreal-backup.service") == "active",
-        "has_data": os.path.exists(os.path.join(data, "journal")),
+        "has_data": any(os.path.exists(os.path.join(data, name)) for name in ("journal", "ranges")),
+        "table_bytes": _size_bytes(os.path.join(data, "view")),
         "home_of_user": _home("boreal"),
         "release": os.path.basename(_link(order["current"])),
         "releases": os.listdir(order["releases"]) if os.path.isdir(order["releases"]) else [],
@@ -131,6 +133,15 @@ def _synchronization_ms(directory: str) -> float:
             os.fdatasync(file.fileno())
             taken.append(time.perf_counter() - began)
     return round(1000 * statistics.median(taken), 2)
+
+
+def _size_bytes(directory: str) -> int:
+    """Return the size of a RocksDB directory's table files, or 0 if it does not exist."""
+    total = 0
+    for name in os.listdir(directory) if os.path.isdir(directory) else ():
+        with contextlib.suppress(FileNotFoundError):  # a compaction has replaced it
+            total += os.path.getsize(os.path.join(directory, name)) if name.endswith(".sst") else 0
+    return total
 
 
 def _home(user: str) -> str:

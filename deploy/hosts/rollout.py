@@ -4,8 +4,11 @@ inspect ─▶ check ─▶ plan ─▶ unpack the package on all hosts, without
                               ├─▶ no host has data:   start all nodes
                               ├─▶ cluster is running: change one host at a time, the leader last, and wait until it
                               │                       is ready; if it is not, roll it back and stop the rollout
-                              └─▶ host is new:        add it, let it catch up, and promote it unless it is a gateway
+                              └─▶ member is new:      add it, let it catch up, and promote it unless it is a follower
                          ─▶ set the initial password; write in every region and read that in the others
+
+The order keeps every table readable throughout: members that keep their roles, storage nodes until all ranges are
+served, gateways, members that drop their tables, and last the draining of storage nodes that have left the inventory.
 """
 
 from __future__ import annotations
@@ -14,7 +17,7 @@ import os
 import secrets
 import shlex
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from pathlib import Path
 
 import msgspec
@@ -35,12 +38,16 @@ from deploy.hosts.nodes import Nodes
 from deploy.hosts.package import CURRENT, RELEASES, Package, describe
 from deploy.hosts.plan import Effect, Plan, make
 from deploy.hosts.remote import Remote, RemoteError
+from deploy.hosts.storage_checks import check_storage, ranges_short, retired_nodes
 from journal.errors import BorealError
+from storage.ranges.reports import Overview
 
 READY_SECONDS_MAX = 300
 RESTARTS_MAX = 2
 """A node that has restarted more often than this is not expected to become ready."""
 PROMOTE_SECONDS_MAX = 600.0
+STALLED_SECONDS_MAX = 1800.0
+"""How long to wait for storage nodes while no further range has been copied."""
 BACKUP_SECONDS_MAX = 90
 """How long to watch a starting backup. An unreachable bucket fails sooner; a large first backup continues unwatched."""
 PASSWORD = "postgres.password"
@@ -50,6 +57,7 @@ _TEXTS = (CONFIGURATION, *ACCESS_FILES.values(), SOCKET_UNIT, BACKUP_FILE)
 """Paths of the managed files on a host, other than certificates."""
 _BACKUP_UNITS = "boreal-backup.service boreal-backup-expire.timer"
 _JOINING = "/run/systemd/system/boreal.service.d/joining.conf"
+_LEAVING = "/run/systemd/system/boreal.service.d/leaving.conf"
 
 
 class RolloutError(BorealError):
@@ -73,6 +81,7 @@ class Rollout:
 
     def __init__(self, nodes: Nodes, kept: Path, archive: Callable[[], Path], say: Callable[[str], None]) -> None:
         self.facts: dict[str, Facts] = {}
+        self._storage = Overview()
         self._nodes = nodes
         self._kept = kept
         self._archive = archive
@@ -91,7 +100,7 @@ class Rollout:
         def ask(remote: Remote) -> tuple[Facts, float]:
             node = configurations[remote.name]
             listens = [node.peer_address, (node.http_host, node.http_port)]
-            listens += [] if node.is_witness else [(node.pg_host, node.pg_port)]
+            listens += [(node.pg_host, node.pg_port)] if node.runs_sql else []
             certificates = [f"{SETTINGS_DIRECTORY}/{kind}/node.pem" for kind in credentials.KINDS]
             order = {
                 "data_directory": DATA_DIRECTORY,
@@ -116,6 +125,8 @@ class Rollout:
         for name in self._nodes.inventory.backup_hosts:
             if not self.facts[name].has_ca_certificates:
                 findings[name].append(Finding("the backup needs CA certificates: apt-get install ca-certificates"))
+        for name, finding in self._check_storage():
+            findings[name].append(finding)
         if not all(facts.is_active for facts in self.facts.values()):
             for name, unreached in self._check_connectivity().items():
                 findings[name] += [
@@ -123,12 +134,43 @@ class Rollout:
                 ]
         return findings
 
+    @property
+    def _replicas(self) -> int:
+        return self._nodes.configurations[self._nodes.inventory.members[0]].range_replicas
+
+    def _check_storage(self) -> list[tuple[str, Finding]]:
+        """Ask the members about the ranges, and return (host name, finding) for what the storage hosts lack."""
+        inventory = self._nodes.inventory
+        if not (storage_hosts := inventory.of_kind("storage node")):
+            return []
+        if any(self.facts[name].is_active for name in inventory.members):
+            if (storage := self._nodes.storage()) is not None:
+                self._storage = storage
+            elif not all(self.facts[name].has_data for name in storage_hosts):
+                text = (
+                    "a new storage host needs members that are ready and run a release with storage nodes; see "
+                    "`boreal hosts status`, and run `boreal hosts upgrade` before adding the host to the inventory"
+                )
+                return [(storage_hosts[0], Finding(text))]
+        return list(check_storage(inventory, self.facts, self._storage, self._replicas))
+
+    @property
+    def retired(self) -> list[str]:
+        """Return the storage nodes that are not in the inventory, and that `apply_plans` therefore drains."""
+        return retired_nodes(self._nodes.inventory, self._storage)
+
+    @property
+    def returned(self) -> list[str]:
+        """Return the storage hosts that are being drained although they are in the inventory."""
+        return [node.name for node in self._storage.nodes if node.is_draining and node.name in self.facts]
+
     def _check_connectivity(self) -> dict[str, dict[str, str]]:
         """Return {host: {unreachable host: error}} for connections to the peer ports."""
         addresses = {name: node.peer_address for name, node in self._nodes.configurations.items()}
+        idle = {name for name in addresses if self._nodes.is_gateway(name) and self.facts[name].is_active}
 
         def ask(remote: Remote) -> dict[str, str]:
-            others = {name: address for name, address in addresses.items() if name != remote.name}
+            others = {name: address for name, address in addresses.items() if name not in (remote.name, *idle)}
             facts = self.facts[remote.name]
             is_free = not facts.is_active and not any(facts.taken.values())
             order = {"own": addresses[remote.name] if is_free else None, "others": others}
@@ -149,12 +191,13 @@ class Rollout:
         inventory, plans = self._nodes.inventory, []
         for name, facts in self.facts.items():
             release = self._package.name if self._package and (upgrade or not facts.release) else facts.release
-            address, made = inventory.hosts[name].address, {}
-            for kind in credentials.KINDS[: 1 if inventory.hosts[name].witness else 2]:
+            host, made = inventory.hosts[name], {}
+            for kind in credentials.KINDS[: 1 if host.witness else 2]:
+                names = (name, host.address, *(host.aliases if kind == "clients" else ()))
                 authority = credentials.authority(self._kept, kind)
                 present = facts.files.get(f"{SETTINGS_DIRECTORY}/{kind}/node.pem", "")
-                if not credentials.is_certificate_current(present, (authority / "ca.pem").read_text(), name, address):
-                    made[kind] = credentials.make(authority, name, address)
+                if not credentials.is_certificate_current(present, (authority / "ca.pem").read_text(), *names):
+                    made[kind] = credentials.make(authority, *names)
             plans.append(make(name, facts, release, inventory.files(name, self._kept.parent), made))
         return plans
 
@@ -168,6 +211,7 @@ class Rollout:
             RemoteError: A command failed.
         """
         backups = [plan for plan in plans if plan.backup]
+        inventory = self._nodes.inventory
         is_new = not any(facts.has_data for facts in self.facts.values())
         if not is_new:
             self._refuse_lost()
@@ -177,37 +221,86 @@ class Rollout:
             release, archive = self._package.name, self._archive().read_bytes()
             self._nodes.each(lambda remote: self._unpack(remote, release, archive), unpacking)
             self._say(f"installed {release} on {', '.join(unpacking)} in {time.monotonic() - began:.1f} s")
+        plans = [plan for plan in plans if not plan.is_empty]
+        members = [plan for plan in plans if plan.name in inventory.members]
         if is_new:
-            self._bootstrap([plan for plan in plans if not self._nodes.is_gateway(plan.name)])
-            plans = [plan for plan in plans if self._nodes.is_gateway(plan.name)]
-        leader = self._nodes.cluster().leader
-        for plan in sorted(
-            plans, key=lambda plan: plan.name == leader
-        ):  # the leader goes last: any other order causes more leadership changes
-            if plan.is_empty:
-                continue
-            began = time.monotonic()
-            if self.facts[plan.name].has_data:
-                self._change(plan)
-            else:
-                self._join(plan)
-            self._say(f"{plan.name} is ready after {time.monotonic() - began:.1f} s")
+            self._start_together(members)  # none is ready until a quorum is running
+        else:
+            self._change_each(plan for plan in members if not plan.drops_tables)
+        self._change_storage([plan for plan in plans if plan.name in inventory.of_kind("storage node")])
+        if any(plan.drops_tables or plan.name in inventory.of_kind("gateway") for plan in plans):
+            self._wait_until_served()
+        self._change_each(plan for plan in plans if self._nodes.is_gateway(plan.name))
+        self._change_each(plan for plan in members if plan.drops_tables)
+        self._drain_retired()
         for plan in backups:
             self._change_backup(plan)
+
+    def _change_each(self, plans: Iterable[Plan]) -> None:
+        """Change hosts one at a time. The leader goes last: any other order causes more leadership changes."""
+        plans = list(plans)
+        leader = self._nodes.cluster().leader if len(plans) > 1 else None
+        for plan in sorted(plans, key=lambda plan: plan.name == leader):
+            began, node = time.monotonic(), self._nodes.configurations[plan.name]
+            if node.is_member and not self.facts[plan.name].has_data:
+                self._join(plan)
+            elif plan.drops_tables and not node.is_member:
+                self._leave(plan)
+            else:
+                self._change(plan)
+            self._say(f"{plan.name} is ready after {time.monotonic() - began:.1f} s")
+
+    def _change_storage(self, plans: list[Plan]) -> None:
+        """Start the storage nodes that are down, and then change the others while all replicas are readable."""
+        for name in self.returned:
+            self._nodes.run_at_leader("storage", "drain", name, "--cancel")
+        if stopped := [plan for plan in plans if plan.effect is Effect.START]:
+            self._start_together(stopped)
+        for plan in plans:
+            if plan.effect is Effect.RESTART:
+                self._wait_until_served()
+            if plan.effect is not Effect.START:
+                self._change_each([plan])
+
+    def _wait_until_served(self) -> None:
+        inventory = self._nodes.inventory
+        self._wait_for_ranges("ranges lack replicas", lambda found: ranges_short(inventory, found, self._replicas))
+
+    def _drain_retired(self) -> None:
+        if not (retired := self.retired):
+            return
+        for name in retired:
+            self._nodes.run_at_leader("storage", "drain", name, "--no-wait")
+        self._wait_for_ranges(
+            f"replicas remain on {', '.join(retired)}",
+            lambda found: sum(node.replicas for node in found.nodes if node.name in retired),
+        )
+        self._say(f"no replicas remain on {', '.join(retired)}; switch off, or run `systemctl disable --now boreal`")
+
+    def _wait_for_ranges(self, what: str, count: Callable[[Overview], int]) -> None:
+        """Wait until `count` is 0, and report its changes. Raise RolloutError if it stops changing."""
+        last, deadline = -1, time.monotonic() + STALLED_SECONDS_MAX
+        while (found := self._nodes.storage()) is None or count(found):
+            if found is not None and count(found) != last:
+                last, deadline = count(found), time.monotonic() + STALLED_SECONDS_MAX
+                self._say(f"waiting: {last} {what}")
+            if time.monotonic() > deadline:
+                raise RolloutError(f"{what}, and none has been copied for {STALLED_SECONDS_MAX / 60:g} minutes")
+            time.sleep(1.0)
 
     def remove_lost_member(self, name: str) -> None:
         """Remove a member whose host was lost. Raise RolloutError if the host still has its data."""
         if self.facts[name].has_data:
             raise RolloutError(f"{name} still has its data; only an empty host can replace a lost one")
         if any(member.name == name for member in self._nodes.cluster().members):
-            self._nodes.run_member_command("remove", name)
+            self._nodes.run_at_leader("member", "remove", name)
             self._say(f"the old {name} was removed from the cluster")
 
     def _refuse_lost(self) -> None:
         """Raise RolloutError if a member has lost its data: it must not rejoin with its old vote."""
         members = {member.name for member in self._nodes.cluster().members}
         for name, facts in self.facts.items():
-            if name in members and not facts.has_data:
+            if name in members and not facts.has_data and self._nodes.configurations[name].is_member:
                 raise RolloutError(
                     f"{name} is a member but has lost its data: run `boreal hosts replace INVENTORY {name}`"
                 )
@@ -222,8 +315,8 @@ class Rollout:
             archive,
         )
 
-    def _bootstrap(self, plans: list[Plan]) -> None:
-        """Bootstrap a new cluster. All members start together, because none is ready until a quorum is running."""
+    def _start_together(self, plans: list[Plan]) -> None:
+        """Start nodes that are not running at the same time, and wait until all are ready."""
         began = time.monotonic()
         by_name = {plan.name: plan for plan in plans}
         self._nodes.each(lambda remote: self._apply(by_name[remote.name]), by_name)
@@ -254,12 +347,28 @@ class Rollout:
             kept = f"{plan.release}|{facts.release}"
             remote.run(f'cd {RELEASES}; for each in *; do case "$each" in {kept}) ;; *) rm -rf "$each" ;; esac; done')
 
+    def _leave(self, plan: Plan) -> None:
+        """Turn a follower into a stateless gateway. Its clients wait in the socket's backlog in the meantime."""
+        remote = self._nodes.remotes[plan.name]
+        self._apply(plan)
+        # The follower's files are only copies. A gateway refuses to start among them.
+        copies = " ".join(f"{DATA_DIRECTORY}/{name}" for name in ("journal", "view", "base"))
+        remote.run(
+            f"mkdir -p {Path(_LEAVING).parent}; printf '[Service]\\nExecStartPre=rm -rf {copies}\\n' > {_LEAVING}\n"
+            "systemctl daemon-reload"
+        )
+        self._start(plan)
+        remote.run(f"rm {_LEAVING}; systemctl daemon-reload")
+        if any(member.name == plan.name for member in self._nodes.cluster().members):
+            self._nodes.run_at_leader("member", "remove", plan.name)
+        self._wait(remote)
+
     def _join(self, plan: Plan) -> None:
-        """Add a new host to the cluster, wait until it has caught up, and promote it unless it is a gateway."""
+        """Add a new host to the cluster, wait until it has caught up, and promote it unless it is a follower."""
         remote, node = self._nodes.remotes[plan.name], self._nodes.configurations[plan.name]
         host, port = node.peer_address
         witness = ["--witness"] if node.is_witness else []
-        self._nodes.run_member_command("add", plan.name, "--host", host, "--port", str(port), *witness)
+        self._nodes.run_at_leader("member", "add", plan.name, "--host", host, "--port", str(port), *witness)
         self._apply(plan)
         if self._nodes.is_gateway(plan.name):
             self._start(plan)
@@ -276,7 +385,7 @@ class Rollout:
         deadline = time.monotonic() + PROMOTE_SECONDS_MAX
         while True:
             try:
-                self._nodes.run_member_command("promote", plan.name)
+                self._nodes.run_at_leader("member", "promote", plan.name)
                 return
             except RemoteError as error:
                 if time.monotonic() > deadline:
@@ -365,7 +474,7 @@ class Rollout:
 
         The password never appears on a command line. It is saved in the operator's state directory.
         """
-        file, first = self._kept / PASSWORD, self._nodes.full[0]
+        file, first = self._kept / PASSWORD, self._nodes.serving[0]
         drawn = file.with_suffix(".new")  # exists if an earlier attempt was interrupted
         if not drawn.exists() and self._nodes.sql(
             first, "SELECT rolpassword FROM pg_authid WHERE rolname = 'postgres'"
@@ -385,7 +494,7 @@ class Rollout:
 
     def smoke_test(self) -> None:
         """Check that a write on each node is immediately visible on all others. Raise RolloutError if not."""
-        nodes, full = self._nodes, self._nodes.full
+        nodes, full = self._nodes, self._nodes.serving
         nodes.sql(full[0], f"CREATE TABLE {_PROOF} (node text PRIMARY KEY)")
         try:
             for writer in full:

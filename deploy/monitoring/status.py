@@ -93,6 +93,7 @@ class NodeStatus(msgspec.Struct, kw_only=True, omit_defaults=True):
         refused_per_minute: Transactions that failed in the last minute because of write conflicts on `refused_for`.
         refused_for: The table with the most conflicts.
         backup_at: When this node's backup was last up to date.
+        kind: What the roles make the node (`Config.kind`). Releases without storage nodes leave it empty.
         member, leader_name: For a gateway or a storage node, the member that it is connected to, and the leader.
         replicas, replica_bytes: The number and size of a storage node's range replicas.
         problems: Messages about conditions that need an operator's attention.
@@ -123,6 +124,7 @@ class NodeStatus(msgspec.Struct, kw_only=True, omit_defaults=True):
     refused_per_minute: int = 0
     refused_for: str = ""
     backup_at: str = ""
+    kind: str = ""
     member: str = ""
     leader_name: str = ""
     replicas: int | None = None

@@ -348,6 +348,7 @@ class Node:
             node_id=gateway.node_id if gateway is not None else config.node_id,
             region=config.region,
             roles=config.roles,
+            kind=config.kind,
             version=VERSION,
             position=self.view.frontier.position if self.view is not None else 0,
             journal_position=self.journal.position,
