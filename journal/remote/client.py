@@ -328,14 +328,16 @@ class JournalClient:
         self, reads: list[ReadCallback], deadline: float, channel: Channel | None, reply: Confirmed | None
     ) -> None:
         loop, links = self.lifetime.loop, self._links
-        refusal, position, closed_us = reply or (Verdict(Outcome.NOT_LEADER, reason=links.problems), 0, 0)
+        reply = reply or Confirmed(Verdict(Outcome.NOT_LEADER, reason=links.problems))
+        refusal, position = reply.refusal, reply.position
         has_time = links.lost_ticks * TICK_SECONDS < LEADER_SECONDS_MAX and self.lifetime.running
         if refusal is not None and has_time and loop.time() < deadline:
+            links.refresh()
             loop.call_later(RETRY_SECONDS, self._ask_barrier, reads, deadline)
             return
         self._barriers_count -= 1
         self._start_barrier(self._reads)
-        if refusal is not None or self._follower.expect(channel, position, closed_us):
+        if refusal is not None or self._follower.expect(channel, position, reply.closed_us):
             self._release(reads, refusal)
         else:
             self._follower.wait(

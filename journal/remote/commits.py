@@ -137,11 +137,10 @@ class Commits:
             self.lifetime.loop.call_soon(self._retry, request, refusal)
 
     def _on_reply(self, request: _Request, channel: Channel, reply: Decided | None) -> None:
-        verdict, position = reply or (_LOST, 0)
+        verdict, position = (_LOST, 0) if reply is None else (reply.verdict, reply.position)
         outcome = verdict.outcome
         if outcome not in _FINAL:
             request.is_in_doubt |= outcome is Outcome.UNKNOWN
-            self.links.refresh()
             self._retry(request, verdict)
         elif request.is_in_doubt and outcome in _INCONCLUSIVE:
             self._answer(request, _LOST)
@@ -165,6 +164,7 @@ class Commits:
             seconds = max(seconds, self.links.lost_ticks * TICK_SECONDS)
             retries = verdict.outcome is Outcome.NOT_LEADER and seconds < LEADER_SECONDS_MAX
         if retries and self.lifetime.running:
+            self.links.refresh()
             self.lifetime.loop.call_later(RETRY_SECONDS, self._send, request)
         else:
             self._answer(request, verdict)

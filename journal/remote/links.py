@@ -134,7 +134,7 @@ class Links:
         )
 
     def refresh(self) -> None:
-        """Ask all members for their status now, because the current one has refused a request."""
+        """Ask all members for their status now, because a request is waiting for one that is ready."""
         for link in self.all.values():
             self._ask(link)
 

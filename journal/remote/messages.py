@@ -43,11 +43,20 @@ REMOVED = -1
 ABSENT = -2
 """A quorum has confirmed that the journal has not reached the position."""
 
-Decided = tuple[Verdict, int]
-"""A verdict, and the position that the client must have before it passes the verdict on."""
 
-Confirmed = tuple[Verdict | None, int, int]
-"""(None or the reason for refusing strong reads, position, timestamp that is closed at that position)"""
+class Decided(msgspec.Struct, array_like=True, gc=False):
+    """A verdict, and the position that the client must have before it passes the verdict on."""
+
+    verdict: Verdict
+    position: int
+
+
+class Confirmed(msgspec.Struct, array_like=True, gc=False):
+    """The position that a strong read must see and the timestamp that is closed there, or the reason for a refusal."""
+
+    refusal: Verdict | None
+    position: int = 0
+    closed_us: int = 0
 
 
 class Status(msgspec.Struct, array_like=True):

@@ -25,7 +25,7 @@ from journal.remote import messages
 from journal.remote.channel import Channel, Endpoint, Reply, Welcome, encode
 from journal.remote.feed_server import FeedServer
 from journal.remote.log_server import LogServer
-from journal.remote.messages import Status
+from journal.remote.messages import Confirmed, Decided, Status
 from journal.runtime.replica import Replica
 
 CHANNELS_MAX = 2048
@@ -140,7 +140,7 @@ class MemberPort:
 
     def _on_barrier(self, channel: Channel, _: int, reply: Reply) -> None:
         def confirmed(refusal: Verdict | None) -> None:
-            reply((refusal, self._machine.frontier.position, self._closed_us()))
+            reply(Confirmed(refusal, self._machine.frontier.position, self._closed_us()))
 
         if self._is_alone():
             confirmed(None)
@@ -151,7 +151,7 @@ class MemberPort:
 
     def _on_propose(self, channel: Channel, proposal: Proposal, reply: Reply) -> None:
         def answer(verdict: Verdict) -> None:
-            reply((verdict, self._machine.frontier.position))
+            reply(Decided(verdict, self._machine.frontier.position))
 
         if not proposal.fragments:
             self._replica.propose(proposal, answer)
@@ -195,10 +195,10 @@ class MemberPort:
             raise msgspec.ValidationError(f"invalid fragment: {error}") from error
 
         async def stage() -> None:
-            reply((await self._stage(fragments, last), 0))
+            reply(Decided(await self._stage(fragments, last), 0))
 
         if not self._spawn(stage()):
-            reply((_BUSY, 0))
+            reply(Decided(_BUSY, 0))
 
     async def _stage(self, fragments: list[Fragment], last: Fragment) -> Verdict:
         """Order consecutive fragments of one transaction, and wait until this member has applied them."""

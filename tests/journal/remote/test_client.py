@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Callable
+from functools import partial
 from itertools import count
 from random import Random
 from typing import Any
@@ -156,7 +157,8 @@ def test_without_a_member_a_sent_proposal_is_unknown_and_others_are_refused(monk
         cluster.cut(client, 0)
         assert (await sent).outcome is Outcome.UNKNOWN
         refused = await client.submit(put(2, 0, b"b"))
-        assert refused.outcome is Outcome.NOT_LEADER and "node-0" in refused.reason
+        assert refused.outcome is Outcome.NOT_LEADER
+        assert "node-0" in refused.reason
         assert await barrier(client) is not None
         assert (client.has_quorum, client.leader_name, client.channel) == (False, None, None)
         with pytest.raises(ConnectionError, match="no journal member"):
@@ -183,9 +185,11 @@ def test_another_history_stops_the_client_before_it_commits_or_reads(events_coun
         waiting = asyncio.gather(client.submit(put(3, client.frontier.commit_ts, b"3")), barrier(client))
         cluster.heal()
         error = await client.lifetime.failed
-        assert isinstance(error, EventsUnavailable) and "restored or replaced" in str(error)
+        assert isinstance(error, EventsUnavailable)
+        assert "restored or replaced" in str(error)
         verdict, refusal = await waiting
-        assert verdict.outcome is Outcome.NOT_LEADER and refusal is not None
+        assert verdict.outcome is Outcome.NOT_LEADER
+        assert refusal is not None
         assert (view.position, cluster.replicas[0].frontier.position) == (2, events_count)
 
     with_ports(work)
@@ -289,7 +293,8 @@ def test_past_events_join_the_live_feed_without_a_gap_under_load() -> None:
         async for events in client.events(3):
             found += events
             await asyncio.sleep(0)
-        assert found == view.events[3:] and not client.is_publishing
+        assert found == view.events[3:]
+        assert not client.is_publishing
         writer.cancel()
 
     with_ports(work, **TINY)
@@ -306,7 +311,8 @@ def test_a_client_learns_the_members_and_prefers_a_follower_that_is_no_witness()
         await client.start()
         cluster.clients.append(client)
         await until(lambda: client.leader_name == "node-1" and channels[-1:] == ["node-2"])
-        assert "node-0" not in client._links.all and not client.is_multi_region()
+        assert "node-0" not in client._links.all
+        assert not client.is_multi_region()
 
     with_ports(work, members=3, witness=0, leader_preferred="node-1")
 
@@ -333,9 +339,9 @@ def test_every_kind_of_failure_moves_the_client_away_and_back_and_fails_no_commi
             await until(lambda: len(committed) > target or any(each.done() for each in writers))
 
         writers = [asyncio.ensure_future(write()) for _ in range(4)]
-        for fault in (lambda: cluster.mute(client, 0), lambda: cluster.partition(0), lambda: cluster.cut(client, 0)):
+        for fault in (partial(cluster.mute, client), cluster.partition, partial(cluster.cut, client)):
             await progress(True)
-            fault()
+            fault(0)
             await progress(False)
             cluster.heal()
         for stop, number in ((cluster.crash, 0), (cluster.drain, 0), (cluster.drain, 1), (cluster.drain, 2)):
@@ -435,7 +441,8 @@ def test_staged_rows_are_completed_from_the_log_or_discarded() -> None:
         await until(lambda: view.position == 2 and not view.staged)
         first = view.events[0]
         assert (first.writes, first.catalog_changes) == (rows(1) + rows(11) + rows(20) + rows(21), [9])
-        assert view.published == [1] and view.seen[1:] == logged(replica)[5:]
+        assert view.published == [1]
+        assert view.seen[1:] == logged(replica)[5:]
 
     with_ports(work, **TINY)
 
@@ -447,9 +454,11 @@ def test_the_feed_resumes_inside_a_large_event_at_another_member(monkeypatch: py
         client, view = await following(cluster, "east")
         view.on_event = lambda event: event.part == 11 and cluster.cut(client, 0)  # type: ignore[func-returns-value]
         verdict = await client.submit(Proposal(1, 0, [write for chunk in range(30) for write in rows(chunk)]))
-        assert verdict.committed and cluster.member_of(client) != 0
+        assert verdict.committed
+        assert cluster.member_of(client) != 0
         await cluster.agree(1)
-        assert view.seen == logged(cluster.replicas[0]) and view.parts > 15
+        assert view.seen == logged(cluster.replicas[0])
+        assert view.parts > 15
 
     with_ports(work, members=3, regions=REGIONS, **TINY)
 
@@ -475,7 +484,8 @@ def test_a_gateway_predicts_what_the_members_decide_without_receiving_large_rows
             locks = [(chosen[0], int(chance.choice([*LockStrength])))]
             changes = [1000 + txid] * (txid % 7 == 0)
             verdict = await client.submit(Proposal(txid, snapshots[-1], writes, locks, catalog_changes=changes))
-            assert verdict.committed and view.rows[SYSTEM + chosen[0]] == b"s"
+            assert verdict.committed
+            assert view.rows[SYSTEM + chosen[0]] == b"s"
             snapshots.append(verdict.commit_ts)
         await cluster.agree(60)
         outcomes = set()
@@ -519,6 +529,7 @@ def test_a_gateway_renews_a_snapshot_that_has_left_the_window_and_bounds_its_mem
         client.adjudicator.keys_max = 1000
         await client.reached((await cluster.commit(7)).position)
         verdict = client.adjudicator.predict_conflict(0, old, {PREFIX + b"b": (b"", 0)}, {}, (), {})
-        assert verdict is not None and verdict.outcome is Outcome.TOO_OLD
+        assert verdict is not None
+        assert verdict.outcome is Outcome.TOO_OLD
 
     with_ports(work)
