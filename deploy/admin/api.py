@@ -17,7 +17,7 @@ from __future__ import annotations
 import os
 import secrets
 import socket
-from collections.abc import Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Literal
@@ -33,6 +33,7 @@ if TYPE_CHECKING:
     from deploy.data.checkpoints import Checkpoints
     from deploy.data.retention import Retention
     from journal.runtime.replica import Replica
+    from storage.ranges.placer import Placer
 
 FILE = "control.json"
 SOCKET_NAME = "admin.sock"
@@ -82,6 +83,13 @@ class LeaderOrder(msgspec.Struct, forbid_unknown_fields=True):
     """Request to transfer leadership to the named member, or to the most suitable one if the name is empty."""
 
     name: str = ""
+
+
+class DrainOrder(msgspec.Struct, forbid_unknown_fields=True):
+    """Request to start or stop moving all replicas off a storage node."""
+
+    name: str
+    is_draining: bool = True
 
 
 class CheckpointOrder(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True):
@@ -153,7 +161,7 @@ class Control:
         checkpoints: Checkpoints | None,
         retention: Retention | None,
         position: Callable[[], int],
-        picture: Callable[[], msgspec.Struct],
+        picture: Callable[[], Awaitable[msgspec.Struct]],
     ) -> None:
         self.replica = replica
         self.cluster = cluster
@@ -161,6 +169,7 @@ class Control:
         self.retention = retention
         self.position = position
         self.picture = picture
+        self.placer: Placer | None = None
         self.token = secrets.token_urlsafe(32)
         self.is_closed = False
         self._file = directory / FILE
@@ -219,13 +228,13 @@ def keep_awake(directory: Path) -> Iterator[None]:
         yield
 
 
-def send_admin_request(directory: Path, order: MemberOrder | LeaderOrder | RetentionOrder) -> None:
+def send_admin_request(directory: Path, order: MemberOrder | LeaderOrder | RetentionOrder | DrainOrder) -> None:
     """Send an admin request to the node running in `directory` and wait for it to complete.
 
     Raises:
         ControlError: The request was rejected, or no node is running.
     """
-    path = {MemberOrder: "member", LeaderOrder: "leader", RetentionOrder: "retention"}[type(order)]
+    path = {MemberOrder: "member", LeaderOrder: "leader", RetentionOrder: "retention", DrainOrder: "drain"}[type(order)]
     with _post(directory, read_control_file(directory), path, order, SECONDS_MAX + 5):
         pass
 

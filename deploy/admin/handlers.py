@@ -21,6 +21,7 @@ from deploy.admin.api import (
     CheckpointOrder,
     Control,
     ControlAnswer,
+    DrainOrder,
     LeaderOrder,
     LentCheckpoint,
     MemberOrder,
@@ -41,7 +42,7 @@ ALONE = "this node is not a member of a cluster"
 NO_JOURNAL = "gateways and storage nodes are not members; run this command on a member's host"
 _LENT_POLL_SECONDS = 0.2
 
-Order = TypeVar("Order", MemberOrder, LeaderOrder, CheckpointOrder, PositionOrder, PictureOrder, RetentionOrder)
+Order = TypeVar("Order", MemberOrder, LeaderOrder, CheckpointOrder, PositionOrder, PictureOrder, RetentionOrder, DrainOrder)
 
 
 class AdminHandlers:
@@ -61,6 +62,7 @@ class AdminHandlers:
             web.post("/control/member", self._member),
             web.post("/control/leader", self._leader),
             web.post("/control/checkpoint", self._checkpoint),
+            web.post("/control/drain", self._drain),
             web.post("/control/position", self._position),
             web.post("/control/picture", self._picture),
             web.post("/control/retention", self._retention),
@@ -100,13 +102,19 @@ class AdminHandlers:
         verdict = await self._decided(lambda callback: replica.members.transfer(order.name or None, callback))
         return _answer("") if verdict is None else self._refused(replica, verdict)
 
+    async def _drain(self, request: web.Request) -> web.Response:
+        order = await self._decode_request(request, DrainOrder)
+        if self._control.placer is None:
+            return _answer("this node does not place ranges; run the command on a member that is not a witness")
+        return _answer(await self._control.placer.set_draining(order.name, is_draining=order.is_draining))
+
     async def _position(self, request: web.Request) -> web.Response:
         await self._decode_request(request, PositionOrder)
         return web.Response(body=msgspec.json.encode(Position(self._control.position())))
 
     async def _picture(self, request: web.Request) -> web.Response:
         await self._decode_request(request, PictureOrder)
-        return web.Response(body=msgspec.json.encode(self._control.picture()))
+        return web.Response(body=msgspec.json.encode(await self._control.picture()))
 
     async def _retention(self, request: web.Request) -> web.Response:
         order = await self._decode_request(request, RetentionOrder)

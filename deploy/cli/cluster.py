@@ -281,6 +281,52 @@ def member_lead(name: str, data: Path) -> None:
     click.echo(f"{name or 'another member'} is now the leader")
 
 
+@click.group()
+def storage() -> None:
+    """Manage storage nodes. `boreal status` lists them.
+
+    A new storage node needs no command: it registers when it starts, and ranges then move to it.
+    """
+
+
+@storage.command("drain")
+@click.argument("name")
+@click.option("--cancel", is_flag=True, help="Stop draining, so that the node gets replicas again.")
+@click.option("--wait/--no-wait", default=True, show_default=True, help="Wait until the node has no replicas.")
+@click.option(
+    "--data",
+    type=click.Path(path_type=Path),
+    default="./boreal-data",
+    show_default=True,
+    metavar="DIR",
+    help="Data directory of a member on this host that is not a witness.",
+)
+def storage_drain(name: str, cancel: bool, wait: bool, data: Path) -> None:
+    """Move all replicas off storage node NAME.
+
+    The node can then be stopped for good, and is removed from the list `replica_lost_seconds` later. Draining continues
+    if this command is interrupted. The last copy of a range is never removed, so the command goes on waiting while that
+    is on an unreachable node, or while no other node has room.
+    """
+    import msgspec
+
+    from deploy.admin.api import DrainOrder, fetch_node_state, send_admin_request
+    from deploy.debug.node_state import Picture
+
+    send_admin_request(data, DrainOrder(name, not cancel))
+    if cancel or not wait:
+        click.echo(f"{name} is {'no longer ' if cancel else ''}being drained")
+        return
+    shown = None
+    while shown != 0:
+        overview = msgspec.json.decode(fetch_node_state(data), type=Picture).status.storage
+        left = sum(node.replicas for node in overview.nodes if node.name == name) if overview is not None else 0
+        if left != shown:
+            click.echo(f"replicas left on {name}: {left}" if left else f"{name} has no replicas and can be stopped")
+        shown = left
+        time.sleep(0.5 if left else 0)
+
+
 # ── local cluster ──────────────────────────────────────────────────────────────────────────────────────
 
 _data = click.option(

@@ -24,7 +24,7 @@ from deploy import VERSION, logs
 from deploy import config as configuration
 from deploy.cli.access_keys import access_key
 from deploy.cli.backup import backup, restore
-from deploy.cli.cluster import cert, cluster, member, token
+from deploy.cli.cluster import cert, cluster, member, storage, token
 from deploy.cli.debug import debug
 from deploy.cli.discovery import NODE_DIRECTORY, is_running
 from deploy.cli.errors import CommandError, NumberRange, describe, explain, hint, print_error, report_errors
@@ -400,6 +400,7 @@ main.add_command(debug)
 main.add_command(hosts)
 main.add_command(mcp)
 main.add_command(member)
+main.add_command(storage)
 main.add_command(serve)
 main.add_command(service)
 main.add_command(sql)

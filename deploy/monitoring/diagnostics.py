@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from deploy.backup.status_file import BackupRecord
     from deploy.monitoring.status import ClusterStatus, MemberStatus, NodeStatus
+    from storage.ranges.reports import Overview
 
 DISK_MS_MAX = 25
 """fsync latency above this is noticeable in every COMMIT. Good disks take less than 1 ms."""
@@ -20,6 +21,7 @@ ENTRIES_BEHIND_MAX = 5000
 CLOCK_OFFSET_MS_MAX = 100
 CERTIFICATE_DAYS_MIN = 30
 REFUSED_PER_MINUTE_MAX = 60
+DISK_FREE_MIN = 0.15
 DAY_SECONDS = 86_400
 
 
@@ -66,6 +68,29 @@ def problems_of(
         )
     if status.journal_held_by:
         yield f"The journal is growing because old events cannot be removed. They are held by {status.journal_held_by}."
+
+
+def storage_problems(storage: Overview) -> Iterator[str]:
+    """Yield a message for each problem of the ranges and storage nodes, the most severe first."""
+    readable = [sum(one.state in ("serving", "leaving") for one in each.replicas) for each in storage.ranges]
+    if count := readable.count(0):
+        yield (
+            f"{count} of {len(readable)} ranges cannot be read, because none of their replicas is serving. Statements "
+            "that need them fail. Start their storage nodes."
+        )
+    for node in storage.nodes:
+        if not node.is_reachable and (node.replicas or not node.is_draining):
+            yield (
+                f"Storage node {node.name} ({node.address}) cannot be reached. Its replicas are rebuilt elsewhere "
+                f"after replica_lost_seconds. If it is gone for good, run `boreal storage drain {node.name}`."
+            )
+        elif node.disk_free_bytes is not None and node.disk_free_bytes < DISK_FREE_MIN * (node.disk_total_bytes or 0):
+            yield f"The disk of storage node {node.name} is more than {1 - DISK_FREE_MIN:.0%} full. Add a storage node."
+    if count := readable.count(1):
+        yield (
+            f"{count} of {len(readable)} ranges have only one serving replica. If its disk fails, they must be rebuilt "
+            "from the journal or restored from a backup."
+        )
 
 
 def _age(seconds: float) -> str:

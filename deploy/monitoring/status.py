@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from journal.runtime.report import ReplicaReport
+from storage.ranges.reports import Overview
 
 if TYPE_CHECKING:
     from rich.console import RenderableType
@@ -98,6 +99,7 @@ class NodeStatus(msgspec.Struct, kw_only=True, omit_defaults=True):
         replicas, replica_bytes: The number and size of a storage node's range replicas.
         gateways, gateway_load: On a host with `fork_gateways`, its gateway processes and `boreal_gateway_load`.
         problems: Messages about conditions that need an operator's attention.
+        storage: The key ranges and the storage nodes, if the cluster has any.
     """
 
     ready: bool
@@ -134,6 +136,7 @@ class NodeStatus(msgspec.Struct, kw_only=True, omit_defaults=True):
     gateway_load: float | None = None
     problems: list[str] = []
     cluster: ClusterStatus | None = None
+    storage: Overview | None = None
 
 
 def cluster_status(
@@ -222,6 +225,9 @@ def _role(leads: bool, voter: bool, witness: bool) -> str:
     return "witness" if witness else "follower"
 
 
+RANGES_SHOWN = 20
+"""How many ranges `boreal status` lists, beginning with those that are not at rest."""
+
 _LABELS = {
     "position": "storage view position",
     "resident_bytes": "memory bytes",
@@ -258,12 +264,13 @@ def render(status: NodeStatus) -> RenderableType:
     facts.add_column(overflow="fold")
     for name in status.__struct_fields__:
         value = getattr(status, name)
-        if name not in ("cluster", "problems") and value not in ("", None):
+        if name not in ("cluster", "problems", "storage") and value not in ("", None):
             facts.add_row(_label(name), _shown(value))
     problems = [Text(f"! {problem}", style="bold red") for problem in status.problems]
+    storage = _storage_tables(status.storage) if status.storage is not None else []
     cluster = status.cluster
     if cluster is None:
-        return Group(*problems, facts)
+        return Group(*problems, facts, *storage)
     for name in cluster.__struct_fields__:
         if name not in ("members", "leader"):
             facts.add_row(_label(name), _shown(getattr(cluster, name)))
@@ -279,7 +286,35 @@ def render(status: NodeStatus) -> RenderableType:
             _shown(member.heard_ms_ago),
             _shown_offset(member),
         )
-    return Group(*problems, facts, "", members)
+    return Group(*problems, facts, "", members, *storage)
+
+
+def _storage_tables(storage: Overview) -> list[RenderableType]:
+    from rich.filesize import decimal
+    from rich.text import Text
+
+    from deploy.text_tables import table
+
+    nodes = table("name", "region", "address", "state", "replicas", "size", "disk free", title="storage nodes")
+    for node in storage.nodes:
+        state = "unreachable" if not node.is_reachable else "draining" if node.is_draining else "up"
+        nodes.add_row(
+            node.name,
+            node.region,
+            node.address,
+            Text(state, style="" if node.is_reachable else "bold red"),
+            str(node.replicas),
+            decimal(node.size_bytes),
+            "–" if node.disk_free_bytes is None else decimal(node.disk_free_bytes),
+        )
+    shown = sorted(storage.ranges, key=lambda each: all(one.state == "serving" for one in each.replicas))[:RANGES_SHOWN]
+    more = f", {len(shown)} of {len(storage.ranges)} (sys.ranges has all)" if len(shown) < len(storage.ranges) else ""
+    ranges = table("name", "begins in", "size", "replicas", title=f"ranges{more}")
+    for each in shown:
+        replicas = (one.node if one.state == "serving" else f"{one.node} ({one.state})" for one in each.replicas)
+        size = "–" if each.size_bytes is None else decimal(each.size_bytes)
+        ranges.add_row(each.name, Text(each.begins_in or "–"), size, ", ".join(replicas))
+    return ["", nodes, "", ranges]
 
 
 def _shown_offset(member: MemberStatus) -> str:

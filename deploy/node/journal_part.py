@@ -16,6 +16,8 @@ if TYPE_CHECKING:
     from journal.reads.barriers import ReadCallback
     from journal.remote.channel import Endpoint
     from journal.runtime.lifecycle import Lifetime
+    from storage.ranges.placer import Placer
+    from storage.ranges.reports import Overview
     from storage.view import StorageView
 
 logger = logging.getLogger(__name__)
@@ -28,10 +30,12 @@ class JournalPart(ABC):
         view: The whole storage view, or only its system keys. None on a witness.
         endpoint: This node's end of its channels. None on a witness and on a single node.
         lifetime: Runs timers and background work until the node stops.
+        placer: Exists on every member of a cluster but a witness.
         readiness: Probes the quorum. None on a single node.
     """
 
     lifetime: Lifetime
+    placer: Placer | None = None
 
     def __init__(self, context: NodeContext) -> None:
         self.context = context
@@ -61,6 +65,10 @@ class JournalPart(ABC):
     @abstractmethod
     def describe(self, status: NodeStatus) -> None:
         """Fill in the fields of the status that concern the journal."""
+
+    @abstractmethod
+    async def fetch_ranges(self) -> Overview | None:
+        """Return the key ranges and the state of the storage nodes, or None if no member answers."""
 
     async def hand_over(self) -> None:  # noqa: B027 - only a member has something to hand over
         """Let other nodes take over before this one drains."""

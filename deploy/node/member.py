@@ -28,6 +28,7 @@ from journal.environment import Environment
 from journal.event import Verdict
 from journal.remote.gateway_services import GatewayServices
 from journal.runtime.replica import Replica, ReplicaSettings
+from storage.ranges.reports import Overview
 from storage.view import StorageView
 
 if TYPE_CHECKING:
@@ -49,13 +50,11 @@ class Member(JournalPart):
     """A journal replica with its view.
 
     Attributes:
-        placer: None on a witness and on a single node.
         slots_lsn: Callback that returns the oldest LSN that a replication slot needs, or None.
     """
 
     replica: Replica
     retention: Retention
-    placer: Placer | None = None
     gateway_services: GatewayServices | None = None
 
     def __init__(self, context: NodeContext) -> None:
@@ -157,6 +156,10 @@ class Member(JournalPart):
     def has_joined(self) -> bool:
         """Check whether a quorum recently confirmed that this node is up to date. A single node is its own quorum."""
         return self.replica.is_leader if self.readiness is None else self.readiness.has_majority
+
+    async def fetch_ranges(self) -> Overview:
+        """Return the key ranges and the state of the storage nodes. A witness knows of none."""
+        return self.placer.overview() if self.placer is not None else Overview()
 
     def describe(self, status: NodeStatus) -> None:
         """Fill in the leadership, the retained events and the other members."""

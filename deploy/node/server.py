@@ -51,7 +51,7 @@ from deploy.data.retention import Retention
 from deploy.data.view_consumer import mark_damaged
 from deploy.data_directory import lock, make_private, refuse_unfinished
 from deploy.debug.node_state import Picture, capture_node_state
-from deploy.monitoring.diagnostics import problems_of
+from deploy.monitoring.diagnostics import problems_of, storage_problems
 from deploy.monitoring.loop_lag import LoopLagMonitor
 from deploy.monitoring.status import NodeStatus, utc_text
 from deploy.node.auth_config import CatalogRoles, load_access
@@ -204,6 +204,7 @@ class Node:
             lambda: journal.position,
             self._diagnostic_state,
         )
+        control.placer = journal.placer
         url = await (self._listen_admin_only if context.hosted_as else self._listen_http)(control)
         control.open(url)
         self._closing.callback(control.close)
@@ -342,8 +343,16 @@ class Node:
         assert self.sql is not None
         return self.sql.work_due_seconds(idle_since)
 
+    async def full_status(self) -> NodeStatus:
+        """Return the status reported by `GET /status` and `boreal status`, for which a member may have to be asked."""
+        storage, status = await self.journal.fetch_ranges(), self.status()
+        if storage is not None and storage.nodes:
+            status.storage = storage
+            status.problems += storage_problems(storage)
+        return status
+
     def status(self) -> NodeStatus:
-        """Return the status reported by `GET /status` and `boreal status`."""
+        """Return the status of this node, without the ranges."""
         from deploy.monitoring.metrics import resident_bytes  # imported on first use
 
         config, gateway = self.config, self.gateway
@@ -374,12 +383,12 @@ class Node:
         status.problems = list(problems_of(status, certificate_expiry_times(config), backup))
         return status
 
-    def _diagnostic_state(self) -> Picture:
+    async def _diagnostic_state(self) -> Picture:
         from deploy.monitoring.metrics import (
             NodeMetrics,  # already loaded by the HTTP server that received this request
         )
 
-        return capture_node_state(self.status(), self.config, NodeMetrics(self))
+        return capture_node_state(await self.full_status(), self.config, NodeMetrics(self))
 
     # ── fatal errors ───────────────────────────────────────────────────────────────────────────────────────────────
 

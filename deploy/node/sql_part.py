@@ -214,6 +214,7 @@ class SqlPart(ABC):
         serve_lock_waits(gateway)
         builds, lifetime = gateway.index_builds, self._journal.lifetime
         builds.leads, builds.run_in_background, builds.later = self.leads, lifetime.in_background, lifetime.later
+        gateway.fetch_ranges = self._journal.fetch_ranges
         gateway.access_rules = partial(read_rules, config)
         gateway.name_mappings = partial(read_mappings, config)
         return gateway

@@ -16,6 +16,7 @@ if TYPE_CHECKING:
     from storage.catalog.catalog import Catalog
     from storage.catalog.objects import Sequence as SequenceRecord
     from storage.catalog.objects import Table
+    from storage.ranges.reports import Overview
 
 Result = TypeVar("Result")
 SignalName = Literal["cancel", "terminate"]
@@ -496,6 +497,9 @@ class SystemInformation(Protocol):
 
     def wait_for_job(self, job_id: str) -> Generator[float, None, None]:
         """Wait for a job to complete, yielding seconds to wait. Raise the job's error if it failed."""
+
+    def ranges(self) -> Overview:
+        """Return the key ranges and the storage nodes. Raise 57P03 if no journal member answers."""
 
     def usage(self) -> Iterable[UsageHour]:
         """Return the usage of each hour that has any, oldest first, and always that of the current hour."""

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import hashlib
 import time
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from itertools import count
 from types import MappingProxyType
@@ -74,6 +74,7 @@ from storage.catalog.objects import MaterializedView
 from storage.local.temporary_tables import TemporaryStore
 from storage.local.write_spill import Overflow
 from storage.optimizations import ENABLED
+from storage.ranges.reports import Overview
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -336,6 +337,7 @@ class Gateway:
         self.index_builds = IndexBuilds(self, monotonic)
         self.presence = DatabaseUsage(node_id, next_transaction_id, view, journal, is_alone=is_alone)
         self.slot_retention: SlotRetention | None = None
+        self.fetch_ranges: Callable[[], Coroutine[Any, Any, Overview | None]] = _no_ranges
         self.started_us = time.time_ns() // 1000
         # These return the current contents of pg_hba.conf and pg_ident.conf, for the system catalog.
         self.access_rules: Callable[[], list[AccessRule | FaultyLine]] = list
@@ -702,3 +704,7 @@ def _check_given(planned: PlannedStatement, statement: ast.Statement, given: int
 
 
 PLANNING.add(Gateway.parse, Gateway.plan, Gateway.plan_text, Gateway.plan_node, Gateway.plan_long_values)
+
+
+async def _no_ranges() -> Overview:
+    return Overview()

@@ -55,7 +55,7 @@ class NodeState(Protocol):
     def is_ready(self) -> bool:
         """Check whether the node serves clients and can commit their writes."""
 
-    def status(self) -> msgspec.Struct:
+    async def full_status(self) -> msgspec.Struct:
         """Return the status for operators. The struct's fields become the keys of the JSON object."""
 
 
@@ -235,7 +235,7 @@ class HttpServer:
             await self._login.require_monitor(request)
         except HttpError as refusal:
             return refusal.response()
-        return web.Response(body=msgspec.json.encode(self._node.status()), content_type="application/json")
+        return web.Response(body=msgspec.json.encode(await self._node.full_status()), content_type="application/json")
 
     async def _root(self, request: web.Request) -> web.StreamResponse:
         if request.headers.get("Upgrade", "").lower() == "websocket":  # Aurora DSQL's connector has no path setting

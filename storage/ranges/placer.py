@@ -17,6 +17,8 @@ import msgspec
 
 from journal.configuration import Peer
 from journal.event import LockStrength, Outcome, Proposal, Verdict, Write, WriteKind
+from storage.catalog.objects import Table
+from storage.encoding import keys
 from storage.ranges.placement import Copies, PlacementLimits, next_map
 from storage.ranges.range_map import DURABLE_KEY, NODE_PREFIX, RANGE_PREFIX, KeyRange, RangeMap, StorageNodeRecord
 from storage.ranges.reports import (
@@ -31,6 +33,7 @@ from storage.ranges.reports import (
 
 if TYPE_CHECKING:
     from journal.remote.channel import Channel, Endpoint
+    from storage.catalog.databases import Catalogs
     from storage.view import StorageView
 
 POLL_SECONDS = 1.0
@@ -117,6 +120,7 @@ class Placer:
         current = self._map()
         reports = {name: each for name, each in self._reports.items() if self._is_reachable(name)}
         copies, newest = Copies(reports), max((each.map_position for each in reports.values()), default=0)
+        names = _relation_names(self._view.catalogs) if current.ranges else {}
         ranges, held = [], {name: list[int]() for name in current.nodes}
         for each in current.ranges:
             replicas = []
@@ -127,7 +131,7 @@ class Placer:
                 state = state if replica.node in reports else "unreachable"
                 replicas.append(ReplicaOverview(replica.node, state, behind))
                 held.setdefault(replica.node, []).append(exact.size_bytes if exact else 0)
-            ranges.append(RangeOverview(each.low.hex(), each.high.hex(), copies.size_bytes(each), replicas))
+            ranges.append(RangeOverview(each.name, names.get(each.low[:6].ljust(6, b"\0"), ""), copies.size_bytes(each), replicas))
         nodes = [
             NodeOverview(
                 name=name,
@@ -193,6 +197,18 @@ class Placer:
         return await asyncio.shield(decided)
 
 
+def _relation_names(catalogs: Catalogs) -> dict[bytes, str]:
+    """Return the qualified name of each table and index, by key prefix."""
+    names = {}
+    for catalog in catalogs.by_database.values():
+        for table in catalog.objects.values():
+            if isinstance(table, Table) and (schema := catalog.objects.get(table.schema)) is not None:
+                parts = {**{index.index_id: index.name for index in catalog.indexes_of(table)}, 0: table.name}
+                for index_id, name in parts.items():
+                    names[keys.prefix(table.storage, index_id)] = f"{catalog.database.name}.{schema.name}.{name}"
+    return names
+
+
 def _difference(current: RangeMap, wanted: RangeMap) -> list[Write]:
     """Return the writes that change the ranges and nodes. Ranges are never merged, so none is deleted."""
     before = set(current.ranges)
@@ -207,7 +223,7 @@ def _log_changes(current: RangeMap, wanted: RangeMap) -> None:
     before = set(current.ranges)
     for each in wanted.ranges:
         if each not in before:
-            logger.info("range %s to %s: %s", each.low.hex(), each.high.hex(), _described(each))
+            logger.info("range %s: %s", each.name, _described(each))
 
 
 def _described(key_range: KeyRange) -> str:

@@ -10,6 +10,7 @@ for keys and snapshots that it has.
 
 from __future__ import annotations
 
+import zlib
 from bisect import bisect_right
 from collections.abc import Sequence
 from typing import Literal
@@ -54,6 +55,11 @@ class KeyRange(msgspec.Struct, array_like=True, frozen=True):
     low: bytes
     high: bytes
     replicas: tuple[RangeReplica, ...]
+
+    @property
+    def name(self) -> str:
+        """Return the range's name for logs and messages, which must not show its bounds: these are users' data."""
+        return range_name(self.low)
 
 
 class StorageNodeRecord(msgspec.Struct, array_like=True, frozen=True):
@@ -107,6 +113,11 @@ class RangeMap:
         """Return the ranges that have keys with low <= key < high, in key order."""
         first = max(bisect_right(self._lows, low) - 1, 0)
         return [each for each in self.ranges[first : bisect_right(self._lows, high)] if each.low < high]
+
+
+def range_name(low: bytes) -> str:
+    """Return the name of the range that begins at `low`: the storage id of that key, and a checksum of the rest."""
+    return f"{int.from_bytes(low[:4])}-{zlib.crc32(low[4:]):08x}"
 
 
 def changes_map(events: Sequence[Event]) -> bool:

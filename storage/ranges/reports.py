@@ -57,10 +57,15 @@ class ReplicaOverview(msgspec.Struct):
 
 
 class RangeOverview(msgspec.Struct):
-    """A range, for operators. Its bounds are in hexadecimal. `size_bytes` is None until a replica has reported it."""
+    """A range, for operators.
 
-    low: str
-    high: str
+    Attributes:
+        begins_in: The table or index of its lowest key, as `database.schema.name`. Empty if that has been dropped.
+        size_bytes: None until a replica has reported it.
+    """
+
+    name: str
+    begins_in: str
     size_bytes: int | None
     replicas: list[ReplicaOverview]
 

@@ -20,6 +20,7 @@ PUBLICLY_READABLE = {
     "sys.iam_pg_role_mappings": "who may be which role, which pg_auth_members shows every role, too",
     "sys.journal": "changes of tables that the role may read",
     "sys.jobs": "what others have asked for without its details",
+    "sys.ranges": "has rows for members of pg_read_all_stats only",
     "sys.sessions": "process IDs, which pg_stat_activity shows every role, too, and their nodes",
     "sys.settings": "a role's own settings, without those that pg_settings hides",
     "sys.storage": "names and sizes, which pg_class and pg_relation_size show every role, too",

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import asyncio
 import time
 from collections.abc import Callable, Generator, Iterator
+from contextlib import closing
 from functools import partial, wraps
 from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, TypeVar
 
@@ -60,6 +62,7 @@ if TYPE_CHECKING:
     from journal.log.lookup import ReadableLog
     from storage.catalog.catalog import Catalog
     from storage.catalog.objects import Sequence
+    from storage.ranges.reports import Overview
 
 ALL_TABLES = keys.prefix(FIRST_USER_STORAGE_ID, 0), b"\xff" * keys.PREFIX_LENGTH
 """The key range of all user tables. Reading the journal counts as reading this range."""
@@ -443,6 +446,30 @@ class SessionInformation:
         yield from concurrent_index.wait_for(
             self._client, lambda: next((job for job, _ in jobs() if job.job_id == job_id), None)
         )
+
+    def ranges(self) -> Overview:
+        """Return the key ranges and the storage nodes. Raise 57P03 if no journal member answers."""
+        if (worker_side := self._client.replies.worker_side) is not None:
+            answer: Overview = worker_side.ask("wait", "fetch_ranges")
+            return answer
+        with closing(self.fetch_ranges()) as steps:
+            try:
+                while True:
+                    self._client.tasks.wait_for_wake(next(steps))
+            except StopIteration as end:
+                answer = end.value
+                return answer
+
+    @_in_node
+    def fetch_ranges(self) -> Generator[float, None, Overview]:
+        """Implement `ranges` in the node's main process, yielding seconds to wait."""
+        fetching = asyncio.ensure_future(self._client.gateway.fetch_ranges())
+        while not fetching.done():
+            yield STATUS_WAIT_SECONDS
+        overview = fetching.result()
+        if overview is None:
+            raise SqlError("57P03", "no journal member has answered the request for the ranges")
+        return overview
 
     def webhooks(self) -> webhook_functions.Rows:
         """Return all webhooks that the session's transaction sees."""

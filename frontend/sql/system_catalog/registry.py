@@ -372,6 +372,15 @@ _SYS_COLUMNS: dict[str, tuple[tuple[str, int], ...]] = {
         ("start_time", 1184),
         ("update_time", 1184),
     ),
+    "ranges": (
+        ("range_name", 25),
+        ("begins_in", 25),
+        ("bytes", 20),
+        ("node_name", 25),
+        ("region", 25),
+        ("state", 25),
+        ("events_behind", 20),
+    ),
     "settings": (("name", 25), ("setting", 25), ("unit", 25), ("source", 25), ("context", 25)),
     "storage": (
         ("schema_name", 19),

@@ -69,6 +69,22 @@ def _storage(context: Context) -> Iterator[Row]:
                     yield (schema, item.name, item.oid, item.storage, index.name, index.index_id, size)
 
 
+@rows_of("sys", "ranges", from_catalog=False)
+def _ranges(context: Context) -> Iterator[Row]:
+    """The replicas of each key range, in key order. See [Scale out](../guides/scale-out.md).
+
+    It has rows only in a cluster with storage nodes, and only for members of pg_read_all_stats. `begins_in` names the
+    table or index of the range's first key. `state` is `building`, `serving`, `leaving` or `unreachable`.
+    """
+    if context.principal.has_privileges_of(READ_ALL_STATS_ROLE_OID):
+        overview = context.system.ranges()
+        regions = {node.name: node.region for node in overview.nodes}
+        for each in overview.ranges:
+            replicas = [(one.node, regions.get(one.node), one.state, one.events_behind) for one in each.replicas]
+            for replica in replicas or [(None, None, None, None)]:
+                yield (each.name, each.begins_in or None, each.size_bytes, *replica)
+
+
 _EVERYTHING = 0, 2**64
 _NOTHING = 1, 0
 _RANGES = (JournalColumn.POSITION, JournalColumn.LSN, JournalColumn.COMMITTED_AT)

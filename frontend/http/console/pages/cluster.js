@@ -1,7 +1,7 @@
 // The Cluster page: what GET /status and GET /metrics of this node report.
 
 import { Chart } from "../chart.js";
-import { Badge, Card, Empty, Facts, Failure, Notice, Page } from "../components.js";
+import { Badge, Card, Empty, Facts, Failure, Notice, Page, Table } from "../components.js";
 import { bytes, count, duration, number, time } from "../format.js";
 import { usePolling } from "../hooks.js";
 import { fetchText, site } from "../server.js";
@@ -11,7 +11,7 @@ import { html, useMemo } from "../vendor/preact.js";
 const POLL_MS = 1000;
 const WINDOW_MS = 180_000;
 const GAP_MS = 5000;
-const OUTAGE = /has no leader|is not ready|cannot accept writes/;
+const OUTAGE = /has no leader|is not ready|cannot accept writes|cannot be read/;
 
 const rate = (name) => (increase, seconds) => increase(name) / seconds;
 
@@ -77,6 +77,7 @@ export function ClusterPage({ account, onAccount }) {
         <div class="stack ${error ? "stale" : ""}">
           ${!error && html`<${Health} status=${status} />`}
           <${Members} status=${status} />
+          ${status.storage && html`<${Storage} ...${status.storage} />`}
           ${!site.is_witness && html`<${Charts} ...${data} />`}
           <${Figures} status=${status} />
         </div>`}
@@ -98,10 +99,13 @@ function Health({ status: { problems = [], draining, cluster } }) {
 
 function Members({ status }) {
   const { cluster } = status;
-  const members = cluster?.members ?? [{ name: status.name, role: "single node" }];
+  const role = { frontend: "gateway", storage: "storage node" }[status.roles.join()];
+  const members = cluster?.members ?? [{ name: status.name, role: role ?? "single node" }];
   const note = cluster
     ? `Term ${cluster.term}. ${status.leader ? "" : "Only the leader knows the lag of the other members."}`
-    : "One node, without replicas.";
+    : role
+      ? `Connected to member ${status.member ?? "–"}. The leader is ${status.leader_name ?? "not known"}.`
+      : "One node, without replicas.";
   const regionOf = (member) => (member.name === status.name ? status.region : member.region) || "Unknown region";
   const regions = [...Map.groupBy(members, regionOf)].map(([region, members]) => html`
     <div class="region" key=${region}>
@@ -137,6 +141,40 @@ function Member({ member, status }) {
       </header>
       <${Facts} items=${items} />
     </div>`;
+}
+
+const RANGES_MAX = 100;
+const TONES = { unreachable: "bad", building: "accent", leaving: "accent", draining: "accent" };
+const size = (value) => (value === null ? "–" : bytes(value));
+
+function Storage({ nodes, ranges }) {
+  const stateOf = (node) => (!node.is_reachable ? "unreachable" : node.is_draining ? "draining" : "up");
+  const nodeColumns = [
+    ["Node", (node) => node.name],
+    ["Region", (node) => node.region],
+    ["State", (node) => html`<${Badge} tone=${TONES[stateOf(node)]}>${stateOf(node)}<//>`],
+    ["Replicas", (node) => number(node.replicas), "number"],
+    ["Size", (node) => bytes(node.size_bytes), "number"],
+    ["Disk free", (node) => size(node.disk_free_bytes), "number"],
+  ];
+  const replica = ({ node, state }) => html`
+    <${Badge} tone=${TONES[state]}>${state === "serving" ? node : `${node} ${state}`}<//>${" "}`;
+  const rangeColumns = [
+    ["Range", (range) => range.name],
+    ["Begins in", (range) => range.begins_in || "–"],
+    ["Size", (range) => size(range.size_bytes), "number"],
+    ["Replicas", (range) => range.replicas.map(replica)],
+  ];
+  const isAtRest = (range) => range.replicas.every(({ state }) => state === "serving");
+  const shown = ranges.toSorted((one, other) => isAtRest(one) - isAtRest(other)).slice(0, RANGES_MAX);
+  const note = `${count(ranges.length, "range")}${shown.length < ranges.length ? ". sys.ranges lists them all." : ""}`;
+  return html`
+    <${Card} title="Storage nodes">
+      <${Table} label="Storage nodes" columns=${nodeColumns} rows=${nodes} keyOf=${(node) => node.name} />
+    <//>
+    <${Card} title="Ranges" note=${note}>
+      <${Table} label="Ranges" columns=${rangeColumns} rows=${shown} keyOf=${(range) => range.name} />
+    <//>`;
 }
 
 function Charts({ samples, atMs }) {
