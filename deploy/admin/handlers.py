@@ -42,7 +42,9 @@ ALONE = "this node is not a member of a cluster"
 NO_JOURNAL = "gateways and storage nodes are not members; run this command on a member's host"
 _LENT_POLL_SECONDS = 0.2
 
-Order = TypeVar("Order", MemberOrder, LeaderOrder, CheckpointOrder, PositionOrder, PictureOrder, RetentionOrder, DrainOrder)
+Order = TypeVar(
+    "Order", MemberOrder, LeaderOrder, CheckpointOrder, PositionOrder, PictureOrder, RetentionOrder, DrainOrder
+)
 
 
 class AdminHandlers:

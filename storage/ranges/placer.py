@@ -131,7 +131,9 @@ class Placer:
                 state = state if replica.node in reports else "unreachable"
                 replicas.append(ReplicaOverview(replica.node, state, behind))
                 held.setdefault(replica.node, []).append(exact.size_bytes if exact else 0)
-            ranges.append(RangeOverview(each.name, names.get(each.low[:6].ljust(6, b"\0"), ""), copies.size_bytes(each), replicas))
+            ranges.append(
+                RangeOverview(each.name, names.get(each.low[:6].ljust(6, b"\0"), ""), copies.size_bytes(each), replicas)
+            )
         nodes = [
             NodeOverview(
                 name=name,
