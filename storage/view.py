@@ -180,6 +180,9 @@ class StorageView:
 
     partial_format = PARTIAL_FORMAT
 
+    write_delay_seconds = 0.0
+    """How long to hold back the reply to each commit, because storage nodes lag. Only a gateway's view sets it."""
+
     def __init__(
         self,
         path: Path,

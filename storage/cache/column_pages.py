@@ -36,6 +36,7 @@ from storage.cache.pages import (
     unpack,
 )
 from storage.cache.read_cache import CachedStore
+from storage.encoding.keys import PREFIX_LENGTH
 from storage.encoding.rows import decode_stored
 from storage.store import Scan
 
@@ -64,7 +65,7 @@ def columns_of(rows: list[list[Any]], places: Sequence[int], added: Sequence[Any
 class RowScan:
     """An uncached table scan that returns batches of rows with only selected columns, in place of a `ColumnScan`."""
 
-    __slots__ = ("_added", "_places", "_scan", "done", "fetched_bytes")
+    __slots__ = ("_added", "_places", "_scan", "done", "fetched_bytes", "resume")
 
     def __init__(self, scan: Scan, places: Sequence[int], added: Sequence[Any]) -> None:
         self._scan = scan
@@ -72,6 +73,7 @@ class RowScan:
         self._added = added
         self.done = False
         self.fetched_bytes = 0
+        self.resume = b""
 
     def fetch(self) -> Iterable[Row]:
         """Return the next few hundred rows, as tuples of the selected columns.
@@ -80,6 +82,8 @@ class RowScan:
         """
         pairs = self._scan.fetch(PAGE_ROWS)
         self.done, self.fetched_bytes = self._scan.done, size_of(pairs)
+        if pairs:
+            self.resume = pairs[-1][0] + AFTER_VERSIONS
         rows = [decode_stored(value) for _, value in pairs]
         return zip(*columns_of(rows, self._places, self._added), strict=True)
 
@@ -88,13 +92,13 @@ class ColumnScan:
     """A full table scan that returns selected columns as msgpack decodes them, using and filling the page cache.
 
     Args:
-        table: Key prefix of the table.
-        high: Exclusive upper bound of the table's keys.
+        low, high: The table's key prefix and the exclusive upper bound of its keys, or a part of that range.
         places: Zero-based positions of the wanted columns (attribute number - 1).
         added: For every column of the table, its value in rows written before the column was added.
 
     Attributes:
         fetched_bytes: Bytes in the keys and whole values of the rows that the last `fetch` returned.
+        resume: A `low` with which a new scan would return the rows that this one has not returned yet.
     """
 
     __slots__ = (
@@ -107,6 +111,7 @@ class ColumnScan:
         "_store",
         "done",
         "fetched_bytes",
+        "resume",
         "snapshot",
         "table",
     )
@@ -114,7 +119,7 @@ class ColumnScan:
     def __init__(
         self,
         store: CachedStore,
-        table: bytes,
+        low: bytes,
         high: bytes,
         snapshot: int,
         places: Sequence[int],
@@ -125,10 +130,10 @@ class ColumnScan:
         self.snapshot = snapshot
         self._places = places
         self._added = added
-        self.table = table
+        self.table = table = low[:PREFIX_LENGTH]
         self._pages = store.cache.pages(table)
         store.cache.begun[table] = UnfinishedScan(high, places, added)
-        self._at = table  # start of the next page, or end of `_rest`
+        self._at = self.resume = low  # start of the next page, or end of `_rest`
         self._rest: Scan | None = None  # scan of an uncached key range
         self.done = False
         self.fetched_bytes = 0
@@ -139,7 +144,7 @@ class ColumnScan:
             return self._read_rest(self._rest)
         store, snapshot, at = self._store, self.snapshot, self._at
         page = self._pages.at(at)
-        if page is not None and page.low == at and page.since <= snapshot:
+        if page is not None and page.low == at and page.high <= self._high and page.since <= snapshot:
             columns = self._known(page)
             if columns is not None:
                 self.fetched_bytes = page.row_bytes
@@ -149,7 +154,7 @@ class ColumnScan:
                 return self._complete(page)
         elif page is None and store.first_live_keys.newest <= snapshot and not store.layers and self.has_room():
             return self._fill(at, self._pages.start_after(at, self._high))
-        end = self._pages.start_after(at, self._high) if page is None else page.high
+        end = self._pages.start_after(at, self._high) if page is None else min(page.high, self._high)
         return self._read_rest(store.dedicated_scan(at, end, snapshot), end)
 
     def _known(self, page: Page) -> list[list[Any]] | None:
@@ -173,13 +178,15 @@ class ColumnScan:
         return self._store.cache.has_room(self._pages, PAGE_BYTES + PAGE_ROWS * len(self._places))
 
     def _go_to(self, at: bytes) -> None:
-        self._at = at
+        self._at = self.resume = at
         if at >= self._high:
             self.done = True
             self._store.cache.begun.pop(self.table, None)
 
     def _decode(self, pairs: list[tuple[bytes, bytes]]) -> list[list[Any]]:
         self.fetched_bytes = size_of(pairs)
+        if pairs:
+            self.resume = pairs[-1][0] + AFTER_VERSIONS
         return [decode_stored(value) for _, value in pairs]
 
     def _read_rest(self, rest: Scan, end: bytes | None = None) -> Iterable[Row]:

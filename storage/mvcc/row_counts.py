@@ -152,13 +152,13 @@ class RowCounts:
             self._note_ordinary(events[start:place])
             start = place + 1
             if not (event.more or event.part):
-                self._add_of_one(tally_of(event.writes))
+                self.add_transaction(tally_of(event.writes))
                 continue
             if not event.part:
                 self.begin()
             self._unfinished.update(tally_of(event.writes))
             if not event.more:
-                self._add_of_one(self._unfinished)
+                self.add_transaction(self._unfinished)
                 self.begin()
         self._note_ordinary(events[start:])
 
@@ -171,7 +171,7 @@ class RowCounts:
         if written:
             self.add(Counter(written))
 
-    def _add_of_one(self, tally: Counter[bytes]) -> None:
+    def add_transaction(self, tally: Counter[bytes]) -> None:
         """Add the tally of one transaction, which may have filled a storage id that it created.
 
         A transaction that rewrites a table and then modifies its rows emits UPDATE and DELETE writes, as CDC requires,
@@ -224,3 +224,12 @@ def tally_of(writes: Sequence[Write]) -> Counter[bytes]:
         (storage,), (kind_byte,) = storages, written
         return Counter({storage + kind_byte: sum([1 for _, _, kind in writes if kinds[kind]])})
     return Counter([key[:_STORAGE_BYTES] + kinds[kind] for key, _, kind in writes if kinds[kind]])
+
+
+def tally_of_summary(writes: Sequence[Write]) -> Counter[bytes]:
+    """Return the same as `tally_of`, where a write (storage id, count, kind) stands for that many writes."""
+    tally = tally_of([write for write in writes if len(write[0]) > _STORAGE_BYTES])
+    for key, count, kind in writes:
+        if len(key) == _STORAGE_BYTES and _KIND_BYTES[kind]:
+            tally[key + _KIND_BYTES[kind]] += int.from_bytes(count)
+    return tally

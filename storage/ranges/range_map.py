@@ -10,7 +10,7 @@ for keys and snapshots that it has.
 
 from __future__ import annotations
 
-from bisect import bisect_right
+from bisect import bisect_left, bisect_right
 from collections.abc import Sequence
 from typing import Literal
 
@@ -102,6 +102,10 @@ class RangeMap:
     def find(self, key: bytes) -> KeyRange:
         """Return the range of a key that is at least `FIRST_KEY`. Raises IndexError if the map is empty."""
         return self.ranges[bisect_right(self._lows, key) - 1]
+
+    def find_below(self, key: bytes) -> KeyRange:
+        """Return the range of the keys just below `key`, which is greater than `FIRST_KEY`."""
+        return self.ranges[bisect_left(self._lows, key) - 1]
 
     def overlapping(self, low: bytes, high: bytes) -> list[KeyRange]:
         """Return the ranges that have keys with low <= key < high, in key order."""

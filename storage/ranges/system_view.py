@@ -155,7 +155,7 @@ class SystemView(StorageView):
         )
 
     def _new_store(self, database: Any, cache_bytes: int, column_bytes: int) -> VersionedStore:
-        return _SystemStore(database, self.snapshot, cache_bytes, column_bytes)
+        return SystemStore(database, self.snapshot, cache_bytes, column_bytes)
 
     def close(self) -> None:
         """Close the view and delete its directory."""
@@ -165,7 +165,7 @@ class SystemView(StorageView):
             shutil.rmtree(self.path, ignore_errors=True)
 
 
-class _SystemStore(VersionedStore):
+class SystemStore(VersionedStore):
     """A store that refuses the reads that would need versions which were not fetched."""
 
     __slots__ = ("_fetched_at",)

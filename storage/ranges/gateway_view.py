@@ -1,0 +1,277 @@
+"""The storage view of a stateless gateway: a system view whose store reads all other keys from the storage nodes.
+
+**Row counts** never wait, because the planner asks for them. The gateway counts the writes in its feed, and adds what
+the storage nodes had counted before. It asks them at its start, and again for tables that have changed.
+
+**Every second** the gateway tells each storage node its oldest snapshot, and learns the node's horizons and frontiers.
+From those it derives its own `horizon`, and the delay for its writers while all replicas of a range lag.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from bisect import bisect_right
+from collections import Counter, deque
+from collections.abc import Callable, Generator, Sequence
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+from journal.event import Event, Write
+from journal.remote.channel import Endpoint
+from storage import waiting
+from storage.catalog.catalog import Catalog
+from storage.mvcc.logical_sizes import Sizes
+from storage.mvcc.row_counts import RowCount, RowWrites, tally_of_summary
+from storage.ranges.range_map import FIRST_KEY, RangeMap, changes_map
+from storage.ranges.read_requests import HOLD, TableTotal, ViewStatus
+from storage.ranges.remote_store import RemoteStore
+from storage.ranges.router import SLOW_SECONDS, Link, Router
+from storage.ranges.system_view import SystemView
+from storage.view import Seed
+
+POLL_SECONDS = 1.0
+
+START_SECONDS_MAX = 1.0
+"""How long a starting gateway waits for the row counts before it serves clients without them."""
+
+RECOUNT_POLLS = 10
+"""The polls after which the storage nodes are asked again about the tables that have changed."""
+
+WRITE_DELAYS_SECONDS = (0.0, 0.0, 0.0, 0.01, 0.03, 0.1, 0.3, 1.0)
+"""The delay of each commit, by the number of polls whose frontier no replica of some range has reached."""
+
+ROW_BYTES_DEFAULT = 100
+_UNCOUNTED_EVENTS_MAX = 64
+
+logger = logging.getLogger(__name__)
+
+
+class GatewayView(SystemView):
+    """A view of all keys that stores only the system keys. `apply` takes events with their writes to tables.
+
+    Args:
+        path, seed, later: As for `SystemView`.
+        cache_bytes: The size of the row cache.
+        timeout_seconds: How long a read waits for the storage nodes before it fails with 57P03.
+    """
+
+    store: RemoteStore
+
+    def __init__(
+        self,
+        path: Path,
+        seed: Seed,
+        endpoint: Endpoint,
+        *,
+        cache_bytes: int = 64 << 20,
+        timeout_seconds: float = 10,
+        later: Callable[[Callable[[], None]], object] | None = None,
+    ) -> None:
+        self._router = Router(endpoint, timeout_seconds)
+        self._row_cache_bytes = cache_bytes
+        self._uncounted: list[Event] = []
+        self._large_tally: Counter[bytes] = Counter()
+        self._counted_before: dict[int, RowCount] = {}  # by storage id: what to add to the feed's counts
+        self._row_bytes: dict[int, tuple[int, int]] = {}  # by storage id: (size, rows), as last counted
+        self._recounted: dict[int, int] = {}  # by storage id: the feed's change count at the last exact count
+        self._statuses: dict[Link, list[ViewStatus]] = {}
+        self._unanswered: set[Link] = set()
+        self._frontiers: deque[int] = deque(maxlen=len(WRITE_DELAYS_SECONDS) - 1)  # at the last polls
+        self._storage_horizon = 0
+        self._tasks: list[asyncio.Task[None]] = []
+        super().__init__(path, seed, later=later)
+        for table in self.catalogs.tables():
+            self._row_counts.set(table.storage, 0)  # or DDL would take it for a new storage id
+        self._router.use(RangeMap.read(self.store, self.snapshot))
+        self.observers = (self._follow_map,)
+
+    def _new_store(self, database: Any, cache_bytes: int, column_bytes: int) -> RemoteStore:
+        return RemoteStore(database, self.snapshot, self._router, self._row_cache_bytes)
+
+    @property
+    def range_map(self) -> RangeMap:
+        """Return the range map at the frontier."""
+        return self._router.range_map
+
+    async def start(self, oldest_snapshot: Callable[[], int]) -> None:
+        """Start polling the storage nodes, and wait a moment for the row counts. Call this after subscribing.
+
+        Args:
+            oldest_snapshot: Returns the oldest snapshot that the gateway still reads.
+        """
+        counted = asyncio.get_running_loop().create_future()
+        self._tasks = [asyncio.create_task(each) for each in (self._poll(oldest_snapshot), self._recount(counted))]
+        await asyncio.wait([counted], timeout=START_SECONDS_MAX)
+
+    def close(self) -> None:
+        """Fail the open reads, and close the connections and the system view."""
+        for task in self._tasks:
+            task.cancel()
+        self._router.close()
+        super().close()
+
+    # ── the feed ───────────────────────────────────────────────────────────────────────────────────────────────────
+
+    def apply(self, events: Sequence[Event], *, is_selected: bool = False) -> None:
+        """Apply the next events or parts. A large event may have only counts of its rows (`tally_of_summary`)."""
+        if events and events[0].position <= self.frontier.position:
+            events = [event for event in events if event.position > self.frontier.position]
+        self.store.follow(events)
+        for event in events:
+            if event.more or event.part:
+                self._count_part(event)
+            else:
+                self._uncounted.append(event)
+        if len(self._uncounted) > _UNCOUNTED_EVENTS_MAX:
+            self._count_writes()
+        super().apply(events)
+
+    def stage(self, txid: int, writes: list[Write]) -> None:
+        """Raise TypeError, because the row cache and the row counts must learn of every write from `apply`."""
+        raise TypeError("a gateway's view takes no rows before they commit; subscribe it without `early`")
+
+    def _follow_map(self, events: Sequence[Event]) -> None:
+        if changes_map(events) or any(event.part and not event.more for event in events):
+            self._router.use(RangeMap.read(self.store, self.snapshot))
+
+    # ── row counts and sizes ───────────────────────────────────────────────────────────────────────────────────────
+
+    def _count_writes(self) -> None:
+        if self._uncounted:
+            self._row_counts.note(self._uncounted)
+            self._uncounted = []
+
+    def _count_part(self, event: Event) -> None:
+        if not event.part:
+            self._large_tally = Counter()
+        self._large_tally.update(tally_of_summary([write for write in event.writes if write[0] >= FIRST_KEY]))
+        if not event.more:
+            self._count_writes()
+            self._row_counts.add_transaction(self._large_tally)
+
+    def _counted_in_feed(self, storage: int) -> RowCount:
+        self._count_writes()
+        return self._row_counts[storage]
+
+    def row_count(self, storage: int) -> RowCount:
+        """Return the approximate row and change counts of a storage id, without waiting."""
+        fed, before = self._counted_in_feed(storage), self._counted_before.get(storage, RowCount())
+        return RowCount(max(fed.rows + before.rows, 0), fed.changes + before.changes)
+
+    def row_writes(self, storage: int) -> RowWrites:
+        """Return the row writes to a storage id, by all gateways, since this one started."""
+        self._count_writes()
+        return super().row_writes(storage)
+
+    def row_writes_in(self, catalog: Catalog) -> RowWrites:
+        """Return a database's row writes, by all gateways, since this one started."""
+        self._count_writes()
+        return super().row_writes_in(catalog)
+
+    def _rows_at(self, storage: int, snapshot: int) -> int | None:
+        totals, is_exact = self.recount_tables([storage], snapshot)
+        return totals[storage].rows if is_exact else None
+
+    def estimate_bytes(self, storage: int) -> int:
+        """Return the logical size of a table's rows, from their mean size when they were last counted."""
+        size, rows = self._row_bytes.get(storage, (0, 0))
+        return self.row_count(storage).rows * size // rows if rows else self.row_count(storage).rows * ROW_BYTES_DEFAULT
+
+    def measure_sizes(self) -> Generator[None, None, Sizes]:
+        """Return the logical sizes from the storage nodes. The generator's only step waits for them."""
+        yield from ()
+        return self.store.measure_sizes()
+
+    def recount_tables(self, storages: Sequence[int], snapshot: int) -> tuple[dict[int, TableTotal], bool]:
+        """Return `RemoteStore.count_tables`, and correct this view's counts with it if `snapshot` is the frontier."""
+        fed = {storage: self._counted_in_feed(storage) for storage in storages if snapshot >= self.snapshot}
+        totals, is_exact = self.store.count_tables(storages, snapshot)
+        self._row_bytes |= {storage: (total.size_bytes, total.rows) for storage, total in totals.items()}
+        for storage, (rows, changes) in fed.items():
+            total, before = totals[storage], self._counted_before.get(storage)
+            if is_exact or before is None:
+                changed_before = total.changes - changes if before is None else before.changes  # must never decrease
+                self._counted_before[storage] = RowCount(total.rows - rows, max(changed_before, 0))
+            if is_exact:
+                self._recounted[storage] = changes
+        return totals, is_exact
+
+    async def _recount(self, counted: asyncio.Future[None]) -> None:
+        while True:
+            storages = {table.storage for table in self.catalogs.tables()}
+            for known in (self._counted_before, self._row_bytes, self._recounted):
+                for storage in known.keys() - storages:
+                    del known[storage]
+            due = [
+                each for each in sorted(storages) if self._recounted.get(each) != self._counted_in_feed(each).changes
+            ]
+            try:
+                await waiting.call(self.recount_tables, due, self.snapshot)
+            except waiting.ReadFailed as error:
+                logger.info("could not count the rows of the tables: %s", error)
+                await asyncio.sleep(POLL_SECONDS)
+                continue
+            if not counted.done():
+                counted.set_result(None)
+            await asyncio.sleep(RECOUNT_POLLS * POLL_SECONDS)
+
+    # ── the state of the storage nodes ─────────────────────────────────────────────────────────────────────────────
+
+    @property
+    def horizon(self) -> int:
+        """Return the commit timestamp (µs) before which the system view, or all replicas of a range, lack versions."""
+        return max(super().horizon, self._storage_horizon)
+
+    async def _poll(self, oldest_snapshot: Callable[[], int]) -> None:
+        router = self._router
+        while True:
+            self._review_statuses()
+            self._frontiers.append(self.snapshot)
+            oldest = oldest_snapshot()
+            for link in router.links.values():
+                if link.channel is None:
+                    router.connect(link)
+                elif link in self._unanswered:
+                    link.slow_until = router.loop.time() + 2 * POLL_SECONDS
+                else:
+                    self._unanswered.add(link)
+                    link.channel.request(HOLD.name, oldest, HOLD.reply, partial(self._take, link, router.loop.time()))
+            await asyncio.sleep(POLL_SECONDS)
+
+    def _take(self, link: Link, asked_at: float, statuses: list[ViewStatus] | None) -> None:
+        self._unanswered.discard(link)
+        if statuses is not None:
+            self._statuses[link] = sorted(statuses, key=lambda each: each.low)
+            seconds = min(self._router.loop.time() - asked_at, SLOW_SECONDS)
+            link.round_trip_seconds += (seconds - link.round_trip_seconds) / 4
+
+    def _review_statuses(self) -> None:
+        """Derive the horizon and the writers' delay from the nodes that have answered since the last poll."""
+        statuses, self._statuses = self._statuses, {}
+        horizon = lag_polls = 0
+        for key_range in self.range_map.ranges:
+            found = []
+            for link in self._router.replicas(key_range):
+                views = statuses.get(link, [])
+                place = bisect_right(views, key_range.low, key=lambda each: each.low) - 1
+                if place >= 0 and key_range.low < views[place].high:
+                    found.append(views[place])
+                    if len(self._frontiers) > 1 and views[place].snapshot < self._frontiers[-2]:
+                        link.slow_until = self._router.loop.time() + 2 * POLL_SECONDS
+            if found:  # commits do not wait for storage nodes that are gone
+                horizon = max(horizon, min(each.horizon for each in found))
+                reached = max(each.snapshot for each in found)
+                lag_polls = max(lag_polls, sum(frontier > reached for frontier in self._frontiers))
+        self._storage_horizon = max(self._storage_horizon, horizon)
+        self.write_delay_seconds = WRITE_DELAYS_SECONDS[lag_polls]
+
+    # ── forked workers ─────────────────────────────────────────────────────────────────────────────────────────────
+
+    def become_worker(self) -> object:
+        """Switch to read-only operation in a forked worker, with connections of its own."""
+        inherited = self._router  # freeing its sockets would close descriptors that the worker has reused
+        self._router = self.store.router = inherited.for_worker()
+        waiting.block_with(self._router.block)
+        return super().become_worker(), inherited

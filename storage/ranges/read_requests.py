@@ -1,0 +1,131 @@
+"""The requests with which gateways read from storage nodes, and their replies.
+
+Every request names a snapshot and stands alone, so that any replica can answer it. A reply covers only as much as one
+storage view has and can read in a few milliseconds, and the gateway asks again for the rest. The reply to any request
+may instead be a string, which is one of the refusals below.
+"""
+
+from __future__ import annotations
+
+from typing import Any, NamedTuple
+
+import msgspec
+
+NOT_HERE = "does not have the range"
+BEHIND = "has not received the snapshot yet"
+TOO_OLD = "has removed the snapshot's row versions"
+BUSY = "is overloaded"
+DAMAGED = "has a damaged replica"
+
+Pair = tuple[bytes, bytes]
+Version = tuple[int, bytes]
+
+
+class Kind(NamedTuple):
+    """A kind of request, with the types of its body and of its reply."""
+
+    name: str
+    body: Any
+    reply: Any
+
+
+class GetRequest(msgspec.Struct, array_like=True, gc=False):
+    """A request for the values of keys, in ascending order. The reply has those of one or more leading keys."""
+
+    snapshot: int
+    keys: list[bytes]
+
+
+class VersionsRequest(msgspec.Struct, array_like=True, gc=False):
+    """Like `GetRequest`, for the newest version of each key at a snapshot of its own."""
+
+    wanted: list[tuple[bytes, int]]
+
+
+class Projection(msgspec.Struct, array_like=True, frozen=True):
+    """The arguments of `Store.scan_columns`. `added` is encoded with msgpack."""
+
+    places: tuple[int, ...]
+    added: bytes
+
+
+class ScanRequest(msgspec.Struct, array_like=True, frozen=True, gc=False):
+    """A request for the first rows with low <= key < high, or the last ones if `is_reverse`.
+
+    Attributes:
+        limit: The number of rows to read at most. A scan with a projection rounds it up to whole pages.
+        sample_every: Return only a random one in this many of the rows that are read.
+    """
+
+    snapshot: int
+    low: bytes
+    high: bytes
+    limit: int
+    is_reverse: bool = False
+    projection: Projection | None = None
+    sample_every: int = 1
+
+
+class ScanReply(msgspec.Struct, array_like=True, gc=False):
+    """The next rows of a scan, which may be none.
+
+    Attributes:
+        resume: The new `low`, or `high` for a reverse scan. The scan has ended when the two meet.
+        pairs: The rows of a scan without a projection.
+        pages: Those of a scan with one, as (msgpack array of columns, size of the keys and whole rows).
+        rows_read, bytes_read: The number and size of the rows from which `pairs` was sampled.
+    """
+
+    resume: bytes
+    pairs: list[Pair] = []
+    pages: list[tuple[bytes, int]] = []
+    rows_read: int = 0
+    bytes_read: int = 0
+
+
+class TotalsRequest(msgspec.Struct, array_like=True):
+    """A request for totals over the whole storage view that has `key`. `storages` are the storage ids to count."""
+
+    snapshot: int
+    key: bytes
+    storages: list[int] = []
+
+
+class TableTotal(msgspec.Struct, array_like=True):
+    """The `RowCount` of a storage id, and the estimated size of its rows."""
+
+    rows: int
+    changes: int
+    size_bytes: int
+
+
+class Totals(msgspec.Struct, array_like=True):
+    """Totals over the keys from `low` to `high`: `tables` in reply to `COUNT`, and `sizes` in reply to `SIZES`.
+
+    Attributes:
+        is_exact: Whether the row counts are those at the snapshot. Everything else is as of the view's frontier.
+    """
+
+    low: bytes
+    high: bytes
+    tables: dict[int, TableTotal] = {}
+    is_exact: bool = False
+    sizes: dict[bytes, int] = {}
+
+
+class ViewStatus(msgspec.Struct, array_like=True):
+    """The bounds of a storage view, and the snapshots that it can read: from `horizon` to `snapshot`."""
+
+    low: bytes
+    high: bytes
+    horizon: int
+    snapshot: int
+
+
+GET = Kind("get", GetRequest, list[bytes | None] | str)
+VERSIONS = Kind("versions", VersionsRequest, list[Version | None] | str)
+SCAN = Kind("scan", ScanRequest, ScanReply | str)
+COUNT = Kind("count rows", TotalsRequest, Totals | str)
+SIZES = Kind("measure sizes", TotalsRequest, Totals | str)
+HOLD = Kind("hold snapshot", int, list[ViewStatus])
+"""Sent every second with the gateway's oldest snapshot. The node keeps it readable while the channel is open."""

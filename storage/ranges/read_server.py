@@ -1,0 +1,374 @@
+"""Reads at a storage node: answers the requests of gateways (`storage.ranges.read_requests`) from its storage views.
+
+    request ──▶ a view has the key? ──▶ horizon <= snapshot? ──▶ snapshot <= frontier? ──▶ answer
+                  └ NOT_HERE              └ TOO_OLD                └ wait for the feed, for a second; then BEHIND
+
+The range map plays no part. Short requests are answered as they arrive. The others are queued, and each event loop
+iteration takes one of them for a few milliseconds, so that they delay neither the feed nor point reads.
+
+Hot path: `ReadServer._handle` and `_get`, for a single key.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from bisect import bisect_left
+from collections import deque
+from collections.abc import Callable, Generator, Iterable
+from functools import partial
+from typing import Any, NamedTuple, Protocol
+from zlib import crc32
+
+from journal.errors import CorruptData
+from journal.remote.channel import Channel, Endpoint, Reply
+from storage.cache.column_pages import ColumnScan, RowScan, size_of
+from storage.cache.pages import AFTER_VERSIONS, PAGE_ROWS, pack, unpack
+from storage.encoding import keys
+from storage.mvcc.logical_sizes import Sizes
+from storage.ranges import read_requests as requests
+from storage.ranges.read_requests import (
+    BEHIND,
+    BUSY,
+    DAMAGED,
+    NOT_HERE,
+    TOO_OLD,
+    GetRequest,
+    ScanReply,
+    ScanRequest,
+    TableTotal,
+    Totals,
+    TotalsRequest,
+    Version,
+    VersionsRequest,
+    ViewStatus,
+)
+from storage.store import Scan
+from storage.view import StorageView
+
+REPLY_BYTES = 512 << 10
+"""A reply ends with the batch of rows that takes it beyond this size."""
+
+SLICE_SECONDS = 0.003
+"""A scan's reply ends with the batch of rows that takes it beyond this time."""
+
+SHORT_ROWS = 64
+"""A request for at most this many rows is not queued."""
+
+WAIT_SECONDS = 0.5
+"""A request waits between one and two such periods for its snapshot."""
+
+REQUESTS_MAX = 10_000
+"""The limit for requests that wait for their snapshot, and for queued ones. Further requests are refused."""
+
+UNSENT_BYTES_MAX = 16 << 20
+"""Requests are refused while this much has not been sent to their gateway."""
+
+RECOUNTED_KEYS_MAX = 500
+"""A row count is inexact if more of the table's rows than this have changed since the snapshot."""
+
+_KEYS_PER_BATCH = 32
+_MIXER = 0x9E3779B1  # a CRC alone is linear, and would sample consecutive keys in a pattern
+
+
+class Replicas(Protocol):
+    """What the server needs of a storage node (`storage.ranges.storage_node`)."""
+
+    on_progress: list[Callable[[], None]]
+    on_closing: list[Callable[[StorageView], None]]
+
+    @property
+    def views(self) -> Iterable[StorageView]:
+        """Return the storage views that may be read."""
+
+    def replica_for(self, key: bytes) -> StorageView | None:
+        """Return a storage view that has `key`, or None."""
+
+    def hold_snapshot(self, owner: Any, snapshot: int | None) -> None:
+        """Keep the versions that `snapshot` reads from being archived or collected. None ends the owner's hold."""
+
+    def report_damage(self, view: StorageView, error: CorruptData) -> None:
+        """Replace a storage view that a read has found to be damaged."""
+
+
+class _OpenScan(NamedTuple):
+    """What must be the same for a request to continue a scan that an earlier one has begun."""
+
+    request: ScanRequest
+    view: StorageView
+    reads_archive: bool
+
+
+class _Measurement(NamedTuple):
+    """A measurement of logical sizes that is under way."""
+
+    view: StorageView
+    steps: Generator[None, None, Sizes]
+
+
+class ReadServer:
+    """The handlers for reads at one storage node. Creating the object registers them with `endpoint`."""
+
+    def __init__(self, endpoint: Endpoint, replicas: Replicas) -> None:
+        self._replicas = replicas
+        self._monotonic = endpoint.environment.clock.monotonic
+        self._loop = asyncio.get_running_loop()
+        self._queue: deque[Callable[[], None]] = deque()
+        # Of each pair, the first was added to in this period of `WAIT_SECONDS` and the second in the previous one.
+        self._waiting: list[list[tuple[Callable[[Any], Any], Any, Channel, Reply]]] = [[], []]
+        self._open_scans: list[dict[_OpenScan, Any]] = [{}, {}]
+        self._timer: asyncio.TimerHandle | None = None
+        self._is_closed = False
+        self._admitted: StorageView | None = None  # the view that is being read
+        reads: dict[requests.Kind, Callable[[Any], Any]] = {
+            requests.GET: self._get,
+            requests.VERSIONS: self._versions,
+            requests.SCAN: self._scan,
+            requests.COUNT: self._count,
+            requests.SIZES: self._measure,
+        }
+        for kind, read in reads.items():
+            endpoint.serve(kind.name, kind.body, partial(self._handle, read))
+        endpoint.serve(requests.HOLD.name, int, self._hold)
+        replicas.on_progress.append(self._retry_waiting)
+        replicas.on_closing.append(self._close_scans)
+
+    def close(self) -> None:
+        """Stop using the storage views. Call this before they are closed."""
+        self._is_closed = True
+        self._queue.clear()
+        self._waiting, self._open_scans = [[], []], [{}, {}]
+        if self._timer is not None:
+            self._timer.cancel()
+
+    # ── scheduling ─────────────────────────────────────────────────────────────────────────────────────────────────
+
+    def _handle(self, read: Callable[[Any], Any], channel: Channel, request: Any, reply: Reply) -> None:
+        kind = type(request)
+        if (kind is GetRequest and len(request.keys) <= SHORT_ROWS) or (
+            kind is ScanRequest and request.limit <= SHORT_ROWS
+        ):
+            self._answer(read, request, channel, reply)
+        elif len(self._queue) >= REQUESTS_MAX:
+            reply(BUSY)
+        else:
+            self._enqueue(partial(self._answer, read, request, channel, reply))
+
+    def _enqueue(self, work: Callable[[], None]) -> None:
+        if not self._queue:
+            self._loop.call_soon(self._run_next)
+        self._queue.append(work)
+
+    def _run_next(self) -> None:
+        if self._queue:
+            work = self._queue.popleft()
+            if self._queue:
+                self._loop.call_soon(self._run_next)
+            work()
+
+    def _answer(self, read: Callable[[Any], Any], request: Any, channel: Channel, reply: Reply, age: int = 0) -> None:
+        if channel.is_closed:
+            return
+        try:
+            answer = BUSY if channel.unsent_bytes > UNSENT_BYTES_MAX else read(request)
+        except CorruptData as error:
+            assert self._admitted is not None
+            self._replicas.report_damage(self._admitted, error)
+            answer = DAMAGED
+        if answer is BEHIND and len(self._waiting[age]) < REQUESTS_MAX // 2:
+            self._waiting[age].append((read, request, channel, reply))
+            self._start_timer()
+        elif type(answer) is _Measurement:
+            self._enqueue(partial(self._answer, self._measure_more, answer, channel, reply))
+        else:
+            reply(answer)
+
+    def _retry_waiting(self) -> None:
+        if self._waiting[0] or self._waiting[1]:
+            waiting, self._waiting = self._waiting, [[], []]
+            for age in (1, 0):
+                for read, request, channel, reply in waiting[age]:
+                    if type(request) is GetRequest and len(request.keys) <= SHORT_ROWS:
+                        self._answer(read, request, channel, reply, age)
+                    else:
+                        self._enqueue(partial(self._answer, read, request, channel, reply, age))
+
+    def _start_timer(self) -> None:
+        if self._timer is None:
+            self._timer = self._loop.call_later(WAIT_SECONDS, self._expire)
+
+    def _expire(self) -> None:
+        self._timer = None
+        for *_, reply in self._waiting.pop():
+            reply(BEHIND)
+        self._waiting.insert(0, [])
+        self._open_scans = [{}, self._open_scans[0]]
+        if self._waiting[1] or self._open_scans[1]:
+            self._start_timer()
+
+    def _admit(self, view: StorageView | None, snapshot: int) -> StorageView | str:
+        """Return the view if it can be read at the snapshot, or else the refusal."""
+        if view is None or self._is_closed:
+            return NOT_HERE
+        if snapshot > view.snapshot:
+            return BEHIND
+        self._admitted = view
+        return view if snapshot >= view.horizon else TOO_OLD
+
+    # ── keys ───────────────────────────────────────────────────────────────────────────────────────────────────────
+
+    def _get(self, request: GetRequest) -> list[bytes | None] | str:
+        wanted, snapshot = request.keys, request.snapshot
+        view = self._admit(self._replicas.replica_for(wanted[0]), snapshot)
+        if isinstance(view, str):
+            return view
+        if len(wanted) == 1:
+            return [view.store.get(wanted[0], snapshot)]
+        values: list[bytes | None] = []
+        size, count = 0, bisect_left(wanted, view.bounds.high)
+        while len(values) < count and size < REPLY_BYTES:
+            batch = wanted[len(values) : min(len(values) + _KEYS_PER_BATCH, count)]
+            table_end = keys.successor(batch[0][: keys.PREFIX_LENGTH])
+            for value in view.store.get_each(batch[: bisect_left(batch, table_end)], snapshot):
+                if size < REPLY_BYTES:
+                    values.append(value)
+                    size += len(value or b"")
+        return values
+
+    def _versions(self, request: VersionsRequest) -> list[Version | None] | str:
+        replica = self._replicas.replica_for(request.wanted[0][0])
+        versions: list[Version | None] = []
+        size = 0
+        for key, snapshot in request.wanted:
+            view = self._admit(replica, snapshot)
+            if isinstance(view, str):
+                return versions or view
+            if key >= view.bounds.high or size >= REPLY_BYTES:
+                break
+            versions.append(version := view.store.get_version(key, snapshot))
+            size += len(version[1]) if version else 0
+        return versions
+
+    # ── scans ──────────────────────────────────────────────────────────────────────────────────────────────────────
+
+    def _scan(self, request: ScanRequest) -> ScanReply | str:
+        low, high, snapshot, projection = request.low, request.high, request.snapshot, request.projection
+        if request.is_reverse:
+            ending = [each for each in self._replicas.views if each.bounds.low < high <= each.bounds.high]
+            replica = max(ending, key=lambda each: each.snapshot, default=None)
+        else:
+            replica = self._replicas.replica_for(low)
+        view = self._admit(replica, snapshot)
+        if isinstance(view, str):
+            return view
+        store = view.store
+        low, high = max(low, view.bounds.low), min(high, view.bounds.high)
+        name = _OpenScan(request, view, snapshot < store.archived_us)
+        scan = self._open_scans[0].pop(name, None) or self._open_scans[1].pop(name, None)
+        if projection is None:
+            scan = scan or store.scan(low, high, snapshot, reverse=request.is_reverse)
+            reply = self._read_pairs(scan, request)
+        else:
+            scan = scan or store.scan_columns(low, high, snapshot, projection.places, unpack(projection.added))
+            reply = self._read_pages(scan, request)
+        if scan.done:
+            reply.resume = low if request.is_reverse else high
+        elif reply.resume == (request.high if request.is_reverse else request.low):
+            # The scan is in a long run of keys that the snapshot does not see, and has no key at which to resume.
+            self._open_scans[0][name] = scan
+            self._start_timer()
+        return reply
+
+    def _close_scans(self, view: StorageView) -> None:
+        self._open_scans = [
+            {name: scan for name, scan in scans.items() if name.view is not view} for scans in self._open_scans
+        ]
+
+    def _read_pairs(self, scan: Scan, request: ScanRequest) -> ScanReply:
+        reply = ScanReply(request.high if request.is_reverse else request.low)
+        deadline = self._monotonic() + SLICE_SECONDS
+        size, every = 0, request.sample_every
+        while True:
+            if pairs := scan.fetch(min(request.limit - reply.rows_read, PAGE_ROWS)):
+                reply.resume = pairs[-1][0] if request.is_reverse else pairs[-1][0] + AFTER_VERSIONS
+                reply.rows_read += len(pairs)
+                reply.bytes_read += size_of(pairs)
+                if every == 1:
+                    size = reply.bytes_read
+                else:
+                    pairs = [pair for pair in pairs if (crc32(pair[0]) * _MIXER & 0xFFFFFFFF) * every >> 32 == 0]
+                    size += size_of(pairs)
+                reply.pairs += pairs
+            if scan.done or reply.rows_read >= request.limit or size >= REPLY_BYTES or self._monotonic() > deadline:
+                return reply
+
+    def _read_pages(self, scan: ColumnScan | RowScan, request: ScanRequest) -> ScanReply:
+        reply = ScanReply(request.low)
+        deadline = self._monotonic() + SLICE_SECONDS
+        size = rows = 0
+        while True:
+            if columns := [*zip(*scan.fetch(), strict=True)]:
+                reply.pages.append((pack(columns), scan.fetched_bytes))
+                size += len(reply.pages[-1][0])
+                rows += len(columns[0])
+            if scan.done or rows >= request.limit or size >= REPLY_BYTES or self._monotonic() > deadline:
+                reply.resume = max(scan.resume, request.low)
+                return reply
+
+    # ── totals ─────────────────────────────────────────────────────────────────────────────────────────────────────
+
+    def _count(self, request: TotalsRequest) -> Totals | str:
+        view = self._admit(self._replicas.replica_for(request.key), request.snapshot)
+        if isinstance(view, str):
+            return view
+        added = _rows_added_since(view, request.snapshot, request.storages)
+        totals = Totals(*view.bounds, is_exact=added is not None)
+        for storage in request.storages:
+            rows, changes = view.row_count(storage)
+            then = rows - (added or {}).get(storage, 0)
+            totals.tables[storage] = TableTotal(then, changes, view.estimate_bytes(storage) * then // max(rows, 1))
+        return totals
+
+    def _measure(self, request: TotalsRequest) -> _Measurement | str:
+        view = self._admit(self._replicas.replica_for(request.key), request.snapshot)
+        return view if isinstance(view, str) else _Measurement(view, view.measure_sizes())
+
+    def _measure_more(self, measurement: _Measurement) -> _Measurement | Totals | str:
+        view = self._admitted = measurement.view
+        if view not in self._replicas.views:
+            return NOT_HERE
+        try:
+            next(measurement.steps)
+        except StopIteration as end:
+            return Totals(*view.bounds, sizes=dict(end.value))
+        return measurement
+
+    def _hold(self, channel: Channel, snapshot: int, reply: Reply) -> None:
+        if self._release not in channel.on_closed:
+            channel.on_closed.append(self._release)
+        self._replicas.hold_snapshot(channel, snapshot)
+        reply([ViewStatus(*view.bounds, view.horizon, view.snapshot) for view in self._replicas.views])
+
+    def _release(self, channel: Channel) -> None:
+        self._replicas.hold_snapshot(channel, None)
+
+
+def _rows_added_since(view: StorageView, snapshot: int, storages: list[int]) -> dict[int, int] | None:
+    """Return by how many rows each storage id has grown since the snapshot, or None if that is not cheap to tell."""
+    store, added = view.store, dict.fromkeys(storages, 0)
+    if snapshot == view.snapshot:
+        return added
+    if snapshot < store.recent.known_since:
+        return None
+    tables = {keys.prefix(storage, 0): storage for storage in storages}
+    changed = {
+        key
+        for generation in (store.recent.older, store.recent.young)
+        for key, (commit_ts, _) in generation.items()
+        if commit_ts > snapshot and key[: keys.PREFIX_LENGTH] in tables
+    }
+    if len(changed) > RECOUNTED_KEYS_MAX:
+        return None
+    for key in changed:
+        exists, existed = store.get(key, view.snapshot) is not None, store.get(key, snapshot) is not None
+        added[tables[key[: keys.PREFIX_LENGTH]]] += exists - existed
+    return added

@@ -1,0 +1,374 @@
+"""The store of a stateless gateway: system keys are in its own RocksDB, and all others at the storage nodes.
+
+    get ──▶ row cache ──▶ recent writes of the feed ──▶ request (`storage.ranges.router`) ──▶ fills the row cache
+
+**The row cache** maps a key to the snapshot at which it was read and its value, which may be absent. The entry is true
+at that snapshot forever. It is *current*, and then also true at every later snapshot, if the feed's recent writes prove
+that the key has not been written since; that covers a reply that arrives after an event. An event removes the entries
+of the keys that it writes. A large event does not list its keys, so no entry stays current beyond one.
+
+Hot path: `RemoteStore.get`.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections import OrderedDict, deque
+from collections.abc import Callable, Iterable, Sequence
+from functools import partial
+from typing import Any
+from weakref import WeakSet
+
+from journal.event import Event
+from storage import waiting
+from storage.cache.pages import pack
+from storage.cache.recent_writes import RecentVersions
+from storage.encoding import keys as encoding
+from storage.optimizations import ENABLED
+from storage.ranges.range_map import END_KEY, FIRST_KEY
+from storage.ranges.read_requests import (
+    COUNT,
+    GET,
+    SIZES,
+    VERSIONS,
+    GetRequest,
+    Kind,
+    Projection,
+    ScanRequest,
+    TableTotal,
+    Totals,
+    TotalsRequest,
+    Version,
+    VersionsRequest,
+)
+from storage.ranges.remote_scans import RemoteColumnScan, RemoteScan, Replies
+from storage.ranges.router import Request, Router
+from storage.ranges.system_view import SystemStore
+from storage.store import ProjectedScan, Scan
+
+CACHE_BYTES_MIN = 4 << 20
+"""The smallest size of the row cache, which must hold the rows of statements that are about to run again."""
+
+VALUE_BYTES_MAX = 64 << 10
+"""A larger value is not cached."""
+
+KEYS_PER_REQUEST = 256
+REQUESTS_MAX = 16
+"""The number of requests that one read of many keys has open at a time."""
+
+_ENTRY_BYTES = 260  # Python's memory overhead
+_TOO_LARGE = -1, False, None
+"""The entry of a key whose value is not cached, which tells a statement that running again would not help."""
+_UNKNOWN: Any = object()
+
+
+class RemoteStore(SystemStore):
+    """A `storage.store.Store` over the storage nodes. Its reads of system keys never wait.
+
+    Args:
+        commit_ts: That of the frontier.
+        cache_bytes: The size of the row cache.
+    """
+
+    is_remote = True
+
+    def __init__(self, database: Any, commit_ts: int, router: Router, cache_bytes: int) -> None:
+        super().__init__(database, commit_ts, 0, 0)
+        self.router = router
+        self.long_scans: WeakSet[Replies] = WeakSet()
+        self._frontier_ts = commit_ts
+        self._written = RecentVersions(commit_ts)
+        self._rows: OrderedDict[bytes, tuple[int, bool, bytes | None]] = OrderedDict()  # (snapshot, is current, value)
+        self._large_event_ts = 0
+        self._room_bytes = max(cache_bytes, CACHE_BYTES_MIN)
+        self._turn = 0
+
+    def follow(self, events: Sequence[Event]) -> None:
+        """Update the caches for the next events, given with their writes to tables."""
+        rows = self._rows
+        for event in events:
+            if event.more or event.part:
+                self._large_event_ts = event.commit_ts
+            else:
+                for key, _, _ in event.writes:
+                    if key in rows:
+                        self._evict(key)
+            if not event.more:
+                self._frontier_ts = event.commit_ts
+        self._written.note(events)
+
+    # ── the row cache ──────────────────────────────────────────────────────────────────────────────────────────────
+
+    def _cached(self, key: bytes, snapshot: int) -> bytes | None:
+        """Return the value of a key at a snapshot no later than the frontier, or `_UNKNOWN`."""
+        entry = self._rows.get(key)
+        if entry is not None:
+            read_at, is_current, value = entry
+            if read_at == snapshot or (is_current and self._large_event_ts <= read_at < snapshot):
+                self._rows.move_to_end(key)
+                return value
+            if entry is _TOO_LARGE:
+                waiting.require_waiting()
+        written = self._written
+        version = written.young.get(key) or written.older.get(key)
+        if version is not None and version[0] <= snapshot:
+            return version[1] or None
+        return _UNKNOWN  # type: ignore[no-any-return]
+
+    def _keep(self, snapshot: int, keys: Iterable[bytes], values: Iterable[bytes | None]) -> None:
+        if not ENABLED.row_cache:
+            return
+        rows, written = self._rows, self._written
+        is_recent = snapshot >= written.known_since
+        for key, value in zip(keys, values, strict=False):
+            if key in rows:
+                self._evict(key)
+            size = len(value) if value else 0
+            if size > VALUE_BYTES_MAX:
+                rows[key], size = _TOO_LARGE, 0
+            else:
+                version = written.young.get(key) or written.older.get(key)
+                rows[key] = snapshot, is_recent and (version is None or version[0] <= snapshot), value
+            self._room_bytes -= _ENTRY_BYTES + len(key) + size
+        while self._room_bytes < 0:
+            self._evict(next(iter(rows)))
+
+    def _evict(self, key: bytes) -> None:
+        self._room_bytes += _ENTRY_BYTES + len(key) + len(self._rows.pop(key)[2] or b"")
+
+    # ── keys ───────────────────────────────────────────────────────────────────────────────────────────────────────
+
+    def get(self, key: bytes, snapshot: int) -> bytes | None:
+        """Return the value of `key` at `snapshot`, or None."""
+        if key < FIRST_KEY:
+            return super().get(key, snapshot)
+        if snapshot > self._frontier_ts:
+            snapshot = self._frontier_ts
+        value = self._cached(key, snapshot)
+        if value is not _UNKNOWN:
+            return value
+        if not ENABLED.row_cache:
+            waiting.require_waiting()
+        self._turn += 1
+        request = Request(GET, GetRequest(snapshot, [key]), key, self._turn)
+        request.callbacks.append(partial(self._keep_reply, request))
+        waiting.wait(self.router.send(request))
+        values: list[bytes | None] = request.result
+        return values[0]
+
+    get_joined = get
+
+    def _keep_reply(self, request: Request) -> None:
+        if request.error is None:
+            body: Any = request.body
+            self._keep(body.snapshot, body.keys, request.result)
+
+    def get_known(self, keys: Sequence[bytes], snapshot: int) -> list[bytes | None]:
+        """Return the values of the leading `keys` that are cached."""
+        values: list[bytes | None] = []
+        if keys[0] >= FIRST_KEY:
+            snapshot = min(snapshot, self._frontier_ts)
+            for key in keys:
+                if self._rows.get(key) is _TOO_LARGE or (value := self._cached(key, snapshot)) is _UNKNOWN:
+                    break
+                values.append(value)
+        return values
+
+    def get_each(self, keys: Sequence[bytes], snapshot: int) -> list[bytes | None]:
+        """Return the value of each key, or None, asking their ranges in parallel."""
+        if not keys or keys[0] < FIRST_KEY:
+            return [self.get(key, snapshot) for key in keys]
+        snapshot = min(snapshot, self._frontier_ts)
+        values = [self._cached(key, snapshot) for key in keys]
+        missing = {key for key, value in zip(keys, values, strict=True) if value is _UNKNOWN}
+        if not missing:
+            return values
+        if not ENABLED.row_cache:
+            waiting.require_waiting()
+        found = self._read_many(GET, missing, partial(GetRequest, snapshot), self._keep_reply)
+        return [found[key] if value is _UNKNOWN else value for key, value in zip(keys, values, strict=True)]
+
+    def prefetch(self, keys: Sequence[bytes], snapshot: int) -> None:
+        """Read keys of any tables into the row cache, if that is switched on."""
+        if ENABLED.row_cache:
+            rows = self._rows
+            self.get_each([key for key in keys if key >= FIRST_KEY and rows.get(key) is not _TOO_LARGE], snapshot)
+
+    def get_version(self, key: bytes, snapshot: int) -> Version | None:
+        """Return (commit timestamp, value) of the newest version of `key` at `snapshot`, or None."""
+        if key < FIRST_KEY:
+            return super().get_version(key, snapshot)
+        return self._versions([(key, min(snapshot, self._frontier_ts))])[0]
+
+    def get_at(self, wanted: Sequence[tuple[bytes, int]]) -> dict[tuple[bytes, int], bytes | None]:
+        """Return the value of each (key, snapshot), or None. A snapshot may be later than this gateway's frontier."""
+        versions = zip(wanted, self._versions(wanted), strict=True)
+        return {each: version[1] or None if version else None for each, version in versions}
+
+    def changed(self, keys: Sequence[bytes], snapshot: int, newest: int) -> bool:
+        """Check whether any of the keys has a version after `snapshot` and no later than `newest`."""
+        if snapshot >= self._frontier_ts:
+            return False
+        if newest >= self._frontier_ts and (known := self._written.changed(keys, snapshot)) is not None:
+            return known
+        versions = self._versions([(key, min(newest, self._frontier_ts)) for key in keys])
+        return any(version is not None and version[0] > snapshot for version in versions)
+
+    def _versions(self, wanted: Sequence[tuple[bytes, int]]) -> list[Version | None]:
+        found: dict[tuple[bytes, int], Version | None] = {}
+        for key, snapshot in wanted:
+            if key < FIRST_KEY:
+                found[key, snapshot] = super().get_version(key, snapshot)
+            elif (version := self._written.find(key)) is not None and version[0] <= snapshot <= self._frontier_ts:
+                found[key, snapshot] = version
+        if missing := [each for each in wanted if each not in found]:
+            waiting.require_waiting()
+            found |= self._read_many(VERSIONS, set(missing), VersionsRequest, None)
+        return [found[each] for each in wanted]
+
+    def _read_many(
+        self, kind: Kind, items: set[Any], body_of: Callable[[Any], object], keep: Callable[[Request], None] | None
+    ) -> dict[Any, Any]:
+        self._turn += 1
+        batch = _Batch(self.router, kind, sorted(items), body_of, keep, self._turn)
+        waiting.wait(batch)
+        return batch.found
+
+    # ── scans ──────────────────────────────────────────────────────────────────────────────────────────────────────
+
+    def scan(self, low: bytes, high: bytes, snapshot: int, *, reverse: bool = False) -> Scan:
+        """Start a scan of the pairs with low <= key < high. It covers either system keys or others."""
+        if low < FIRST_KEY:
+            return super().scan(low, high, snapshot, reverse=reverse)
+        return RemoteScan(self._replies(low, high, snapshot, is_reverse=reverse))
+
+    def scan_columns(
+        self, low: bytes, high: bytes, snapshot: int, places: Sequence[int], added: Sequence[Any]
+    ) -> ProjectedScan:
+        """Start a scan of selected columns of a table. See `storage.store.Store`."""
+        return RemoteColumnScan(self._replies(low, high, snapshot, projection=Projection(tuple(places), pack(added))))
+
+    def sample(self, storage: int, snapshot: int, every: int) -> RemoteScan:
+        """Start a scan that returns a random one in `every` rows of a table. The others stay at the storage nodes."""
+        low = encoding.prefix(storage, 0)
+        return RemoteScan(self._replies(low, encoding.successor(low), snapshot, sample_every=every))
+
+    def _replies(self, low: bytes, high: bytes, snapshot: int, **options: Any) -> Replies:
+        self._turn += 1
+        whole = ScanRequest(min(snapshot, self._frontier_ts), low, min(high or END_KEY, END_KEY), 0, **options)
+        return Replies(self, whole, self._turn)
+
+    # ── totals ─────────────────────────────────────────────────────────────────────────────────────────────────────
+
+    def count_tables(self, storages: Iterable[int], snapshot: int) -> tuple[dict[int, TableTotal], bool]:
+        """Return the totals of some storage ids, and whether their row counts are exactly those at `snapshot`."""
+        snapshot, totals = min(snapshot, self._frontier_ts), {each: TableTotal(0, 0, 0) for each in sorted(storages)}
+        spans: dict[bytes, tuple[TotalsRequest, bytes]] = {}
+        for storage in totals:
+            low = encoding.prefix(storage, 0)
+            for start, end in self._divide(low, encoding.successor(low)):
+                range_low = self.router.range_map.find(start).low if self.router.range_map.ranges else FIRST_KEY
+                request = spans[range_low][0] if range_low in spans else TotalsRequest(snapshot, start)
+                request.storages.append(storage)
+                spans[range_low] = request, end
+        replies = self._ask_ranges(COUNT, spans.values())
+        ends = dict.fromkeys(totals, b"")
+        for reply in replies:
+            for storage, part in reply.tables.items():
+                if reply.low >= ends[storage]:
+                    ends[storage], total = reply.high, totals[storage]
+                    total.rows += part.rows
+                    total.changes += part.changes
+                    total.size_bytes += part.size_bytes
+        return totals, all(reply.is_exact for reply in replies)
+
+    def measure_sizes(self) -> dict[bytes, int]:
+        """Return the logical sizes (`storage.mvcc.logical_sizes`), each range as of this call or shortly after."""
+        spans = [(TotalsRequest(self._frontier_ts, low), high) for low, high in self._divide(FIRST_KEY, END_KEY)]
+        sizes: dict[bytes, int] = {}
+        end = b""
+        for reply in self._ask_ranges(SIZES, spans):
+            if reply.low >= end:
+                end = reply.high
+                for prefix, size in reply.sizes.items():
+                    sizes[prefix] = sizes.get(prefix, 0) + size
+        return sizes
+
+    def _divide(self, low: bytes, high: bytes) -> list[tuple[bytes, bytes]]:
+        ranges = self.router.range_map.overlapping(low, high)
+        return [(max(each.low, low), min(each.high, high)) for each in ranges] or [(low, high)]
+
+    def _ask_ranges(self, kind: Kind, spans: Iterable[tuple[TotalsRequest, bytes]]) -> list[Totals]:
+        """Ask for the totals of all views between each request's key and the given end, and return them in key order.
+
+        While a range is being split, one reply may cover others, and then precedes them. Replies overlap in no other
+        way, because ranges are never merged.
+        """
+        waiting.require_waiting()
+        self._turn += 1
+        asked = deque([(self.router.send(Request(kind, body, body.key, self._turn)), body, end) for body, end in spans])
+        replies: list[Totals] = []
+        while asked:
+            request, body, end = asked.popleft()
+            waiting.wait(request)
+            replies.append(reply := request.result)
+            if reply.high < end:
+                body = TotalsRequest(body.snapshot, reply.high, body.storages)
+                asked.append((self.router.send(Request(kind, body, body.key, self._turn)), body, end))
+        replies.sort(key=lambda each: each.high, reverse=True)
+        return sorted(replies, key=lambda each: each.low)
+
+
+class _Batch(waiting.Pending):
+    """A read of many keys, or of (key, snapshot) pairs, in several requests.
+
+    Args:
+        items: What to read, in ascending order.
+        body_of: Returns the body of a request for some of the items.
+        keep: Called with each request that has ended.
+    """
+
+    def __init__(
+        self,
+        router: Router,
+        kind: Kind,
+        items: list[Any],
+        body_of: Callable[[Any], object],
+        keep: Callable[[Request], None] | None,
+        turn: int,
+    ) -> None:
+        super().__init__()
+        self.found: dict[Any, Any] = {}
+        self._router, self._kind, self._body_of, self._keep, self._turn = router, kind, body_of, keep, turn
+        self._unasked = [items]
+        self._open = 0
+        self._ask()
+
+    def _ask(self) -> None:
+        while self._unasked and self._open < REQUESTS_MAX:
+            items, range_map = self._unasked.pop(), self._router.range_map
+            key = items[0] if self._kind is GET else items[0][0]
+            end = range_map.find(key).high if range_map.ranges else END_KEY
+            count = min(max(bisect_left(items, end if self._kind is GET else (end,)), 1), KEYS_PER_REQUEST)
+            if count < len(items):
+                self._unasked.append(items[count:])
+            request = Request(self._kind, self._body_of(items[:count]), key, self._turn)
+            request.callbacks.append(partial(self._take, request, items[:count]))
+            self._open += 1
+            self._router.send(request)
+
+    def _take(self, request: Request, items: list[Any]) -> None:
+        self._open -= 1
+        if self._keep is not None:
+            self._keep(request)
+        if self.is_done:
+            return
+        if request.error is not None:
+            self.finish(request.error)
+            return
+        self.found.update(zip(items, request.result, strict=False))
+        if len(request.result) < len(items):
+            self._unasked.append(items[len(request.result) :])
+        self._ask()
+        if not self._open:
+            self.finish()
