@@ -18,7 +18,6 @@ from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
-from typing import TYPE_CHECKING
 
 from deploy.config import Config
 from deploy.data.retention import Limits, Retention
@@ -38,7 +37,7 @@ from deploy.node.context import HOUR_US, NodeContext, naming
 from deploy.node.journal_part import JournalPart
 
 if TYPE_CHECKING:
-    from storage.ranges.placer import Placer
+    pass
 
 logger = logging.getLogger(__name__)
 

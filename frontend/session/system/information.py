@@ -7,7 +7,7 @@ import time
 from collections.abc import Callable, Generator, Iterator
 from contextlib import closing
 from functools import partial, wraps
-from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, TypeVar
+from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, TypeVar, cast
 
 from frontend.errors import SqlError, unsupported
 from frontend.evaluation.system_information import (
@@ -457,8 +457,7 @@ class SessionInformation:
                 while True:
                     self._client.tasks.wait_for_wake(next(steps))
             except StopIteration as end:
-                answer = end.value
-                return answer
+                return cast("Overview", end.value)
 
     @_in_node
     def fetch_ranges(self) -> Generator[float, None, Overview]:
