@@ -21,6 +21,7 @@ from deploy.admin.api import (
     CheckpointOrder,
     Control,
     ControlAnswer,
+    DrainOrder,
     LeaderOrder,
     LentCheckpoint,
     MemberOrder,
@@ -41,7 +42,9 @@ ALONE = "this node is not a member of a cluster"
 NO_JOURNAL = "gateways and storage nodes are not members; run this command on a member's host"
 _LENT_POLL_SECONDS = 0.2
 
-Order = TypeVar("Order", MemberOrder, LeaderOrder, CheckpointOrder, PositionOrder, PictureOrder, RetentionOrder)
+Order = TypeVar(
+    "Order", MemberOrder, LeaderOrder, CheckpointOrder, PositionOrder, PictureOrder, RetentionOrder, DrainOrder
+)
 
 
 class AdminHandlers:
@@ -61,6 +64,7 @@ class AdminHandlers:
             web.post("/control/member", self._member),
             web.post("/control/leader", self._leader),
             web.post("/control/checkpoint", self._checkpoint),
+            web.post("/control/drain", self._drain),
             web.post("/control/position", self._position),
             web.post("/control/picture", self._picture),
             web.post("/control/retention", self._retention),
@@ -88,9 +92,7 @@ class AdminHandlers:
         if order.change == "add" and not (order.name and order.host and 0 < order.port < 65536):
             return _answer("adding a member requires a name, a host and a port")
         await self._free_for_change(replica)
-        verdict = await self._decided(
-            lambda callback: replica.members.change(Change(order.change), member, callback)
-        )
+        verdict = await self._decided(lambda callback: replica.members.change(Change(order.change), member, callback))
         if verdict is not None and verdict.outcome is not Outcome.COMMITTED:
             return self._refused(replica, verdict)
         return _answer("")
@@ -99,10 +101,14 @@ class AdminHandlers:
         order = await self._decode_request(request, LeaderOrder)
         if (replica := self._control.replica) is None or not self._control.cluster:
             return _answer(NO_JOURNAL if replica is None else ALONE)
-        verdict = await self._decided(
-            lambda callback: replica.members.transfer(order.name or None, callback)
-        )
+        verdict = await self._decided(lambda callback: replica.members.transfer(order.name or None, callback))
         return _answer("") if verdict is None else self._refused(replica, verdict)
+
+    async def _drain(self, request: web.Request) -> web.Response:
+        order = await self._decode_request(request, DrainOrder)
+        if self._control.placer is None:
+            return _answer("this node does not place ranges; run the command on a member that is not a witness")
+        return _answer(await self._control.placer.set_draining(order.name, is_draining=order.is_draining))
 
     async def _position(self, request: web.Request) -> web.Response:
         await self._decode_request(request, PositionOrder)
@@ -110,7 +116,7 @@ class AdminHandlers:
 
     async def _picture(self, request: web.Request) -> web.Response:
         await self._decode_request(request, PictureOrder)
-        return web.Response(body=msgspec.json.encode(self._control.picture()))
+        return web.Response(body=msgspec.json.encode(await self._control.picture()))
 
     async def _retention(self, request: web.Request) -> web.Response:
         order = await self._decode_request(request, RetentionOrder)

@@ -92,8 +92,8 @@ class JournalClient:
         began = lifetime.loop.time()
         try:
             channel = await self._connected(timeout_seconds)
-            while (
-                (links.channel or channel).region != self.endpoint.region  # noqa: ASYNC110 - ends at once in most cases
+            while (  # noqa: ASYNC110 - ends at once in most cases
+                (links.channel or channel).region != self.endpoint.region
                 and any(not (link.is_ready or link.problem) for link in links.all.values())
                 and lifetime.loop.time() - began < _OWN_REGION_SECONDS
             ):
@@ -154,11 +154,11 @@ class JournalClient:
     async def _connected(self, timeout_seconds: float) -> Channel:
         links, loop = self._links, self.lifetime.loop
         deadline = loop.time() + timeout_seconds
-        while not links.is_ready or links.channel is None:
+        while (channel := self._follower.channel) is None:
             if not self.lifetime.running or loop.time() > deadline:
                 raise ConnectionError(links.problems)
             await asyncio.sleep(_POLL_SECONDS)
-        return links.channel
+        return channel
 
     async def call(self, kind: str, body: object, reply_type: type[Body]) -> Body:
         """Send a request to the current member, once, and return its reply.
@@ -167,14 +167,6 @@ class JournalClient:
             ConnectionError: No member was ready within `LEADER_SECONDS_MAX`, or the member did not answer.
         """
         return await (await self._connected(LEADER_SECONDS_MAX)).call(kind, body, reply_type)
-
-    async def _call_again(self, kind: str, body: object, reply_type: type[Body]) -> Body:
-        """Like `call`, but repeat the request once if its member is lost."""
-        channel = await self._connected(LEADER_SECONDS_MAX)
-        try:
-            return await channel.call(kind, body, reply_type)
-        except ConnectionError:
-            return await self.call(kind, body, reply_type)
 
     # ---- events -----------------------------------------------------------------------------------------------------
 
@@ -208,6 +200,10 @@ class JournalClient:
             subscriber = partial(self._restore, subscriber)
         early = early if rows and not self._predicts else None
         self._follower.subscribe(subscriber, after, commit_ts, early, has_rows=rows)
+
+    def observe(self, observer: Subscriber | None) -> None:
+        """Call `observer` with each batch right after the subscriber, except for events published from staged rows."""
+        self._follower.observer = observer
 
     def _restore(self, subscriber: Subscriber, events: list[Event]) -> None:
         self.adjudicator.restore(events)  # first, because the subscriber hands out the new snapshot
@@ -257,13 +253,16 @@ class JournalClient:
         return self._follower.events(after)
 
     async def commit_ts(self, position: int) -> int | None:
-        """Return the commit timestamp of an event, or None if the current member has removed it or it does not exist.
+        """Return the commit timestamp of an event, or None if the journal has not reached that position.
 
         Raises:
-            ConnectionError: No member answered.
+            EventsUnavailable: No member has the events after that position any more.
+            ConnectionError: No member could be reached for ten seconds.
         """
-        found = await self._call_again(messages.COMMIT_TS, position, int)
-        return None if found < 0 else found
+        found = await self._follower.ask(
+            position + 1, messages.COMMIT_TS, position, int, lambda found: found != messages.REMOVED
+        )
+        return None if found == messages.ABSENT else found
 
     def closed_now_us(self) -> int | None:
         """Return the timestamp up to which the subscriber is known to have every event, or None after a stop.
@@ -285,7 +284,7 @@ class JournalClient:
         if txid in self._commits.undecided:
             return TransactionStatus.PENDING
         try:
-            status, position = await self._call_again(messages.RESOLVE, txid, tuple[TransactionStatus, int])
+            status, position = await self._follower.ask(None, messages.RESOLVE, txid, tuple[TransactionStatus, int])
         except ConnectionError:
             return TransactionStatus.UNKNOWN
         has_event = self._follower.expect(None, position) or await self._wait(position)
@@ -298,7 +297,7 @@ class JournalClient:
 
         The reads of one event loop iteration share a request, and so do those that arrive within a millisecond while
         another is in flight. The callback receives a refusal instead if no member confirms the read, or this node does
-        not catch up, within `LEADER_SECONDS_MAX`. It never runs within this call.
+        not catch up, within a few seconds. It never runs within this call.
         """
         loop = self.lifetime.loop
         if len(self._reads) >= WAITERS_MAX:
@@ -318,8 +317,8 @@ class JournalClient:
             self._ask_barrier(reads, self.lifetime.loop.time() + LEADER_SECONDS_MAX)
 
     def _ask_barrier(self, reads: list[ReadCallback], deadline: float) -> None:
-        channel = self._links.channel
-        if channel is not None and self._links.is_ready:
+        channel = self._follower.channel
+        if channel is not None:
             channel.request(messages.BARRIER, 0, Confirmed, partial(self._on_barrier, reads, deadline, channel))
             channel.flush()
         else:
@@ -329,14 +328,16 @@ class JournalClient:
         self, reads: list[ReadCallback], deadline: float, channel: Channel | None, reply: Confirmed | None
     ) -> None:
         loop, links = self.lifetime.loop, self._links
-        refusal, position, closed_us = reply or (Verdict(Outcome.NOT_LEADER, reason=links.problems), 0, 0)
+        reply = reply or Confirmed(Verdict(Outcome.NOT_LEADER, reason=links.problems))
+        refusal, position = reply.refusal, reply.position
         has_time = links.lost_ticks * TICK_SECONDS < LEADER_SECONDS_MAX and self.lifetime.running
         if refusal is not None and has_time and loop.time() < deadline:
+            links.refresh()
             loop.call_later(RETRY_SECONDS, self._ask_barrier, reads, deadline)
             return
         self._barriers_count -= 1
         self._start_barrier(self._reads)
-        if refusal is not None or self._follower.expect(channel, position, closed_us):
+        if refusal is not None or self._follower.expect(channel, position, reply.closed_us):
             self._release(reads, refusal)
         else:
             self._follower.wait(

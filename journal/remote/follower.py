@@ -12,6 +12,7 @@ Hot path: `_on_events` runs once per batch. Measured by tests/journal/remote/ben
 from __future__ import annotations
 
 import asyncio
+import contextlib
 from collections import deque
 from collections.abc import AsyncIterator, Callable
 from functools import partial
@@ -72,10 +73,12 @@ class Follower:
         self.frontier = Frontier(0, 0)
         self.closed_us = 0
         self._subscriber: Subscriber | None = None
+        self.observer: Subscriber | None = None
         self._has_rows = True
         self._is_unchecked = False  # whether the commit timestamp of the frontier is unknown
         self._part = 0  # the next part of the event after the frontier
         self._first: Event | None = None  # the first part of that event, if `_part` is not 0
+        self._checked: Channel | None = None  # the channel to a member that has the same history
         self._live: Channel | None = None
         self._round = 0  # replies to the requests of earlier rounds are ignored
         self._ahead: EarlyApplyQueue | None = None
@@ -106,6 +109,15 @@ class Follower:
     def is_publishing(self) -> bool:
         """Check whether some but not all parts of a large event have been received."""
         return self._part > 0
+
+    @property
+    def channel(self) -> Channel | None:
+        """Return the channel to the current member, if that is ready and known to have the subscriber's history.
+
+        In another history, a snapshot of this node would pass the conflict check and a barrier without meaning.
+        """
+        channel = self._links.channel
+        return channel if self._links.is_ready and (channel is self._checked or self._subscriber is None) else None
 
     # ---- catching up ------------------------------------------------------------------------------------------------
 
@@ -157,6 +169,7 @@ class Follower:
                 f"this node has position {own.position} at {own.commit_ts}, but the journal of {channel.name} {found}. "
                 "The cluster has been restored or replaced; this node needs a new copy"
             )
+        self._checked = channel
         self._read(channel)
 
     def _read(self, channel: Channel) -> None:
@@ -183,7 +196,7 @@ class Follower:
     def on_status(self, status: Status) -> None:
         """Take note of the current member's frontier and closed timestamp."""
         self.expect(self._links.channel, status.position, status.closed_us)
-        if self._subscriber is not None and self._links.is_removed(self.frontier.position + 1) and self._live is None:
+        if self._subscriber is not None and self._live is None and self._links.is_removed(self.frontier.position + 1):
             self._lifetime.fail(_removed(self.frontier.position + 1))
 
     def expect(self, channel: Channel | None, position: int, closed_us: int = 0) -> bool:
@@ -251,6 +264,8 @@ class Follower:
     def _deliver(self, events: list[Event]) -> None:
         assert self._subscriber is not None
         self._subscriber(events)
+        if self.observer is not None:
+            self.observer(events)
         last = events[-1]
         if not last.more:
             if self._recent and not last.part:
@@ -347,47 +362,63 @@ class Follower:
 
     async def events(self, after: int) -> AsyncIterator[list[Event]]:
         """Yield the events after a position. See `JournalClient.events`."""
-        position, part, failures, key = after + 1, 0, 0, object()
+        position, part, key = after + 1, 0, object()
         recent = self._recent[key] = deque(maxlen=_RECENT_BATCHES_MAX)
         try:
             while self._subscriber is None or position <= self.frontier.position or self._part:
+                if self._subscriber is not None and position > self.frontier.position:
+                    await asyncio.sleep(_RETRY_SECONDS)  # until the subscriber has all of the large event
+                    if not self._lifetime.running:
+                        raise ConnectionError("this node is stopping")
+                    continue
                 while recent and recent[0][-1].position < position:
                     recent.popleft()
                 is_last = False
                 if recent and recent[0][0].position <= position:  # under load, pages alone might never catch up
                     found = [each for each in recent.popleft() if each.position >= position]
-                elif (page := await self._page(Read(position, part, has_rows=True, follows=False))) is None:
-                    failures += 1
-                    if failures * _RETRY_SECONDS > STALLED_SECONDS_MAX or not self._lifetime.running:
-                        raise ConnectionError(self._links.problems)
-                    await asyncio.sleep(_RETRY_SECONDS)
-                    continue
                 else:
-                    found, is_last, failures = _decode_events(page.events), page.is_last, 0
+                    page = await self._page(Read(position, part, has_rows=True, follows=False))
+                    found, is_last = _decode_events(page.events), page.is_last
                 for events in _batches(found):
                     if self._subscriber is not None:
-                        events = [each for each in events if each.position <= self.frontier.position]  # noqa: PLW2901
+                        events = [each for each in events if each.position <= self.frontier.position]
                     if not events or events[0].position != position:
-                        await asyncio.sleep(_RETRY_SECONDS if position > self.frontier.position and self._part else 0)
                         break
                     last = events[-1]
                     position, part = (last.position, last.part + 1) if last.more else (last.position + 1, 0)
                     yield events
                 if is_last and self._subscriber is None:
                     return
+                if is_last and not found:
+                    await asyncio.sleep(_RETRY_SECONDS)  # this member is behind the one that feeds the subscriber
         finally:
             del self._recent[key]
 
-    async def _page(self, request: Read) -> Page | None:
-        """Return a page from the preferred member that has it, or None if the request has to be repeated."""
-        if self._links.is_removed(request.position):
-            raise _removed(request.position)
-        channel = self._links.best(request.position)
-        try:
-            page = None if channel is None else await channel.call(messages.READ, request, Page)
-        except ConnectionError:
-            return None
-        if page is not None and page.first_position > request.position:
-            self._links.refresh()
-            return None
-        return page
+    async def _page(self, request: Read) -> Page:
+        position = request.position
+        return await self.ask(position, messages.READ, request, Page, lambda page: page.first_position <= position)
+
+    async def ask(
+        self,
+        position: int | None,
+        kind: str,
+        body: object,
+        reply_type: type[Body],
+        is_retained: Callable[[Body], bool] = lambda reply: True,
+    ) -> Body:
+        """Send a request to the preferred member that has `position`, and repeat it until there is a reply.
+
+        Args:
+            is_retained: Returns False for a reply that says that the member has removed the position meanwhile.
+        """
+        deadline = self._lifetime.loop.time() + STALLED_SECONDS_MAX
+        while self._lifetime.running and self._lifetime.loop.time() < deadline:
+            if position is not None and self._links.is_removed(position):
+                raise _removed(position)
+            if (channel := self.channel and self._links.best(position)) is not None:
+                with contextlib.suppress(ConnectionError):  # the member was lost, and the next attempt uses another
+                    if is_retained(reply := await channel.call(kind, body, reply_type)):
+                        return reply
+                self._links.refresh()
+            await asyncio.sleep(_RETRY_SECONDS)
+        raise ConnectionError(self._links.problems)

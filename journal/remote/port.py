@@ -24,7 +24,8 @@ from journal.reads.barriers import ReadCallback
 from journal.remote import messages
 from journal.remote.channel import Channel, Endpoint, Reply, Welcome, encode
 from journal.remote.feed_server import FeedServer
-from journal.remote.messages import Status
+from journal.remote.log_server import LogServer
+from journal.remote.messages import Confirmed, Decided, Status
 from journal.runtime.replica import Replica
 
 CHANNELS_MAX = 2048
@@ -61,6 +62,7 @@ class MemberPort:
         self._probed_at = 0.0
         self.confirm: Callable[[ReadCallback], None] = replica.reads.barrier
         self.feed = FeedServer(replica, endpoint, self._ask_quorum)
+        LogServer(replica, endpoint)
         endpoint.serve(messages.STATUS, int, self._on_status)
         endpoint.serve(messages.BARRIER, int, self._on_barrier)
         endpoint.serve(messages.PROPOSE, Proposal, self._on_propose)
@@ -138,7 +140,7 @@ class MemberPort:
 
     def _on_barrier(self, channel: Channel, _: int, reply: Reply) -> None:
         def confirmed(refusal: Verdict | None) -> None:
-            reply((refusal, self._machine.frontier.position, self._closed_us()))
+            reply(Confirmed(refusal, self._machine.frontier.position, self._closed_us()))
 
         if self._is_alone():
             confirmed(None)
@@ -149,7 +151,7 @@ class MemberPort:
 
     def _on_propose(self, channel: Channel, proposal: Proposal, reply: Reply) -> None:
         def answer(verdict: Verdict) -> None:
-            reply((verdict, self._machine.frontier.position))
+            reply(Decided(verdict, self._machine.frontier.position))
 
         if not proposal.fragments:
             self._replica.propose(proposal, answer)
@@ -193,10 +195,10 @@ class MemberPort:
             raise msgspec.ValidationError(f"invalid fragment: {error}") from error
 
         async def stage() -> None:
-            reply((await self._stage(fragments, last), 0))
+            reply(Decided(await self._stage(fragments, last), 0))
 
         if not self._spawn(stage()):
-            reply((_BUSY, 0))
+            reply(Decided(_BUSY, 0))
 
     async def _stage(self, fragments: list[Fragment], last: Fragment) -> Verdict:
         """Order consecutive fragments of one transaction, and wait until this member has applied them."""
