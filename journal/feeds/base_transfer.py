@@ -19,7 +19,7 @@ from __future__ import annotations
 import enum
 import hashlib
 import zlib
-from collections.abc import Iterator
+from collections.abc import Generator
 from contextlib import AbstractAsyncContextManager
 from typing import Protocol
 
@@ -77,7 +77,7 @@ class BaseSnapshotProvider(Protocol):
         ...
 
 
-def read_base(disk: Disk, directory: str) -> Iterator[BasePiece]:
+def read_base(disk: Disk, directory: str) -> Generator[BasePiece, None, None]:
     """Yield all files of the base snapshot in chunks."""
     for name in disk.names(directory):
         file = disk.open(f"{directory}/{name}")

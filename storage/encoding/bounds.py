@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import zlib
 from typing import NamedTuple
 
 from storage.catalog.objects import FIRST_USER_STORAGE_ID
@@ -27,7 +28,13 @@ class Bounds(NamedTuple):
         return max(self.low, other.low) < min(self.high, other.high)
 
     def __str__(self) -> str:
-        return f"[{self.low.hex()}, {self.high.hex()})"
+        """Describe the bounds without showing the keys, which are users' data."""
+        return f"{range_name(self.low)} to {range_name(self.high)}"
+
+
+def range_name(low: bytes) -> str:
+    """Return the name of the range that begins at `low`: the storage id of that key, and a checksum of the rest."""
+    return f"{int.from_bytes(low[:4])}-{zlib.crc32(low[4:]):08x}"
 
 
 ALL_KEYS = Bounds(b"", SENTINEL)

@@ -10,7 +10,6 @@ for keys and snapshots that it has.
 
 from __future__ import annotations
 
-import zlib
 from bisect import bisect_left, bisect_right
 from collections.abc import Sequence
 from typing import Literal
@@ -20,6 +19,7 @@ import msgspec
 from journal.event import Event
 from storage.catalog.objects import FIRST_USER_STORAGE_ID
 from storage.encoding import keys
+from storage.encoding.bounds import range_name as range_name
 from storage.encoding.messages import RANGES_STORAGE_ID
 from storage.mvcc.store import VersionedStore
 
@@ -117,11 +117,6 @@ class RangeMap:
         """Return the ranges that have keys with low <= key < high, in key order."""
         first = max(bisect_right(self._lows, low) - 1, 0)
         return [each for each in self.ranges[first : bisect_right(self._lows, high)] if each.low < high]
-
-
-def range_name(low: bytes) -> str:
-    """Return the name of the range that begins at `low`: the storage id of that key, and a checksum of the rest."""
-    return f"{int.from_bytes(low[:4])}-{zlib.crc32(low[4:]):08x}"
 
 
 def changes_map(events: Sequence[Event]) -> bool:

@@ -81,7 +81,9 @@ async def obtain_files(client: JournalClient, sources: list[Peer], bounds: Bound
             channel.close()
     if not has_copy and client.status.first_position <= 1:
         return "the journal"
-    raise RangeUnavailable("; ".join(reasons) or "no other node has a copy, and the journal has removed its first events")
+    raise RangeUnavailable(
+        "; ".join(reasons) or "no other node has a copy, and the journal has removed its first events"
+    )
 
 
 async def trim_copy(client: JournalClient, path: Path, bounds: Bounds, *, verifies: bool) -> None:

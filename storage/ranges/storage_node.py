@@ -17,16 +17,17 @@ import asyncio
 import logging
 import shutil
 from bisect import bisect_right
-from collections.abc import Callable, Coroutine, Hashable, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Hashable, Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
 import msgspec
 
 from journal.errors import CorruptData, NodeFatal
 from journal.event import Event, Proposal, Verdict, WriteKind
 from journal.proposals.transaction_ids import TRANSACTION_ID
+from journal.remote.channel import Endpoint
 from journal.remote.client import EventsUnavailable, JournalClient
 from storage.base_snapshot import link_files
 from storage.encoding.bounds import NO_KEYS, Bounds
@@ -39,9 +40,6 @@ from storage.ranges.replica_files import ReplicaFiles, State, delete_files
 from storage.ranges.reports import REPORT, ReplicaReport, StorageReport
 from storage.ranges.transfer import RangeLender, RangeUnavailable, background_turn, require_room
 from storage.view import StorageView, new_block_cache
-
-if TYPE_CHECKING:
-    from collections.abc import Awaitable
 
 TICK_SECONDS = 0.5
 FLUSH_SECONDS = 30.0
@@ -109,6 +107,7 @@ class StorageNode:
 
     def __init__(
         self,
+        endpoint: Endpoint,
         client: JournalClient,
         system_view: StorageView,
         directory: Path,
@@ -116,6 +115,7 @@ class StorageNode:
         limits: StorageLimits,
         needed_us: Callable[[], Awaitable[int]],
     ) -> None:
+        self._endpoint = endpoint
         self._client = client
         self._lifetime = client.lifetime
         self._system_view = system_view
@@ -124,7 +124,7 @@ class StorageNode:
         self._needed_us = needed_us
         self._files = ReplicaFiles(directory)
         self._block_cache = new_block_cache(limits.cache_bytes // 2)
-        self._lender = RangeLender(client.endpoint, self._lifetime, self._files.folder / "lent.links", self._covering)
+        self._lender = RangeLender(endpoint, self._lifetime, self._files.folder / "lent.links", self._covering)
         self._live = _LiveDealer(self._on_error, self._progressed)
         self._replicas: dict[StorageView, _Replica] = {}
         self._builds: dict[Bounds, asyncio.Task[None]] = {}
@@ -151,7 +151,7 @@ class StorageNode:
         self._client.subscribe(
             self._live.apply, system_view.frontier.position, self._live, commit_ts=system_view.snapshot
         )
-        self._client.endpoint.serve(REPORT, int, lambda channel, _, reply: reply(self.report()))
+        self._endpoint.serve(REPORT, int, lambda channel, _, reply: reply(self.report()))
         self._spawn(self._catch_up([*self._replicas.values()]))
         self._spawn(self._reconcile())
         self._spawn(self._register())
@@ -160,7 +160,7 @@ class StorageNode:
 
     async def stop(self) -> None:
         """End all work, and flush and close the views of the ranges."""
-        self._client.endpoint.handlers.pop(REPORT, None)  # an empty report would mean that the replicas are lost
+        self._endpoint.handlers.pop(REPORT, None)  # an empty report would mean that the replicas are lost
         while self._tasks:
             for task in self._tasks:
                 task.cancel()
@@ -223,7 +223,9 @@ class StorageNode:
 
     def _covering(self, bounds: Bounds) -> StorageView | None:
         """Return the narrowest current view that covers the bounds, or None."""
-        return next((view for view in self.views if view.bounds.covers(bounds) and self._replicas[view].is_current), None)
+        return next(
+            (view for view in self.views if view.bounds.covers(bounds) and self._replicas[view].is_current), None
+        )
 
     def _update_routes(self) -> None:
         readable = [each for each in self._replicas.values() if each.is_checked and not each.is_outdated]
@@ -232,8 +234,9 @@ class StorageNode:
         readable.sort(key=lambda each: (each.is_current, each.view.bounds.low), reverse=True)
         self.views = views = tuple(each.view for each in readable)
         self._edges = sorted({edge for view in views for edge in view.bounds})
-        self._routes = [None] + [
-            next((view for view in views if view.bounds.low <= low < view.bounds.high), None) for low in self._edges
+        self._routes = [
+            next((view for view in views if view.bounds.low <= low < view.bounds.high), None)
+            for low in (b"", *self._edges)
         ]
         self._changed.set()
         self._lifetime.soon(self._progressed)
@@ -377,7 +380,7 @@ class StorageNode:
             client.barrier(confirmed.set_result)
             if (refusal := await asyncio.shield(confirmed)) is not None:
                 raise ConnectionError(refusal.reason)
-        found = await _commit_ts(client, position) if 0 < position <= client.frontier.position else 0
+        found = await client.commit_ts(position) if 0 < position <= client.frontier.position else 0
         if view not in self._replicas:
             return
         if found == commit_ts:
@@ -447,7 +450,9 @@ class StorageNode:
             if record != stored:
                 write = NODE_PREFIX + name.encode(), msgspec.msgpack.encode(record), int(WriteKind.UPDATE)
                 try:
-                    verdict = await client.submit(Proposal(await client.call(TRANSACTION_ID, 0, int), snapshot, [write]))
+                    verdict = await client.submit(
+                        Proposal(await client.call(TRANSACTION_ID, 0, int), snapshot, [write])
+                    )
                     problem = "" if verdict.committed else verdict.reason or verdict.outcome.name.lower()
                 except ConnectionError as error:
                     problem = str(error)
@@ -629,13 +634,3 @@ def _largest(sizes: dict[StorageView, int], share_bytes: int) -> list[StorageVie
         found.append(view)
         excess -= sizes[view]
     return found
-
-
-async def _commit_ts(client: JournalClient, position: int) -> int:
-    """Return the commit timestamp of an event from any member that has it. Raises EventsUnavailable."""
-    found = await client.commit_ts(position)
-    if found is not None:
-        return found
-    async for events in client.events(position - 1):
-        return events[0].commit_ts
-    raise AssertionError("the position is not beyond the frontier")

@@ -118,7 +118,7 @@ WITNESSES = {
     "write_only_buffers": ("WriteOnlyBuffer.add", "create index on c (b)"),
     "clustered_keys": ("not row_finder", "truncate c", "select b from c where id = 1"),
     "late_keys": ("not rewrite_rows", "alter table c drop constraint c_pkey", "alter table c add primary key (b)"),
-    "recent_writes": ("not RecentVersions._forget", "update c set b = 0 where id = 1"),
+    "recent_writes": ("not RecentVersions.forget", "update c set b = 0 where id = 1"),
     "row_cache": ("ReadCache._count", "select id, b from unread where id in (1, 2)"),
     "range_cache": ("ReadCache._count", "select 1 from c where a = 1 limit 1"),
     "index_pages": ("EntryScan.fetch", "select b from c where a = 1"),
