@@ -92,7 +92,7 @@ class JournalClient:
         began = lifetime.loop.time()
         try:
             channel = await self._connected(timeout_seconds)
-            while (  # noqa: ASYNC110 - ends at once in most cases
+            while (  # noqa: ASYNC110 - usually ends immediately
                 (links.channel or channel).region != self.endpoint.region
                 and any(not (link.is_ready or link.problem) for link in links.all.values())
                 and lifetime.loop.time() - began < _OWN_REGION_SECONDS

@@ -231,7 +231,7 @@ class FeedServer:
         """Run `read` as a background step, once the event log ends with a complete event."""
         reader = self._reader(channel)
         if reader.reads_count >= READS_MAX:
-            raise msgspec.ValidationError(f"more than {READS_MAX} reads of the event log at once")
+            raise msgspec.ValidationError(f"more than {READS_MAX} concurrent reads of the event log")
         reader.reads_count += 1
         schedule: Callable[[], None]
 
@@ -240,7 +240,7 @@ class FeedServer:
                 return
             if self._machine.is_publishing:
                 self._lifetime.later(_RETRY_SECONDS, schedule)
-            elif self._events.large_behind:  # a read would write all of it at once
+            elif self._events.large_behind:  # a read would write all of it in one step
                 self._events.write_some()
                 schedule()
             else:

@@ -250,7 +250,7 @@ def test_bad_messages_close_only_their_channel_and_channels_are_limited(monkeypa
     async def work(cluster: PortCluster) -> None:
         client, _ = await following(cluster)
         await cluster.commit(7)
-        stranger = cluster.endpoint("stranger")
+        other = cluster.endpoint("other")
         for kind, body in (
             (messages.PROPOSE, "text"),
             (messages.STAGE, []),
@@ -259,20 +259,20 @@ def test_bad_messages_close_only_their_channel_and_channels_are_limited(monkeypa
             (messages.STAGE, fragment(encode_writes([]), 99)),
             (messages.FRAGMENT, {1: -5}),
         ):
-            channel = await stranger.connect(cluster.peer(0))
+            channel = await other.connect(cluster.peer(0))
             with pytest.raises(ConnectionError):
                 await channel.call(kind, body, int)
             assert channel.is_closed
-        channel = await stranger.connect(cluster.peer(0))
+        channel = await other.connect(cluster.peer(0))
         for position, part in ((-1, 0), (1, 5), (1, -1), (1 << 63, 0)):
             await channel.call(messages.READ, messages.Read(position, part, True, False), messages.Page)
         assert (await client.submit(put(1, 0, b"a", kind=99))).outcome is Outcome.MALFORMED
         await until(lambda: len(cluster.endpoints[0].channels) == 2)
         monkeypatch.setattr(port, "CHANNELS_MAX", 2)
         with pytest.raises(ConnectionRefusedError, match="2 connections"):
-            await stranger.connect(cluster.peer(0))
+            await other.connect(cluster.peer(0))
         assert (await client.submit(put(2, 0, b"a"))).committed
-        await stranger.close()
+        await other.close()
 
     with_ports(work)
 
@@ -328,7 +328,8 @@ def test_every_kind_of_failure_moves_the_client_away_and_back_and_fails_no_commi
             while is_running:
                 txid = next(txids)
                 verdict = await client.submit(put(txid, client.frontier.commit_ts, b"%d" % txid))
-                assert verdict.committed and view.position >= verdict.position, verdict
+                assert verdict.committed, verdict
+                assert view.position >= verdict.position
                 committed.append(txid)
                 assert await barrier(client) is None
                 await asyncio.sleep(0.01 * (txid % 3))
