@@ -105,6 +105,17 @@ async def following(
     return client, view
 
 
+def delay(cluster: PortCluster, kind: str) -> None:
+    """Make the first member handle one kind of request late, so that other requests overtake it."""
+    handlers = cluster.endpoints[0].handlers
+    decode, handler = handlers[kind]
+
+    def later(*arguments: Any) -> None:
+        asyncio.get_running_loop().call_later(0.1, handler, *arguments)
+
+    handlers[kind] = decode, later
+
+
 def is_live(client: JournalClient) -> bool:
     return client.channel is not None and client._follower._live is client.channel
 
@@ -120,6 +131,7 @@ def test_verdicts_come_after_the_events_and_reads_share_a_barrier() -> None:
             replica.propose(put(txid, 0, b"%d" % txid, value=bytes(5000)), lambda verdict: None)
         await replica.applier.reached(199)
         client, view = await cluster.client(), View()
+        delay(cluster, messages.READ)
         client.subscribe(view, 0)  # it needs several pages to catch up
         seen: list[tuple[Outcome, int]] = []
         for proposal in (put(200, 0, b"199"), put(201, 0, b"new")):
@@ -180,6 +192,7 @@ def test_another_history_stops_the_client_before_it_commits_or_reads(events_coun
         await cluster.crash(0)
         cluster.disks[0] = SimulatedDisk()
         await cluster.start(0)
+        delay(cluster, messages.COMMIT_TS)
         for txid in range(events_count):
             await cluster.commit(10 + txid)
         waiting = asyncio.gather(client.submit(put(3, client.frontier.commit_ts, b"3")), barrier(client))
@@ -487,6 +500,9 @@ def test_a_gateway_predicts_what_the_members_decide_without_receiving_large_rows
             verdict = await client.submit(Proposal(txid, snapshots[-1], writes, locks, catalog_changes=changes))
             assert verdict.committed
             assert view.rows[SYSTEM + chosen[0]] == b"s"
+            locked = client.adjudicator.predict_conflict(0, snapshots[-1], {chosen[0]: (b"", 0)}, {}, (), {})
+            assert locked is not None
+            assert locked.winner == txid
             snapshots.append(verdict.commit_ts)
         await cluster.agree(60)
         outcomes = set()
