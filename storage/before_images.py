@@ -139,12 +139,13 @@ class RemoteBeforeImages:
     missed before. So no image is read that the consumer does not need, and this class need not know its rules.
     """
 
-    __slots__ = ("_images", "_needed", "_view", "upcoming")
+    __slots__ = ("_count", "_images", "_needed", "_view", "upcoming")
 
     def __init__(self, view: StorageView) -> None:
         self.upcoming: Upcoming = tuple
         self._view = view
         self._images: dict[tuple[bytes, int], bytes | None] = {}  # by key and snapshot
+        self._count = FETCHED_KEYS_MAX
         self._needed: set[tuple[bytes, int]] = set()  # (key prefix, kind of write)
 
     def get(self, key: bytes, commit_ts: int) -> bytes | None:
@@ -158,9 +159,12 @@ class RemoteBeforeImages:
             raise HistoryRemoved(self._view.horizon)
         wanted = key, commit_ts - 1
         if wanted not in self._images:
-            batch = [wanted, *islice(self._following(key, commit_ts), FETCHED_KEYS_MAX - 1)]
+            batch = [wanted, *islice(self._following(key, commit_ts), self._count - 1)]
             with old_versions(commit_ts):
                 self._images = cast("_VersionReader", self._view.store).get_at(batch)
+            # If the rows are so large that some were left out, ask for fewer next time.
+            is_whole = len(self._images) == len(batch)
+            self._count = min(2 * self._count, FETCHED_KEYS_MAX) if is_whole else len(self._images)
         return self._images[wanted]
 
     def _following(self, missed_key: bytes, commit_ts: int) -> Iterator[tuple[bytes, int]]:

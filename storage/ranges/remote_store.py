@@ -201,9 +201,14 @@ class RemoteStore(SystemStore):
         return self._versions([(key, min(snapshot, self._frontier_ts))])[0]
 
     def get_at(self, wanted: Sequence[tuple[bytes, int]]) -> dict[tuple[bytes, int], bytes | None]:
-        """Return the value of each (key, snapshot), or None. A snapshot may be later than this gateway's frontier."""
-        versions = zip(wanted, self._versions(wanted), strict=True)
-        return {each: version[1] or None if version else None for each, version in versions}
+        """Return the value, or None, of the first (key, snapshot) and of as many others as a few replies hold.
+
+        A snapshot may be later than this gateway's frontier.
+        """
+        found = self._find_versions(wanted, is_partial=True)
+        if wanted[0] not in found:
+            found |= self._find_versions(wanted[:1])
+        return {each: version[1] or None if version else None for each, version in found.items()}
 
     def changed(self, keys: Sequence[bytes], snapshot: int, newest: int) -> bool:
         """Check whether any of the keys has a version after `snapshot` and no later than `newest`."""
@@ -215,6 +220,12 @@ class RemoteStore(SystemStore):
         return any(version is not None and version[0] > snapshot for version in versions)
 
     def _versions(self, wanted: Sequence[tuple[bytes, int]]) -> list[Version | None]:
+        found = self._find_versions(wanted)
+        return [found[each] for each in wanted]
+
+    def _find_versions(
+        self, wanted: Sequence[tuple[bytes, int]], *, is_partial: bool = False
+    ) -> dict[tuple[bytes, int], Version | None]:
         found: dict[tuple[bytes, int], Version | None] = {}
         for key, snapshot in wanted:
             if key < FIRST_KEY:
@@ -223,14 +234,21 @@ class RemoteStore(SystemStore):
                 found[key, snapshot] = version
         if missing := [each for each in wanted if each not in found]:
             waiting.require_waiting()
-            found |= self._read_many(VERSIONS, set(missing), VersionsRequest, None)
-        return [found[each] for each in wanted]
+            found |= self._read_many(VERSIONS, set(missing), VersionsRequest, None, is_partial=is_partial)
+        return found
 
     def _read_many(
-        self, kind: Kind, items: set[Any], body_of: Callable[[Any], object], keep: Callable[[Request], None] | None
+        self,
+        kind: Kind,
+        items: set[Any],
+        body_of: Callable[[Any], object],
+        keep: Callable[[Request], None] | None,
+        *,
+        is_partial: bool = False,
     ) -> dict[Any, Any]:
         self._turn += 1
         batch = _Batch(self.router, kind, sorted(items), body_of, keep, self._turn)
+        batch.is_partial = is_partial
         waiting.wait(batch)
         return batch.found
 
@@ -326,7 +344,12 @@ class _Batch(waiting.Pending):
         items: What to read, in ascending order.
         body_of: Returns the body of a request for some of the items.
         keep: Called with each request that has ended.
+
+    Attributes:
+        is_partial: Whether to leave out the items that did not fit into their reply, instead of asking again.
     """
+
+    is_partial = False
 
     def __init__(
         self,
@@ -367,7 +390,7 @@ class _Batch(waiting.Pending):
             self.finish(request.error)
             return
         self.found.update(zip(items, request.result, strict=False))
-        if len(request.result) < len(items):
+        if len(request.result) < len(items) and not self.is_partial:
             self._unasked.append(items[len(request.result) :])
         self._ask()
         if not self._open:
