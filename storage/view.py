@@ -71,6 +71,8 @@ _DELETED_WINDOW = 4096
 FLUSH_POLL_SECONDS = 0.02
 FLUSH_EVENTS = 50_000  # a restart replays at most about this many events
 FLUSH_ARCHIVED = 100_000  # until the memtable is flushed, every read steps over its deleted keys
+RECLAIM_SECONDS = 10
+_DEFAULT_TTL_SECONDS = 30 * 86_400
 _WAITING_WRITES = 64
 _WAITING_WRITES_MAX = 1000  # with this many buffered writes, write without delay
 _KEYS_PER_RECORD = 500  # keys per garbage queue record; a record is processed in one step
@@ -686,6 +688,19 @@ class StorageView:
         write_batch(database, batch)
         self.store.release()
         yield from trim_queue(database, bounds)
+
+    async def reclaim_space(self) -> None:
+        """Make RocksDB's background threads free the space of the keys that `trim` has deleted. Call it after a flush.
+
+        RocksDB does so by itself only for tens of megabytes or more, and rocksdict's manual compaction would block. A
+        short time to live makes RocksDB compact every file down to the last level instead.
+        """
+        for pause_seconds, ttl_seconds in ((2, 1), (RECLAIM_SECONDS, _DEFAULT_TTL_SECONDS)):
+            await asyncio.sleep(pause_seconds)  # RocksDB compares whole seconds, and only when something changes
+            try:
+                self._database.set_options({"ttl": str(ttl_seconds)})
+            except Exception as error:
+                raise failure(self.path, error) from error
 
     # ── table sizes ────────────────────────────────────────────────────────────────────────────────────────────────
 

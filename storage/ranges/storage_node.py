@@ -531,6 +531,7 @@ class StorageNode:
                 shutil.rmtree(path, ignore_errors=True)
                 raise
             else:
+                self._spawn_for(replica, replica.view.reclaim_space())
                 await asyncio.wait([self._spawn(self._catch_up([replica]))])
                 if replica.is_current:
                     logger.info("built a replica of range %s from %s", bounds, origin)
