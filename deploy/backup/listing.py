@@ -3,15 +3,20 @@
     boreal-backup.json                    marks the target as a backup and identifies the cluster
     events/FIRST-LAST-TIME-BEFORE-AFTER   a segment: the events at positions FIRST to LAST
     bases/POSITION-TIME-BEGUN/…           a base snapshot: the storage view's files at POSITION, and `manifest`
+    ranges/BEGUN-PART/…                   one part of a base snapshot by range: a storage view's files, and `manifest`
+    ranges/BEGUN/OLDEST-POSITION-TIME     the list of those parts, whose positions are from OLDEST to POSITION
 
 TIME is the commit timestamp of the last event. BEFORE and AFTER are the shortened hash chain values before the first
 event and after the last. A name thus determines a segment's contents, two objects with the same name are identical, and
 writers have no separate index to maintain. Segments may overlap, because several cluster members may write them
 concurrently. A segment that is fully contained in another can be deleted at any time.
+
+Base snapshots by range have a folder of their own, so that earlier releases neither restore nor delete them.
 """
 
 from __future__ import annotations
 
+import re
 from bisect import bisect_right
 from collections.abc import Iterable, Sequence
 from datetime import UTC, datetime
@@ -24,6 +29,7 @@ from deploy.backup.target import Item
 MARK = "boreal-backup.json"
 EVENTS = "events"
 BASES = "bases"
+RANGES = "ranges"
 MANIFEST = "manifest"
 _HASH_DIGITS = 16
 
@@ -46,12 +52,14 @@ class Segment(NamedTuple):
 
 
 class Base(NamedTuple):
-    """A base snapshot: a copy of the tables at one journal position.
+    """A base snapshot: a copy of the tables at one journal position, or of each range at a position of its own.
 
     Attributes:
-        position, commit_ts: Position and commit timestamp of the last event that the snapshot includes.
+        position, commit_ts: Position and commit timestamp of the last event that the snapshot includes. No earlier
+            point can be restored from it.
         folder: Object name prefix of the snapshot's files.
         manifest: Name of the object that lists the files. It is written last; a snapshot without it is incomplete.
+        spread: The number of events between its oldest part and `position`.
     """
 
     position: int
@@ -59,6 +67,17 @@ class Base(NamedTuple):
     folder: str
     manifest: str
     byte_count: int
+    spread: int = 0
+
+    @property
+    def oldest(self) -> int:
+        """Return the position after which a restore from this snapshot needs all events."""
+        return self.position - self.spread
+
+    @property
+    def is_by_range(self) -> bool:
+        """Check whether `manifest` lists parts (`deploy.backup.parts`) instead of files."""
+        return self.folder.startswith(f"{RANGES}/")
 
     def file_name(self, name: str) -> str:
         """Return the name of the object that stores the snapshot's file `name`."""
@@ -93,8 +112,14 @@ def base_folder(position: int, commit_ts: int, now_ns: int) -> str:
     return f"{BASES}/{position:016d}-{commit_ts:016d}-{now_ns:019d}"
 
 
+def group_of(name: str) -> str:
+    """Return the `Base.folder` of the base snapshot that an object belongs to."""
+    folder = name.rpartition("/")[0]
+    return folder.partition("-")[0] if folder.startswith(f"{RANGES}/") else folder
+
+
 def begun_ns(name: str) -> int:
-    """Return the start time, in Unix nanoseconds, of the base snapshot that an object belongs to.
+    """Return the start time, in Unix nanoseconds, of the base snapshot or the part that an object belongs to.
 
     If the name has no start time, return a time far in the future, so that the object is never pruned.
     """
@@ -112,19 +137,29 @@ def read_listing(items: Iterable[Item]) -> Listing:
         if kind == EVENTS and len(parts) == 5 and all(part.isdecimal() for part in parts[:3]):
             numbers = [int(part) for part in parts[:3]]
             segments.append(Segment(numbers[0], numbers[1], numbers[2], parts[3], parts[4], item.name, item.byte_count))
-        elif kind == BASES:
-            files.setdefault(item.name.rpartition("/")[0], []).append(item)
+        elif kind in (BASES, RANGES):
+            files.setdefault(group_of(item.name), []).append(item)
     bases = []
     remains: list[Item] = []
     for folder, found in files.items():
-        manifest = next((item.name for item in found if item.name.removesuffix(SUFFIX) == f"{folder}/{MANIFEST}"), "")
-        parts = folder.removeprefix(f"{BASES}/").split("-")
-        if manifest and len(parts) == 3 and all(part.isdecimal() for part in parts):
-            size = sum([item.byte_count for item in found])
-            bases.append(Base(int(parts[0]), int(parts[1]), folder, manifest, size))
-        else:
+        base = _base_in(folder, found)
+        if base is None:
             remains += found
+        else:
+            bases.append(base)
     return Listing(sorted(segments), sorted(bases), remains)
+
+
+def _base_in(folder: str, items: list[Item]) -> Base | None:
+    """Return the base snapshot that consists of these objects, or None if it is incomplete."""
+    size = sum([item.byte_count for item in items])
+    for item in items:
+        name = item.name.removesuffix(SUFFIX)
+        if found := re.fullmatch(rf"{BASES}/(\d+)-(\d+)-\d+/{MANIFEST}", name):
+            return Base(int(found[1]), int(found[2]), folder, item.name, size)
+        if found := re.fullmatch(rf"{RANGES}/\d+/(\d+)-(\d+)-(\d+)", name):
+            return Base(int(found[2]), int(found[3]), folder, item.name, size, int(found[2]) - int(found[1]))
+    return None
 
 
 def chain_to(segments: Sequence[Segment], position: int) -> list[Segment]:

@@ -50,12 +50,15 @@ class Plan(NamedTuple):
     newest_us: int
 
 
-def plan(listing: Listing, restore_point: RestorePoint, *, is_recent: bool, is_witness: bool) -> Plan:
+def plan(
+    listing: Listing, restore_point: RestorePoint, *, is_recent: bool, is_witness: bool, by_range: bool = False
+) -> Plan:
     """Choose the base snapshot (a copy of the tables) and journal segments needed to reach a restore point.
 
     Args:
         is_recent: Let the restored journal start at the base snapshot, omitting older segments.
         is_witness: The node stores no tables, so only the segment that reaches the restore point is chosen.
+        by_range: No node has room for all tables, so only a base snapshot by range will do.
 
     Raises:
         BackupError: The backup cannot reach the restore point. The message says what is missing.
@@ -80,19 +83,25 @@ def plan(listing: Listing, restore_point: RestorePoint, *, is_recent: bool, is_w
     ]
     last = min(reaching, key=lambda segment: segment.last, default=newest)
     chain = chain_to(segments, last.last)
-    if is_witness:
-        return Plan(None, chain[-1:], newest.commit_ts)
     bases = [
         base
         for base in listing.bases
         if restore_point.includes(base.position, base.commit_ts) and base.position <= last.last
     ]
-    base = max([base for base in bases if base.position >= chain[0].first - 1], default=None)
+    bases = [base for base in bases if base.oldest >= chain[0].first - 1]
+    base = max([base for base in bases if base.is_by_range or not by_range], default=None)
+    if is_witness:
+        return Plan(base, chain[-1:], newest.commit_ts)
     if base is None and chain[0].first > 1:
+        if bases:
+            raise BackupError(
+                "the backup has the tables at that point only in one piece: restore it into members that have all "
+                'roles, without --storage-nodes; then add storage nodes, and restart the members with roles = ["journal"]'
+            )
         raise Unreachable(
             f"the backup lacks the events before position {chain[0].first} and has no base snapshot between that "
             "position and the restore point"
         )
     if is_recent and base is not None:
-        chain = [segment for segment in chain if segment.last > base.position] or chain[-1:]
+        chain = [segment for segment in chain if segment.last > base.oldest] or chain[-1:]
     return Plan(base, chain, newest.commit_ts)

@@ -6,20 +6,19 @@ import time
 from collections.abc import Callable
 from contextlib import closing
 from itertools import pairwise
-from typing import BinaryIO, NamedTuple
+from typing import NamedTuple
 
 from deploy.backup.create import read_mark
 from deploy.backup.encryption import SUFFIX, EncryptingTarget
-from deploy.backup.listing import EVENTS, Base, Listing, Segment, begun_ns, chain_to, read_listing, short_hash
+from deploy.backup.listing import EVENTS, RANGES, Base, Listing, Segment, begun_ns, chain_to, group_of, read_listing
+from deploy.backup.parts import read_parts
 from deploy.backup.prefetch import prefetch_objects, read_base
-from deploy.backup.segments import read_segment
+from deploy.backup.segments import verified_bodies
 from deploy.backup.target import BackupError, Missing
 from journal.errors import CorruptData
-from journal.event import chain_hash
-from journal.log.event_records import KIND_EVENTS, OPEN_KINDS, bodies_of
 
 REMAINS_SECONDS = 24 * 3600.0
-"""A base snapshot that still has no manifest after this long is considered abandoned."""
+"""A base snapshot that has no manifest this long after it, or its newest part, was begun is considered abandoned."""
 
 
 class Span(NamedTuple):
@@ -55,7 +54,7 @@ def spans(listing: Listing) -> list[Span]:
     last = max([segment.last for segment in segments], default=0)
     while chain := chain_to(segments, last):
         first, end = chain[0].first, chain[-1]
-        base = min([base for base in bases if first - 1 <= base.position <= end.last], default=None)
+        base = min([base for base in bases if first - 1 <= base.oldest and base.position <= end.last], default=None)
         if first == 1:
             found.insert(0, Span(1, end.last, 0, end.commit_ts))
         elif base is not None:
@@ -89,7 +88,8 @@ def verify(target: EncryptingTarget, progress: Callable[[str, int, int], None]) 
             if all(segment.name in listed for segment in segments):
                 raise
     for base in listing.bases:
-        read_base(target, base, None, progress)
+        for each in [part.base for part in read_parts(target, base)] if base.is_by_range else [base]:
+            read_base(target, each, None, progress)
     for earlier, later in pairwise(spans(listing)):
         raise CorruptData(f"{target} lacks events between positions {earlier.last} and {later.first}")
     return listing
@@ -105,26 +105,11 @@ def _verify_segments(
     with closing(prefetch_objects(target, [segment.name for segment in segments])) as files:
         for segment, file in zip(segments, files, strict=True):
             with target.content(segment.name, file) as stream:
-                verify_segment(segment, stream, f"{target}/{segment.name}")
+                for _ in verified_bodies(segment, stream, f"{target}/{segment.name}"):
+                    pass
             proven.add(segment.name)
             done += segment.byte_count
             progress("events", done, total)
-
-
-def verify_segment(segment: Segment, stream: BinaryIO, name: str) -> None:
-    """Raise CorruptData unless the stream is intact and matches the positions and hashes in the segment's name."""
-    header, records = read_segment(stream, name)
-    position, previous = header.next_position - 1, header.previous_hash
-    begins = position + 1, short_hash(previous)
-    for record in records:
-        for own, body in bodies_of(name, record):
-            if chain_hash(previous, body) != own:
-                raise CorruptData(f"{name} at offset {record.offset}: hash chain broken after position {position}")
-            previous = own
-            position += record.kind == KIND_EVENTS
-        position += record.kind not in (KIND_EVENTS, *OPEN_KINDS)
-    if (*begins, position, short_hash(previous)) != (segment.first, segment.before, segment.last, segment.after):
-        raise CorruptData(f"{name} ends at position {position}: it is truncated or does not match its name")
 
 
 def expire(target: EncryptingTarget, keep_us: int) -> tuple[list[Base], list[Segment]]:
@@ -146,19 +131,30 @@ def expire(target: EncryptingTarget, keep_us: int) -> tuple[list[Base], list[Seg
     listing = read_backup(target)
     before = [base for base in listing.bases if base.commit_ts <= keep_us]
     _remove_remains(target, listing)
+    while before and not _is_complete(before[-1], listing.segments):
+        before.pop()
     if not before:
         return [], []
-    *bases, kept = before
+    bases = before[:-1]
     for base in bases:
-        files = [item.name for item in target.items(base.folder) if item.name != base.manifest]
+        items = target.items(RANGES if base.is_by_range else base.folder)
+        files = [item.name for item in items if group_of(item.name) == base.folder and item.name != base.manifest]
         target.remove([base.manifest, *files])
     # Keep the base snapshot's last event, so that the hash chain value before the next event is known.
-    segments = [segment for segment in listing.segments if segment.last < kept.position]
+    oldest = min([base.oldest for base in listing.bases[len(bases) :]])
+    segments = [segment for segment in listing.segments if segment.last < oldest]
     target.remove([segment.name for segment in segments])
     return bases, segments
+
+
+def _is_complete(base: Base, segments: list[Segment]) -> bool:
+    """Check whether the backup has the events that bring all parts of a base snapshot to the same position."""
+    chain = chain_to(segments, base.position)
+    return not base.spread or (bool(chain) and chain[0].first <= base.oldest + 1)
 
 
 def _remove_remains(target: EncryptingTarget, listing: Listing) -> None:
     """Delete the files of abandoned base snapshots."""
     old_ns = time.time_ns() - round(REMAINS_SECONDS * 1e9)
-    target.remove([item.name for item in listing.remains if begun_ns(item.name) < old_ns])
+    growing = {group_of(item.name) for item in listing.remains if begun_ns(item.name) >= old_ns}
+    target.remove([item.name for item in listing.remains if group_of(item.name) not in growing])

@@ -16,7 +16,8 @@ from deploy.backup.journal_reader import JournalReader, RecordBoundary
 from deploy.backup.listing import Segment, short_hash
 from deploy.backup.target import BackupError
 from journal.errors import CorruptData
-from journal.log.event_records import KIND_HEADER
+from journal.event import chain_hash
+from journal.log.event_records import KIND_EVENTS, KIND_HEADER, OPEN_KINDS, bodies_of
 from journal.log.event_segments import FORMAT_VERSION, SegmentHeader, decode_header
 from journal.log.segment import OVERHEAD_BYTES, Record, encode_record, read_stream
 
@@ -96,3 +97,24 @@ def read_segment(stream: BinaryIO, name: str) -> tuple[SegmentHeader, Iterator[R
     if head is None or head.kind != KIND_HEADER:
         raise CorruptData(f"{name} at offset 0: no header")
     return decode_header(name, head.payload), records
+
+
+def verified_bodies(segment: Segment, stream: BinaryIO, name: str) -> Iterator[tuple[int, bytes]]:
+    """Yield (position, encoded body) for each event or event part of a backup segment.
+
+    Raises:
+        CorruptData: The stream is damaged, or does not match the positions and hashes in the segment's name.
+    """
+    header, records = read_segment(stream, name)
+    position, previous = header.next_position - 1, header.previous_hash
+    begins = position + 1, short_hash(previous)
+    for record in records:
+        for own, body in bodies_of(name, record):
+            if chain_hash(previous, body) != own:
+                raise CorruptData(f"{name} at offset {record.offset}: hash chain broken after position {position}")
+            yield position + 1, body
+            previous = own
+            position += record.kind == KIND_EVENTS
+        position += record.kind not in (KIND_EVENTS, *OPEN_KINDS)
+    if (*begins, position, short_hash(previous)) != (segment.first, segment.before, segment.last, segment.after):
+        raise CorruptData(f"{name} ends at position {position}: it is truncated or does not match its name")

@@ -42,6 +42,8 @@ class BaseWanted(enum.IntEnum):
     BEGINNING = 1
     """Only the starting point of the event log. A witness requests this, because it has no tables."""
     FILES = 2
+    SYSTEM_FILES = 3
+    """The files of any base snapshot, with or without tables. A member without tables requests this."""
 
 
 class BasePiece(msgspec.Struct, array_like=True, tag=4):
@@ -64,6 +66,11 @@ class BaseReceived(RestartWanted):
 
 class BaseSnapshotProvider(Protocol):
     """The provider of the base snapshot, implemented by the composition root."""
+
+    @property
+    def has_tables(self) -> bool:
+        """Check whether the base snapshot includes the tables, or only the system keys."""
+        ...
 
     def lend(self) -> AbstractAsyncContextManager[str]:
         """Return a context manager that pins the base snapshot and yields its directory.

@@ -67,12 +67,15 @@ class FeedRequest(msgspec.Struct, array_like=True):
             resume Raft replication. Otherwise, it continues indefinitely.
         parts_known: Number of parts of the event at `position` that the consumer already has.
         base: The part of the base snapshot to send instead of events, if any.
+        needs_tables: False if a base snapshot of only the system keys will do. It is a field of its own, which earlier
+            releases ignore, because they reject `BaseWanted.SYSTEM_FILES`.
     """
 
     position: int
     until_cut: bool
     parts_known: int = 0
     base: BaseWanted = BaseWanted.NOTHING
+    needs_tables: bool = True
 
 
 class FeedHeader(msgspec.Struct, array_like=True, tag=1):
@@ -263,12 +266,13 @@ class FeedServer:
         first, last = self._source.events.first_position, self._source.frontier[0]
         if self._count >= FEEDS_MAX:
             return f"this member is already serving the maximum of {FEEDS_MAX} feeds"
+        if request.base is BaseWanted.FILES:
+            if self._source.base is None:
+                return "this member has no base snapshot"
+            if request.needs_tables and not self._source.base.has_tables:
+                return 'this member has no tables; if no member has, the new one needs roles = ["journal"] too'
         if request.base is not BaseWanted.NOTHING:
-            return (
-                "this member has no base snapshot"
-                if request.base is BaseWanted.FILES and self._source.base is None
-                else ""
-            )
+            return ""
         if request.position < first:
             return f"position {request.position} is not retained; the oldest is {first}"
         if request.position > last + 1 and request.until_cut:
@@ -384,7 +388,9 @@ class FeedClient:
         """
         reader, writer = await dial(self._environment, self._cluster, self._name, peer, "feed", self._tls)
         try:
-            write_frame(writer, _encode(FeedRequest(position, until_cut, parts_known, base)))
+            needs_tables = base is not BaseWanted.SYSTEM_FILES
+            wanted = base if needs_tables else BaseWanted.FILES
+            write_frame(writer, _encode(FeedRequest(position, until_cut, parts_known, wanted, needs_tables)))
             while True:
                 async with asyncio.timeout(SILENCE_SECONDS_MAX):
                     frame = await read_frame(reader)

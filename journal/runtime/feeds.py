@@ -208,7 +208,9 @@ class Feeds:
     @property
     def base_wanted(self) -> BaseWanted:
         """Return the kind of base snapshot that this member needs. A witness needs no table files."""
-        return BaseWanted.BEGINNING if self._settings.witness else BaseWanted.FILES
+        if self._settings.witness:
+            return BaseWanted.BEGINNING
+        return BaseWanted.FILES if self._settings.has_tables else BaseWanted.SYSTEM_FILES
 
     async def take_base(self, peer: Peer, stream: AsyncIterator[FeedMessage]) -> None:
         """Write a peer's base snapshot to disk and stop the node, which installs the snapshot when it restarts.
