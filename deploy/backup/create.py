@@ -21,7 +21,7 @@ import msgspec
 
 from deploy.admin.api import ControlError, borrow_checkpoint, fetch_position, keep_awake, read_control_file
 from deploy.backup.encryption import SUFFIX, EncryptingTarget
-from deploy.backup.journal_reader import JournalReader, RecordBoundary
+from deploy.backup.journal_reader import BEHIND_SECONDS_MAX, JournalReader, RecordBoundary
 from deploy.backup.listing import (
     BASES,
     EVENTS,
@@ -49,7 +49,6 @@ logger = logging.getLogger(__name__)
 FORMAT = 1
 CHUNK_BYTES = 1 << 20
 MERGED_MIN = 8
-BEHIND_SECONDS_MAX = 600.0
 BEHIND_POLL_SECONDS = 0.1
 RELIST_SECONDS = 60.0
 """Interval between listings of the target, which pick up objects written by other members."""

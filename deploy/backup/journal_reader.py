@@ -16,7 +16,7 @@ from typing import NamedTuple
 
 from deploy.backup.target import BackupError, Removed
 from journal.errors import CorruptData
-from journal.event import chain_hash, decode_event_head
+from journal.event import Event, chain_hash, decode_event, decode_event_head
 from journal.log.event_log import FIRST_LSN
 from journal.log.event_records import KIND_EVENTS, KIND_HEADER, OPEN_KINDS, bodies_of
 from journal.log.event_segments import SegmentHeader, decode_header
@@ -26,6 +26,8 @@ from journal.runtime.host import SystemDisk
 
 HEADER_BYTES = 4096
 """Upper bound on the size of a segment header."""
+BEHIND_SECONDS_MAX = 600.0
+"""How long to wait for committed events to reach the files."""
 _ATTEMPTS = 20
 _ATTEMPT_SECONDS = 0.05
 
@@ -138,6 +140,28 @@ class JournalReader:
             if is_newest:
                 return
             sequence, offset = sequence + 1, 0
+
+    def events(self, after: int, last: int) -> Iterator[Event]:
+        """Yield the events with after < position <= last, without their hashes. They must be committed.
+
+        Raises:
+            BackupError: They are no longer retained (Removed), or not in the files after `BEHIND_SECONDS_MAX`.
+            CorruptData: The journal is damaged.
+        """
+        deadline = time.monotonic() + BEHIND_SECONDS_MAX
+        place = self.boundary_before(after + 1) if after < last else None
+        while place is not None:
+            for record, place, _ in self.read(place):  # noqa: B020 - the next read continues there
+                for _, body in bodies_of(self._directory, record):
+                    event = decode_event(body, b"", b"")
+                    if event.position > after:
+                        yield event
+                    if event.position == last and not event.more:
+                        return
+                deadline = time.monotonic() + BEHIND_SECONDS_MAX
+            if time.monotonic() > deadline:
+                raise BackupError(f"the journal's files have not reached position {last} in {BEHIND_SECONDS_MAX:g} s")
+            time.sleep(_ATTEMPT_SECONDS)
 
     def _records(
         self, sequence: int, offset: int, read_bytes: int = READ_BYTES_DEFAULT, *, is_newest: bool

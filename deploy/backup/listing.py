@@ -77,7 +77,7 @@ class Base(NamedTuple):
     @property
     def is_by_range(self) -> bool:
         """Check whether `manifest` lists parts (`deploy.backup.parts`) instead of files."""
-        return self.folder.startswith(f"{RANGES}/")
+        return not self.manifest.removesuffix(SUFFIX).endswith(MANIFEST)
 
     def file_name(self, name: str) -> str:
         """Return the name of the object that stores the snapshot's file `name`."""

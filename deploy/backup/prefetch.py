@@ -20,6 +20,9 @@ from journal.errors import CorruptData
 
 AHEAD_MAX = 3
 
+Progress = Callable[[str, int, int], None]
+"""Progress callback, called with (phase, bytes done, total bytes)."""
+
 
 def prefetch_objects(target: EncryptingTarget, names: Sequence[str], folder: Path | None = None) -> Generator[Path]:
     """Download objects and yield their temporary files in order, without decrypting them.
@@ -56,7 +59,7 @@ def prefetch_objects(target: EncryptingTarget, names: Sequence[str], folder: Pat
 
 
 def read_base(
-    target: EncryptingTarget, base: Base, into: Path | None, progress: Callable[[str, int, int], None]
+    target: EncryptingTarget, base: Base, into: Path | None, progress: Progress
 ) -> None:
     """Verify a base snapshot's files against their checksums, and write them to `into` unless that is None.
 
