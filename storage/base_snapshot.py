@@ -9,7 +9,8 @@ own storage view and is written at different times, so damage to one leaves the 
 
 No query reads it, and it is open only while it applies events. It keeps only the state from which the journal's
 retained history starts: one version of each row. A copy of it replaces a damaged storage view (`restore`), and is sent
-to members that need events that no member retains.
+to members that need events that no member retains. It has the bounds of the node's storage view, so on a member without
+tables it has only the system keys.
 """
 
 from __future__ import annotations
@@ -25,6 +26,7 @@ from rocksdict import Checkpoint
 
 from journal.event import Event
 from storage.comparison import contents
+from storage.encoding.bounds import ALL_KEYS, Bounds
 from storage.view import StorageView
 
 CACHE_BYTES = 8 << 20
@@ -35,12 +37,15 @@ READ_VERSIONS = 1000
 READ_PAUSE_SECONDS = 0.01
 
 
-def open_base(path: Path) -> StorageView:
-    """Open the base snapshot at `path`, creating an empty one if necessary. Raises CorruptData.
+def open_base(path: Path, bounds: Bounds = ALL_KEYS) -> StorageView:
+    """Open the base snapshot at `path`, creating an empty one with these bounds if necessary.
 
     The base snapshot is a storage view that holds the state produced by the events removed from the journal.
+
+    Raises:
+        CorruptData: It is damaged, or lacks some of the keys within `bounds`.
     """
-    return StorageView(path, cache_bytes=CACHE_BYTES, needs_sizes=False)  # a recount would stall the running node
+    return StorageView(path, bounds=bounds, cache_bytes=CACHE_BYTES, needs_sizes=False)  # a recount would stall the node
 
 
 def advance(base: StorageView, events: Iterable[Event], position: int, horizon: int) -> Iterator[None]:
@@ -104,7 +109,7 @@ async def rebuild(base: Path, view: StorageView) -> None:
     await link_files(view, links)
     await asyncio.get_running_loop().run_in_executor(None, copy_durably, links, copy)
     shutil.rmtree(links)
-    copied = open_base(copy)
+    copied = open_base(copy, view.bounds)
     try:
         for number, _ in enumerate(contents(copied)):
             if number % READ_VERSIONS == 0:

@@ -18,6 +18,7 @@ from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING
 
 from deploy.config import Config
 from deploy.data.retention import Limits, Retention
@@ -25,6 +26,7 @@ from deploy.data.view_consumer import BASE_NAME, ViewConsumer, install_received_
 from deploy.monitoring.status import NodeStatus, cluster_status, utc_text
 from journal.environment import Environment
 from journal.event import Verdict
+from journal.remote.gateway_services import GatewayServices
 from journal.runtime.replica import Replica, ReplicaSettings
 from storage.view import StorageView
 
@@ -33,6 +35,9 @@ if TYPE_CHECKING:
 
 from deploy.node.context import HOUR_US, NodeContext, naming
 from deploy.node.journal_part import JournalPart
+
+if TYPE_CHECKING:
+    from storage.ranges.placer import Placer
 
 logger = logging.getLogger(__name__)
 
@@ -44,11 +49,14 @@ class Member(JournalPart):
     """A journal replica with its view.
 
     Attributes:
+        placer: None on a witness and on a single node.
         slots_lsn: Callback that returns the oldest LSN that a replication slot needs, or None.
     """
 
     replica: Replica
     retention: Retention
+    placer: Placer | None = None
+    gateway_services: GatewayServices | None = None
 
     def __init__(self, context: NodeContext) -> None:
         super().__init__(context)
@@ -90,15 +98,26 @@ class Member(JournalPart):
     def _serve_other_nodes(self, view: StorageView) -> None:
         """Accept the channels of gateways and storage nodes on the peer port."""
         from journal.remote.channel import Endpoint  # a single node needs none of these
+        from storage.ranges.placement import PlacementLimits
+        from storage.ranges.placer import Placer
+        from storage.ranges.system_view import serve_system_keys
 
         config, context, replica = self.config, self.context, self.replica
         endpoint = Endpoint(context.environment, config.cluster, config.name, config.region, *context.peer_tls)
         self.endpoint = endpoint
+        self.gateway_services = GatewayServices(replica, endpoint)
         context.closing.push_async_callback(endpoint.close)
+        serve_system_keys(endpoint, view)
+        limits = PlacementLimits(config.range_bytes_max, config.range_replicas, config.replica_lost_seconds)
+        self.placer = Placer(
+            endpoint, view, replica.propose, replica.transaction_ids.next, lambda: replica.is_leader, limits
+        )
         replica.transport.on_channel = endpoint.accept
 
     def run(self) -> None:
-        """Start removing old events."""
+        """Start removing old events, and placing ranges."""
+        if self.placer is not None:
+            self.context.spawn(self.placer.run())
         self.context.spawn(self.retention.run())
 
     def _retention(self) -> Retention:
@@ -177,6 +196,7 @@ def _replica(
         base_directory=config.data_directory,
         joining=config.joins,
         witness=config.is_witness,
+        has_gateway=config.runs_sql,
         window_us=config.conflict_window_seconds * 1_000_000,
         transaction_bytes_max=config.transaction_bytes_max,
         staged_bytes_max=2 * config.transaction_bytes_max,

@@ -98,11 +98,11 @@ def _find_superseded(database: Any, iterator: Any, key: bytes, superseding: byte
         iterator.next()
 
 
-def versions(database: Any) -> Iterator[tuple[bytes, bytes]]:
-    """Yield every archived version as (original stored key, value), in key order."""
+def versions(database: Any, low: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
+    """Yield every archived version from the key `low` on as (original stored key, value), in key order."""
     length = len(ARCHIVE_PREFIX)
     last = ARCHIVE_PREFIX
-    for stored, value in database.items(from_key=ARCHIVE_PREFIX):
+    for stored, value in database.items(from_key=ARCHIVE_PREFIX + low):
         if not stored.startswith(ARCHIVE_PREFIX):
             return
         last = stored
