@@ -67,7 +67,7 @@ def lock(directory: Path) -> Iterator[None]:
 
 def make_private(directory: Path) -> None:
     """Set mode 0700 on the subdirectories that hold table data, regardless of the data directory's own mode."""
-    for name in ("journal", "view", "base"):
+    for name in ("journal", "view", "base", "ranges"):
         if (directory / name).is_dir():
             (directory / name).chmod(0o700)
 

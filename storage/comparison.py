@@ -177,11 +177,17 @@ def replay(events: Iterable[Event], path: Path, *, chunk: int = 500) -> StorageV
 
 def apply_all(view: StorageView, events: Iterable[Event], *, chunk: int = 500) -> None:
     """Apply `events` to a storage view in batches of `chunk`."""
+    for batch in batches(events, chunk):
+        view.apply(batch)
+
+
+def batches(events: Iterable[Event], chunk: int = 500) -> Iterator[list[Event]]:
+    """Group events into lists of at most `chunk`. A part of a large event ends its list, which bounds their size."""
     waiting: list[Event] = []
     for event in events:
         waiting.append(event)
-        if len(waiting) >= chunk:
-            view.apply(waiting)
+        if len(waiting) >= chunk or event.more or event.part:
+            yield waiting
             waiting = []
     if waiting:
-        view.apply(waiting)
+        yield waiting

@@ -20,6 +20,10 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 from typing import TYPE_CHECKING
 
+from deploy.admin.api import RangeLocation, RangeLocations
+from journal.configuration import Peer
+from storage.ranges.range_map import RangeMap
+from os.path import abspath
 from deploy.config import Config
 from deploy.data.retention import Limits, Retention
 from deploy.data.view_consumer import BASE_NAME, ViewConsumer, install_received_base
@@ -66,10 +70,10 @@ class Member(JournalPart):
         """Open the view and the replica, and replay the events that the view lacks."""
         config, context, closing = self.config, self.context, self.context.closing
         began = time.perf_counter()
-        install_received_base(context.environment.disk, context.directory)
+        install_received_base(context.environment.disk, context.directory, has_tables=config.has_all_tables)
         following: ViewConsumer | None = None
         if not config.is_witness:
-            following = ViewConsumer(context.directory, config.cache_bytes)
+            following = ViewConsumer(context.directory, config.cache_bytes, has_tables=config.has_all_tables)
             closing.callback(following.close)
         replica = self.replica = _replica(config, context.environment, *context.peer_tls)
         self.lifetime = replica.lifetime
@@ -119,6 +123,19 @@ class Member(JournalPart):
         if self.placer is not None:
             self.context.spawn(self.placer.run())
         self.context.spawn(self.retention.run())
+
+    def range_locations(self) -> RangeLocations:
+        """Return where a local process finds the serving replicas of each range, those in this region first."""
+        config = self.config
+        found = RangeMap.read(self.view.store, self.view.snapshot) if self.view is not None else RangeMap()
+        ranges = []
+        for each in found.ranges:
+            nodes = [found.nodes[one.node] for one in each.replicas if one.state == "serving"]
+            nodes.sort(key=lambda node: node.region != config.region)
+            ranges.append(RangeLocation(each.low, each.high, [Peer(node.name, node.host, node.port) for node in nodes]))
+        ca, certificate, key = map(abspath, (config.peer_ca_file, config.peer_certificate_file, config.peer_key_file))
+        files = (ca, certificate, key) if self.context.peer_tls[0] is not None else None
+        return RangeLocations(config.cluster, config.name, config.region, files, ranges)
 
     def _retention(self) -> Retention:
         config, replica = self.config, self.replica
@@ -196,6 +213,7 @@ def _replica(
         base_directory=config.data_directory,
         joining=config.joins,
         witness=config.is_witness,
+        has_tables=config.has_all_tables,
         has_gateway=config.runs_sql,
         window_us=config.conflict_window_seconds * 1_000_000,
         transaction_bytes_max=config.transaction_bytes_max,

@@ -206,6 +206,7 @@ class Node:
             self.retention,
             lambda: journal.position,
             self._diagnostic_state,
+            journal.range_locations if isinstance(journal, Member) else None,
         )
         url = await (self._listen_admin_only if context.hosted_as else self._listen_http)(control)
         control.open(url)

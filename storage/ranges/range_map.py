@@ -32,6 +32,8 @@ RANGE_PREFIX = keys.prefix(RANGES_STORAGE_ID, 0)
 NODE_PREFIX = keys.prefix(RANGES_STORAGE_ID, 1)
 """Followed by a storage node's name."""
 DURABLE_KEY = keys.prefix(RANGES_STORAGE_ID, 2)
+RESTORE_KEY = keys.prefix(RANGES_STORAGE_ID, 9)
+"""The fingerprint of the restore that created the map (`deploy.data.restored_ranges`)."""
 
 
 class RangeReplica(msgspec.Struct, array_like=True, frozen=True):
