@@ -25,6 +25,7 @@ from urllib.parse import urlsplit
 
 import msgspec
 
+from journal.configuration import Peer
 from journal.errors import BorealError
 
 if TYPE_CHECKING:
@@ -59,6 +60,7 @@ class ControlFile(msgspec.Struct):
         database: The cluster name or, for a single node, a name derived from the identity of its data directory.
         pg_host, pg_port: Where `boreal sql` connects. The host is the directory of the Unix socket, if there is one.
             The port is 0 on a node that runs no SQL or is starting.
+        is_partial: Whether the node's checkpoints have only the system keys.
     """
 
     url: str
@@ -66,6 +68,7 @@ class ControlFile(msgspec.Struct):
     database: str = ""
     pg_host: str = ""
     pg_port: int = 0
+    is_partial: bool = False
 
 
 class MemberOrder(msgspec.Struct, forbid_unknown_fields=True):
@@ -89,9 +92,13 @@ class CheckpointOrder(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=
 
     The first line of the response is a `LentCheckpoint` with its directory. The checkpoint is kept until the connection
     closes. With `oldest`, the node lends its base snapshot instead (`deploy.data.retention.Retention.pause`).
+
+    A member without tables requires `accepts_partial`, because a backup process of an earlier release must not get a
+    copy without tables.
     """
 
     oldest: bool = False
+    accepts_partial: bool = False
 
 
 class RetentionOrder(msgspec.Struct, forbid_unknown_fields=True):
@@ -114,6 +121,32 @@ class Position(msgspec.Struct):
     """Response with the position of the last applied event."""
 
     position: int
+
+
+class RangesOrder(msgspec.Struct, forbid_unknown_fields=True):
+    """Request for the `RangeLocations`."""
+
+
+class RangeLocation(msgspec.Struct):
+    """The keys from `low` up to `high`, and the storage nodes that serve them."""
+
+    low: bytes
+    high: bytes
+    replicas: list[Peer]
+
+
+class RangeLocations(msgspec.Struct):
+    """Response with the ranges, and with the member's identity, under which a local process may copy them.
+
+    Attributes:
+        tls_files: The paths of the CA certificate, the certificate and the key, or None if the cluster uses plain TCP.
+    """
+
+    cluster: str
+    name: str
+    region: str
+    tls_files: tuple[str, str, str] | None
+    ranges: list[RangeLocation]
 
 
 class PictureOrder(msgspec.Struct, forbid_unknown_fields=True):
@@ -140,9 +173,10 @@ class Control:
     Args:
         replica, retention: None on a gateway or a storage node, which are not members.
         cluster: The cluster name, or "" for a single node.
-        checkpoints: None on a node that lacks the tables.
+        checkpoints: None on a node that is not a member with a storage view.
         position: Callback that returns the position of the last event that the node has received.
         picture: Callback that returns the node's diagnostic state.
+        ranges: Callback that returns where the ranges are. None on a node that is not a member.
     """
 
     def __init__(
@@ -154,7 +188,9 @@ class Control:
         retention: Retention | None,
         position: Callable[[], int],
         picture: Callable[[], msgspec.Struct],
+        ranges: Callable[[], RangeLocations] | None = None,
     ) -> None:
+        self.ranges = ranges
         self.replica = replica
         self.cluster = cluster
         self.checkpoints = checkpoints
@@ -168,7 +204,8 @@ class Control:
     def open(self, url: str, pg_host: str = "", pg_port: int = 0) -> None:
         """Write the control file, which publishes the node's addresses and the admin API's token."""
         database = database_name(self.cluster, self.replica.members.identities.own if self.replica is not None else 0)
-        body = msgspec.json.encode(ControlFile(url, self.token, database, pg_host, pg_port))
+        is_partial = self.checkpoints is not None and self.checkpoints.is_partial
+        body = msgspec.json.encode(ControlFile(url, self.token, database, pg_host, pg_port, is_partial))
         temporary = self._file.with_suffix(".new")
         temporary.unlink(missing_ok=True)
         descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
@@ -241,7 +278,7 @@ def borrow_checkpoint(directory: Path, *, oldest: bool = False) -> Iterator[Path
         ControlError: The request was rejected, or no node is running.
     """
     file = read_control_file(directory)
-    with _post(directory, file, "checkpoint", CheckpointOrder(oldest), CHECKPOINT_SECONDS_MAX) as response:
+    with _post(directory, file, "checkpoint", CheckpointOrder(oldest, file.is_partial), CHECKPOINT_SECONDS_MAX) as response:
         yield Path(msgspec.json.decode(response.readline(), type=LentCheckpoint).path)
 
 
@@ -250,6 +287,12 @@ def fetch_position(directory: Path) -> int:
     file = read_control_file(directory)
     with _post(directory, file, "position", PositionOrder(), SECONDS_MAX) as response:
         return msgspec.json.decode(response.read(), type=Position).position
+
+
+def fetch_range_locations(directory: Path) -> RangeLocations:
+    """Return the ranges according to the member running in `directory`. Raise ControlError if there is none."""
+    with _post(directory, read_control_file(directory), "ranges", RangesOrder(), SECONDS_MAX) as response:
+        return msgspec.json.decode(response.read(), type=RangeLocations)
 
 
 def fetch_node_state(directory: Path) -> bytes:

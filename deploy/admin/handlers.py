@@ -27,6 +27,7 @@ from deploy.admin.api import (
     PictureOrder,
     Position,
     PositionOrder,
+    RangesOrder,
     RetentionOrder,
 )
 from deploy.data.checkpoints import CheckpointRefused
@@ -41,7 +42,7 @@ ALONE = "this node is not a member of a cluster"
 NO_JOURNAL = "gateways and storage nodes are not members; run this command on a member's host"
 _LENT_POLL_SECONDS = 0.2
 
-Order = TypeVar("Order", MemberOrder, LeaderOrder, CheckpointOrder, PositionOrder, PictureOrder, RetentionOrder)
+Order = TypeVar("Order", MemberOrder, LeaderOrder, CheckpointOrder, PositionOrder, PictureOrder, RangesOrder, RetentionOrder)
 
 
 class AdminHandlers:
@@ -63,6 +64,7 @@ class AdminHandlers:
             web.post("/control/checkpoint", self._checkpoint),
             web.post("/control/position", self._position),
             web.post("/control/picture", self._picture),
+            web.post("/control/ranges", self._ranges),
             web.post("/control/retention", self._retention),
         ]
 
@@ -108,6 +110,12 @@ class AdminHandlers:
         await self._decode_request(request, PictureOrder)
         return web.Response(body=msgspec.json.encode(self._control.picture()))
 
+    async def _ranges(self, request: web.Request) -> web.Response:
+        await self._decode_request(request, RangesOrder)
+        if self._control.ranges is None:
+            return _answer(NO_JOURNAL)
+        return web.Response(body=msgspec.json.encode(self._control.ranges()))
+
     async def _retention(self, request: web.Request) -> web.Response:
         order = await self._decode_request(request, RetentionOrder)
         if self._control.retention is None:
@@ -121,6 +129,8 @@ class AdminHandlers:
             return _answer(NO_JOURNAL)
         if self._control.checkpoints is None:
             return _answer("a witness has no tables")
+        if self._control.checkpoints.is_partial and not order.accepts_partial:
+            return _answer("this member has no tables: restart `boreal backup` with the member's release")
         lend = self._control.retention.pause if order.oldest else self._control.checkpoints.lend
         try:
             async with lend() as path:

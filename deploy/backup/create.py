@@ -3,6 +3,9 @@
     journal ──new events──▶ a segment ──▶ eight small segments are merged into a larger one ──▶ …
     tables  ──checkpoint, once the segments after the last base snapshot outgrow it──▶ a base snapshot
 
+A member without tables lends a checkpoint of the system keys. The ranges are then copied from the storage nodes, one at
+a time and each at a position of its own (`deploy.backup.parts`).
+
 Progress is recorded only in the target, so the next backup process, on any member, continues where the target ends. A
 segment is deleted only when another one contains all its events, and a base snapshot counts only once its manifest,
 which is written last, exists. The backup is therefore always usable, and a crash leaves nothing to repair.
@@ -13,7 +16,8 @@ from __future__ import annotations
 import hashlib
 import logging
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from contextlib import closing
 from functools import partial
 from pathlib import Path
 
@@ -27,6 +31,7 @@ from deploy.backup.listing import (
     EVENTS,
     MANIFEST,
     MARK,
+    RANGES,
     Base,
     Segment,
     base_folder,
@@ -42,7 +47,11 @@ from deploy.backup.target import BackupError, Item, OtherHistory, OtherRecipient
 from journal.log.timelines import Timelines
 from storage.base_snapshot import CACHE_BYTES
 from storage.comparison import contents
-from storage.view import StorageView
+from storage.view import Frontier, StorageView
+from storage.encoding.bounds import ALL_KEYS, SYSTEM_KEYS, Bounds
+from storage.ranges.range_map import END_KEY, FIRST_KEY
+from deploy.backup.parts import Part, list_of
+from deploy.backup.range_copies import copy_range, locate, scratch_directory
 
 logger = logging.getLogger(__name__)
 
@@ -239,7 +248,7 @@ class BackupWriter:
     # ----------------------------------------------------------------------------------------------
 
     def _refresh_listing(self) -> None:
-        items = self._target.items(EVENTS) + self._target.items(BASES)
+        items = [item for folder in (EVENTS, BASES, RANGES) for item in self._target.items(folder)]
         self._agree_on_recipients(items)
         self._listing = read_listing(items)
         self._listed_at = time.monotonic()
@@ -332,33 +341,63 @@ class BackupWriter:
             return False
         base = max(self._listing.bases, default=None)
         chain = chain_to(self._listing.segments, newest.last)
-        if chain[0].first > 1 and (base is None or base.position < chain[0].first - 1):
+        if chain[0].first > 1 and (base is None or base.oldest < chain[0].first - 1):
             return True
         position, base_bytes = (base.position, base.byte_count) if base is not None else (0, 0)
         behind = sum([segment.byte_count for segment in chain if segment.last > position])
         return behind > max(BASE_BYTES_MIN, base_bytes)
 
-    def take_base(self) -> Base:
+    def take_base(self, between: Callable[[], object] = lambda: None) -> Base:
         """Copy a checkpoint of the tables to the target as a new base snapshot.
+
+        Args:
+            between: Called after each range. Unless another thread does so, it should back up the new events, which a
+                restore needs and the journal may soon remove.
 
         Raises:
             ControlError: No node is running in the directory, or the node is a witness.
             CorruptData: The tables are damaged.
-            BackupError: The target cannot be written.
+            BackupError: The target cannot be written, or a range cannot be copied.
         """
         with keep_awake(self._directory), borrow_checkpoint(self._directory) as path:
-            return self.put_base(path)
+            if not read_control_file(self._directory).is_partial:
+                return self.put_base(path)
+            locate(self._directory, FIRST_KEY)  # without ranges, write nothing
+            folder = f"{RANGES}/{time.time_ns():019d}"
+            system = Part(*SYSTEM_KEYS, self._put_files(path, _read_through(path, SYSTEM_KEYS), folder))
+        return self._put_ranges(folder, [system], between)
 
     def put_base(self, path: Path) -> Base:
         """Copy the closed storage view at `path` to the target as a base snapshot. Raise CorruptData or BackupError."""
-        view = StorageView(path, cache_bytes=CACHE_BYTES)
-        try:
-            for _ in contents(view):  # read everything once, so that corruption is not backed up
-                pass
-            position, commit_ts, _ = view.frontier
-        finally:
-            view.close()
-        folder = base_folder(position, commit_ts, time.time_ns())
+        base = self._put_files(path, _read_through(path, ALL_KEYS))
+        self._listing.bases.append(base)
+        return base
+
+    def _put_ranges(self, folder: str, parts: list[Part], between: Callable[[], object]) -> Base:
+        """Add all ranges to `parts`, which has the system keys, and complete the base snapshot."""
+        oldest = parts[0].base.position
+        with scratch_directory(self._directory) as scratch:
+            path = scratch / "range"
+            while (low := parts[-1].high) < END_KEY:
+                with closing(copy_range(self._directory, low, path, oldest)) as view:
+                    high, frontier = view.bounds.high, view.frontier
+                parts.append(Part(low, high, self._put_files(path, frontier, folder)))
+                between()
+        stored = {item.name for item in self._target.items(RANGES)}
+        if not all(part.base.manifest in stored for part in parts):
+            raise BackupError(f"parts of {self._target}/{folder} were deleted while it was written")
+        position, commit_ts = max([part.base for part in parts])[:2]
+        manifest = f"{folder}/{oldest:016d}-{position:016d}-{commit_ts:016d}{self._target.suffix}"
+        put_json(self._target, manifest, list_of(parts))
+        byte_count = sum([part.base.byte_count for part in parts])
+        base = Base(position, commit_ts, folder, manifest, byte_count, position - oldest)
+        self._listing.bases.append(base)
+        return base
+
+    def _put_files(self, path: Path, frontier: Frontier, part_of: str = "") -> Base:
+        """Write the files of a closed storage view and their manifest: a whole base snapshot, or a part of one."""
+        position, commit_ts, _ = frontier
+        folder = f"{part_of}-{time.time_ns():019d}" if part_of else base_folder(position, commit_ts, time.time_ns())
         self._require_timeline()
         self._agree_on_recipients(())
         files, suffix = [], self._target.suffix
@@ -370,9 +409,15 @@ class BackupWriter:
             files.append(BaseFile(file.name, file.stat().st_size, digest))
         manifest = f"{folder}/{MANIFEST}{suffix}"
         put_json(self._target, manifest, manifest_of(files))
-        base = Base(position, commit_ts, folder, manifest, sum([file.byte_count for file in files]))
-        self._listing.bases.append(base)
-        return base
+        return Base(position, commit_ts, folder, manifest, sum([file.byte_count for file in files]))
+
+
+def _read_through(path: Path, bounds: Bounds) -> Frontier:
+    """Read a closed storage view of these keys once, so that corruption is not backed up. Return its frontier."""
+    with closing(StorageView(path, bounds=bounds, cache_bytes=CACHE_BYTES)) as view:
+        for _ in contents(view):
+            pass
+        return view.frontier
 
 
 def mergeable(segments: Sequence[Segment]) -> list[Segment]:

@@ -13,6 +13,7 @@ import msgspec
 from deploy.backup.encryption import EncryptingTarget
 from deploy.backup.listing import Base
 from journal.errors import CorruptData
+from storage.encoding.bounds import Bounds
 
 
 class Part(msgspec.Struct, frozen=True):
@@ -21,6 +22,11 @@ class Part(msgspec.Struct, frozen=True):
     low: bytes
     high: bytes
     base: Base
+
+    @property
+    def bounds(self) -> Bounds:
+        """Return the part's keys."""
+        return Bounds(self.low, self.high)
 
 
 class PartList(msgspec.Struct):

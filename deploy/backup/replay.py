@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import shutil
-from collections.abc import Iterator
+from collections.abc import Generator, Iterator
 from contextlib import closing
 from pathlib import Path
 
@@ -16,11 +16,12 @@ from deploy.backup.target import Missing, Unreachable
 from journal.errors import CorruptData
 from journal.event import Event, decode_event
 from storage.base_snapshot import CACHE_BYTES
+from storage.encoding.bounds import ALL_KEYS, Bounds
 from storage.ranges.merging import Source, merge_ranges
 from storage.view import StorageView
 
 
-def backup_events(target: EncryptingTarget, after: int, last: int, folder: Path) -> Iterator[Event]:
+def backup_events(target: EncryptingTarget, after: int, last: int, folder: Path) -> Generator[Event]:
     """Yield the backup's events with after < position <= last, without their hashes.
 
     Args:
@@ -48,15 +49,15 @@ def backup_events(target: EncryptingTarget, after: int, last: int, folder: Path)
             failed = chain  # a concurrent backup may have merged the segment into another one
 
 
-def download_view(target: EncryptingTarget, base: Base, path: Path, progress: Progress) -> StorageView:
-    """Download a whole base snapshot, or one part, into the new directory `path` and open it.
+def download_view(target: EncryptingTarget, base: Base, bounds: Bounds, path: Path, progress: Progress) -> StorageView:
+    """Download a whole base snapshot, or a part that has these keys, into the new directory `path` and open it.
 
     Raises:
         BackupError, CorruptData: An object is missing, unreadable or damaged.
     """
     path.mkdir()
     read_base(target, base, path, progress)
-    view = StorageView(path, cache_bytes=CACHE_BYTES)
+    view = StorageView(path, bounds=bounds, cache_bytes=CACHE_BYTES)
     if view.frontier[:2] != base[:2]:
         view.close()
         raise CorruptData(f"{target}/{base.folder} holds the tables at position {view.frontier.position}")
@@ -69,14 +70,14 @@ def download_tables(target: EncryptingTarget, base: Base, path: Path, progress: 
         sources = _sources(target, read_parts(target, base), path.with_name("part"), progress)
         merge_ranges(path, sources, lambda after, last: backup_events(target, after, last, path.parent))
     else:
-        download_view(target, base, path, progress).close()
+        download_view(target, base, ALL_KEYS, path, progress).close()
 
 
 def _sources(target: EncryptingTarget, parts: list[Part], path: Path, progress: Progress) -> Iterator[Source]:
     done, total = 0, sum([part.base.byte_count for part in parts])
     for part in parts:
-        with closing(download_view(target, part.base, path, lambda *_: None)) as view:
-            yield Source(view, part.low, part.high)
+        with closing(download_view(target, part.base, part.bounds, path, lambda *_: None)) as view:
+            yield Source(view, part.bounds)
         shutil.rmtree(path)
         done += part.base.byte_count
         progress("tables", done, total)

@@ -3,6 +3,10 @@
     base snapshot ──copy──▶ storage view ◀──later events── segments ──verify──▶ event log
                                                                 └──▶ a Raft log that starts after them
 
+A base snapshot by range is merged into one storage view (`storage.ranges.merging`), unless storage nodes are restored
+too. Then a member takes only the system keys, and each storage node takes its share of the ranges and replays the
+events into them. All derive the shares from the list of parts and the storage nodes' names.
+
 Each event is verified against its record's CRC, the hash chain and its position before it is accepted. An object that
 is damaged, truncated, missing or from another database therefore fails the restore with an error that names it. Until
 the restore completes, a marker file prevents a node from starting in the directory.
@@ -10,11 +14,14 @@ the restore completes, a marker file prevents a node from starting in the direct
 
 from __future__ import annotations
 
+import hashlib
 import os
 import shutil
 import time
-from collections.abc import Callable, Iterator
-from contextlib import closing, contextmanager
+from collections.abc import Callable, Collection, Iterator
+from contextlib import ExitStack, closing, contextmanager
+from functools import partial
+from itertools import takewhile
 from pathlib import Path
 from typing import NamedTuple
 
@@ -25,7 +32,7 @@ from deploy.backup.encryption import EncryptingTarget
 from deploy.backup.journal_reader import JournalReader
 from deploy.backup.listing import Segment, read_listing, short_hash
 from deploy.backup.planning import Plan, RestorePoint, plan
-from deploy.backup.prefetch import prefetch_objects, read_base
+from deploy.backup.prefetch import Progress, prefetch_objects
 from deploy.backup.segments import read_segment
 from deploy.backup.target import BackupError, BeforeFirstEvent, Missing
 from deploy.config import Config
@@ -41,14 +48,17 @@ from journal.log.segment import Record
 from journal.runtime.host import SystemDisk
 from journal.runtime.restore_bootstrap import FIRST_INDEX, begin_cluster
 from storage.base_snapshot import copy_durably, fsync_directory
+from deploy.backup.parts import Part, read_parts
+from deploy.backup.replay import backup_events, download_tables, download_view
+from deploy.data.restored_ranges import FINGERPRINT_NAME, map_writes
+from storage.comparison import batches
+from storage.encoding.bounds import ALL_KEYS, SYSTEM_KEYS
+from storage.ranges.storage_node import RANGES_NAME
 from storage.view import StorageView
 
 APPLY_BATCH_EVENTS = 500
 WRITE_BUFFER_BYTES = 64 << 20
 _MAY_BE_THERE = (LOCK_NAME, "lost+found")
-
-Progress = Callable[[str, int, int], None]
-"""Progress callback, called with (phase, bytes done, total bytes)."""
 
 
 class Restored(NamedTuple):
@@ -57,6 +67,7 @@ class Restored(NamedTuple):
     Attributes:
         first, position: Positions of the first and last restored events.
         commit_ts, hash: Commit timestamp (µs) and hash chain value of the last event.
+        range_count: The number of ranges that a storage node has restored. It has neither a hash nor a timeline.
     """
 
     first: int
@@ -64,15 +75,23 @@ class Restored(NamedTuple):
     commit_ts: int
     hash: str
     timeline: int
+    range_count: int = 0
 
 
 def restore(
-    target: EncryptingTarget, config: Config, restore_point: RestorePoint, *, is_recent: bool, progress: Progress
+    target: EncryptingTarget,
+    config: Config,
+    restore_point: RestorePoint,
+    *,
+    is_recent: bool,
+    progress: Progress,
+    storage_nodes: Collection[str] = (),
 ) -> Restored:
     """Create the configured data directory from a backup, up to a restore point.
 
     Args:
         is_recent: Let the restored journal start at the base snapshot (the copy of the tables), omitting older events.
+        storage_nodes: The names of the new cluster's storage nodes that restore the tables, if its members have none.
 
     Raises:
         BackupError: The backup is unreadable or cannot reach the restore point, the configuration does not allow a
@@ -96,20 +115,98 @@ def restore(
             "the restored cluster a name that has never been used, "
             f"with `cluster = …` in the configuration of every member"
         )
-    planned = plan(read_listing(target.items("")), restore_point, is_recent=is_recent, is_witness=config.is_witness)
+    _check_storage_nodes(config, storage_nodes)
+    make_plan = partial(plan, restore_point=restore_point, is_witness=config.is_witness, by_range=bool(storage_nodes))
+    planned = make_plan(read_listing(target.items("")), is_recent=is_recent)
+    shares = _shares(target, planned, storage_nodes)
     directory.mkdir(0o700, parents=True, exist_ok=True)
-    with lock(directory), _unfinished(directory):
-        view = None if config.is_witness else _begin_view(target, directory, planned, progress)
-        try:
-            log = _read_events(target, config, planned, restore_point, view, progress)
-        finally:
-            if view is not None:
-                view.close()
+    with lock(directory), _unfinished(directory), ExitStack() as stack:
+        if not config.is_member:
+            return _restore_ranges(target, config, planned, restore_point, shares, progress)
+        view = None
+        if not config.is_witness:
+            view = stack.enter_context(closing(_begin_view(target, config, planned, progress)))
+        log = _read_events(target, config, planned, restore_point, view, progress, make_plan)
+        restored = Restored(log.first_position, log.position, log.commit_ts, log.hash.hex(), mark.timelines.number + 1)
         founders = [Peer(each.name, each.host, each.port, each.witness) for each in config.members]
         used_us = max(planned.newest_us, time.time_ns() // 1000)
-        journal = str(directory / "journal")
-        begin_cluster(SystemDisk(), journal, log, mark.timelines, config.cluster, founders, config.name, used_us)
-        return Restored(log.first_position, log.position, log.commit_ts, log.hash.hex(), log.timelines.number)
+        fingerprint = _fingerprint(shares, log.commit_ts)
+        holders = {part.bounds: name for part, name in shares.items()}
+        writes = map_writes(view, holders, fingerprint) if view is not None else []
+        disk, journal = SystemDisk(), str(directory / "journal")
+        added = begin_cluster(
+            disk, journal, log, mark.timelines, config.cluster, founders, config.name, used_us, writes, fingerprint
+        )
+        if view is not None:
+            view.apply(added)
+        return restored
+
+
+def _check_storage_nodes(config: Config, storage_nodes: Collection[str]) -> None:
+    """Raise BackupError unless the list of storage nodes fits this node's roles."""
+    if config.kind == "gateway":
+        raise BackupError(f"{config.name} is a gateway, which keeps no data: start it without a restore")
+    if config.kind == "storage node" and config.name not in storage_nodes:
+        raise BackupError(
+            f"{config.name} is not in --storage-nodes: add it there on every host, or start it without a restore"
+        )
+    if config.kind == "member without tables" and not storage_nodes:
+        raise BackupError(f"{config.name} has no tables: name the nodes that restore them with --storage-nodes")
+    if config.has_all_tables and storage_nodes:
+        raise BackupError(
+            f"{config.name} restores all tables itself: omit --storage-nodes, and start storage nodes without a restore"
+        )
+
+
+def _shares(target: EncryptingTarget, planned: Plan, storage_nodes: Collection[str]) -> dict[Part, str]:
+    """Give each range of the plan's base snapshot to a storage node: the largest first, to the emptiest node."""
+    if planned.base is None or not storage_nodes:
+        return {}  # without a base snapshot, the storage nodes replay the journal
+    loads, shares = dict.fromkeys(sorted(storage_nodes), 0), {}
+    for part in sorted(read_parts(target, planned.base)[1:], key=lambda part: -part.base.byte_count):
+        name = shares[part] = min(loads, key=loads.__getitem__)
+        loads[name] += part.base.byte_count
+    return shares
+
+
+def _fingerprint(shares: dict[Part, str], commit_ts: int) -> bytes:
+    """Return a value that is equal on the nodes that restore these shares up to this commit timestamp (µs)."""
+    return hashlib.sha256(msgspec.json.encode([commit_ts, *shares.items()])).digest() if shares else b""
+
+
+def _restore_ranges(
+    target: EncryptingTarget,
+    config: Config,
+    planned: Plan,
+    restore_point: RestorePoint,
+    shares: dict[Part, str],
+    progress: Progress,
+) -> Restored:
+    """Download a storage node's ranges, and replay the events up to the restore point into them."""
+    directory = Path(config.data_directory)
+    parts = [part for part, name in shares.items() if name == config.name]
+    if not parts:
+        return Restored(0, 0, 0, "", 0)
+    (directory / RANGES_NAME).mkdir()
+    done, total = 0, sum([part.base.byte_count for part in parts])
+    with ExitStack() as stack:
+        views = []
+        for number, part in enumerate(parts):
+            path = directory / RANGES_NAME / f"restored-{number}"
+            views.append(download_view(target, part.base, part.bounds, path, lambda *_: None))
+            stack.callback(views[-1].close)
+            for _ in views[-1].trim(*part.bounds):
+                pass
+            done += part.base.byte_count
+            progress("tables", done, total)
+        after = min([part.base.position for part in parts])
+        events = stack.enter_context(closing(backup_events(target, after, planned.segments[-1].last, directory)))
+        for batch in batches(takewhile(lambda event: restore_point.includes(event.position, event.commit_ts), events)):
+            for view in views:
+                view.apply(batch)
+        position, commit_ts, _ = views[0].frontier
+    (directory / FINGERPRINT_NAME).write_bytes(_fingerprint(shares, commit_ts))
+    return Restored(after + 1, position, commit_ts, "", 0, len(parts))
 
 
 def restore_base_only(base: Path, source: Path, config: Config) -> None:
@@ -124,9 +221,9 @@ def restore_base_only(base: Path, source: Path, config: Config) -> None:
         for name in (VIEW_NAME, BASE_NAME):
             copy_durably(base, directory / name)
         log = _begin_log(config, SegmentHeader(0, 1, start.position + 1, start.commit_ts, start.hash, 0, 0, start.lsn))
-        log.close()
         used_us = max(start.commit_ts, time.time_ns() // 1000)
-        begin_cluster(SystemDisk(), str(directory / "journal"), log, reader.timelines(), "", [], config.name, used_us)
+        journal = str(directory / "journal")
+        begin_cluster(SystemDisk(), journal, log, reader.timelines(), "", [], config.name, used_us, [])
 
 
 @contextmanager
@@ -161,23 +258,22 @@ def _give_to_owner(directory: Path) -> None:
         os.chown(path, owner.st_uid, owner.st_gid)
 
 
-def _begin_view(target: EncryptingTarget, directory: Path, planned: Plan, progress: Progress) -> StorageView:
+def _begin_view(target: EncryptingTarget, config: Config, planned: Plan, progress: Progress) -> StorageView:
     """Create the storage view from the plan's base snapshot, or an empty one if the plan has none.
 
     If the restored journal will not start at position 1, also keep a copy of the base snapshot
     (`storage.base_snapshot`).
     """
-    path = directory / VIEW_NAME
-    if planned.base is not None:
-        path.mkdir()
-        read_base(target, planned.base, path, progress)
+    path, base = Path(config.data_directory) / VIEW_NAME, planned.base
+    if base is not None:
+        if config.has_all_tables:
+            download_tables(target, base, path, progress)
+        else:
+            download_view(target, read_parts(target, base)[0].base, SYSTEM_KEYS, path, progress).close()
         if planned.segments[0].first > 1:
-            copy_durably(path, directory / BASE_NAME)
-    view = StorageView(path, write_buffer_bytes=WRITE_BUFFER_BYTES)
-    if planned.base is not None and view.frontier[:2] != planned.base[:2]:
-        view.close()
-        raise CorruptData(f"{target}/{planned.base.folder} holds the tables at position {view.frontier.position}")
-    return view
+            copy_durably(path, path.with_name(BASE_NAME))
+    bounds = ALL_KEYS if config.has_all_tables else SYSTEM_KEYS
+    return StorageView(path, bounds=bounds, write_buffer_bytes=WRITE_BUFFER_BYTES)
 
 
 def _read_events(
@@ -187,10 +283,11 @@ def _read_events(
     restore_point: RestorePoint,
     view: StorageView | None,
     progress: Progress,
+    make_plan: Callable[..., Plan],
 ) -> EventLog:
     """Write the events up to the restore point to the event log and the storage view.
 
-    Return the event log, durable and closed.
+    Return the event log, which is still open.
     """
     reader: _Reader | None = None
     base, segments, _ = planned
@@ -214,7 +311,7 @@ def _read_events(
             # A concurrent backup may have merged this segment into another one, so plan again.
             position = reader.log.position if reader is not None else 0
             listing = read_listing(target.items(""))
-            again = plan(listing, restore_point, is_recent=False, is_witness=config.is_witness).segments
+            again = make_plan(listing, is_recent=False).segments
             again = [segment for segment in again if segment.last > position]
             if set(again) & set(segments) == set(segments):
                 raise
@@ -222,6 +319,7 @@ def _read_events(
     assert reader is not None  # a plan always has segments
     log = reader.finish()
     if not log.position:
+        log.abandon()
         raise BeforeFirstEvent("the restore point is before the start of the backup")
     if base is not None and base.position > log.position:
         raise CorruptData(f"{target}/{base.folder} is ahead of the events, which end at position {log.position}")
@@ -288,8 +386,7 @@ class _Reader:
             self._waiting = []
 
     def finish(self) -> EventLog:
-        """Apply the remaining events, then close and return the event log."""
+        """Apply the remaining events, and return the event log."""
         if self._view is not None:
             self._view.apply(self._waiting)
-        self.log.close()
         return self.log

@@ -142,7 +142,7 @@ def take(
         taker = BackupWriter(_open(address, recipients), Path(data_directory))
         count = taker.advance_to_now()
         if wants_base or taker.base_is_due:
-            _take_base(taker)
+            _take_base(taker, taker.advance)
             count += taker.advance_to_now()
     _record_backup(Path(data_directory), address, seconds if follow else DAY_SECONDS)
     newest = taker.newest
@@ -162,7 +162,7 @@ def _record_backup(directory: Path, address: str, again_seconds: float) -> None:
         logger.warning("could not record the backup in the node's data directory: %s", explain(error))
 
 
-def _take_base(taker: BackupWriter) -> None:
+def _take_base(taker: BackupWriter, between: Callable[[], object] = lambda: None) -> None:
     """Take a base snapshot, and log a failure instead of raising it.
 
     Without a new base snapshot everything can still be restored, only more slowly, so the backup continues.
@@ -170,7 +170,7 @@ def _take_base(taker: BackupWriter) -> None:
     from journal.errors import BorealError
 
     try:
-        base = taker.take_base()
+        base = taker.take_base(between)
     except (BorealError, OSError) as error:
         logger.error("could not take a base snapshot: %s", explain(error))
     else:
@@ -246,7 +246,8 @@ def list_backup(address: str, as_json: bool) -> None:
         since = exact_time(span.since_us) if span.since_us else "the first transaction"
         click.echo(f"restorable from {since} to {exact_time(span.through_us)} (positions {span.first} to {span.last})")
     for base in listing.bases:
-        click.echo(f"base snapshot at {exact_time(base.commit_ts)} (position {base.position}), {base.byte_count} bytes")
+        kind = "base snapshot by range" if base.is_by_range else "base snapshot"
+        click.echo(f"{kind} at {exact_time(base.commit_ts)} (position {base.position}), {base.byte_count} bytes")
     click.echo(f"{len(listing.segments)} journal segments, {byte_count} bytes in total")
     _show_encryption(listing)
 
@@ -335,9 +336,21 @@ def key(file: Path) -> None:
     is_flag=True,
     help="Skip older history: start the journal at the newest base snapshot before the restore point.",
 )
+@click.option(
+    "--storage-nodes",
+    default="",
+    metavar="NAME,…",
+    help="For members without tables: the new storage nodes that share the ranges. Give the same list on every host.",
+)
 @_key
 def restore(
-    address: str, at: str, data_directory: str | None, config_file: Path | None, recent: bool, key: Path | None
+    address: str,
+    at: str,
+    data_directory: str | None,
+    config_file: Path | None,
+    recent: bool,
+    storage_nodes: str,
+    key: Path | None,
 ) -> None:
     """Restore a backup into a new data directory. Start a node on that directory afterward.
 
@@ -353,7 +366,16 @@ def restore(
     config = configuration.load(config_file, os.environ, {"data_directory": data_directory})
     os.umask(0o077)
     with _progress() as progress:
-        restored = restore_from(_open(address, key=key), config, restore_point, is_recent=recent, progress=progress)
+        names = {name.strip() for name in storage_nodes.split(",")} - {""}
+        target = _open(address, key=key)
+        restored = restore_from(target, config, restore_point, is_recent=recent, progress=progress, storage_nodes=names)
+    if not config.is_member:
+        if restored.range_count:
+            what = f"{restored.range_count} ranges at position {restored.position}, {exact_time(restored.commit_ts)}"
+        else:
+            what = "no ranges; the node gets its share when the cluster runs"
+        click.echo(f"restored into {config.data_directory}: {what}")
+        return
     if config.is_witness:  # a witness needs only the end of the journal, which may contain no events
         positions = f"a witness at position {restored.position}"
     elif restored.first > restored.position:

@@ -16,6 +16,7 @@ from pathlib import Path
 
 from journal.errors import BorealError
 from storage.base_snapshot import link_files
+from storage.encoding.bounds import ALL_KEYS
 from storage.view import StorageView
 
 FOLDER = "checkpoints"
@@ -29,9 +30,14 @@ class CheckpointRefused(BorealError):
 
 
 class Checkpoints:
-    """Creates checkpoints of a node's storage view. The constructor deletes any left by a killed node."""
+    """Creates checkpoints of a node's storage view. The constructor deletes any left by a killed node.
+
+    Attributes:
+        is_partial: Whether the checkpoints have only the system keys.
+    """
 
     def __init__(self, view: StorageView, directory: Path) -> None:
+        self.is_partial = view.bounds != ALL_KEYS
         self._view = view
         self._folder = directory.absolute() / FOLDER
         self._lent = 0

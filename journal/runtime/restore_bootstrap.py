@@ -7,6 +7,9 @@ through a feed.
 Each founding member is restored independently from the same backup. The configuration records each member's directory
 identity, which is derived from the event history and the member's name. A directory with different events or none is
 therefore not accepted as that member, and neither is a directory from the original cluster.
+
+A restore may end with one new event, which every member that has a storage view computes alike. It gets a later
+placeholder entry. A witness cannot compute it, so it counts as lagging and receives the event through a feed.
 """
 
 from __future__ import annotations
@@ -17,6 +20,7 @@ import msgspec
 
 from journal.configuration import Configuration, Peer, configuration_of, founding
 from journal.environment import Disk
+from journal.event import NO_PROVENANCE, Event, Write
 from journal.log.event_log import EventLog
 from journal.log.raft_log import RaftLog
 from journal.log.snapshot import FORMAT_VERSION, Snapshot, save_snapshot
@@ -30,6 +34,7 @@ FIRST_INDEX = 1 << 32
 Members that were not restored start their own log at a far lower index, so they believe a restored member that rejects
 them (`journal.runtime.members`).
 """
+_NEW_EVENT_INDEX = FIRST_INDEX + 16
 _FIRST_TERM = 1
 _IDENTITY_BYTES = 7
 
@@ -43,10 +48,12 @@ def begin_cluster(
     founders: list[Peer],
     own: str,
     used_us: int,
-) -> None:
+    writes: list[Write],
+    layout: bytes = b"",
+) -> list[Event]:
     """Create the Raft log, identity, transaction id mark and snapshot for a restored event log.
 
-    The event log must be complete and durable, and must record `FIRST_INDEX` as its last Raft entry.
+    The event log must be complete and must record `FIRST_INDEX` as its last Raft entry. This function closes it.
 
     Args:
         directory: The replica's data directory.
@@ -54,6 +61,11 @@ def begin_cluster(
         founders: All founding members, including this replica; empty for a single node.
         own: This replica's name.
         used_us: Transaction ids up to this timestamp may have been used.
+        writes: Those of the new event that follows the restored ones. If there are none, there is no such event.
+        layout: Whatever else the founding members must agree on, because `writes` depends on it.
+
+    Returns:
+        The new event, if any, for the caller's storage view.
 
     Raises:
         NodeFatal, OSError: A disk operation failed.
@@ -64,12 +76,18 @@ def begin_cluster(
     configuration = Configuration()
     if founders:
         configuration = configuration_of(
-            msgspec.structs.replace(member, directory=_identity(events, cluster, member.name))
+            msgspec.structs.replace(member, directory=_identity(seed + layout, member.name))
             for member in founding(founders).members
         )
-        Identities(disk, directory, _identity(events, cluster, own))
+        Identities(disk, directory, _identity(seed + layout, own))
+    index, added = FIRST_INDEX, []
+    if writes:
+        index = _NEW_EVENT_INDEX
+        added = [Event(events.position + 1, events.commit_ts + 1, 0, NO_PROVENANCE, [], [], 0, False, [], False, writes)]
+        events.append(index, added)
+    events.close()
     log = RaftLog(disk, f"{directory}/raft")
-    log.begin_after(FIRST_INDEX, _FIRST_TERM)
+    log.begin_after(index, _FIRST_TERM)
     log.close()
     ids = IdMark(disk, directory)
     ids.write(used_us)
@@ -78,10 +96,10 @@ def begin_cluster(
     save_snapshot(
         disk,
         directory,
-        Snapshot(FORMAT_VERSION, FIRST_INDEX, events.position, events.commit_ts, events.hash, names, configuration),
+        Snapshot(FORMAT_VERSION, index, events.position, events.commit_ts, events.hash, names, configuration),
     )
+    return added
 
 
-def _identity(events: EventLog, cluster: str, name: str) -> int:
-    seed = events.hash + cluster.encode() + b"\0" + name.encode()
-    return int.from_bytes(hashlib.sha256(seed).digest()[:_IDENTITY_BYTES], "big") or 1
+def _identity(seed: bytes, name: str) -> int:
+    return int.from_bytes(hashlib.sha256(seed + b"\0" + name.encode()).digest()[:_IDENTITY_BYTES], "big") or 1
