@@ -21,6 +21,9 @@ ATTEMPTS_MAX = 5
 """Locking is retried because `holder` briefly takes a shared lock, which does not mean that the directory is in use."""
 
 
+RANGES_NAME = "ranges"
+"""The folder in which a storage node keeps its storage views."""
+
 RESTORING_NAME = "restoring"
 """Marker file that exists while a backup is being restored into the directory."""
 
@@ -67,7 +70,7 @@ def lock(directory: Path) -> Iterator[None]:
 
 def make_private(directory: Path) -> None:
     """Set mode 0700 on the subdirectories that hold table data, regardless of the data directory's own mode."""
-    for name in ("journal", "view", "base", "ranges"):
+    for name in ("journal", "view", "base", RANGES_NAME):
         if (directory / name).is_dir():
             (directory / name).chmod(0o700)
 

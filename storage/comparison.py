@@ -70,6 +70,14 @@ class Difference(NamedTuple):
 
 
 def compare(view: StorageView, replayed: StorageView, *, limit: int = 10) -> list[Difference]:
+    """Return up to `limit` differences in the versions, row counts and sizes of two storage views with equal bounds."""
+    differences = differing_versions(view, replayed, limit=limit)
+    if len(differences) < limit and view.frontier.position == replayed.frontier.position:
+        differences += miscounts(view, replayed)
+    return differences[:limit]
+
+
+def differing_versions(view: StorageView, replayed: StorageView, *, limit: int = 10) -> list[Difference]:
     """Return up to `limit` differences between two storage views, up to the older of their frontiers.
 
     Data beyond a frontier is ignored. It can be the first parts of a large event during which the node was killed;
@@ -93,10 +101,8 @@ def compare(view: StorageView, replayed: StorageView, *, limit: int = 10) -> lis
             continue
         differences.append(Difference(key, ours, theirs))
         if len(differences) >= limit:
-            return differences
-    if view.frontier.position == replayed.frontier.position and view.bounds == replayed.bounds:
-        differences += miscounts(view, replayed)
-    return differences[:limit]
+            break
+    return differences
 
 
 def miscounts(view: StorageView, scanned: StorageView) -> list[Difference]:

@@ -26,6 +26,7 @@ from journal.runtime.host import real_environment
 from storage.base_snapshot import CACHE_BYTES
 from storage.comparison import contents
 from storage.encoding.bounds import Bounds
+from storage.ranges.range_map import range_name
 from storage.ranges.transfer import fetch_range
 from storage.view import StorageView
 
@@ -104,9 +105,9 @@ def copy_range(directory: Path, key: bytes, path: Path, position_min: int) -> St
                 return copy_replica(locations, peer, Bounds(key, found.high), path, position_min)
             except (BorealError, OSError) as error:
                 failures.append(f"{peer.name}: {error}")
-                logger.info("could not copy the range %s from %s", Bounds(key, found.high), failures[-1])
+                logger.info("could not copy the range %s from %s", range_name(key), failures[-1])
         deadline = deadline or time.monotonic() + COPY_SECONDS_MAX
         if time.monotonic() > deadline:
             reasons = "; ".join(failures) or "it has no serving replica"
-            raise BackupError(f"could not copy the range {Bounds(key, found.high)}: {reasons}")
+            raise BackupError(f"could not copy the range {range_name(key)}: {reasons}")
         time.sleep(RETRY_SECONDS)

@@ -53,7 +53,7 @@ from deploy.backup.replay import backup_events, download_tables, download_view
 from deploy.data.restored_ranges import FINGERPRINT_NAME, map_writes
 from storage.comparison import batches
 from storage.encoding.bounds import ALL_KEYS, SYSTEM_KEYS
-from storage.ranges.storage_node import RANGES_NAME
+from deploy.data_directory import RANGES_NAME
 from storage.view import StorageView
 
 APPLY_BATCH_EVENTS = 500

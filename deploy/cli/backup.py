@@ -60,7 +60,8 @@ _key = click.option(
 _json = click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
 
 
-def _open(address: str, recipients: tuple[str, ...] = (), key: Path | None = None) -> EncryptingTarget:
+def open_backup(address: str, recipients: tuple[str, ...] = (), key: Path | None = None) -> EncryptingTarget:
+    """Open a backup target, with the public keys for writing and the secret key's file for reading."""
     from deploy.backup.encryption import EncryptingTarget, read_identities
     from deploy.backup.target import open_target
 
@@ -139,7 +140,7 @@ def take(
 
     logs.configure()
     with keep_awake(Path(data_directory)):  # --follow only reads files, so it lets a cluster sleep
-        taker = BackupWriter(_open(address, recipients), Path(data_directory))
+        taker = BackupWriter(open_backup(address, recipients), Path(data_directory))
         count = taker.advance_to_now()
         if wants_base or taker.base_is_due:
             _take_base(taker, taker.advance)
@@ -227,7 +228,7 @@ def list_backup(address: str, as_json: bool) -> None:
     from deploy.backup.listing import exact_time
     from deploy.backup.prune import encryption_state, read_backup, spans
 
-    listing = read_backup(_open(address))
+    listing = read_backup(open_backup(address))
     found = spans(listing)
     byte_count = sum([segment.byte_count for segment in listing.segments] + [base.byte_count for base in listing.bases])
     if as_json:
@@ -276,7 +277,7 @@ def verify_backup(address: str, key: Path | None) -> None:
     from deploy.backup.prune import verify
 
     with _progress() as progress:
-        listing = verify(_open(address, key=key), progress)
+        listing = verify(open_backup(address, key=key), progress)
     click.echo(f"verified: {len(listing.segments)} journal segments, {len(listing.bases)} base snapshots")
     _show_encryption(listing)
 
@@ -298,7 +299,7 @@ def expire_backup(address: str, days: float) -> None:
     """
     from deploy.backup.prune import expire
 
-    bases, segments = expire(_open(address), round((time.time() - days * 86_400) * 1e6))
+    bases, segments = expire(open_backup(address), round((time.time() - days * 86_400) * 1e6))
     click.echo(f"removed: {len(segments)} journal segments, {len(bases)} base snapshots")
 
 
@@ -367,7 +368,7 @@ def restore(
     os.umask(0o077)
     with _progress() as progress:
         names = {name.strip() for name in storage_nodes.split(",")} - {""}
-        target = _open(address, key=key)
+        target = open_backup(address, key=key)
         restored = restore_from(target, config, restore_point, is_recent=recent, progress=progress, storage_nodes=names)
     if not config.is_member:
         if restored.range_count:

@@ -106,7 +106,7 @@ def _require_replicas(view: StorageView) -> None:
     ranges = RangeMap.read(view.store, view.snapshot).ranges
     lacking = [each for each in ranges if not any(replica.state == "serving" for replica in each.replicas)]
     if lacking or not ranges:
-        why = f"no storage node served the range {Bounds(lacking[0].low, lacking[0].high)}" if lacking else "it had no ranges"
+        why = f"no storage node served the range {lacking[0].name}" if lacking else "it had no ranges"
         raise RolesRefused(
             f'roles = ["journal"] would delete this member\'s tables, but when it stopped, {why}',
             "Start it with its former roles, add storage nodes, and wait until `boreal status` shows a serving replica "

@@ -25,7 +25,7 @@ from storage.encoding.bounds import Bounds
 from storage.encoding.versions import VERSION_LENGTH, timestamp_of, write_batch
 from storage.mvcc.garbage import DROPPED_INDEXES_PREFIX, DROPPED_PREFIX, HORIZON_KEY
 from storage.mvcc.staged_writes import QUEUE_PREFIX
-from storage.ranges.range_map import END_KEY
+from storage.ranges.range_map import END_KEY, range_name
 from storage.view import META_KEY, Frontier, StorageView
 
 BATCH_RECORDS = 1000
@@ -55,11 +55,11 @@ def merge_ranges(path: Path, sources: Iterable[Source], events: Callable[[int, i
         for view, bounds in sources:
             oldest = oldest or Frontier(*view.frontier[:2])
             if bounds.low != covered or not view.bounds.covers(bounds) or view.frontier.position < oldest.position:
-                raise CorruptData(f"{view.path}, with {view.bounds} at position {view.frontier.position}, does not fit")
+                raise CorruptData(f"the copy of range {range_name(bounds.low)} does not fit the others")
             newest, horizon, covered = max(newest, view.frontier.position), max(horizon, view.horizon), bounds.high
             _write(merged, chain(_with_queue(contents(view, oldest.commit_ts, bounds), numbers), _dropped(view)))
         if oldest is None or covered < END_KEY:
-            raise CorruptData(f"the keys from {covered.hex()} on are missing")
+            raise CorruptData(f"the range {range_name(covered)} is missing")
         _write(merged, iter([(META_KEY, msgspec.msgpack.encode(oldest)), (HORIZON_KEY, horizon.to_bytes(8))]))
     with closing(StorageView(path, needs_sizes=False)) as merged:
         apply_all(merged, events(oldest.position, newest))
