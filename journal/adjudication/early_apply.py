@@ -80,7 +80,7 @@ class EarlyApplyQueue:
     published.
 
     Args:
-        load: Returns the packed writes of the fragment at a Raft index.
+        load: Returns the packed writes of the fragment at a Raft index. If None, `add` must be given the writes.
         soon: Schedules a callback for an upcoming event loop iteration, unless the journal has stopped by then.
         in_background: Like `soon`, but runs the callback as paced background work.
         later: Like `soon`, but after a delay in seconds.
@@ -90,7 +90,7 @@ class EarlyApplyQueue:
     def __init__(
         self,
         view: EarlyView,
-        load: Callable[[int], bytes],
+        load: Callable[[int], bytes] | None,
         soon: Callable[[Callable[[], None]], object],
         in_background: Callable[[Callable[[], None]], object],
         later: Callable[[float, Callable[[], None]], object],
@@ -135,7 +135,8 @@ class EarlyApplyQueue:
                 return  # the first fragments arrived before the storage view subscribed
             transaction = self._transactions[txid] = _Transaction(txid)
         transaction.come += 1
-        self._queue.append((transaction, index, writes if len(self._queue) < QUEUE_MAX else None))
+        keeps = len(self._queue) < QUEUE_MAX or self._load is None
+        self._queue.append((transaction, index, writes if keeps else None))
         self._schedule()
 
     def drop(self, txid: int) -> None:
@@ -223,7 +224,7 @@ class EarlyApplyQueue:
         transaction, index, writes = self._queue[0]
         if not transaction.is_dropped:
             if self._rows is None:
-                self._rows = decode_writes(self._load(index)) if writes is None else writes
+                self._rows = decode_writes(self._load(index)) if writes is None and self._load else writes
                 self._place = 0
                 return
             rows = self._rows[self._place : self._place + ROWS_PER_STEP]

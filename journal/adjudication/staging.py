@@ -33,7 +33,8 @@ class StagedTransaction:
 
     Attributes:
         keys: All keys that the transaction writes or locks, or None if they are not kept in memory.
-        summaries: (encoded writes, locks) of the first fragments, reduced by `journal.remote.feed_server`.
+        summaries, summaries_bytes: (encoded writes, locks) of the first fragments as `journal.remote.feed_server` has
+            reduced them, and their size.
     """
 
     __slots__ = (
@@ -49,6 +50,7 @@ class StagedTransaction:
         "sent_at",
         "snapshot",
         "summaries",
+        "summaries_bytes",
         "txid",
     )
 
@@ -66,6 +68,7 @@ class StagedTransaction:
         self._locks: list[list[Lock] | None] = []
         self.keys: TouchedKeys | None = TouchedKeys()
         self.summaries: list[tuple[bytes, list[Lock]]] = []
+        self.summaries_bytes = 0
 
     @property
     def fragments_count(self) -> int:

@@ -43,7 +43,7 @@ class Relay(Protocol):
     def staged(self, transaction: StagedTransaction, fragment: Fragment) -> None:
         """Pass on the next fragment of an undecided large transaction."""
 
-    def concluded(self, last: Event, summarized: Iterator[Part] | None) -> None:
+    def concluded(self, transaction: StagedTransaction, last: Event, summarized: Iterator[Part] | None) -> None:
         """Pass on a large event, given its last part and, if all `StagedTransaction.summaries` exist, all parts."""
 
 
@@ -169,7 +169,7 @@ class StateMachine:
         if self.relay is not None:
             is_summarized = len(staged.summaries) == staged.fragments_count
             summarized = self._parts_of(proposal, staged, verdict, staged.summaries) if is_summarized else None
-            self.relay.concluded(self._whole_end_of(proposal, staged, verdict), summarized)
+            self.relay.concluded(staged, self._whole_end_of(proposal, staged, verdict), summarized)
         self.staging.drop(proposal.txid)
 
     def _parts_of(

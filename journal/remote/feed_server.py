@@ -8,7 +8,7 @@ from the position in the next reply, and reads pages again.
 
 **Large transactions.** A follower that stores rows fetches their fragments one at a time while they are undecided, and
 at the commit receives only the event's last part. Any other follower receives a summary of each part, which is made
-when the fragment arrives. A follower that lacks fragments reads the missing parts from the event log.
+when the fragment arrives. A follower that lacks many fragments reads the missing parts from the event log.
 
 Hot path: `published` runs once per batch while there are followers. Measured by tests/journal/remote/bench_port.py.
 """
@@ -28,7 +28,6 @@ from journal.event import (
     RELATION_BYTES,
     Event,
     Fragment,
-    Lock,
     Verdict,
     Write,
     WriteKind,
@@ -41,7 +40,7 @@ from journal.log.event_records import KIND_EVENTS, bodies_of
 from journal.reads.barriers import ReadCallback
 from journal.remote import messages
 from journal.remote.channel import Channel, Endpoint, Reply, encode
-from journal.remote.messages import Page, Read, Staged
+from journal.remote.messages import Page, Publish, Read, Staged
 from journal.runtime.recovery import load_fragment
 from journal.runtime.replica import Replica
 
@@ -53,6 +52,9 @@ UNSENT_BYTES_MAX = 8 << 20
 
 READS_MAX = 64
 """Limit on the unanswered reads of one channel, and on its remembered places in the event log."""
+
+_LACKING_MAX = 8
+"""A follower that lacks at most this many fragments at the commit receives them with it."""
 
 _RESPONSIVE_SECONDS = 0.75
 _RETRY_SECONDS = 0.005
@@ -162,25 +164,36 @@ class FeedServer:
     def staged(self, transaction: StagedTransaction, fragment: Fragment) -> None:
         """Offer a fragment to the followers that store rows, and summarize it for the others."""
         self._lifetime.soon(self._offer_all)
-        summaries = transaction.summaries
-        if len(summaries) == fragment.number and not all(each.has_rows for each in self.followers.values()):
-            is_bulk = transaction.keys_count > self._replica.settings.bulk_keys_max
-            locks: list[Lock] = [] if is_bulk else fragment.locks
-            summaries.append((encode_writes(summarize(decode_writes(fragment.packed), is_bulk=is_bulk)), locks))
+        if all(each.has_rows for each in self.followers.values()) or len(transaction.summaries) != fragment.number:
+            return
+        is_bulk = transaction.keys_count > self._replica.settings.bulk_keys_max
+        packed = encode_writes(summarize(decode_writes(fragment.packed), is_bulk=is_bulk))
+        transaction.summaries_bytes += len(packed)
+        if transaction.summaries_bytes <= UNSENT_BYTES_MAX:
+            transaction.summaries.append((packed, [] if is_bulk else fragment.locks))
 
-    def concluded(self, last: Event, summarized: Iterator[Part] | None) -> None:
+    def concluded(self, transaction: StagedTransaction, last: Event, summarized: Iterator[Part] | None) -> None:
         """Push a large event: its summarized parts if they are available and wanted, and otherwise its last part."""
-        channels = [channel for channel, each in self.followers.items() if not each.has_rows]
-        parts = [*summarized] if channels and summarized is not None else []
-        if not parts or sum([len(packed) for _, packed in parts]) > UNSENT_BYTES_MAX:
-            channels = []
-        others = [channel for channel in self.followers if channel not in channels]
-        whole = [msgspec.structs.replace(event, writes=msgspec.Raw(packed)) for event, packed in parts]
-        self._push(channels, messages.EVENTS, whole)
-        self._push(others, messages.PUBLISH, last)
+        by_lacking: dict[int, list[Channel]] = {}
+        summarized_for = []
+        for channel, each in self.followers.items():
+            lacking = 0 if each.fragments is None else last.part - each.fragments.get(last.txid, 0)
+            if summarized is not None and not each.has_rows:
+                summarized_for.append(channel)
+            else:
+                by_lacking.setdefault(lacking if 0 < lacking <= _LACKING_MAX else 0, []).append(channel)
+        if summarized is not None and summarized_for:
+            parts = [msgspec.structs.replace(event, writes=msgspec.Raw(packed)) for event, packed in summarized]
+            self._push(summarized_for, messages.EVENTS, parts)
+        for lacking, channels in by_lacking.items():
+            indices = transaction.indices[last.part - lacking :]
+            self._push(channels, messages.PUBLISH, Publish(last, [self._packed(index) for index in indices]))
+
+    def _packed(self, index: int) -> bytes:
+        return load_fragment(self._replica.log, index).packed
 
     def _push(self, channels: list[Channel], kind: str, body: object) -> None:
-        encoded = msgspec.Raw(encode(body)) if channels else None
+        encoded = msgspec.Raw(encode(body))
         for channel in channels:
             if channel.unsent_bytes > UNSENT_BYTES_MAX:
                 self._unfollow(channel)
@@ -220,7 +233,7 @@ class FeedServer:
         ]
         if lacking:
             index, txid = min(lacking)
-            news.fragment = txid, has.get(txid, 0), load_fragment(self._replica.log, index).packed
+            news.fragment = txid, has.get(txid, 0), self._packed(index)
         if lacking or news.ended:
             reader.wants_fragment = None
             reply(news)

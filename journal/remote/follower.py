@@ -23,11 +23,11 @@ import msgspec
 from journal.adjudication.early_apply import PAUSE_SECONDS, EarlyApplyQueue, EarlyView
 from journal.adjudication.state_machine import Frontier, Subscriber
 from journal.errors import NodeFatal
-from journal.event import Event, decode_writes
+from journal.event import Event, Write, decode_writes
 from journal.remote import messages
 from journal.remote.channel import Body, Channel, Endpoint, Reply
 from journal.remote.links import TICK_SECONDS, Links
-from journal.remote.messages import Page, Read, Staged, Status
+from journal.remote.messages import Page, Publish, Read, Staged, Status
 from journal.runtime.lifecycle import Lifetime
 
 STALLED_SECONDS_MAX = 10.0
@@ -53,10 +53,6 @@ def _removed(position: int) -> EventsUnavailable:
 def _batches(events: list[Event]) -> list[list[Event]]:
     """Divide events as a subscriber expects them: small events together, and each part of a large one alone."""
     return [[*run] for _, run in groupby(events, lambda each: (each.part or each.more) and (each.position, each.part))]
-
-
-def _not_kept(index: int) -> bytes:
-    raise NodeFatal("a fragment was queued without its writes")
 
 
 class Follower:
@@ -88,7 +84,7 @@ class Follower:
         self._stalled: tuple[object, int] = None, 0  # (a place in the journal, ticks spent there)
         self._recent: dict[object, deque[list[Event]]] = {}  # the latest batches, for each running `events`
         endpoint.serve(messages.EVENTS, list[Event], self._on_events)
-        endpoint.serve(messages.PUBLISH, Event, self._on_publish)
+        endpoint.serve(messages.PUBLISH, Publish, self._on_publish)
 
     def subscribe(
         self, subscriber: Subscriber, after: int, commit_ts: int | None, early: EarlyView | None, *, has_rows: bool
@@ -102,7 +98,7 @@ class Follower:
         if early is not None:
             lifetime = self._lifetime
             first = partial(lifetime.in_background, is_first=True)
-            self._ahead = EarlyApplyQueue(early, _not_kept, lifetime.soon, first, lifetime.later, self._fetch)
+            self._ahead = EarlyApplyQueue(early, None, lifetime.soon, first, lifetime.later, self._fetch)
         self.resume()
 
     @property
@@ -227,20 +223,33 @@ class Follower:
         except Exception as error:
             self._lifetime.fail(error)
 
-    def _on_publish(self, channel: Channel, last: Event, reply: Reply) -> None:
+    def _on_publish(self, channel: Channel, message: Publish, reply: Reply) -> None:
         if channel is not self._live or not self._lifetime.running:
             return
-        if last.position != self.frontier.position + 1 or self._fragments.get(last.txid) != last.part:
+        last = message.last
+        staged, first = self._fragments.get(last.txid, 0), last.part - len(message.fragments)
+        if last.position != self.frontier.position + 1 or self._ahead is None or staged < first:
             self._read(channel)
             return
         try:
+            for packed in message.fragments[staged - first :]:
+                self._stage_now(last.txid, decode_writes(packed))
             self._publish(last)
         except Exception as error:
             self._lifetime.fail(error)
 
+    def _stage_now(self, txid: int, writes: list[Write]) -> None:
+        """Stage the next fragment of a committed transaction. Nothing else can be applied before it."""
+        assert self._ahead is not None
+        number = self._fragments.get(txid, 0)
+        if number:
+            self._ahead.finish(txid)
+        self._fragments[txid] = number + 1
+        self._ahead.add(txid, number, 0, writes)
+
     def _take(self, events: list[Event]) -> None:
         """Take the next small events, or the next part of a large one."""
-        event, ahead = events[0], self._ahead
+        event = events[0]
         staged = self._fragments.get(event.txid, 0) if event.part or event.more else 0
         if staged and 0 < event.part < staged:
             return
@@ -248,15 +257,14 @@ class Follower:
             raise NodeFatal(f"received part {event.part} of position {event.position} after {self.frontier.position}")
         if event.more and not event.part:
             self._first = event
-        if not staged or ahead is None or self._first is None:
+        if not staged or self._first is None:
             self._part = event.part + 1 if event.more else 0
             self._deliver(events)
         elif not event.part:
             self._part = staged
         elif event.more:
-            ahead.finish(event.txid)
-            ahead.add(event.txid, event.part, 0, event.writes)
-            self._part = self._fragments[event.txid] = event.part + 1
+            self._stage_now(event.txid, event.writes)
+            self._part += 1
         else:
             event.catalog_changes = self._first.catalog_changes
             self._publish(event)

@@ -13,7 +13,7 @@
 | `UNFOLLOW`  | client  | 0               |                                               |
 | `FRAGMENT`  | client  | {id: fragments} | `Staged`, as soon as there is any news        |
 | `EVENTS`    | member  | list[Event]     |                                               |
-| `PUBLISH`   | member  | last `Event`    |                                               |
+| `PUBLISH`   | member  | `Publish`       |                                               |
 
 A position in a reply is the member's frontier at the time of that reply.
 """
@@ -23,7 +23,7 @@ from __future__ import annotations
 import msgspec
 
 from journal.configuration import Peer
-from journal.event import Verdict
+from journal.event import Event, Verdict
 
 STATUS = "journal.status"
 PROPOSE = "propose"
@@ -110,6 +110,18 @@ class Page(msgspec.Struct, array_like=True):
     events: msgspec.Raw
     is_last: bool
     first_position: int
+
+
+class Publish(msgspec.Struct, array_like=True):
+    """The commit of a large transaction, for a client that may have staged its rows.
+
+    Attributes:
+        last: The event's last part, with the catalog changes of the first.
+        fragments: The encoded writes of the last few fragments, if the client has not fetched them yet.
+    """
+
+    last: Event
+    fragments: list[bytes]
 
 
 class Staged(msgspec.Struct, array_like=True):

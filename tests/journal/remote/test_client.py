@@ -461,6 +461,29 @@ def test_staged_rows_are_completed_from_the_log_or_discarded() -> None:
     with_ports(work, **TINY)
 
 
+@pytest.mark.parametrize(("lacking", "is_pushed"), [(3, True), (12, False)])
+def test_a_few_lacking_fragments_come_with_the_commit(lacking: int, is_pushed: bool) -> None:
+    async def work(cluster: PortCluster) -> None:
+        storage, view = await following(cluster, early=True)
+        replica, feed = cluster.replicas[0], cluster.member_ports[0].feed
+        await until(lambda: all(each.wants_fragment for each in feed.followers.values()))
+        view.is_behind = True  # it takes one more fragment
+        large = replica.begin_large(1, 0)
+        await large.add(rows(0))
+        await until(lambda: view.staged)
+        for chunk in range(1, lacking):
+            await large.add(rows(chunk))
+        pages: list[object] = []
+        decode, handler = cluster.endpoints[0].handlers[messages.READ]
+        cluster.endpoints[0].handlers[messages.READ] = decode, lambda *each: pages.append(handler(*each))
+        assert (await large.commit(Proposal(1, 0))).committed
+        await storage.reached(1)
+        assert view.events[0].writes == [write for chunk in range(lacking) for write in rows(chunk)]
+        assert (view.published, not pages) == ([1], is_pushed)
+
+    with_ports(work, **TINY)
+
+
 def test_the_feed_resumes_inside_a_large_event_at_another_member(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(feed_server, "PAGE_BYTES", 5000)
 
