@@ -68,6 +68,14 @@ class Store(Protocol):
         Absent keys are remembered too. A local store does nothing.
         """
 
+    def prefetch_scans(
+        self, ranges: Sequence[tuple[bytes, bytes]], snapshot: int, *, reverse: bool = False
+    ) -> list[tuple[bytes, bytes]]:
+        """Fetch the first few pairs of a few hundred (low, high) ranges in one round trip, and return them all.
+
+        The next `scan` of each range begins with its pairs, without waiting. A local store returns nothing.
+        """
+
     def get_version(self, key: bytes, snapshot: int) -> tuple[int, bytes] | None:
         """Return (commit timestamp, value) of the newest version of `key`, or None. A deletion has the value b""."""
 

@@ -58,8 +58,9 @@ class Pending:
         """Resume all who wait. They run inside this call and read again, so the store must be consistent by now."""
         self.is_done, self.error = True, error
         callbacks, self.callbacks = self.callbacks, []
-        for callback in callbacks:
-            callback()
+        if _block is None:  # In a forked worker, those who wait are copies of the node's other sessions.
+            for callback in callbacks:
+                callback()
 
 
 class WouldBlock(BaseException):

@@ -44,6 +44,7 @@ from frontend.gateway.node_leases import has_left
 from frontend.gateway.usage import Account, Usage
 from frontend.sql.ddl import constraints, table_rewrite
 from frontend.sql.ddl.draft import CatalogDraft, IdentifierAllocator
+from frontend.sql.executor.prefetching import prefetch_keys
 from frontend.transaction.locks import SHARE, LockConflict
 from frontend.transaction.locks import UPDATE as EXCLUSIVE
 from frontend.transaction.meter import Meter, MeteredScan
@@ -51,6 +52,7 @@ from frontend.transaction.remote_locks import Requester
 from frontend.transaction.transaction import DELETE, ENTRY_PUT, INSERT, UNIQUE_PUT, UPDATE, Transaction
 from journal.errors import NodeFatal
 from journal.event import Outcome, Provenance, Verdict
+from storage import waiting
 from storage.catalog.objects import Index, Role, Table
 from storage.encoding import keys
 from storage.encoding.rows import table_decoder
@@ -159,6 +161,23 @@ class _Work:
         self.validation: _Validation | None = None
 
 
+class _MeteredStep(waiting.Job):
+    """A step of a build, whose meter stops while it waits for a storage node."""
+
+    __slots__ = ("_meter",)
+
+    def __init__(
+        self, meter: Meter, step: Callable[[], Any], done: Callable[[Any, BaseException | None], None]
+    ) -> None:
+        super().__init__(step, done)
+        self._meter = meter
+
+    def wait_for_read(self, pending: waiting.Pending) -> None:
+        self._meter.stop()
+        super().wait_for_read(pending)
+        self._meter.start(thread_time)
+
+
 class IndexBuilds:
     """The runner of index builds and constraint validations on one node.
 
@@ -258,15 +277,16 @@ class IndexBuilds:
     def _step(self, work: _Work) -> None:
         work.is_parked = False
         work.meter.start(thread_time)
-        try:
-            seconds = next(work.steps)
-        except StopIteration:
+        _MeteredStep(work.meter, partial(next, work.steps), partial(self._stepped, work)).resume()
+
+    def _stepped(self, work: _Work, seconds: float | None, error: BaseException | None) -> None:
+        work.meter.stop()
+        if isinstance(error, StopIteration):
             del self._works[work.index]
             self._node.usage.close(work.meter)
-            return
-        finally:
-            work.meter.stop()
-        if seconds is None:
+        elif error is not None:
+            raise error
+        elif seconds is None:
             work.is_parked = True
         elif seconds:
             self.later(seconds, partial(self._step, work))
@@ -303,6 +323,12 @@ class IndexBuilds:
                 yield from _locks_of(transaction).confirming(transaction, partial(self._wake, work))
             except LockConflict as busy:
                 yield from (self._wait_briefly if job.is_pending else self._wait)(busy, work)
+                continue
+            except waiting.ReadFailed as error:
+                logger.info("the job for %s is postponed: %s", job.name, error)
+                work.validation = None
+                self._release_transaction(work)
+                yield UNAVAILABLE_SECONDS
                 continue
             verdict = yield from self._commit(transaction, job, work)
             work.meter.end_transaction()
@@ -414,7 +440,7 @@ class IndexBuilds:
         if not is_done:
             try:
                 job, is_done = yield from self._backfill(environment, table, index, job, work)
-            except (LockConflict, NodeFatal):
+            except (LockConflict, NodeFatal, waiting.ReadFailed):
                 raise
             except Exception as error:  # unforeseen values fail the build, but must not stop the node
                 return _abandon_index(draft, index, _failed(job, error))
@@ -434,7 +460,12 @@ class IndexBuilds:
         scan = MeteredScan(stored, work.meter)
         last, count, rows_max = job.after, 0, work.batch_rows_max
         while not scan.done and count < rows_max and transaction.bytes < BYTES_MAX:
-            for key, value in scan.fetch(min(CHUNK_ROWS, rows_max - count)):
+            pairs = scan.fetch(min(CHUNK_ROWS, rows_max - count))
+            if transaction.store.is_remote:
+                prefetch_keys(
+                    transaction, [entry for key, value in pairs for entry, _, _ in entries_of(decode(value), key)]
+                )
+            for key, value in pairs:
                 if key == job.after:
                     continue
                 row = decode(value)
@@ -484,7 +515,7 @@ class IndexBuilds:
                     rows_done = min(count * table_rewrite.CHUNK_ROWS, job.rows_total)
                     return msgspec.structs.replace(job, status="processing", rows_done=rows_done, node=node.node_id)
                 yield 0
-        except NodeFatal:
+        except (NodeFatal, waiting.ReadFailed):
             raise
         except Exception as error:  # unforeseen values fail the job, but must not stop the node
             work.validation = None  # if this batch is retried, the ended scan must not pass for a successful one

@@ -533,7 +533,7 @@ class Gateway:
             reason = f'materialized view "{empty}" has not been populated'
             hint = "Use the REFRESH MATERIALIZED VIEW command."
             return PlannedStatement(bound, refuse(plan(bound, catalog, self.statistics), reason, "55000", hint))
-        return plan_statement(bound, catalog, self.statistics)
+        return plan_statement(bound, catalog, self.statistics, is_remote=self.view.store.is_remote)
 
     def plan_node(
         self, context: PlanningContext, node: ast.Statement, parameter_types: Sequence[int] = (), *, runs: bool = True

@@ -46,7 +46,7 @@ DEPTH_MAX = 3
 class _Variant:
     """A compiled plan, the probe outcomes it was planned for, and the probes that may lead to a better plan."""
 
-    __slots__ = ("bound", "compiled", "depth", "is_costly", "outcomes", "probes", "tests")
+    __slots__ = ("bound", "compiled", "depth", "is_costly", "is_remote", "outcomes", "probes", "tests")
 
     def __init__(
         self,
@@ -55,10 +55,12 @@ class _Variant:
         statistics: TableStatistics,
         outcomes: Mapping[Probe, Hashable],
         depth: int,
+        is_remote: bool,
     ) -> None:
         probes = Probes(outcomes, PROBES_MAX if ENABLED.plan_variants and depth < DEPTH_MAX else 0)
         self.bound = bound
-        self.compiled = compile_plan(plan(bound, catalog, statistics, probes))
+        self.compiled = compile_plan(plan(bound, catalog, statistics, probes), is_remote=is_remote)
+        self.is_remote = is_remote
         self.outcomes = outcomes
         self.depth = depth
         self.probes = () if self.compiled.inline else tuple(probes.open)
@@ -67,12 +69,14 @@ class _Variant:
         self.is_costly = ENABLED.custom_plans and cost > CUSTOM_COST_MIN and bool(bound.parameters)
 
 
-def plan_statement(bound: logical.BoundStatement, catalog: Catalog, statistics: TableStatistics) -> PlannedStatement:
-    """Plan and compile a statement.
+def plan_statement(
+    bound: logical.BoundStatement, catalog: Catalog, statistics: TableStatistics, *, is_remote: bool = False
+) -> PlannedStatement:
+    """Plan and compile a statement, for a store whose reads may wait if `is_remote` is set.
 
     If the best plan depends on parameter values, the result chooses among plan variants on each execution.
     """
-    generic = _Variant(bound, catalog, statistics, {}, 0)
+    generic = _Variant(bound, catalog, statistics, {}, 0, is_remote)
     if not (generic.probes or generic.is_costly) or _has_parameter_rows(bound.plan):
         return PlannedStatement(bound, generic.compiled)
     return _Variants(generic, catalog, statistics).planned
@@ -128,7 +132,7 @@ class _Variants:
         """Plan the statement again; return None if that fails, so that the caller keeps its current plan."""
         self.planned.renew_tries()  # planning time says nothing about how long the statement runs
         try:
-            return _Variant(bound, catalog, self._statistics, outcomes, depth)
+            return _Variant(bound, catalog, self._statistics, outcomes, depth, self._generic.is_remote)
         except SqlError:
             return None
 

@@ -21,7 +21,6 @@ more than a transaction keeps in memory (`WritesTooMuch`). The statement then ru
 
 from __future__ import annotations
 
-from time import thread_time
 from typing import TYPE_CHECKING, Protocol
 
 from frontend.offload.interfaces import OffloadSessionState
@@ -66,10 +65,11 @@ def run_offloadable(session: OffloadableSession, work: Work, *, immediately: boo
         yield from workers.admission(session.tasks, session.context.login_role_oid)
         worker = workers.fork(session)
         workers.run_if_worker(work, may_return=not immediately)
+    meter = session.tasks.meter  # Unlike the CPU clock, it stops while a step waits for a storage node.
     worked = 0.0
     thrown: BaseException | None = None
     while worker is None:
-        began = thread_time()
+        began = meter.reading()[0]
         try:
             signal = task.step(work, thrown)
         except BaseException as end:
@@ -84,7 +84,7 @@ def run_offloadable(session: OffloadableSession, work: Work, *, immediately: boo
         if task.builds_shared_cache:
             task.builds_shared_cache = False
         else:
-            worked += thread_time() - began
+            worked += meter.reading()[0] - began
         thrown = None
         try:
             yield signal

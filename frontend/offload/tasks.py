@@ -181,8 +181,9 @@ class TaskRunner:
     """
 
     __slots__ = (
-        "_cancelled", "_connection", "_parked", "_paused_mid_slice", "_reading", "_scheduled", "_stack", "_suspended",
-        "_task", "_woken", "_writing", "deadline", "meter", "node_waits", "raised", "uninterruptible",
+        "_cancelled", "_connection", "_parked", "_paused_mid_slice", "_reading", "_scheduled", "_slice_end",
+        "_stack", "_suspended", "_task", "_woken", "_writing", "deadline", "meter", "node_waits", "raised",
+        "uninterruptible",
     )  # fmt: skip
 
     def __init__(self, connection: Connection, meter: Meter = UNMETERED) -> None:
@@ -197,6 +198,7 @@ class TaskRunner:
         self._woken = False
         self._writing = False
         self._scheduled: Any = None
+        self._slice_end = 0.0
         self._cancelled: SqlError | None = None
         self.deadline = 0.0
         self.node_waits = 0
@@ -317,6 +319,7 @@ class TaskRunner:
         """
         while (error := self._interruption(now := perf_counter())) is None:
             if pending.is_done:
+                self._slice_end = now + SLICE_SECONDS  # Other sessions have had their turn.
                 return
             self._paused_mid_slice, self._reading = True, pending
             self._suspend()
@@ -420,7 +423,7 @@ class TaskRunner:
         task = self._task
         assert task is not None
         self._writing = False
-        end = perf_counter() + SLICE_SECONDS
+        self._slice_end = perf_counter() + SLICE_SECONDS
         try:
             while True:
                 signal = task.send(None) if error is None else task.throw(error)
@@ -428,7 +431,7 @@ class TaskRunner:
                 if signal is TICK:
                     now = perf_counter()
                     error = self._interruption(now)
-                    if error is not None or now < end:
+                    if error is not None or now < self._slice_end:
                         continue
                     self._suspend()
                     self._scheduled = schedule_slice(self._connection.loop, self._continue)

@@ -12,9 +12,13 @@ from storage.catalog.catalog import Catalog
 from storage.catalog.objects import FIRST_USER_STORAGE_ID, Index, Table
 from storage.encoding import keys
 from storage.encoding.rows import table_decoder
+from storage.waiting import ReadFailed, WouldBlock
 
 if TYPE_CHECKING:
+    from collections.abc import Mapping
+
     from frontend.evaluation.context import Context
+    from storage.local.write_spill import Write
     from storage.store import Store
 
 OC000 = "change conflicts with another transaction, please retry: (OC000)"
@@ -22,6 +26,8 @@ OC001 = "schema has been updated by another transaction, please retry: (OC001)"
 
 OID_MAX = 0xFFFFFFFF
 """The largest OID. A dependency with a larger ID is an advisory lock ticket (`frontend.gateway.cluster_locks`)."""
+
+_NOT_WRITTEN = (b"", 0)
 
 
 class ConflictKey(NamedTuple):
@@ -114,11 +120,14 @@ def _schema_name(table: Table | None, catalog: Catalog) -> str | None:
     return schema.name if schema is not None else None
 
 
-def resolve_conflict_key(key: bytes, catalog: Catalog, store: Store, snapshot: int) -> ConflictKey:
+def resolve_conflict_key(
+    key: bytes, catalog: Catalog, store: Store, snapshot: int, writes: Mapping[bytes, Write]
+) -> ConflictKey:
     """Resolve a storage key to its table, key columns, and key values.
 
     Args:
         snapshot: The commit timestamp at which to read the key's row.
+        writes: The writes of the transaction that lost. They spare a remote store a read.
     """
     storage_id = int.from_bytes(key[:4], "big")
     index_id = int.from_bytes(key[4:6], "big")
@@ -129,7 +138,15 @@ def resolve_conflict_key(key: bytes, catalog: Catalog, store: Store, snapshot: i
         return ConflictKey(table, (), None)
     index = next((item for item in catalog.indexes_of(table) if item.index_id == index_id), None)
     columns = _key_columns(table, index)
-    return ConflictKey(table, columns, _key_values(key, index_id, table, columns, store, snapshot))
+    try:
+        stored = _written_row(key, index_id, table, writes) if store.is_remote else None
+        stored = stored or _stored_row(key, index_id, table, store, snapshot)
+    except (ReadFailed, WouldBlock):  # The conflict is reported even if its row cannot be read now.
+        stored = None
+    if not stored or not columns or not all(columns):
+        return ConflictKey(table, columns, None)
+    row = table_decoder(table.columns)(stored)
+    return ConflictKey(table, columns, tuple([row[number - 1] for number in columns]))
 
 
 def _describe(lost: ConflictKey, key: bytes, context: Context) -> str:
@@ -158,17 +175,14 @@ def _key_columns(table: Table, index: Index | None) -> tuple[int, ...]:
     return tuple(part.number for part in index.key)
 
 
-def _key_values(
-    key: bytes,
-    index_id: int,
-    table: Table,
-    columns: tuple[int, ...],
-    store: Store,
-    snapshot: int,
-) -> tuple[Any, ...] | None:
-    """Return the key's column values, read from the row or, if it was deleted, from its last version; None if
-    unknown.
-    """
+def _written_row(key: bytes, index_id: int, table: Table, writes: Mapping[bytes, Write]) -> bytes | None:
+    """Return the row that the transaction has written under `key`, or for the index entry `key`."""
+    value = writes.get(key, _NOT_WRITTEN)[0]
+    return writes.get(keys.prefix(table.storage, 0) + value, _NOT_WRITTEN)[0] if index_id else value
+
+
+def _stored_row(key: bytes, index_id: int, table: Table, store: Store, snapshot: int) -> bytes | None:
+    """Return the row under `key` or for the index entry `key`, or its last version if it was deleted."""
     row_key = key
     if index_id:
         version = store.get_version(key, snapshot)
@@ -184,7 +198,4 @@ def _key_values(
     version = store.get_version(row_key, snapshot)
     if version is not None and not version[1]:
         version = store.get_version(row_key, version[0] - 1)
-    if version is None or not version[1] or not columns or not all(columns):
-        return None
-    row = table_decoder(table.columns)(version[1])
-    return tuple([row[number - 1] for number in columns])
+    return None if version is None else version[1]

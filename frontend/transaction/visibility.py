@@ -109,6 +109,7 @@ class Reader:
             batch_size: The number of rows to read ahead; 0 means all. A serializable transaction never reads ahead.
         """
         if self.serializable:
+            self.store.prefetch(keys, self.snapshot)
             return map(self.peek, keys)
         read, snapshot = self.store.get_each, self.snapshot
         found: Iterable[bytes | None]

@@ -143,6 +143,13 @@ class TemporaryStore:
         """Fetch those of the keys that belong to permanent tables, so that reading them next does not wait."""
         self._shared.prefetch([key for key in keys if key < TEMPORARY_KEYS], snapshot)
 
+    def prefetch_scans(
+        self, ranges: Sequence[tuple[bytes, bytes]], snapshot: int, *, reverse: bool = False
+    ) -> list[tuple[bytes, bytes]]:
+        """Fetch and return the first few pairs of those ranges that belong to permanent tables."""
+        shared = [each for each in ranges if each[0] < TEMPORARY_KEYS]
+        return self._shared.prefetch_scans(shared, snapshot, reverse=reverse)
+
     def get_version(self, key: bytes, snapshot: int) -> tuple[int, bytes] | None:
         """Return (commit timestamp, value) of the newest version of `key` at `snapshot`, or None.
 

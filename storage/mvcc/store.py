@@ -176,6 +176,12 @@ class VersionedStore:
     def prefetch(self, keys: Sequence[bytes], snapshot: int) -> None:
         """Do nothing, because no read of this store waits."""
 
+    def prefetch_scans(
+        self, ranges: Sequence[tuple[bytes, bytes]], snapshot: int, *, reverse: bool = False
+    ) -> list[tuple[bytes, bytes]]:
+        """Return no pairs, because no scan of this store waits."""
+        return []
+
     def _get_ascending(self, keys: Sequence[bytes], snapshot: int) -> list[bytes | None]:
         """Return the values of sorted keys, none of which is among the recent versions.
 

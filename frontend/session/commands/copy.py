@@ -30,11 +30,14 @@ from frontend.session.state import as_of
 from frontend.session.state.copy_input import CopyInput
 from frontend.session.state.runner import drain
 from frontend.settings import read_only
-from frontend.sql.compiler import bulk_foreign_keys
+from frontend.sql.compiler import bulk_foreign_keys, foreign_keys
 from frontend.sql.compiler.bulk_foreign_keys import ReferencedKeys
+from frontend.sql.compiler.foreign_keys import AffectedConstraints
+from frontend.sql.compiler.plan import compile_new_row
 from frontend.sql.compiler.row_writer import row_writer
 from frontend.sql.ddl.utility_options import boolean_option
 from frontend.sql.dsql.checks import check_syntax
+from frontend.sql.executor.operators import run_to_end
 from frontend.sql.parser import ast
 from frontend.sql.plan.logical import (
     ApplyTypmod,
@@ -326,6 +329,10 @@ class _Inserter:
             else:
                 self._references = gatherer()
         self.writes_columns = self._writer is not None
+        self._prefetching: tuple[Callable[[ExecutionState], Row], AffectedConstraints] | None = None
+        if client.view.store.is_remote and isinstance(insert, Insert):
+            links = AffectedConstraints(insert.target, row_writer(insert.target), None)
+            self._prefetching = compile_new_row(insert), links
         # keyed by the indexes of the non-DEFAULT fields
         self._partial: dict[tuple[int, ...], Callable[[Sequence[Any]], None]] = {}
         self._may_have_markers = options.default is not None
@@ -364,6 +371,9 @@ class _Inserter:
         """Insert decoded rows. Errors report the input line and column."""
         if self._writer is not None and (yield from self._with_lock_wait(partial(self._insert_batch, rows))):
             return
+        if self._prefetching is not None and not self._has_markers(rows):
+            yield from self._with_lock_wait(partial(self._store_prefetching, *self._prefetching, rows, decoder, start))
+            return
         if self._client.block.current().has_remote_locks:  # one request to the lock manager for all rows
             yield from self._with_lock_wait(partial(self._store_all, rows, decoder, start))
             return
@@ -374,6 +384,49 @@ class _Inserter:
     def _store_all(self, rows: Sequence[Row], decoder: Decoder[Row], start: int) -> None:
         for number, fields in enumerate(rows, start):
             self._store(fields, self._read(fields, decoder, number), decoder, number)
+
+    def _store_prefetching(
+        self,
+        new_row: Callable[[ExecutionState], Row],
+        links: AffectedConstraints,
+        rows: Sequence[Row],
+        decoder: Decoder[Row],
+        start: int,
+    ) -> None:
+        """Insert rows one by one, after computing all of them, so that their checks share round trips."""
+        state = self._client.runner.execution(())
+        made: list[Row] = []
+        invalid: SqlError | None = None
+        try:
+            for number, fields in enumerate(rows, start):
+                state.parameters = self._read(fields, decoder, number)
+                try:
+                    made.append(new_row(state))
+                except SqlError as error:
+                    self._locate(error, decoder, number)
+                    raise
+        except SqlError as error:
+            invalid = error  # An error in an earlier row comes first.
+        transaction, context, insert = state.transaction, state.context, links.writer.insert
+        links.writer.prefetch(transaction, made, context)
+        queue: list[foreign_keys.Work] = []
+        try:
+            for row in made:
+                queue.append((links, insert(transaction, row, context), None, row))
+        except SqlError as error:
+            self._locate(error, decoder, start + len(queue))
+            raise
+        if invalid is not None:
+            raise invalid
+        if links.own:
+            run_to_end(foreign_keys.finish_statement(state, queue))
+
+    def _has_markers(self, rows: Sequence[Row]) -> bool:
+        return self._may_have_markers and any(COPY_DEFAULT in fields for fields in rows)
+
+    def _locate(self, error: SqlError, decoder: Decoder[Row], number: int) -> None:
+        # PostgreSQL updates indexes after it has discarded the line, so a unique violation does not quote it.
+        error.context = decoder.error_context(self.table.name, number, quoted=error.sqlstate != "23505")
 
     def _with_lock_wait(self, insert: Callable[[], Any]) -> Generator[Signal, None, Any]:
         """Call `insert` and return its result. On a lock conflict, wait for the other transaction and retry.
@@ -414,8 +467,7 @@ class _Inserter:
         try:
             insert_row(row)
         except SqlError as error:
-            # PostgreSQL updates indexes after it has discarded the line, so a unique violation does not quote it.
-            error.context = decoder.error_context(self.table.name, number, quoted=error.sqlstate != "23505")
+            self._locate(error, decoder, number)
             raise
 
     def _with_defaults(self, fields: Row) -> Callable[[Sequence[Any]], None]:
@@ -451,7 +503,7 @@ class _Inserter:
         Return False, with nothing written, if a row has an error or a DEFAULT marker. The caller then inserts the rows
         one by one, which locates the error.
         """
-        if self._may_have_markers and any(COPY_DEFAULT in fields for fields in rows):
+        if self._has_markers(rows):
             return False
         assemble, writer = self._assemble, self._writer
         assert assemble is not None

@@ -82,7 +82,7 @@ def _explain(
     started = perf_counter()
     written = 0, 0
     if options.analyze:
-        compiled = compile_plan(compiled.statement, instrument=True)
+        compiled = compile_plan(compiled.statement, instrument=True, is_remote=client.view.store.is_remote)
         state = client.runner.start(planned, arguments.values)
         transaction = state.transaction
         written = len(transaction.writes), transaction.bytes

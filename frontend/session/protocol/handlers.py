@@ -61,6 +61,7 @@ from frontend.sql.parser.ast import is_transaction_exit
 from frontend.sql.parser.fingerprint import fingerprint
 from frontend.transaction.locks import LockConflict
 from frontend.wire.codec import messages
+from storage.waiting import WouldBlock
 
 if TYPE_CHECKING:
     from frontend.access.memberships import LoggedIn
@@ -263,10 +264,12 @@ class Session(Client):
         self.meter.stop()
         if offloaded_to(end) is not None:
             self.state_changed_us = postgres_now()
-        elif not isinstance(end, (LockConflict, MustWait)):
+        elif not isinstance(end, (LockConflict, MustWait, WouldBlock)):
             raise end
+        elif isinstance(end, WouldBlock) and statement[0].has_side_effects:
+            self.block.undo_statement()
         self.limits.begin_statement()
-        run = self._as_task(statement, None if isinstance(end, MustWait) else end)
+        run = self._as_task(statement, None if isinstance(end, (MustWait, WouldBlock)) else end)
         self.tasks.start(self._run_and_reply(run, commits))
 
     def _as_task(self, statement: InlineStatement, after: BaseException | None = None) -> Repeat:

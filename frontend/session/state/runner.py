@@ -33,6 +33,7 @@ from frontend.sql.plan.logical import LockRows
 from frontend.sql.plan.walk import walk
 from frontend.transaction.locks import LockConflict, WritesTooMuch
 from storage import optimizations
+from storage.waiting import WouldBlock
 
 if TYPE_CHECKING:
     from frontend.gateway.plan_cache import PlannedStatement
@@ -67,7 +68,7 @@ SHORT_SECONDS = 0.002
 
 
 class TimeSliceExceeded(Exception):
-    """Raised when a statement that was expected to be short exceeds its time slice. Its rows are discarded."""
+    """Raised when a statement that was expected to be short runs too long or must wait. Its rows are discarded."""
 
 
 class MustWait(Exception):
@@ -314,7 +315,7 @@ class Runner:
         writes, so no conflict check is needed afterward.
 
         Raises:
-            MustWait, LockConflict, Offloaded: The statement must continue in `execute`.
+            MustWait, WouldBlock, LockConflict, Offloaded: The statement must continue in a task.
         """
         block = self._block
         if not planned.has_side_effects and block.transaction is None and block.status == "I":
@@ -331,7 +332,7 @@ class Runner:
         """Run a plan of small, fixed cost that writes, locks rows or uses sequences in one call; return its rows.
 
         Raises:
-            MustWait, LockConflict, Offloaded: The statement must continue in `execute`.
+            MustWait, WouldBlock, LockConflict, Offloaded: The statement must continue in a task.
             SqlError: 25006 if it writes or locks rows in a read-only transaction.
         """
         if planned.uses_sequences and not self._context.has_sequence_values(planned.nextval_sequences):
@@ -351,7 +352,8 @@ class Runner:
         Most such statements cost a fraction of the overhead of time-sliced execution, a portal and their messages.
 
         Raises:
-            TimeSliceExceeded: The statement ran too long. No results have been sent, but it may have written rows.
+            TimeSliceExceeded: The statement ran too long or must wait for a storage node. No results have been sent,
+                but it may have written rows.
         """
         state.forget_memory()
         measure_at = perf_counter() + UNMEASURED_SECONDS
@@ -359,17 +361,20 @@ class Runner:
         meter = self._block.meter
         read, written = meter.read, meter.written
         rows: list[Any] = []
-        for batch in planned.compiled.run(state):
-            rows += batch
-            if perf_counter() > measure_at:
-                cpu_now = thread_time()
-                cpu_end = cpu_end or cpu_now + SHORT_SECONDS
-                # A forked worker has no time limit and must not start over. The statement can be forked after any call,
-                # so there must be no call between this test and the raise.
-                if cpu_now > cpu_end and self.session.replies.worker_side is None:
-                    planned.tries -= 1
-                    meter.read, meter.written = read, written  # the bytes must not depend on the machine's speed
-                    raise TimeSliceExceeded
+        try:
+            for batch in planned.compiled.run(state):
+                rows += batch
+                if perf_counter() > measure_at:
+                    cpu_now = thread_time()
+                    cpu_end = cpu_end or cpu_now + SHORT_SECONDS
+                    # A forked worker has no time limit and must not start over. The statement can be forked after any
+                    # call, so there must be no call between this test and the raise.
+                    if cpu_now > cpu_end and self.session.replies.worker_side is None:
+                        raise TimeSliceExceeded
+        except (TimeSliceExceeded, WouldBlock):
+            planned.tries -= 1
+            meter.read, meter.written = read, written  # the bytes must not depend on the machine's speed
+            raise TimeSliceExceeded from None
         return rows
 
     def write_short(self, planned: PlannedStatement, state: ExecutionState) -> Any:

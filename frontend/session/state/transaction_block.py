@@ -43,6 +43,7 @@ from frontend.transaction.remote_locks import Requester
 from frontend.transaction.temporary import TemporaryObjects
 from frontend.transaction.transaction import UNDO_BATCH_SIZE, Transaction
 from journal.event import NO_PROVENANCE, Outcome, Verdict
+from storage import waiting
 
 if TYPE_CHECKING:
     from frontend.gateway.node_state import Gateway
@@ -858,6 +859,8 @@ class TransactionBlock:
         """Run a generator of deferred checks. If it raises LockConflict, they all remain pending."""
         transaction, pending = self.current(), self.deferred[:]
         lock_count = len(transaction.locks)
+        # Others may commit while a check waits for a row or for its lock.
+        may_be_stale = transaction.has_remote_locks or (transaction.takes_locks and transaction.store.is_remote)
         try:
             try:
                 yield from checks
@@ -865,13 +868,13 @@ class TransactionBlock:
                 if error.sqlstate.startswith("23"):
                     transaction.confirm_locks()
                 raise
-            if transaction.has_remote_locks:
+            if may_be_stale:
                 transaction.confirm_locks()
                 if self.predict_conflict() is not None:
                     raise MustRetry
         except LockConflict:
             self.deferred[:] = pending
-            while transaction.has_remote_locks and len(transaction.locks) > lock_count:
+            while may_be_stale and len(transaction.locks) > lock_count:
                 transaction.locks.popitem()  # the row may have been deleted before its lock was granted
             raise
 
@@ -896,15 +899,22 @@ class TransactionBlock:
         else:
             transaction = self.transaction
             self.may_retry = transaction is not None and transaction.is_read_committed and verdict.outcome in _TRANSIENT
-            done(self._error(verdict))
+            waiting.start(partial(self._error, verdict), self._rejected)  # it may read the conflicting row
+
+    def _rejected(self, error: SqlError | None, failure: BaseException | None) -> None:
+        if failure is not None:
+            raise failure
+        assert self._done is not None
+        self._done(error)
 
     def _error(self, verdict: Verdict) -> SqlError:
         view, gateway, catalog = self._view, self._gateway, self.newest.catalog
         transaction = self.transaction
         txid = transaction.assigned_id if transaction is not None else 0
+        writes = transaction.writes if transaction is not None else {}
         lost = None
         if verdict.outcome == Outcome.CONFLICT:
-            lost = resolve_conflict_key(verdict.key, catalog, view.store, view.snapshot)
+            lost = resolve_conflict_key(verdict.key, catalog, view.store, view.snapshot, writes)
         if verdict.outcome in (Outcome.CONFLICT, Outcome.SCHEMA_CONFLICT):
             relation = lost.table.oid if lost is not None and lost.table is not None else verdict.relation
             isolation = self._settings.get("transaction_isolation") or ""

@@ -60,10 +60,15 @@ Scope = dict[Any, Binding]
 
 
 class Module:
-    """The generated functions, globals and frame slots of one plan."""
+    """The generated functions, globals and frame slots of one plan.
 
-    def __init__(self, plain: bool) -> None:
+    Args:
+        is_remote: The code will read from a remote store, and should prefetch (`frontend.sql.executor.prefetching`).
+    """
+
+    def __init__(self, plain: bool, *, is_remote: bool = False) -> None:
         self.plain = plain
+        self.is_remote = is_remote
         self.names: dict[str, Any] = {"EMPTY": EMPTY}
         self.functions: list[str] = []
         self.frame: list[str] = []
@@ -229,7 +234,11 @@ class Function:
 
     def finally_run(self, text: str) -> None:
         """Wrap all lines emitted so far in `try`, with the statement `text` as its `finally` clause."""
-        self.lines = ["    try:", *["    " + line for line in self.lines], f"    finally: {text}"]
+        self.wrap_in_try(f"finally: {text}")
+
+    def wrap_in_try(self, clause: str) -> None:
+        """Wrap all lines emitted so far in `try`, followed by `clause`, a one-line `except` or `finally` clause."""
+        self.lines = ["    try:", *["    " + line for line in self.lines], f"    {clause}"]
 
     def push(self, row: str) -> None:
         """Emit code that appends a row to the function's output batch.

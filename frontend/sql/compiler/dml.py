@@ -10,19 +10,19 @@ Hot path: `UPDATE t SET a = a + $1 WHERE id = $2` compiles to one plain function
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
-from contextlib import nullcontext
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, nullcontext
 from functools import partial
 from itertools import islice
 from typing import Any
 
 from frontend.sql.compiler import bulk_foreign_keys, foreign_keys
 from frontend.sql.compiler.codegen import Binding, Scope
-from frontend.sql.compiler.pipeline import Consume, Needed, Pipeline
-from frontend.sql.compiler.row_writer import row_writer
+from frontend.sql.compiler.pipeline import Consume, Derived, Needed, Pipeline
+from frontend.sql.compiler.row_writer import RowWriter, row_writer
 from frontend.sql.executor import dml_errors, spilling
 from frontend.sql.plan import logical
-from frontend.sql.plan.walk import produced_columns, references
+from frontend.sql.plan.walk import is_repeatable, produced_columns, references
 from frontend.transaction import locks
 from storage.optimizations import ENABLED
 
@@ -55,6 +55,33 @@ def _count(pipe: Pipeline, node: Any) -> bool:
 def _by_column(assignments: Sequence[tuple[int, logical.Expression]]) -> list[tuple[int, logical.Expression]]:
     """Return SET's assignments in the order in which PostgreSQL evaluates them."""
     return sorted(assignments, key=lambda assignment: assignment[0])
+
+
+def _new_rows(
+    pipe: Pipeline,
+    writer: RowWriter,
+    expressions: object,
+    compute: Callable[[Pipeline, Scope], str],
+    changed: frozenset[int] | None = None,
+    *,
+    with_rows: bool = False,
+) -> Derived:
+    """Return how to prefetch for the duplicate checks of the rows, or None values, that `compute` emits."""
+    prefetch = pipe.module.bind(writer.prefetch, "prefetch")
+    transaction, context = pipe.function.need("transaction"), pipe.function.need("context")
+    return Derived(
+        expressions,
+        compute,
+        lambda rows: (
+            f"{prefetch}({transaction}, {rows}, {context}, {pipe.module.bind(changed, 'changed')}, with_rows={with_rows})"
+        ),
+        takes_all=True,
+    )
+
+
+def new_row_code(pipe: Pipeline, values: Sequence[logical.Expression | None], scope: Scope) -> str:
+    """Return the source of a new row with these values, where None stands for NULL."""
+    return f"[{', '.join(['None' if value is None else pipe.code(value, scope) for value in values])}]"
 
 
 def _returned(pipe: Pipeline, node: Any, scope: Scope, row: str, consume: Consume) -> None:
@@ -129,6 +156,7 @@ def produce_insert(pipe: Pipeline, node: logical.Insert, scope: Scope, needed: N
     rows = module.fresh("rows")
     conflict = node.on_conflict
     conflict_links = ""
+    updates = conflict is not None and conflict.assignments is not None
     if conflict is not None:
         for parameter, constant in conflict.assumed_parameters:
             with function.block(f"if {pipe.code(parameter, scope)} != {pipe.code(constant, scope)}:"):
@@ -137,11 +165,11 @@ def produce_insert(pipe: Pipeline, node: logical.Insert, scope: Scope, needed: N
             changed = frozenset([number for number, _ in conflict.assignments])
             conflict_links = _links(pipe, node.target, writer, changed, "key")
 
-    def built(inner: Scope) -> str:
-        parts = ["None" if value is None else pipe.code(value, inner) for value in node.values]
+    def built(inner: Scope, pipe: Pipeline = pipe) -> str:
+        values = new_row_code(pipe, node.values, inner)
         if not node.target.policies:
-            return f"[{', '.join(parts)}]"
-        function.line(f"{row} = [{', '.join(parts)}]")
+            return values
+        pipe.function.line(f"{row} = {values}")
         _check_policies(pipe, node.target, node.target.policies, inner, row, node.target.row_ids)
         return row
 
@@ -165,12 +193,25 @@ def produce_insert(pipe: Pipeline, node: logical.Insert, scope: Scope, needed: N
         if many and has_later_checks and pipe.plans.modifies_once
         else None
     )
+    new_rows = None
+    if module.is_remote and len(writer.checked_keys()) > (1 if isinstance(node.source, logical.OneRow) else 0):
+        expressions = node.values, node.target.policies
+        new_rows = _new_rows(pipe, writer, expressions, lambda ahead, inner: built(inner, ahead), with_rows=updates)
     if many and (gatherer is not None or not has_later_checks):
         _insert_in_batches(pipe, node, scope, used, built, gathers, gatherer)
+    elif new_rows is not None and not gathers:
+
+        def store_built(_: Scope, made: str) -> None:
+            function.line(f"{row} = {made}")
+            store(scope)
+
+        pipe.produce_prefetching(node.source, scope, used, new_rows, store_built)
     elif gathers:
         function.line(f"{rows} = []")
         with function.spill_when_large(rows, f"{rows}[-1]", pipe.spilled(spilling.spill_rows, rows)):
             pipe.produce(node.source, scope, used, lambda inner: function.line(f"{rows}.append({built(inner)})"))
+        if new_rows is not None:
+            rows = pipe.prefetching(rows, new_rows.prefetch("batch"))
         with function.loop(row, rows):
             store(scope)
     else:
@@ -323,10 +364,12 @@ def produce_update(pipe: Pipeline, node: logical.Update, scope: Scope, needed: N
     links = _links(pipe, node.target, writer, changed, key)
     function.line("processed = 0")
 
-    def store(inner: Scope) -> None:
-        function.line(f"{new} = {old}.copy()")
+    def assign(pipe: Pipeline, inner: Scope) -> None:
+        pipe.function.line(f"{new} = {old}.copy()")
         for number, expression in _by_column(node.assignments):
-            function.line(f"{new}[{number - 1}] = {pipe.code(expression, inner)}")
+            pipe.function.line(f"{new}[{number - 1}] = {pipe.code(expression, inner)}")
+
+    def store(inner: Scope) -> None:
         _check_policies(pipe, node.target, node.target.policies, scope, new, node.target.row_ids)
         stored = f"{update}({transaction}, {key}, {old}, {new}, {context})"
         if links:
@@ -337,7 +380,32 @@ def produce_update(pipe: Pipeline, node: logical.Update, scope: Scope, needed: N
         if node.columns:
             _returned(pipe, node, inner, new, consume)
 
-    _modify(pipe, node, scope, references((node.assignments, node.returning)), (key, old), store)
+    used = frozenset({node.key_id, node.row_id, *references((node.assignments, node.returning))})
+    if module.is_remote and function.kind != "plain" and writer.checked_keys(changed):
+
+        def assign_ahead(ahead: Pipeline, inner: Scope) -> str:
+            ahead.function.line(f"{new} = None")
+            with _unless_written(ahead, node, inner, key, old):
+                assign(ahead, inner)
+            return new
+
+        def store_assigned(inner: Scope, assigned: str) -> None:
+            with _unless_written(pipe, node, inner, key, old):
+                function.line(f"{new} = {assigned}")
+                store(inner)
+
+        new_rows = _new_rows(pipe, writer, node.assignments, assign_ahead, changed)
+        pipe.produce_prefetching(node.source, scope, used, new_rows, store_assigned)
+    else:
+
+        def each(inner: Scope) -> None:
+            with _unless_written(pipe, node, inner, key, old):
+                assign(pipe, inner)
+                store(inner)
+
+        pipe.produce(node.source, scope, used, each)
+    if _count(pipe, node):
+        function.line("state.processed = processed")
 
 
 def produce_delete(pipe: Pipeline, node: logical.Delete, scope: Scope, needed: Needed, consume: Consume) -> None:
@@ -350,43 +418,35 @@ def produce_delete(pipe: Pipeline, node: logical.Delete, scope: Scope, needed: N
     links = _links(pipe, node.target, writer, None, key)
     function.line("processed = 0")
 
-    def store(inner: Scope) -> None:
-        function.line(f"{delete}({transaction}, {key}, {old}, {context})")
-        if links:
-            function.line(f"{_queue(pipe)}.append(({links}, {key}, {old}, None))")
-        function.line("processed += 1")
-        if node.columns:
-            _returned(pipe, node, inner, old, consume)
-
-    _modify(pipe, node, scope, references(node.returning), (key, old), store)
-
-
-def _modify(
-    pipe: Pipeline,
-    node: logical.Update | logical.Delete,
-    scope: Scope,
-    used: Needed,
-    names: tuple[str, str],
-    store: Consume,
-) -> None:
-    """Emit a loop that runs `store`'s code for each source row that the statement has not yet written.
-
-    Args:
-        names: Names of the locals for the row's key and its old values.
-    """
-    function = pipe.function
-    key, old = names
-
     def each(inner: Scope) -> None:
-        function.line(f"{key} = {inner[node.key_id].code}")
-        present = f"{key} is not None and " if inner[node.key_id].nullable else ""
-        with function.block(f"if {present}not {pipe.reader()}.is_changed({key}):"):
-            function.line(f"{old} = {inner[node.row_id].code}")
-            store(inner)
+        with _unless_written(pipe, node, inner, key, old):
+            function.line(f"{delete}({transaction}, {key}, {old}, {context})")
+            if links:
+                function.line(f"{_queue(pipe)}.append(({links}, {key}, {old}, None))")
+            function.line("processed += 1")
+            if node.columns:
+                _returned(pipe, node, inner, old, consume)
 
-    pipe.produce(node.source, scope, {node.key_id, node.row_id, *used}, each)
+    pipe.produce(node.source, scope, {node.key_id, node.row_id, *references(node.returning)}, each)
     if _count(pipe, node):
         function.line("state.processed = processed")
+
+
+@contextmanager
+def _unless_written(
+    pipe: Pipeline, node: logical.Update | logical.Delete, row: Scope, key: str, old: str
+) -> Iterator[None]:
+    """Make the code emitted in this context run only for a source row that the statement has not yet written.
+
+    Args:
+        key, old: Names of the locals that receive the row's key and its old values.
+    """
+    function = pipe.function
+    function.line(f"{key} = {row[node.key_id].code}")
+    present = f"{key} is not None and " if row[node.key_id].nullable else ""
+    with function.block(f"if {present}not {pipe.reader()}.is_changed({key}):"):
+        function.line(f"{old} = {row[node.row_id].code}")
+        yield
 
 
 # ── merge ───────────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -409,7 +469,22 @@ def produce_merge(pipe: Pipeline, node: logical.Merge, scope: Scope, needed: Nee
             actions.write([action for action in node.actions if action.matched])
 
     function.line("processed = 0")
-    pipe.produce(node.source, scope, {node.key_id, node.row_id, *used}, each)
+    used |= {node.key_id, node.row_id}
+    writer = row_writer(node.target)
+    insert = next((action for action in node.actions if action.kind == "insert"), None)
+    if pipe.module.is_remote and writer.checked_keys() and insert is not None:
+        values = tuple([value if is_repeatable(value) else None for value in insert.values])
+
+        def guess(ahead: Pipeline, inner: Scope) -> str:
+            return ahead.attempted(
+                lambda: f"None if {inner[node.key_id].code} else {new_row_code(ahead, values, inner)}"
+            )
+
+        pipe.produce_prefetching(
+            node.source, scope, used, _new_rows(pipe, writer, values, guess), lambda row, _: each(row)
+        )
+    else:
+        pipe.produce(node.source, scope, used, each)
     if _count(pipe, node):
         function.line("state.processed = processed")
 
@@ -456,8 +531,7 @@ class _MergeActions:
 
     def _insert(self, action: logical.MergeAction) -> None:
         function, module, new = self.function, self.pipe.module, self.new
-        parts = ["None" if value is None else self.pipe.code(value, self.scope) for value in action.values]
-        function.line(f"{new} = [{', '.join(parts)}]")
+        function.line(f"{new} = {new_row_code(self.pipe, action.values, self.scope)}")
         _check_policies(self.pipe, self.target, action.policies, self.scope, new, self.target.row_ids)
         stored = f"{module.bind(self.writer.insert, 'insert')}(transaction, {new}, context)"
         if self.target.checked_later:

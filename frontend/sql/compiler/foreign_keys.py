@@ -15,13 +15,14 @@ transactions: deleting the parent conflicts with the KEY SHARE check.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Iterator, Sequence
+from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from functools import cached_property
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from frontend.errors import SqlError
 from frontend.sql.executor import key_ranges, key_types
 from frontend.sql.executor.foreign_key_context import action_context
+from frontend.sql.executor.prefetching import BATCH_ITEMS, prefetch_keys, prefetch_ranges
 from frontend.sql.plan import logical
 from frontend.sql.plan.required_privileges import check_functions
 from frontend.sql.plan.value_identity import identity
@@ -111,7 +112,7 @@ class PendingCheck:
         self.parent_side = parent_side
 
 
-def _take(row: Row, numbers: Sequence[int]) -> tuple[Any, ...]:
+def _take(row: Sequence[Any], numbers: Sequence[int]) -> tuple[Any, ...]:
     return tuple([row[number - 1] for number in numbers])
 
 
@@ -147,9 +148,14 @@ def finish_statement(state: ExecutionState, queue: list[Work]) -> Yields:
     acted_on: dict[int, ChildTable] = {}
     is_as_written = len(queue) == 1 and queue[0][2] is None  # The only write was one inserted row.
     parents = None if is_as_written else LockedParentCache()
+    prefetched = 0 if transaction.store.is_remote else DEPTH_MAX
     for place, (links, key, old, new) in enumerate(queue, 1):  # Actions append to the queue.
         if place > DEPTH_MAX:
             raise SqlError("54001", "foreign-key actions affect too many rows in one statement")
+        if place > prefetched:
+            ahead = queue[prefetched : prefetched + BATCH_ITEMS]
+            prefetched += len(ahead)
+            prefetch_checks(transaction, context, _likely_checks(ahead, state.constraints_deferred), context.catalog)
         if old is not None:
             for table, constraint in links.referencing:
                 values = _take(old, constraint.foreign_columns)
@@ -189,6 +195,44 @@ def finish_statement(state: ExecutionState, queue: list[Work]) -> Yields:
                     parents.check(transaction, context, check)
         if not place % CHUNK:
             yield EMPTY
+
+
+def _likely_checks(queued: list[Work], overrides: dict[int | None, bool]) -> Iterator[PendingCheck]:
+    """Yield the checks that `finish_statement` will probably run for these rows. An action reads what a check does."""
+    for links, key, old, new in queued:
+        for _, constraint in links.referencing if old is not None else ():
+            values = _take(old or (), constraint.foreign_columns)
+            if new is None or values != _take(new, constraint.foreign_columns):
+                yield PendingCheck(links.table, constraint, key, values, True)
+        for constraint in links.own if new is not None else ():
+            values = _take(new or (), constraint.columns)
+            if (old is None or values != _take(old, constraint.columns)) and not is_deferred(constraint, overrides):
+                yield PendingCheck(links.table, constraint, key, values, False)
+
+
+def prefetch_checks(
+    transaction: Transaction, context: Context, checks: Iterable[PendingCheck], catalog: Catalog
+) -> None:
+    """Fetch from a remote store what these checks will read: parents, children and entries with the same key."""
+    parents: list[bytes | None] = []
+    children_at: list[bytes] = []
+    entries_at: list[bytes] = []
+    for check in checks:
+        table, constraint, values = check.table, check.constraint, check.values
+        if None in values:
+            continue
+        if constraint.kind == "u":
+            entries_at.append(_entries_maker(table, catalog.index(constraint.index))(*values))
+        elif not check.parent_side:
+            parent = catalog.table(constraint.foreign_table)
+            if (wanted := key_types.in_parent_types(table, parent, constraint, values, context)) is not None:
+                parents.append(parent_finder(catalog, parent, constraint).key(wanted))
+        elif (child := _owner(catalog, table, constraint)) and (way := _child_access_path(catalog, child, constraint)):
+            if (start := _children_prefix(table, child, constraint, way, values)) is not None:
+                children_at.append(start)
+    prefetch_keys(transaction, parents)
+    prefetch_ranges(transaction, [(start, successor(start)) for start in entries_at])
+    prefetch_ranges(transaction, [(start, successor(start)) for start in children_at], with_rows=True)
 
 
 def _require_may_suspend(
@@ -245,6 +289,12 @@ def check_deferred(transaction: Transaction, context: Context, deferred: list[An
     for count, check in enumerate(pending):
         if not count % CHUNK:
             yield EMPTY
+            if transaction.store.is_remote:
+                ahead = [each for each in pending[count : count + CHUNK] if isinstance(each, PendingCheck)]
+                catalog = context.catalog
+                prefetch_checks(
+                    transaction, context, [each for each in ahead if _constraint_exists(catalog, each)], catalog
+                )
         if not _constraint_exists(context.catalog, check):
             continue
         if not isinstance(check, PendingCheck):
@@ -565,12 +615,8 @@ def children(
     catalog = context.catalog
     parent = catalog.table(constraint.foreign_table)
     decode = table_decoder(child.columns)
-    parent_types = key_types.types_of(parent, constraint.foreign_columns)
-    child_types = key_types.types_of(child, constraint.columns)
     rows_at = prefix(child.storage, 0)
-    way = None
-    if all(map(key_types.is_invertible, parent_types, child_types)):
-        way = _child_access_path(catalog, child, constraint)
+    way = _child_access_path(catalog, child, constraint)
     if way is None:
         wanted = key_types.comparable(parent, constraint.foreign_columns, values)
         scan = transaction.scan(rows_at, successor(rows_at))
@@ -585,21 +631,17 @@ def children(
                     yield key, row
             yield None
         return
-    index, numbers, columns = way
-    given = dict(zip(constraint.columns, map(key_types.in_child_type, parent_types, child_types, values), strict=True))
-    if None in given.values():
+    start = _children_prefix(parent, child, constraint, way, values)
+    if start is None:
         return
-    for number in numbers:
-        limits = key_ranges.INTEGER_RANGES.get(child.columns[number - 1].type)
-        if limits is not None and not limits[0] <= given[number] <= limits[1]:
-            return
-    start = prefix(child.storage, 0 if index is None else index.index_id) + b"".join(
-        [column_encoder(column)(given[number]) for number, column in zip(numbers, columns, strict=True)]
-    )
     scan = transaction.scan(start, successor(start))
     while not scan.done:
-        for key, data in scan.each(CHUNK):
-            if index is None:
+        pairs: Iterable[tuple[bytes, bytes]] = scan.each(CHUNK)
+        if way.through is not None and transaction.store.is_remote:
+            pairs = [*pairs]
+            prefetch_keys(transaction, [rows_at + suffix for _, suffix in pairs])
+        for key, data in pairs:
+            if way.through is None:
                 yield key, decode(data)
                 continue
             row_data = transaction.get(rows_at + data)
@@ -608,13 +650,42 @@ def children(
         yield None
 
 
-def _child_access_path(
-    catalog: Catalog, child: Table, constraint: Constraint
-) -> tuple[Index | None, list[int], list[KeyColumn]] | None:
+class _ChildPath(NamedTuple):
+    """An index, or None for the rows' own key, and its leading columns, which are those of a foreign key."""
+
+    through: Index | None
+    numbers: list[int]
+    columns: list[KeyColumn]
+
+
+def _children_prefix(
+    parent: Table, child: Table, constraint: Constraint, way: _ChildPath, values: tuple[Any, ...]
+) -> bytes | None:
+    """Return the common prefix of the keys that reference the parent key `values`, or None if none can."""
+    parent_types = key_types.types_of(parent, constraint.foreign_columns)
+    child_types = key_types.types_of(child, constraint.columns)
+    given = dict(zip(constraint.columns, map(key_types.in_child_type, parent_types, child_types, values), strict=True))
+    if None in given.values():
+        return None
+    for number in way.numbers:
+        limits = key_ranges.INTEGER_RANGES.get(child.columns[number - 1].type)
+        if limits is not None and not limits[0] <= given[number] <= limits[1]:
+            return None
+    return prefix(child.storage, 0 if way.through is None else way.through.index_id) + b"".join(
+        [column_encoder(column)(given[number]) for number, column in zip(way.numbers, way.columns, strict=True)]
+    )
+
+
+def _child_access_path(catalog: Catalog, child: Table, constraint: Constraint) -> _ChildPath | None:
+    parent_types = key_types.types_of(catalog.table(constraint.foreign_table), constraint.foreign_columns)
+    if not all(map(key_types.is_invertible, parent_types, key_types.types_of(child, constraint.columns))):
+        return None
     wanted = set(constraint.columns)
     if set(child.row_key[: len(wanted)]) == wanted:
         numbers = list(child.row_key[: len(wanted)])
-        return None, numbers, [KeyColumn(child.columns[number - 1].type, nullable=False) for number in numbers]
+        return _ChildPath(
+            None, numbers, [KeyColumn(child.columns[number - 1].type, nullable=False) for number in numbers]
+        )
     for index in catalog.indexes_of(child):
         parts = index.key[: len(wanted)]
         if (
@@ -629,7 +700,7 @@ def _child_access_path(
         columns = [
             KeyColumn(child.columns[part.number - 1].type, True, part.descending, part.nulls_first) for part in parts
         ]
-        return index, [part.number for part in parts], columns
+        return _ChildPath(index, [part.number for part in parts], columns)
     return None
 
 

@@ -16,6 +16,7 @@ from typing import Any
 
 from frontend.sql.compiler.codegen import Scope
 from frontend.sql.compiler.pipeline import Consume, Needed, Pipeline
+from frontend.sql.compiler.scans import lookup_of_join
 from frontend.sql.executor import operators, spilling
 from frontend.sql.plan import logical, walk
 from frontend.sql.plan.physical import AccessPath, HashJoin, HashLookup, NestedLoop
@@ -421,7 +422,11 @@ def produce_nested_loop(pipe: Pipeline, node: NestedLoop, scope: Scope, needed: 
                 consume(row)
 
     pipe.row_goal = goal
-    _produce_side(pipe, node.left, scope, left_needed, each)
+    prefetches = module.is_remote and node.lateral and function.kind != "plain"
+    if prefetches and (lookup := lookup_of_join(pipe, node.right, produced_columns(node.left))) is not None:
+        pipe.produce_prefetching(node.left, scope, left_needed, lookup, lambda row, _: each(row))
+    else:
+        _produce_side(pipe, node.left, scope, left_needed, each)
 
 
 def _inner_loop(

@@ -19,11 +19,12 @@ ids of the node's columns that operators above it use, and `consume(scope)` emit
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
+from frontend.errors import SqlError
 from frontend.sql.compiler.codegen import Binding, Function, FunctionKind, Module, Scope
 from frontend.sql.compiler.expressions import Expressions, is_atom
-from frontend.sql.executor import operators, spilling
+from frontend.sql.executor import operators, prefetching, spilling
 from frontend.sql.plan import logical, walk
 from frontend.sql.plan.walk import produced_columns, references
 
@@ -36,6 +37,22 @@ Needed = frozenset[int]
 
 SOME = "some"
 """Value of `row_goal` when few rows are needed, but the number of input rows to read for them is unknown."""
+
+
+class Derived(NamedTuple):
+    """A value that is computed for each row ahead of its consumer, and that determines what to prefetch for the row.
+
+    Attributes:
+        expressions: The expression trees that `compute` evaluates.
+        compute: Emits code for the row with the given bindings, and returns the source of the value.
+        prefetch: Turns the source of a list of such values into that of the call that prefetches for them.
+        takes_all: The consumer takes every row, so that rows with side effects may be computed ahead too.
+    """
+
+    expressions: object
+    compute: Callable[[Pipeline, Scope], str]
+    prefetch: Callable[[str], str]
+    takes_all: bool = False
 
 
 class Pipeline:
@@ -85,6 +102,17 @@ class Pipeline:
 
     def test(self, expression: logical.Expression, scope: Scope) -> str:
         return self.expressions.test(expression, scope)
+
+    def attempted(self, emit: Callable[[], str]) -> str:
+        """Return a local that holds the value of the source that `emit` returns, or None if evaluating it fails.
+
+        This is for values that only guide prefetching. The code that needs such a value computes it again.
+        """
+        name = self.module.fresh("x")
+        with self.function.block("try:"):
+            self.function.line(f"{name} = {emit()}")
+        self.function.line(f"except {self.module.bind(SqlError, 'SqlError')}: {name} = None")
+        return name
 
     def call(self, code: str, runtime: bool = True) -> str:
         """Return source that runs the generator call `code` to completion and evaluates to its result.
@@ -201,14 +229,60 @@ class Pipeline:
         name, arguments = self.sub_function(hint, "rows", nodes, scope, write)
         return f"{name}({', '.join(['state', *arguments])})"
 
-    def consume_batches(self, call: str, variable: str, body: Callable[[], None]) -> None:
+    def produce_prefetching(
+        self,
+        node: logical.Plan,
+        scope: Scope,
+        needed: Needed,
+        derived: Derived,
+        consume: Callable[[Scope, str], None],
+    ) -> None:
+        """Emit the same as `produce`, but compute rows in batches, and prefetch for each batch before consuming it.
+
+        Args:
+            consume: Receives the bindings of one row's columns, and the source of the value derived from the row.
+        """
+        ids = sorted(needed & produced_columns(node))
+        goal, self.row_goal = self.row_goal, None
+        may_stop = self.function.may_stop
+
+        def write(pipe: Pipeline, inner: Scope) -> None:
+            def push(row: Scope) -> None:
+                value = derived.compute(pipe, row)
+                pipe.function.push("(" + "".join([row[identity].code + ", " for identity in ids]) + f"{value},)")
+
+            pipe.row_goal = goal if goal in (None, SOME) else "goal"
+            pipe.function.may_stop = may_stop
+            pipe.function.has_effects &= not derived.takes_all
+            pipe.produce(node, inner, needed, push)
+
+        row = self.module.fresh("r")
+        name, outer = self.sub_function("ahead", "rows", (node, derived.expressions), scope, write, ("goal",))
+        call = f"{name}({', '.join(['state', str(None if goal == SOME else goal), *outer])})"
+        prefetch = derived.prefetch("[each[-1] for each in batch]")
+        columns = self.unpack(row, {identity: (place, True) for place, identity in enumerate(ids)})
+        self.consume_batches(
+            call,
+            row,
+            lambda: consume({**scope, **columns}, f"{row}[-1]"),
+            lambda rows: self.prefetching(rows, prefetch),
+        )
+
+    def prefetching(self, items: str, call: str) -> str:
+        """Return source that iterates over `items`, and evaluates `call` ahead of each `batch` of them."""
+        return f"{self.module.bind(prefetching.prefetching, 'prefetching')}({items}, lambda batch: {call})"
+
+    def consume_batches(
+        self, call: str, variable: str, body: Callable[[], None], rows_of: Callable[[str], str] = str
+    ) -> None:
         """Emit a loop that assigns each row from `call` to `variable`; `body` emits the code inside the loop.
 
-        `call` is the source of a call to a generated function that yields batches of rows.
+        `call` is the source of a call to a generated function that yields batches of rows. `rows_of` turns the source
+        of a batch into that of the iterable to loop over.
         """
         function = self.function
         if function.kind == "plain":
-            with function.block(f"for {variable} in {call}:"):
+            with function.block(f"for {variable} in {rows_of(call)}:"):
                 body()
             return
         batch = self.module.fresh("b")
@@ -216,6 +290,6 @@ class Pipeline:
             with function.block(f"if type({batch}) is not list:"):
                 function.line(f"yield {batch}")
                 function.line("continue")
-            with function.block(f"for {variable} in {batch}:"):
+            with function.block(f"for {variable} in {rows_of(batch)}:"):
                 body()
             function.yield_point()

@@ -40,6 +40,7 @@ from frontend.sql.plan.physical import AccessPath, HashJoin, HashLookup, NestedL
 from frontend.sql.plan.walk import conjuncts, reference_types
 from frontend.types.registry import hash_key, type_by_oid
 from storage.optimizations import ENABLED
+from storage.waiting import WouldBlock, require_waiting
 
 if TYPE_CHECKING:
     pass
@@ -71,14 +72,17 @@ class CompiledPlan:
     instruments: dict[int, int]
 
 
-def compile_plan(statement: logical.BoundStatement, *, instrument: bool = False) -> CompiledPlan:
+def compile_plan(
+    statement: logical.BoundStatement, *, instrument: bool = False, is_remote: bool = False
+) -> CompiledPlan:
     """Generate and compile the code of a planned statement.
 
     Args:
         instrument: Count rows and measure time for EXPLAIN ANALYZE.
+        is_remote: The plan will read from a store whose reads may wait.
     """
     inline = ENABLED.inline_plans and not instrument and can_run_inline(statement.plan)
-    compiler = PlanCompiler(Module(inline), instrument)
+    compiler = PlanCompiler(Module(inline, is_remote=is_remote), instrument)
     function = compiler.statement(statement)
     run: Callable[[ExecutionState], Iterator[Any]] = function
     run_inline = cast("Callable[[ExecutionState], Batch]", function)
@@ -97,6 +101,21 @@ def compile_plan(statement: logical.BoundStatement, *, instrument: bool = False)
     return CompiledPlan(
         inline, run_inline, run, statement.columns, compiler.module.source(), statement, compiler.instruments
     )
+
+
+def compile_new_row(insert: logical.Insert) -> Callable[[ExecutionState], list[Any]]:
+    """Compile a single-row INSERT into a function that only computes the row, with its defaults, and returns it."""
+    module = Module(plain=True)
+    function = Function(module, "new_row", ["state"], "plain")
+    pipe = Pipeline(PlanCompiler(module, False), function)
+
+    def consume(scope: Scope) -> None:
+        function.line(f"return {dml.new_row_code(pipe, insert.values, scope)}")
+
+    pipe.produce(insert.source, {}, walk.references(insert.values), consume)
+    function.preamble.insert(0, f"state.frame = [{', '.join(module.frame)}]")
+    function.finish()
+    return module.execute("new row")["new_row"]  # type: ignore[no-any-return]
 
 
 def refuse(
@@ -171,6 +190,19 @@ def can_run_inline(node: object, *, ignore_scans: bool = False) -> bool:
         elif isinstance(item, HashJoin | NestedLoop) and item.kind == "full":
             return False
     return True
+
+
+def _make_repeatable(function: Function, *, is_volatile: bool) -> None:
+    """Emit code that hides an inline attempt which ends with `WouldBlock`. The session undoes its writes.
+
+    The effects of volatile functions, such as nextval, cannot be undone, so such a plan starts only where it can wait.
+    """
+    bind = function.module.bind
+    if is_volatile:
+        function.preamble.insert(0, f"{bind(require_waiting, 'require_waiting')}()")
+        return
+    function.preamble.append("meter = state.transaction.meter; metered = meter.read, meter.written")
+    function.wrap_in_try(f"except {bind(WouldBlock, 'WouldBlock')}: meter.read, meter.written = metered; raise")
 
 
 LARGE_LENGTH = 16 << 10
@@ -270,6 +302,8 @@ class PlanCompiler:
         elif self.reads:
             function.preamble.insert(0, "state.reader = state.cursor_view or state.transaction")
         dml.finish_statement(pipe)
+        if module.plain and module.is_remote and (self.reads or statement.writes):
+            _make_repeatable(function, is_volatile=statement.volatile)
         if self.tables and not module.plain:
             # An unfinished WITH query references the state. Break the cycle, which would keep its rows and files alive.
             function.finally_run(f"{function.need('frame')}.clear()")

@@ -24,7 +24,7 @@ exist, and takes 1 µs per row. Benchmarked by tests/frontend/bench_statements.p
 from __future__ import annotations
 
 from collections import OrderedDict
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from struct import Struct
 from typing import TYPE_CHECKING, Any, NamedTuple
@@ -36,6 +36,7 @@ from frontend.sql.compiler.codegen import Binding, Function, Module, Scope
 from frontend.sql.compiler.expressions import Expressions, is_atom
 from frontend.sql.executor import key_ranges
 from frontend.sql.executor.gin import entry_maker, index_classes
+from frontend.sql.executor.prefetching import prefetch_keys
 from frontend.sql.plan import logical
 from frontend.sql.plan.walk import references
 from frontend.transaction.dpu import ACCESS_BYTES_MIN
@@ -53,7 +54,7 @@ from frontend.transaction.transaction import (
 )
 from frontend.types.registry import type_by_oid
 from storage.catalog.objects import Index, Table
-from storage.encoding.keys import KeyColumn, column_encoder, prefix, successor
+from storage.encoding.keys import PREFIX_LENGTH, KeyColumn, column_encoder, prefix, successor
 from storage.encoding.rows import heads_decoder, row_encoder, table_decoder
 from storage.optimizations import ENABLED
 
@@ -157,7 +158,44 @@ class RowWriter:
         self._updaters: dict[frozenset[int], Callable[..., bytes]] = {}
         self._conflicts: dict[tuple[int, ...], Callable[..., bytes | None]] = {}
         self._entries: dict[int, Callable[..., tuple[bytes, bytes, bool] | None]] = {}
-        self._keys: Callable[..., bytes] | None = None
+        self._unique_keys: dict[frozenset[int] | None, Callable[..., list[bytes]]] = {}
+
+    def checked_keys(self, changed: frozenset[int] | None = None) -> list[logical.BoundIndex | None]:
+        """Return the unique indexes in which a write looks for duplicates; None stands for the key of the rows.
+
+        Args:
+            changed: The attributes that an UPDATE assigns, or None for an INSERT.
+        """
+        touched = {*(changed or ()), *[number for number, _ in self.target.generated]}
+        touched_ids = {self.target.row_ids[number - 1] for number in touched}
+        found: list[logical.BoundIndex | None] = [
+            bound
+            for bound in self.secondary
+            if bound.index.exclusive and (changed is None or references((bound.keys, bound.predicate)) & touched_ids)
+        ]
+        return [None, *found] if any(changed is None or number in touched for number in self.table.row_key) else found
+
+    def prefetch(
+        self,
+        transaction: Transaction,
+        rows: Iterable[Row | None],
+        context: Context,
+        changed: frozenset[int] | None = None,
+        *,
+        with_rows: bool = False,
+    ) -> None:
+        """Fetch from a remote store what the duplicate checks of these new rows will read, ignoring None.
+
+        Args:
+            changed: The attributes that an UPDATE assigns, or None for an INSERT.
+            with_rows: Also fetch the rows that they conflict with.
+        """
+        keys_of = self._unique_keys.get(changed)
+        if keys_of is None:
+            module = Module(plain=True)
+            _WriterSource(self, module).write_unique_keys(self.checked_keys(changed))
+            keys_of = self._unique_keys[changed] = module.execute(f"writer of {self.table.name}")["unique_keys"]
+        prefetch_keys(transaction, keys_of(filter(None, rows), context), with_rows=with_rows)
 
     def updater(self, changed: frozenset[int]) -> Callable[..., bytes]:
         """Return the update function for statements that assign the attributes `changed`.
@@ -563,6 +601,32 @@ class _WriterSource:
             self._with_predicate(function, bound, "row", look)
         function.finish("None")
 
+    def write_unique_keys(self, checked: list[logical.BoundIndex | None]) -> None:
+        """Generate `unique_keys`, which lists the keys that storing some rows would check. It skips invalid rows."""
+        function = self._function("unique_keys", ["rows", "context"])
+        function.line("found = []; append = found.append")
+        with function.block("for row in rows:"):
+            with function.block("try:"):
+                if self.target.generated:
+                    function.line("row = [*row]")
+                for number, expression in self.target.generated:
+                    code = self._expressions(function).code(expression, self._scope("row", False))
+                    function.line(f"row[{number - 1}] = {code}")
+                for number in sorted({*self.target.not_null, *self.table.row_key}):
+                    function.line(f"if row[{number - 1}] is None: continue")
+                if None in checked:
+                    function.line(f"append({self._row_key('row')})")
+                for bound in filter(None, checked):
+
+                    def add(bound: logical.BoundIndex = bound) -> None:
+                        entry = self.module.fresh("entry")
+                        unique, _ = self._entry(function, bound, "row", "b''", entry)
+                        function.line(f"if {unique}: append({entry})")
+
+                    self._with_predicate(function, bound, "row", add)
+            function.line(f"except {self.module.bind(SqlError, 'SqlError')}: continue  # storing the row raises it")
+        function.finish("found")
+
     def write_entry(self, index_oid: int) -> None:
         function = self._function("entry", ["row", "key", "context=None"])
         bound = next(item for item in self.writer.secondary if item.index.oid == index_oid)
@@ -603,7 +667,7 @@ class _WriterSource:
 
         `_DuplicateCheck` avoids most reads of the storage view.
         """
-        if not self.table.row_key and not any(bound.index.exclusive for bound in self.writer.secondary):
+        if not self.writer.checked_keys():
             self._write_insert_private()
             return
         encode = self.module.bind(row_encoder(self.table.columns), "encode_row")
@@ -613,7 +677,8 @@ class _WriterSource:
         def is_taken(key: str, index_id: int) -> str:
             check = self.module.fresh("check")
             end = self.module.bind(successor(prefix(self.storage, index_id)), "end")
-            function.preamble.append(f"{check} = {self.module.bind(_DuplicateCheck, 'Check')}(transaction, {end})")
+            arguments = f"transaction, {end}, {self.module.bind(self.writer, 'writer')}, rows, context"
+            function.preamble.append(f"{check} = {self.module.bind(_DuplicateCheck, 'Check')}({arguments})")
             must_look = f"{key} < {check}.free or {key} in writes"
             return f"({key} in entries or ({check}.finds({key}) if {must_look} else not (skipped := skipped + 1)))"
 
@@ -799,30 +864,39 @@ class _DuplicateCheck:
     """Duplicate check for the keys of one batch in one table or unique index. No state is kept between batches.
 
     Keys that are loaded in order are greater than all stored keys, so one short scan proves that none of them exists.
+    On a remote store, where each scan is a round trip, the second scan covers the whole table or index. If a scan finds
+    a key, the keys of all `rows` are prefetched.
 
     Attributes:
         free: The snapshot has no key between this one and the end of the table or index.
     """
 
-    __slots__ = ("_scans_left", "_transaction", "free")
+    __slots__ = ("_end", "_prefetch", "_scans_left", "_transaction", "free")
 
-    def __init__(self, transaction: Transaction, end: bytes) -> None:
+    def __init__(
+        self, transaction: Transaction, end: bytes, writer: RowWriter, rows: Sequence[Row], context: Context
+    ) -> None:
         self._transaction = transaction
+        self._prefetch = partial(writer.prefetch, transaction, rows, context) if transaction.store.is_remote else None
         self._scans_left = _FREE_SCANS_MAX if ENABLED.bulk_unique_checks else 0
-        self.free = end
+        self.free = self._end = end
 
     def finds(self, key: bytes) -> bool:
         """Check whether the transaction sees `key`. Raises KeyIsBusy if another transaction is writing it."""
         transaction = self._transaction
         if self._scans_left and key < self.free and key not in transaction.writes:
             # The scan is not added to the serializable read set, because COMMIT checks the inserted keys themselves.
-            scan = transaction.store.scan(key, self.free, transaction.snapshot)
+            low = key if self._prefetch is None or self.free == self._end else key[:PREFIX_LENGTH]
+            scan = transaction.store.scan(low, self.free, transaction.snapshot)
             if not scan.fetch(1) and scan.done:
                 self._scans_left -= 1
-                self.free = key
+                self.free = low
                 transaction.meter.read += ACCESS_BYTES_MIN
                 return False
             self._scans_left = 0
+        if self._prefetch is not None and not self._scans_left:
+            self._prefetch()
+            self._prefetch = None
         return transaction.find(key) is not None
 
 

@@ -7,19 +7,21 @@ plain function. A full scan is one loop over `MeteredScan.fetch`. Benchmarked by
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import nullcontext
 from decimal import Decimal
 from typing import Any
 
 from frontend.sql.compiler.codegen import Binding, Scope
-from frontend.sql.compiler.pipeline import SOME, Consume, Needed, Pipeline
-from frontend.sql.executor import gin, key_ranges, operators, row_hints, spilling
+from frontend.sql.compiler.pipeline import SOME, Consume, Derived, Needed, Pipeline
+from frontend.sql.executor import gin, key_ranges, operators, prefetching, row_hints, spilling
 from frontend.sql.executor.numeric_cache import stored_numbers
 from frontend.sql.functions import key_conversions
 from frontend.sql.plan import logical
 from frontend.sql.plan.physical import AccessPath, Bound, Conversion
-from frontend.sql.plan.walk import references
+from frontend.sql.plan.walk import is_repeatable, references
 from frontend.types import oids
 from frontend.types.registry import hash_key
+from storage.catalog.objects import Table
 from storage.catalog.type_oids import form_of
 from storage.encoding.keys import column_encoder, prefix, successor
 from storage.encoding.rows import decode_stored, restorer, table_decoder, values_added_later
@@ -46,7 +48,7 @@ def _scan_path(reader: _Reader, path: AccessPath | None, scope: Scope) -> None:
         _search(reader, path, scope)
     elif path is None or path.full:
         _walk(reader, path, scope, None)
-    elif path.many is not None or path.many_array is not None:
+    elif _has_list(path):
         _each(reader, path, scope)
     else:
         _one(reader, path, scope, ())
@@ -208,12 +210,21 @@ def _union_of_paths(reader: _Reader, path: AccessPath, scope: Scope) -> None:
     with function.spill_when_large(keys.found, keys.key, spill, hashed=True):
         for arm in path.arms:
             _scan_path(keys, arm, scope)
-    with function.loop(reader.key, keys.found):  # Outside `spill_when_large`: a spill would empty the dict mid-loop.
+    found = _prefetching_rows(reader, keys.found, "batch") if reader.with_row else keys.found
+    with function.loop(reader.key, found):  # Outside `spill_when_large`: a spill would empty the dict mid-loop.
         if reader.with_row:
             function.line(f"{value} = {reader.reads}.get({reader.key})")
             function.line(f"if {value} is None: continue")
             reader.decode_value(value)
         reader.emit(scope)
+
+
+def _prefetching_rows(reader: _Reader, items: str, keys: str) -> str:
+    """Return source that iterates over `items`. For a remote store it prefetches `keys`, the row keys of `batch`."""
+    if not reader.module.is_remote:
+        return items
+    prefetch = reader.module.bind(prefetching.prefetch_keys, "prefetch")
+    return reader.pipe.prefetching(items, f"{prefetch}({reader.reads}, {keys})")
 
 
 def _search(reader: _Reader, path: AccessPath, scope: Scope) -> None:
@@ -229,7 +240,9 @@ def _search(reader: _Reader, path: AccessPath, scope: Scope) -> None:
     rows = module.bind(prefix(reader.table.storage, 0), "rows_at")
     chunk, entry, value = module.fresh("c"), module.fresh("e"), module.fresh("v")
     with function.block(f"for {chunk} in {search}({reader.reads}, ({operands})):"):
-        with function.block(f"for {entry} in {chunk}:"):
+        with function.block(
+            f"for {entry} in {_prefetching_rows(reader, chunk, f'[{rows} + each for each in batch]')}:"
+        ):
             function.line(f"{reader.key} = {rows} + {entry}")
             function.line(f"{value} = {reader.reads}.get({reader.key})")
             function.line(f"if {value} is None: continue")
@@ -282,7 +295,8 @@ def _walk(reader: _Reader, path: AccessPath | None, scope: Scope, bounds: str | 
         elif indexed and reader.with_row:
             value = module.fresh("v")
             rows = module.bind(prefix(reader.table.storage, 0), "rows_at")
-            arguments = f"{chunk}, {rows}, {reader.reads}.peek_each, {0 if goal is None else READ_AHEAD_ROWS}"
+            ahead = 0 if goal is None or module.is_remote else READ_AHEAD_ROWS
+            arguments = f"{chunk}, {rows}, {reader.reads}.peek_each, {ahead}"
             with function.block(f"for {reader.key}, {value} in {scan}.{fetch}_indexed({arguments}):"):
                 function.line(f"if {value} is None: continue")
                 reader.decode_value(value)
@@ -334,14 +348,78 @@ def _each(reader: _Reader, path: AccessPath, scope: Scope) -> None:
     items = f"{fitting}({items}, {column.type}, {key})"
     if path.sorts_list:
         items = f"sorted({items}, key={module.bind(column_encoder(column), 'encode')}, reverse={path.reverse})"
+    if module.is_remote and is_repeatable(_bounding(path)):
+        wanted = f"[*map(lambda {item}: {_wanted(pipe, reader.table, path, scope, (item,))}, batch)]"
+        items = pipe.prefetching(items, _prefetch_call(pipe, path, wanted, with_rows=reader.with_row))
     with function.block(f"for {item} in {items}:"):
         _one(reader, path, scope, (item,))
         function.counted_yield_point("8")
 
 
+def _bounding(path: AccessPath) -> object:
+    """Return the expressions, other than a list of values, from which the key or range of a lookup is computed."""
+    return path.equals, path.low, path.high
+
+
+def _wanted(pipe: Pipeline, table: Table, path: AccessPath, scope: Scope, extra: tuple[str, ...] = ()) -> str:
+    """Return the source of the key or the key range that `_one` reads, which is None if it reads nothing."""
+    names, tests = _key_values(pipe, path, scope)
+    names.extend(extra)
+    if _is_point(path):
+        maker = key_ranges.key_maker(prefix(table.storage, 0 if path.index is None else path.index.index_id), path.key)
+        code = f"{pipe.module.bind(maker, 'make_key')}({', '.join(names)})"
+    else:
+        code = _range_code(pipe, table, path, scope, names)
+    return f"({code} if {' and '.join(tests)} else None)" if tests else code
+
+
+def _prefetch_call(pipe: Pipeline, path: AccessPath, wanted: str, *, with_rows: bool) -> str:
+    """Return the source of the call that prefetches `wanted`, a list of the values of `_wanted`."""
+    arguments = f"{pipe.reader()}, {wanted}, with_rows={with_rows and path.index is not None}"
+    if _is_point(path):
+        return f"{pipe.module.bind(prefetching.prefetch_keys, 'prefetch')}({arguments})"
+    return f"{pipe.module.bind(prefetching.prefetch_ranges, 'prefetch')}({arguments}, reverse={path.reverse})"
+
+
+def lookup_of_join(pipe: Pipeline, inner: logical.Plan, outer_ids: Needed) -> Derived | None:
+    """Return how to prefetch for the inner side of a nested loop, or None unless it is one lookup per outer row."""
+    while isinstance(inner, logical.Filter | logical.Project | logical.Limit | logical.Sort | logical.Aggregate):
+        inner = inner.input
+    if not isinstance(inner, logical.Scan) or not isinstance(inner.path, AccessPath):
+        return None
+    table, path = inner.table, inner.path
+    if path.arms or path.search or path.full or _has_list(path):
+        return None
+    if not is_repeatable(_bounding(path)) or outer_ids.isdisjoint(references(_bounding(path))):
+        return None
+    return Derived(
+        _bounding(path),
+        lambda ahead, row: ahead.attempted(lambda: _wanted(ahead, table, path, row)),
+        lambda wanted: _prefetch_call(pipe, path, wanted, with_rows=True),
+    )
+
+
+def _has_list(path: AccessPath) -> bool:
+    return path.many is not None or path.many_array is not None
+
+
+def _is_point(path: AccessPath) -> bool:
+    """Check whether each lookup has values for all columns of a unique key."""
+    is_complete = len(path.equals) + _has_list(path) == len(path.key)
+    return path.unique and is_complete and path.low is None and path.high is None and path.prefix is None
+
+
 def _one(reader: _Reader, path: AccessPath, scope: Scope, extra: tuple[str, ...]) -> None:
     """Emit the lookup for one set of key values: a point read for a full unique key, otherwise a range."""
-    function, module, pipe = reader.function, reader.module, reader.pipe
+    names, tests = _key_values(reader.pipe, path, scope)
+    names.extend(extra)
+    with reader.function.block(f"if {' and '.join(tests)}:") if tests else nullcontext():
+        _found(reader, path, scope, names)
+
+
+def _key_values(pipe: Pipeline, path: AccessPath, scope: Scope) -> tuple[list[str], list[str]]:
+    """Emit the values of the leading key columns. Return their names, and the tests that they can match a row."""
+    function, module = pipe.function, pipe.module
     names: list[str] = []
     tests: list[str] = []
     for column, expression in zip(path.key, path.equals, strict=False):
@@ -358,21 +436,14 @@ def _one(reader: _Reader, path: AccessPath, scope: Scope, extra: tuple[str, ...]
             guards = guards[1:]
         names.append(name)
         tests.extend(guards)
-    names.extend(extra)
-    point = (
-        path.unique and path.low is None and path.high is None and path.prefix is None and len(names) == len(path.key)
-    )
-    if tests:
-        with function.block(f"if {' and '.join(tests)}:"):
-            _found(reader, path, scope, names, point)
-    else:
-        _found(reader, path, scope, names, point)
+    return names, tests
 
 
-def _found(reader: _Reader, path: AccessPath, scope: Scope, names: list[str], point: bool) -> None:
+def _found(reader: _Reader, path: AccessPath, scope: Scope, names: list[str]) -> None:
+    point = _is_point(path)
     if point and path.index is None:
         _row_point(reader, path, scope, names)
-    elif point and reader.with_row and _has_hints(path):
+    elif point and reader.with_row and _has_hints(path) and not (reader.module.is_remote and _is_joined(path)):
         _hinted_point(reader, path, scope, names[0])
     elif point:
         _entry_point(reader, path, scope, names)
@@ -385,7 +456,7 @@ def _is_joined(path: AccessPath) -> bool:
 
     A single row selected by a parameter can be any of millions, and is not worth caching.
     """
-    return path.many is not None or path.many_array is not None or bool(references(path.equals))
+    return _has_list(path) or bool(references(path.equals))
 
 
 def _getter(path: AccessPath) -> str:
@@ -447,8 +518,15 @@ def _entry_point(reader: _Reader, path: AccessPath, scope: Scope, names: list[st
 
 
 def _range(reader: _Reader, path: AccessPath, scope: Scope, names: list[str]) -> None:
-    function, module, pipe = reader.function, reader.module, reader.pipe
-    start = prefix(reader.table.storage, 0 if path.index is None else path.index.index_id)
+    bounds = reader.module.fresh("b")
+    reader.function.line(f"{bounds} = {_range_code(reader.pipe, reader.table, path, scope, names)}")
+    with reader.function.block(f"if {bounds} is not None:"):
+        _walk(reader, path, scope, bounds)
+
+
+def _range_code(pipe: Pipeline, table: Table, path: AccessPath, scope: Scope, names: list[str]) -> str:
+    """Return the source of the (low, high) key range of a lookup, which is None if the range is empty."""
+    start = prefix(table.storage, 0 if path.index is None else path.index.index_id)
     count = len(names)
     if path.prefix is not None:
         maker = key_ranges.prefix_range_maker(start, path.key, count, path.prefix)
@@ -469,10 +547,7 @@ def _range(reader: _Reader, path: AccessPath, scope: Scope, names: list[str]) ->
         for bound in (path.low, path.high):
             following = () if bound is None else bound.following
             arguments.append("(" + "".join([pipe.code(item, scope) + ", " for item in following]) + ")")
-    bounds = module.fresh("b")
-    function.line(f"{bounds} = {module.bind(maker, 'key_range')}({', '.join(arguments)})")
-    with function.block(f"if {bounds} is not None:"):
-        _walk(reader, path, scope, bounds)
+    return f"{pipe.module.bind(maker, 'key_range')}({', '.join(arguments)})"
 
 
 def _bound(pipe: Pipeline, bound: Bound | None, pick: Callable[..., Any], scope: Scope) -> str:

@@ -19,7 +19,7 @@ from frontend.builtin.keywords import quote_identifier
 from frontend.errors import SqlError
 from frontend.sql.binder.statement import Query, StatementBinding
 from frontend.sql.binder.write_targets import bind_write_target, new_row_ids
-from frontend.sql.compiler.foreign_keys import parent_finder
+from frontend.sql.compiler.foreign_keys import PendingCheck, parent_finder, prefetch_checks
 from frontend.sql.compiler.row_writer import RowWriter, value_text
 from frontend.sql.ddl import expressions, names
 from frontend.sql.ddl.sorted_writes import DuplicateKey, SortedWrites
@@ -409,8 +409,12 @@ def validate_foreign_key(environment: DdlEnvironment, table: Table, constraint: 
     present: set[tuple[Any, ...]] = set()
     hashable = not any(type_by_oid(table.columns[place].type).element for place in places)
     for chunk in table_rows(environment, table):
-        for _, row in chunk:
-            values = tuple([row[place] for place in places])
+        referencing = [tuple([row[place] for place in places]) for _, row in chunk]
+        if transaction.store.is_remote:
+            unknown = [values for values in referencing if not (hashable and values in present)]
+            checks = [PendingCheck(table, constraint, b"", values, False) for values in unknown]
+            prefetch_checks(transaction, environment.context, checks, catalog)
+        for values in referencing:
             if hashable and values in present:
                 continue
             if None in values:

@@ -54,6 +54,9 @@ _BLOCK_KEYS = 256
 
 _RUNS_MAX = 4
 
+_TELLING = (b"\x00", b"\x01", b"\xff")
+"""The last bytes of the keys that `_guess` reads first."""
+
 _row_key = Struct(">IHQ").pack
 
 Row = list[Any]
@@ -79,6 +82,11 @@ class _Hints:
         self.keys_count = 0
         self.pause_reads = 0
 
+    @property
+    def is_sparse(self) -> bool:
+        """Check whether the blocks have had so few keys that no more are learned."""
+        return len(self.blocks) >= FIRST_BLOCKS + self.keys_count // KEYS_PER_BLOCK_MIN
+
 
 class _HintCache:
     """All hints of the process, with the limit on their total size."""
@@ -93,7 +101,7 @@ class _HintCache:
         if hints.pause_reads:
             hints.pause_reads -= 1
             return False
-        if len(hints.blocks) >= FIRST_BLOCKS + hints.keys_count // KEYS_PER_BLOCK_MIN:
+        if hints.is_sparse:
             return False
         if self._blocks_count < BLOCKS_MAX:
             self._blocks_count += 1
@@ -143,6 +151,9 @@ def row_finder(
                     return key, row
             meter.read = read_before
         entry = make_key(number)
+        if block is None and transaction.store.is_remote and not (hints.pause_reads or hints.is_sparse):
+            # The entries that determine an evenly spaced block come with the same round trip.
+            transaction.store.prefetch([entry, *[entry[:-1] + last for last in _TELLING]], transaction.snapshot)
         suffix = transaction.get(entry)
         if block is not None:
             block[number & 255] = int.from_bytes(suffix or b"")

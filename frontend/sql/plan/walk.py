@@ -208,6 +208,11 @@ def has_effects(node: object) -> bool:
     return any(isinstance(item, logical.LockRows) or is_volatile_call(item) for item in walk(node))
 
 
+def is_repeatable(node: object) -> bool:
+    """Check whether the expressions can be evaluated an extra time: they have no volatile call and no subquery."""
+    return not any(is_volatile_call(item) or isinstance(item, logical.Plan) for item in walk(node))
+
+
 def conjuncts(condition: logical.Expression | None) -> list[logical.Expression]:
     """Return the conjuncts of a condition, flattening nested ANDs. None has no conjuncts."""
     if condition is None:

@@ -39,7 +39,7 @@ STATES = {
 @pytest.mark.parametrize("outcome", [outcome for outcome in Outcome if outcome != Outcome.COMMITTED])
 def test_every_outcome_has_its_sqlstate(outcome: Outcome) -> None:
     verdict = Verdict(outcome, winner=7, relation=99, reason="because")
-    lost = resolve_conflict_key(verdict.key, bootstrap_catalog(), cast(VersionedStore, None), 1)
+    lost = resolve_conflict_key(verdict.key, bootstrap_catalog(), cast(VersionedStore, None), 1, {})
     error = verdict_error(verdict, bootstrap_catalog(), lost, cast(Context, FakeContext()), 17)
     assert error.sqlstate == STATES[outcome]
     assert error.message

@@ -1,0 +1,78 @@
+"""Prefetching for a remote store, so that the lookups of many rows share one round trip.
+
+    rows ──batch──▶ their keys or key ranges ──one round trip──▶ the store's cache ◀── the usual code, row by row
+
+Prefetching changes no result. It is not metered and adds nothing to a read set, because the lookups that follow do
+both. Plans for a local store contain no calls of these functions.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from itertools import islice
+from typing import TYPE_CHECKING, Any, TypeVar
+
+from storage.encoding.keys import PREFIX_LENGTH, prefix
+
+if TYPE_CHECKING:
+    from frontend.transaction.visibility import Reader
+
+Item = TypeVar("Item")
+Range = tuple[bytes, bytes]
+
+BATCH_ITEMS = 256
+"""The number of rows or list values whose lookups are fetched together."""
+
+_ROWS = prefix(0, 0)[-2:]
+
+
+def prefetching(items: Iterable[Item], prefetch: Callable[[list[Item]], Any]) -> Iterator[Item]:
+    """Yield the items, and call `prefetch` with each batch before its first item."""
+    waiting = iter(items)
+    while batch := list(islice(waiting, BATCH_ITEMS)):
+        prefetch(batch)
+        yield from batch
+
+
+def prefetch_keys(reader: Reader, keys: Iterable[bytes | None], *, with_rows: bool = False) -> None:
+    """Fetch rows or unique index entries by key, ignoring None.
+
+    Args:
+        with_rows: The keys belong to one table, and the rows of the index entries among them are fetched too.
+    """
+    wanted = [key for key in keys if key is not None]
+    if reader.has_writes:
+        wanted = [key for key in wanted if reader.written(key) is None]
+    if len(wanted) < 2:
+        return
+    reader.store.prefetch(wanted, reader.snapshot)
+    if with_rows:
+        _prefetch_rows(reader, zip(wanted, reader.store.get_each(wanted, reader.snapshot), strict=True))
+
+
+def prefetch_ranges(
+    reader: Reader, ranges: Iterable[Range | None], *, with_rows: bool = False, reverse: bool = False
+) -> None:
+    """Fetch the first few pairs of each (low, high) range for the scans that follow, ignoring None.
+
+    Args:
+        with_rows: Also fetch the rows of the index entries among them.
+    """
+    wanted: Sequence[Range] = [each for each in dict.fromkeys(ranges) if each is not None]
+    if len(wanted) < 2:
+        return
+    pairs = reader.store.prefetch_scans(wanted, reader.snapshot, reverse=reverse)
+    if with_rows:
+        _prefetch_rows(reader, pairs)
+
+
+def _prefetch_rows(reader: Reader, entries: Iterable[tuple[bytes, bytes | None]]) -> None:
+    table_end = PREFIX_LENGTH - len(_ROWS)
+    prefetch_keys(
+        reader,
+        [
+            key[:table_end] + _ROWS + suffix
+            for key, suffix in entries
+            if suffix and not key.startswith(_ROWS, table_end)
+        ],
+    )
