@@ -58,9 +58,8 @@ class Pending:
         """Resume all who wait. They run inside this call and read again, so the store must be consistent by now."""
         self.is_done, self.error = True, error
         callbacks, self.callbacks = self.callbacks, []
-        if _block is None:  # In a forked worker, those who wait are copies of the node's other sessions.
-            for callback in callbacks:
-                callback()
+        for callback in callbacks:
+            callback()
 
 
 class WouldBlock(BaseException):
@@ -85,7 +84,7 @@ class Waiter(Protocol):
         """Suspend the current greenlet until `pending` is done."""
 
 
-class Stack(greenlet):
+class Stack(greenlet):  # type: ignore[misc]  # greenlet has no type hints
     """A greenlet whose code may wait while `waiter` is set."""
 
     waiter: Waiter | None = None

@@ -79,6 +79,11 @@ class Replies:
         """Check whether all replies have been taken."""
         return not self._segments
 
+    def begin_with(self, request: Request) -> None:
+        """Use the reply to a finished request for the same rows as the first one."""
+        self._segments[0].request = request
+        self.receive(self._segments[0])
+
     def take(self, limit: int) -> ScanReply:
         """Return the next reply, waiting if necessary. `limit` is the number of rows that the caller wants now."""
         segments = self._segments

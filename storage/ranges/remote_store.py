@@ -29,11 +29,14 @@ from storage.ranges.range_map import END_KEY, FIRST_KEY
 from storage.ranges.read_requests import (
     COUNT,
     GET,
+    SCAN,
     SIZES,
     VERSIONS,
     GetRequest,
     Kind,
+    Pair,
     Projection,
+    ScanReply,
     ScanRequest,
     TableTotal,
     Totals,
@@ -55,6 +58,12 @@ VALUE_BYTES_MAX = 64 << 10
 KEYS_PER_REQUEST = 256
 REQUESTS_MAX = 16
 """The number of requests that one read of many keys has open at a time."""
+
+PREFETCHED_ROWS = 16
+PREFETCHED_BYTES_MAX = 8 << 20
+"""The memory for the first replies of scans that have been prefetched. The oldest are dropped."""
+
+_ScanKey = tuple[bytes, bytes, int, bool]  # (low, high, snapshot, is reverse)
 
 _ENTRY_BYTES = 260  # Python's memory overhead
 _TOO_LARGE = -1, False, None
@@ -81,6 +90,8 @@ class RemoteStore(SystemStore):
         self._rows: OrderedDict[bytes, tuple[int, bool, bytes | None]] = OrderedDict()  # (snapshot, is current, value)
         self._large_event_ts = 0
         self._room_bytes = max(cache_bytes, CACHE_BYTES_MIN)
+        self._begun: OrderedDict[_ScanKey, Request] = OrderedDict()
+        self._begun_bytes = 0
         self._turn = 0
 
     def follow(self, events: Sequence[Event]) -> None:
@@ -258,7 +269,32 @@ class RemoteStore(SystemStore):
         """Start a scan of the pairs with low <= key < high. It covers either system keys or others."""
         if low < FIRST_KEY:
             return super().scan(low, high, snapshot, reverse=reverse)
-        return RemoteScan(self._replies(low, high, snapshot, is_reverse=reverse))
+        replies = self._replies(low, high, snapshot, is_reverse=reverse)
+        if (begun := self._begun.get((low, high, min(snapshot, self._frontier_ts), reverse))) is not None:
+            replies.begin_with(begun)
+        return RemoteScan(replies)
+
+    def prefetch_scans(
+        self, ranges: Sequence[tuple[bytes, bytes]], snapshot: int, *, reverse: bool = False
+    ) -> list[Pair]:
+        """Read the first `PREFETCHED_ROWS` pairs of each range, and keep them for scans at that snapshot."""
+        waiting.require_waiting()
+        snapshot, begun = min(snapshot, self._frontier_ts), self._begun
+        self._turn += 1
+        requests: dict[_ScanKey, Request] = {}
+        for low, high in ranges:
+            if FIRST_KEY <= low < high <= END_KEY:
+                key, body = (low, high, snapshot, reverse), ScanRequest(snapshot, low, high, PREFETCHED_ROWS, reverse)
+                request = Request(SCAN, body, high if reverse else low, self._turn, is_below=reverse)
+                requests[key] = begun.get(key) or self.router.send(request)
+        for key, request in requests.items():
+            waiting.wait(request)
+            if key not in begun:
+                begun[key] = request
+                self._begun_bytes += _scan_bytes(request)
+                while self._begun_bytes > PREFETCHED_BYTES_MAX:
+                    self._begun_bytes -= _scan_bytes(begun.popitem(last=False)[1])
+        return [pair for request in requests.values() for pair in request.result.pairs]
 
     def scan_columns(
         self, low: bytes, high: bytes, snapshot: int, places: Sequence[int], added: Sequence[Any]
@@ -335,6 +371,11 @@ class RemoteStore(SystemStore):
                 asked.append((self.router.send(Request(kind, body, body.key, self._turn)), body, end))
         replies.sort(key=lambda each: each.high, reverse=True)
         return sorted(replies, key=lambda each: each.low)
+
+
+def _scan_bytes(request: Request) -> int:
+    reply: ScanReply = request.result
+    return reply.bytes_read + (len(reply.pairs) + 4) * _ENTRY_BYTES
 
 
 class _Batch(waiting.Pending):

@@ -329,7 +329,7 @@ class _Inserter:
             else:
                 self._references = gatherer()
         self.writes_columns = self._writer is not None
-        self._prefetching: tuple[Callable[[ExecutionState], Row], AffectedConstraints] | None = None
+        self._prefetching: tuple[Callable[[ExecutionState], list[Any]], AffectedConstraints] | None = None
         if client.view.store.is_remote and isinstance(insert, Insert):
             links = AffectedConstraints(insert.target, row_writer(insert.target), None)
             self._prefetching = compile_new_row(insert), links
@@ -387,7 +387,7 @@ class _Inserter:
 
     def _store_prefetching(
         self,
-        new_row: Callable[[ExecutionState], Row],
+        new_row: Callable[[ExecutionState], list[Any]],
         links: AffectedConstraints,
         rows: Sequence[Row],
         decoder: Decoder[Row],
@@ -395,7 +395,7 @@ class _Inserter:
     ) -> None:
         """Insert rows one by one, after computing all of them, so that their checks share round trips."""
         state = self._client.runner.execution(())
-        made: list[Row] = []
+        made: list[list[Any]] = []
         invalid: SqlError | None = None
         try:
             for number, fields in enumerate(rows, start):

@@ -61,7 +61,7 @@ from frontend.sql.parser.ast import is_transaction_exit
 from frontend.sql.parser.fingerprint import fingerprint
 from frontend.transaction.locks import LockConflict
 from frontend.wire.codec import messages
-from storage.waiting import WouldBlock
+from storage.waiting import Pending, WouldBlock, wait
 
 if TYPE_CHECKING:
     from frontend.access.memberships import LoggedIn
@@ -270,7 +270,7 @@ class Session(Client):
             self.block.undo_statement()
         self.limits.begin_statement()
         run = self._as_task(statement, None if isinstance(end, (MustWait, WouldBlock)) else end)
-        self.tasks.start(self._run_and_reply(run, commits))
+        self.tasks.start(self._run_and_reply(run, commits, end.pending if isinstance(end, WouldBlock) else None))
 
     def _as_task(self, statement: InlineStatement, after: BaseException | None = None) -> Repeat:
         """Return a function that runs the latest inline statement through `Runner.execute`, and returns its reply.
@@ -314,8 +314,14 @@ class Session(Client):
         sql = self.current_sql
         return self.gateway.plan_text(self.context, self.gateway.parse(sql)[0], sql)
 
-    def _run_and_reply(self, run: Repeat, commits: bool) -> Generator[Signal, None, None]:
-        """Run a statement in a task, and send its reply once any commit that it implies has succeeded."""
+    def _run_and_reply(self, run: Repeat, commits: bool, missed: Pending | None) -> Generator[Signal, None, None]:
+        """Run a statement in a task, and send its reply once any commit that it implies has succeeded.
+
+        Args:
+            missed: The read that ended the first attempt. The snapshot is taken when its rows are in the cache.
+        """
+        if missed is not None:
+            wait(missed)
         if self.block.in_block:
             self._send_whole((yield from run()))
             self.limits.idle()

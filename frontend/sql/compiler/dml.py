@@ -69,12 +69,11 @@ def _new_rows(
     """Return how to prefetch for the duplicate checks of the rows, or None values, that `compute` emits."""
     prefetch = pipe.module.bind(writer.prefetch, "prefetch")
     transaction, context = pipe.function.need("transaction"), pipe.function.need("context")
+    assigned = pipe.module.bind(changed, "changed")
     return Derived(
         expressions,
         compute,
-        lambda rows: (
-            f"{prefetch}({transaction}, {rows}, {context}, {pipe.module.bind(changed, 'changed')}, with_rows={with_rows})"
-        ),
+        lambda rows: f"{prefetch}({transaction}, {rows}, {context}, {assigned}, with_rows={with_rows})",
         takes_all=True,
     )
 

@@ -197,7 +197,7 @@ def finish_statement(state: ExecutionState, queue: list[Work]) -> Yields:
             yield EMPTY
 
 
-def _likely_checks(queued: list[Work], overrides: dict[int | None, bool]) -> Iterator[PendingCheck]:
+def _likely_checks(queued: list[Work], overrides: dict[int | None, bool] | None) -> Iterator[PendingCheck]:
     """Yield the checks that `finish_statement` will probably run for these rows. An action reads what a check does."""
     for links, key, old, new in queued:
         for _, constraint in links.referencing if old is not None else ():
@@ -227,8 +227,9 @@ def prefetch_checks(
             parent = catalog.table(constraint.foreign_table)
             if (wanted := key_types.in_parent_types(table, parent, constraint, values, context)) is not None:
                 parents.append(parent_finder(catalog, parent, constraint).key(wanted))
-        elif (child := _owner(catalog, table, constraint)) and (way := _child_access_path(catalog, child, constraint)):
-            if (start := _children_prefix(table, child, constraint, way, values)) is not None:
+        elif (child := _owner(catalog, table, constraint)) is not None:
+            way = _child_access_path(catalog, child, constraint)
+            if way is not None and (start := _children_prefix(table, child, constraint, way, values)) is not None:
                 children_at.append(start)
     prefetch_keys(transaction, parents)
     prefetch_ranges(transaction, [(start, successor(start)) for start in entries_at])
