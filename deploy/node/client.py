@@ -1,0 +1,127 @@
+"""The journal part of a gateway or a storage node: a client of the members' ports, and a temporary system view."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from abc import abstractmethod
+from collections.abc import Callable
+from pathlib import Path
+
+from deploy.data.view_consumer import WRITE_BEHIND_SECONDS
+from deploy.monitoring.status import NodeStatus
+from deploy.node.context import naming
+from deploy.node.journal_part import JournalPart
+from frontend.stream.retention import ask_needed_us
+from journal.configuration import Peer
+from journal.errors import BorealError
+from journal.remote.channel import Endpoint
+from journal.remote.client import JournalClient
+from storage.ranges.system_view import fetch_system_keys
+from storage.view import Seed, StorageView
+
+SYSTEM_NAME = "system"
+CONNECT_SECONDS_MAX = 60.0
+"""How long a starting node waits for a member with a quorum. Without one it cannot even authenticate a client."""
+_RETRY_SECONDS = 0.1
+
+
+class NoMember(BorealError):
+    """No member with a quorum has answered a starting gateway or storage node."""
+
+    sqlstate = "57P03"
+    next_step = (
+        "Check the members with `boreal status`, and that this node has their addresses (members), their cluster name "
+        "and a certificate from their CA."
+    )
+
+
+class Client(JournalPart):
+    """A journal client and the system view that follows it.
+
+    Attributes:
+        address: Where other nodes reach this one.
+    """
+
+    endpoint: Endpoint
+    view: StorageView
+    client: JournalClient
+    address: Peer
+
+    async def start(self) -> str:
+        """Connect to the members, fetch the system keys, and follow the journal from there.
+
+        Raises:
+            NoMember: No member with a quorum answered within `CONNECT_SECONDS_MAX`.
+        """
+        config, context, began = self.config, self.context, time.perf_counter()
+        self.endpoint = Endpoint(context.environment, config.cluster, config.name, config.region, *context.peer_tls)
+        context.closing.push_async_callback(self.endpoint.close)
+        host, port = config.peer_address
+        with naming("peer_port", port):
+            listening = await self.endpoint.listen(host, port)
+        self.address = Peer(config.name, host, port or listening.sockets[0].getsockname()[1])
+        client = self.client = JournalClient(self.endpoint, config.peers, predicts=config.runs_sql)
+        self.lifetime = client.lifetime
+        try:
+            await client.start(CONNECT_SECONDS_MAX)
+            context.closing.push_async_callback(client.stop)
+            connected = time.perf_counter()
+            seed = await self._fetch_system_keys()
+        except ConnectionError as error:
+            raise NoMember(str(error)) from error
+        self.view = self._open_view(context.directory / SYSTEM_NAME, seed)
+        context.closing.callback(self.view.close)
+        context.closing.push_async_callback(client.stop)  # before the view is closed, which it writes to
+        await self._follow()
+        self.probe_with(client.barrier)
+        return f"connected in {connected - began:.2f} s, views opened in {time.perf_counter() - connected:.2f} s"
+
+    async def _fetch_system_keys(self) -> Seed:
+        deadline = time.monotonic() + CONNECT_SECONDS_MAX
+        while True:
+            try:
+                return await fetch_system_keys(self.client.call)
+            except ConnectionError:  # for example, the member is restarting
+                if time.monotonic() > deadline:
+                    raise
+                await asyncio.sleep(_RETRY_SECONDS)
+
+    @abstractmethod
+    def _open_view(self, path: Path, seed: Seed) -> StorageView:
+        """Create the system view."""
+
+    @abstractmethod
+    async def _follow(self) -> None:
+        """Subscribe the node's views to the journal."""
+
+    async def needed_us(self) -> int:
+        """Return the commit timestamp (µs) from which replication slots need old row versions."""
+        return await ask_needed_us(self.client.call)
+
+    @property
+    def position(self) -> int:
+        """Return the position of the last event that this node has received."""
+        return self.client.frontier.position
+
+    @property
+    def leader_name(self) -> str | None:
+        """Return the leader's name, or None if no leader is known."""
+        return self.client.leader_name
+
+    @property
+    def lag_seconds(self) -> float:
+        """Return the age of the latest instant up to which this node is known to have every commit."""
+        return max(self.client.now_us() - (self.client.closed_now_us() or 0), 0) / 1e6
+
+    def describe(self, status: NodeStatus) -> None:
+        """Fill in the member that this node uses, and what it is waiting for."""
+        channel, readiness = self.client.channel, self.readiness
+        status.member, status.leader_name = channel.name if channel is not None else "", self.leader_name or ""
+        if readiness is not None and not readiness.has_majority:
+            status.waiting_for = f"the members: {readiness.reason or 'no answer'}"
+
+
+def write_behind(work: Callable[[], None]) -> None:
+    """Schedule a storage view's deferred write."""
+    asyncio.get_running_loop().call_later(WRITE_BEHIND_SECONDS, work)

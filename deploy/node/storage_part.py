@@ -1,0 +1,46 @@
+"""A storage node: the replicas that the range map assigns to it, and the reads of gateways."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from deploy.monitoring.status import NodeStatus
+from deploy.node.client import Client, write_behind
+from storage.ranges.range_map import StorageNodeRecord
+from storage.ranges.read_server import ReadServer
+from storage.ranges.storage_node import StorageLimits, StorageNode
+from storage.ranges.system_view import SystemView
+from storage.view import Seed, StorageView
+
+
+class StoragePart(Client):
+    """The journal client of a storage node, with its replicas."""
+
+    storage: StorageNode
+    reads: ReadServer
+
+    def _open_view(self, path: Path, seed: Seed) -> StorageView:
+        return SystemView(path, seed, later=write_behind)
+
+    async def _follow(self) -> None:
+        config, context = self.config, self.context
+        self.storage = StorageNode(
+            self.endpoint,
+            self.client,
+            self.view,
+            context.directory,
+            StorageNodeRecord(config.name, config.region, self.address.host, self.address.port),
+            StorageLimits(config.cache_bytes, config.range_bytes_max, context.retention_us),
+            self.needed_us,
+        )
+        context.closing.push_async_callback(self.storage.stop)
+        self.reads = ReadServer(self.endpoint, self.storage)
+        context.closing.callback(self.reads.close)
+        await self.storage.start()
+
+    def run(self) -> None:
+        """Do nothing more, because the storage node runs its own background work."""
+
+    def describe(self, status: NodeStatus) -> None:
+        """Fill in the connection to the members, and the replicas."""
+        super().describe(status)
