@@ -133,6 +133,11 @@ def _serve(config: configuration.Config, prepare: Prepare | None = None) -> NoRe
             "local clients and uses READ COMMITTED. Restart with --profile, or delete %s if this is intended",
             left,
         )
+    if config.fork_gateways:
+        from deploy.service.gateway_host import run_gateway_host
+
+        run_gateway_host(config, lambda *ports: click.echo(_ready_message(config, *ports)))
+        sys.exit(0)
     import uvloop
 
     sys.exit(uvloop.run(_run(config, prepare)))
@@ -179,7 +184,7 @@ async def _run_once(config: configuration.Config, prepare: Prepare | None) -> in
     except asyncio.CancelledError:
         return 0
     except (BorealError, OSError) as error:
-        status = exit_status(error) if isinstance(error, NodeFatal) else EXIT_ERROR
+        status = exit_status(error, is_member=config.is_member) if isinstance(error, NodeFatal) else EXIT_ERROR
         if status == EXIT_AGAIN:
             return status
         if prepare is not None or sys.stderr.isatty():  # a person is reading, not a log collector
@@ -192,7 +197,7 @@ async def _run_once(config: configuration.Config, prepare: Prepare | None) -> in
     tune_garbage_collection()
     notifier = sdnotify.SystemdNotifier()
     try:
-        message = _ready_message(config, node)
+        message = _ready_message(config, node.pg_port, node.http_port, waiting_for=node.waiting_for)
         notifier.notify("READY=1")
         click.echo(message + (await prepare(node) if prepare else ""))
     except Exception:
@@ -204,7 +209,7 @@ async def _run_once(config: configuration.Config, prepare: Prepare | None) -> in
     for task in (*waits, watchdog):
         task.cancel()
     if node.fatal is not None:
-        status = exit_status(node.fatal)
+        status = exit_status(node.fatal, is_member=config.is_member)
         if status == EXIT_AGAIN:
             await node.abandon()
         else:
@@ -215,22 +220,22 @@ async def _run_once(config: configuration.Config, prepare: Prepare | None) -> in
         await node.stop()
     except NodeFatal as error:
         logs.logger.critical("while stopping: %s", explain(error))
-        return exit_status(error)
+        return exit_status(error, is_member=config.is_member)
     return 0
 
 
-def _ready_message(config: configuration.Config, node: Node) -> str:
+def _ready_message(config: configuration.Config, pg_port: int, http_port: int, *, waiting_for: str = "") -> str:
     """Return what a node prints once it has started. For a dsql profile, also write its clients' variables."""
-    state = "Boreal is ready" if node.has_joined else "Boreal is waiting for a majority of its members"
-    http = f"web console and HTTP on {config.http_host}:{node.http_port}, data in {config.data_directory}"
+    state = f"Boreal is waiting for {waiting_for}" if waiting_for else "Boreal is ready"
+    http = f"web console and HTTP on {config.http_host}:{http_port}, data in {config.data_directory}"
     if not config.runs_sql:
         return f"{state}: {config.kind} {config.name}   ({http})"
     if config.profile != "postgres":
         from deploy.client_environment import publish_for_node
 
-        variables = publish_for_node(config, node.pg_port, shows_secret=sys.stdout.isatty())
-        return f"{state}: {config.endpoint_name} on {config.pg_host}:{node.pg_port}   ({http})\n\n{variables}"
-    return f"{state}: psql -h {config.pg_host} -p {node.pg_port} -U postgres postgres   ({http})"
+        variables = publish_for_node(config, pg_port, shows_secret=sys.stdout.isatty())
+        return f"{state}: {config.endpoint_name} on {config.pg_host}:{pg_port}   ({http})\n\n{variables}"
+    return f"{state}: psql -h {config.pg_host} -p {pg_port} -U postgres postgres   ({http})"
 
 
 @contextlib.contextmanager

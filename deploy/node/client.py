@@ -15,6 +15,7 @@ from deploy.node.journal_part import JournalPart
 from frontend.stream.retention import ask_needed_us
 from journal.configuration import Peer
 from journal.errors import BorealError
+from journal.raft.listener import PeerListener
 from journal.remote.channel import Endpoint
 from journal.remote.client import JournalClient
 from storage.ranges.system_view import fetch_system_keys
@@ -60,7 +61,9 @@ class Client(JournalPart):
         host, port = config.peer_address
         with naming("peer_port", port):
             listening = await self.endpoint.listen(host, port)
-        self.address = Peer(config.name, host, port or listening.sockets[0].getsockname()[1])
+        self.address = Peer(
+            config.name, host, listening.sockets[0].getsockname()[1] if isinstance(listening, PeerListener) else port
+        )
         client = self.client = JournalClient(self.endpoint, config.peers, predicts=config.runs_sql)
         self.lifetime = client.lifetime
         try:
@@ -98,6 +101,11 @@ class Client(JournalPart):
     async def needed_us(self) -> int:
         """Return the commit timestamp (µs) from which replication slots need old row versions."""
         return await ask_needed_us(self.client.call)
+
+    async def horizon(self) -> int:
+        """Return the commit timestamp (µs) from which the view must keep history, or 0 to keep all."""
+        retention_us = self.context.retention_us
+        return min(self.client.now_us() - retention_us, await self.needed_us()) if retention_us else 0
 
     @property
     def position(self) -> int:

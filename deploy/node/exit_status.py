@@ -23,13 +23,15 @@ EXIT_FAILURE = 4
 _SHORTAGES = (errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.ENOBUFS, errno.EAGAIN)
 
 
-def exit_status(error: BaseException) -> int:
+def exit_status(error: BaseException, *, is_member: bool = True) -> int:
     """Return the exit status for a node that was stopped by `error`.
 
     This is 2 if the journal is damaged or unusable, 3 if the storage view is damaged, and otherwise 4. The special
     value `EXIT_AGAIN` means that the node has received a copy of another member's tables and restarts within the
-    process.
+    process. A gateway or a storage node can always start again from the others' data, so its status is 4.
     """
+    if not is_member:
+        return EXIT_FAILURE
     from storage.encoding.versions import (
         DamagedView,  # imported lazily: it loads storage code that other commands do not need
     )

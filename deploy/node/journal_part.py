@@ -10,6 +10,8 @@ from typing import TYPE_CHECKING, Any
 
 from deploy.node.context import NodeContext
 from deploy.node.readiness import Readiness
+from storage.maintenance import maintain
+from storage.store import NEWEST
 
 if TYPE_CHECKING:
     from deploy.monitoring.status import NodeStatus
@@ -29,6 +31,7 @@ class JournalPart(ABC):
         endpoint: This node's end of its channels. None on a witness and on a single node.
         lifetime: Runs timers and background work until the node stops.
         readiness: Probes the quorum. None on a single node.
+        oldest_snapshot: Returns the oldest snapshot at which this node reads `view`. The SQL part sets it.
     """
 
     lifetime: Lifetime
@@ -39,6 +42,7 @@ class JournalPart(ABC):
         self.view: StorageView | None = None
         self.endpoint: Endpoint | None = None
         self.readiness: Readiness | None = None
+        self.oldest_snapshot: Callable[[], int] = lambda: NEWEST
 
     @abstractmethod
     async def start(self) -> str:
@@ -47,6 +51,15 @@ class JournalPart(ABC):
     @abstractmethod
     def run(self) -> None:
         """Start the background work. The node's other parts exist by now."""
+
+    @abstractmethod
+    async def horizon(self) -> int:
+        """Return the commit timestamp (µs) from which the view must keep history, or 0 to keep all."""
+
+    def maintain_view(self, view: StorageView) -> None:
+        """Start archiving and collecting the view's old row versions."""
+        wall_us = self.context.environment.clock.wall_us
+        self.context.spawn(maintain(view, self.lifetime, wall_us, self.oldest_snapshot, self.horizon))
 
     @property
     @abstractmethod
@@ -69,6 +82,11 @@ class JournalPart(ABC):
     def has_joined(self) -> bool:
         """Check whether a quorum recently confirmed that this node is up to date."""
         return self.readiness is not None and self.readiness.has_majority
+
+    @property
+    def waiting_for(self) -> str:
+        """Return what this part lacks besides a quorum, or ""."""
+        return ""
 
     def probe_with(self, barrier: Callable[[ReadCallback], None]) -> None:
         """Start the readiness probe."""

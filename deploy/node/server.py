@@ -1,17 +1,17 @@
 """The composition root: starts a node's roles in one process from its configuration, and stops them.
 
     Config ──▶ Node.start:  lock the data directory
-                            the journal part  ──events──▶ the view
-                            the storage part; HTTP; wait for a quorum
+                            the journal part  ──events──▶ the view, and a storage node's replicas
+                            HTTP; wait for a quorum
                             the SQL part  ◀──▶ PostgreSQL listener
                Node.stop:   transfer leadership, drain connections, stop the parts in reverse order
 
-| node                            | journal part    | storage part  | SQL part     |
-| ------------------------------- | --------------- | ------------- | ------------ |
-| single or full node, follower   | `member.Member` | its view      | `MemberSql`  |
-| witness, member without tables  | `member.Member` |               |              |
-| storage node                    | `client.Client` | `StoragePart` |              |
-| stateless gateway               | `client.Client` |               | `GatewaySql` |
+| node                           | journal part                | SQL part                 |
+| ------------------------------ | --------------------------- | ------------------------ |
+| single or full node, follower  | `member.Member`             | `member_sql.MemberSql`   |
+| witness, member without tables | `member.Member`             |                          |
+| storage node                   | `storage_part.StoragePart`  |                          |
+| stateless gateway              | `gateway_sql.GatewayClient` | `gateway_sql.GatewaySql` |
 
 A node imports only the parts that it runs. No module outside this package knows how they are wired together.
 
@@ -41,8 +41,6 @@ from deploy.admin.api import SOCKET_NAME, Control
 from deploy.backup.status_file import read_record
 from deploy.certificates import (
     certificate_expiry_times,
-    ensure_local_tls,
-    make_self_signed,
     names_in,
     peer_contexts,
     renew_peer_contexts,
@@ -51,12 +49,13 @@ from deploy.config import Config, ConfigError
 from deploy.data.checkpoints import Checkpoints
 from deploy.data.retention import Retention
 from deploy.data.view_consumer import mark_damaged
-from deploy.data_directory import lock, make_private, refuse_unfinished
+from deploy.data_directory import lock, make_private, refuse_other_role, refuse_unfinished
 from deploy.debug.node_state import Picture, capture_node_state
 from deploy.monitoring.diagnostics import problems_of
 from deploy.monitoring.loop_lag import LoopLagMonitor
 from deploy.monitoring.status import NodeStatus, utc_text
 from deploy.node.auth_config import CatalogRoles, load_access
+from deploy.node.client_tls import RENEWAL_CHECK_SECONDS, load_tls
 from deploy.node.context import NodeContext, load_module, naming
 from deploy.node.exit_status import EXIT_AGAIN, EXIT_VIEW, exit_status
 from deploy.node.journal_part import JournalPart
@@ -66,7 +65,7 @@ from deploy.sandbox.faulty_disk import FaultyDisk, FaultySynchronizer
 from frontend.access.memberships import LoggedIn
 from frontend.http import lazy_listener
 from frontend.wire.auth.admission import Authenticator
-from frontend.wire.tls import ServerTls, load_server_tls
+from frontend.wire.tls import ServerTls
 from journal.environment import Environment, FixedClockError
 from journal.errors import BorealError, NodeFatal
 from journal.runtime.host import real_environment
@@ -81,8 +80,6 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger(__name__)
 
-RENEWAL_CHECK_SECONDS = 86_400.0
-
 
 class Node:
     """A running node.
@@ -90,9 +87,9 @@ class Node:
     Args:
         config: See `deploy.config`.
         environment: Sources of time, randomness, disk and network. None means those of the host.
-        hosted_as: For a cluster of `boreal serve`, a number from 1 that distinguishes its cancel keys from those of the
-            others. Such a node opens no TCP port: the service passes it its clients (`Listener.adopt`), and its admin
-            API is a Unix socket in `pg_socket_directory`.
+        hosted_as: For a cluster of `boreal serve` or a forked gateway, a number from 1 that distinguishes it from its
+            siblings. Such a node opens no port for clients: its parent passes them (`Listener.adopt`, `adopt_http`).
+            Its admin API is a Unix socket in `pg_socket_directory`.
 
     Attributes:
         stopped: Set when the node has stopped, on request or because of a fatal error (`fatal`).
@@ -176,7 +173,7 @@ class Node:
         config, context, directory = self.config, self._context, self._context.directory
         began = time.perf_counter()
         access = load_access(config)
-        sql_of = _sql_maker(config) if config.runs_sql else None
+        journal_of, sql_of = _import_parts(config)
         memory_bytes = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")
         if config.cache_bytes > memory_bytes:  # RocksDB allocates the cache's hash table up front
             raise ConfigError(
@@ -185,12 +182,13 @@ class Node:
         directory.mkdir(0o700, parents=True, exist_ok=True)
         self._closing.enter_context(lock(directory))
         refuse_unfinished(directory)
+        refuse_other_role(directory, config.kind)
         make_private(directory)
-        self._tls = _load_tls(config)  # under the lock, because it may create or renew certificates
+        self._tls = load_tls(config)  # under the lock, because it may create or renew certificates
         context.peer_tls = _peer_tls(config)
         if self._faults is not None:
             context.spawn(self._faults.run())
-        journal = self.journal = Member(context)
+        journal = self.journal = journal_of(context)
         timings = await journal.start()
         journal.lifetime.failed.add_done_callback(self._on_failed)
         if sql_of is not None:
@@ -198,7 +196,7 @@ class Node:
         roles = CatalogRoles(self.view) if self.view is not None else None
         self._admission = Authenticator(access, roles, tls_required=config.tls_required, cluster=config.cluster)
         self._closing.callback(self._admission.close)
-        control = Control(
+        control = self._control = Control(
             self.replica if config.is_member else None,
             directory,
             config.cluster if config.members else "",
@@ -246,7 +244,7 @@ class Node:
         If a file is invalid, log the error and keep the old configuration.
         """
         try:
-            tls, access = _load_tls(self.config), load_access(self.config)
+            tls, access = load_tls(self.config), load_access(self.config)
             if self._context.peer_tls[0] is not None:
                 renew_peer_contexts(self._context.peer_tls, *_peer_files(self.config))
         except BorealError as error:
@@ -268,7 +266,7 @@ class Node:
         while True:
             await asyncio.sleep(RENEWAL_CHECK_SECONDS)
             try:
-                self._use_tls(_load_tls(self.config))
+                self._use_tls(load_tls(self.config))
             except BorealError as error:
                 logger.error("could not renew the certificates of the local CA: %s", error)
 
@@ -305,6 +303,17 @@ class Node:
         """Wait for the first HTTP connection, then load and start the HTTP server (`frontend.http.lazy_listener`)."""
         await lazy_listener.wait_until_readable(sockets)
         await load_module("deploy.node.http")
+        await self._start_http(sockets, control)
+
+    async def adopt_http(self, client: socket.socket) -> None:
+        """Serve an HTTP connection that another process has accepted. Calls must not overlap."""
+        if self.http is None:
+            self._closing.push_async_callback(self._close_http, [])
+            await self._start_http([], self._control)
+        assert self.http is not None
+        await self.http.adopt(client)
+
+    async def _start_http(self, sockets: list[socket.socket], control: Control) -> None:
         from deploy.node.http import NodeHttpServer
 
         self.http = NodeHttpServer(self, self._admission, control, self._logged_in)
@@ -326,13 +335,19 @@ class Node:
     @property
     def is_ready(self) -> bool:
         """Check whether the node does the work of its roles. One that runs SQL can then read and commit."""
-        is_waiting = self.sql is not None and self.sql.waiting_for
-        return self._is_serving and self.has_joined and not is_waiting and not self._draining
+        return self._is_serving and not self.waiting_for and not self._draining
 
-    def work_due_seconds(self) -> float:
+    @property
+    def waiting_for(self) -> str:
+        """Return what the node lacks to be ready, or ""."""
+        if not self.has_joined:
+            return "a majority of its members"
+        return self.journal.waiting_for or (self.sql.waiting_for if self.sql is not None else "")
+
+    def work_due_seconds(self, idle_since: float = 0.0) -> float:
         """Return the time until a job or a webhook needs this node to run: 0 if one does now, infinity if none will."""
         assert self.sql is not None
-        return self.sql.work_due_seconds()
+        return self.sql.work_due_seconds(idle_since)
 
     def status(self) -> NodeStatus:
         """Return the status reported by `GET /status` and `boreal status`."""
@@ -363,6 +378,7 @@ class Node:
         for part in (self.journal, self.sql):
             if part is not None:
                 part.describe(status)
+        status.waiting_for = status.waiting_for or (self.waiting_for if self.has_joined else "")
         status.problems = list(problems_of(status, certificate_expiry_times(config), backup))
         return status
 
@@ -392,22 +408,37 @@ class Node:
         if self.fatal is not None:
             return
         self.fatal = error
-        if exit_status(error) == EXIT_VIEW:
+        if (status := exit_status(error, is_member=self.config.is_member)) == EXIT_VIEW:
             mark_damaged(Path(self.config.data_directory))
             logger.critical(
                 "the node is stopping: %s; the next start rebuilds the storage view from the event log", error
             )
-        elif exit_status(error) != EXIT_AGAIN:
+        elif status != EXIT_AGAIN:
             logger.critical("the node is stopping: %s", error)
         self.stopped.set()
 
 
-def _sql_maker(config: Config) -> Callable[..., SqlPart]:
-    """Import the SQL part and check its limits. Return its constructor, which takes the journal part and `has_tls`."""
-    from deploy.node.member_sql import MemberSql
+def _import_parts(config: Config) -> tuple[type[JournalPart], Callable[..., SqlPart] | None]:
+    """Return the constructors of the journal part and of the SQL part, which takes the former and `has_tls`.
+
+    Raises:
+        ConfigError: The process may not open enough files to serve clients.
+    """
+    if config.kind == "storage node":
+        from deploy.node.storage_part import StoragePart
+
+        return StoragePart, None
+    if not config.runs_sql:
+        return Member, None
     from deploy.node.sql_part import wire_limits
 
-    return partial(MemberSql, limits=wire_limits(config))
+    if config.kind == "gateway":
+        from deploy.node.gateway_sql import GatewayClient, GatewaySql
+
+        return GatewayClient, partial(GatewaySql, limits=wire_limits(config))
+    from deploy.node.member_sql import MemberSql
+
+    return Member, partial(MemberSql, limits=wire_limits(config))
 
 
 def _environment(config: Config, faults: Faults | None) -> Environment:
@@ -437,23 +468,3 @@ def _peer_tls(config: Config) -> tuple[ssl.SSLContext, ssl.SSLContext] | tuple[N
             f"peer_certificate_file {config.peer_certificate_file}: the certificate is for {names}, not {config.name}"
         )
     return peer_contexts(*_peer_files(config))
-
-
-def _load_tls(config: Config) -> ServerTls | None:
-    certificate, key = config.tls_certificate_file, config.tls_key_file
-    if config.local_ca_directory is not None:
-        with naming("data_directory", config.data_directory):
-            local = ensure_local_tls(config.local_ca_directory, [config.endpoint_name])
-        certificate, key = str(local.certificate_file), str(local.key_file)
-    elif not certificate:
-        if not config.is_reachable:
-            return None
-        own = make_self_signed(Path(config.data_directory), [config.pg_host, config.http_host])
-        certificate, key = map(str, own)
-    try:
-        return load_server_tls(certificate, key, config.tls_client_ca_file or None)
-    except (OSError, ValueError) as error:  # includes ssl.SSLError
-        files = f"tls_certificate_file {certificate}, tls_key_file {key}"
-        if config.tls_client_ca_file:
-            files += f", tls_client_ca_file {config.tls_client_ca_file}"
-        raise ConfigError(f"{files}: {error}") from error
