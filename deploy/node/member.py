@@ -28,6 +28,7 @@ from journal.environment import Environment
 from journal.event import Verdict
 from journal.remote.gateway_services import GatewayServices
 from journal.runtime.replica import Replica, ReplicaSettings
+from storage.ranges.reports import Overview
 from storage.view import StorageView
 
 if TYPE_CHECKING:
@@ -37,7 +38,7 @@ from deploy.node.context import HOUR_US, naming
 from deploy.node.journal_part import JournalPart
 
 if TYPE_CHECKING:
-    from storage.ranges.placer import Placer
+    pass
 
 logger = logging.getLogger(__name__)
 
@@ -50,14 +51,12 @@ class Member(JournalPart):
     """A journal replica with its view.
 
     Attributes:
-        placer: None on a witness and on a single node.
         reads: Confirms strong reads. None on a witness and on a single node.
         slot_retention: What replication slots need. None on a witness. The SQL part sets it, if there is one.
     """
 
     replica: Replica
     retention: Retention
-    placer: Placer | None = None
     gateway_services: GatewayServices | None = None
     reads: ReplicaReads | None = None
     slot_retention: SlotRetention | None = None
@@ -188,6 +187,10 @@ class Member(JournalPart):
     def has_joined(self) -> bool:
         """Check whether a quorum recently confirmed that this node is up to date. A single node is its own quorum."""
         return self.replica.is_leader if self.readiness is None else self.readiness.has_majority
+
+    async def fetch_ranges(self) -> Overview:
+        """Return the key ranges and the state of the storage nodes. A witness knows of none."""
+        return self.placer.overview() if self.placer is not None else Overview()
 
     def describe(self, status: NodeStatus) -> None:
         """Fill in the leadership, the retained events and the other members."""

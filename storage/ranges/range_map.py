@@ -10,7 +10,8 @@ for keys and snapshots that it has.
 
 from __future__ import annotations
 
-from bisect import bisect_right
+import zlib
+from bisect import bisect_left, bisect_right
 from collections.abc import Sequence
 from typing import Literal
 
@@ -54,6 +55,11 @@ class KeyRange(msgspec.Struct, array_like=True, frozen=True):
     low: bytes
     high: bytes
     replicas: tuple[RangeReplica, ...]
+
+    @property
+    def name(self) -> str:
+        """Return the range's name for logs and messages, which must not show its bounds: these are users' data."""
+        return range_name(self.low)
 
 
 class StorageNodeRecord(msgspec.Struct, array_like=True, frozen=True):
@@ -103,10 +109,19 @@ class RangeMap:
         """Return the range of a key that is at least `FIRST_KEY`. Raises IndexError if the map is empty."""
         return self.ranges[bisect_right(self._lows, key) - 1]
 
+    def find_below(self, key: bytes) -> KeyRange:
+        """Return the range of the keys just below `key`, which is greater than `FIRST_KEY`."""
+        return self.ranges[bisect_left(self._lows, key) - 1]
+
     def overlapping(self, low: bytes, high: bytes) -> list[KeyRange]:
         """Return the ranges that have keys with low <= key < high, in key order."""
         first = max(bisect_right(self._lows, low) - 1, 0)
         return [each for each in self.ranges[first : bisect_right(self._lows, high)] if each.low < high]
+
+
+def range_name(low: bytes) -> str:
+    """Return the name of the range that begins at `low`: the storage id of that key, and a checksum of the rest."""
+    return f"{int.from_bytes(low[:4])}-{zlib.crc32(low[4:]):08x}"
 
 
 def changes_map(events: Sequence[Event]) -> bool:
