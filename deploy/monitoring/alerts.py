@@ -9,7 +9,13 @@ from __future__ import annotations
 import json
 from typing import NamedTuple
 
-from deploy.monitoring.diagnostics import CERTIFICATE_DAYS_MIN, DAY_SECONDS, DISK_MS_MAX, ENTRIES_BEHIND_MAX
+from deploy.monitoring.diagnostics import (
+    CERTIFICATE_DAYS_MIN,
+    DAY_SECONDS,
+    DISK_FREE_MIN,
+    DISK_MS_MAX,
+    ENTRIES_BEHIND_MAX,
+)
 
 COMMIT_SECONDS_MAX = 1.0
 LOOP_SECONDS_MAX = 0.1
@@ -96,6 +102,34 @@ ALERTS = (
         "2m",
         "warning",
         "{{ $labels.member }} is {{ $value }} journal entries behind the leader.",
+    ),
+    Alert(
+        "BorealFeedLags",
+        f"boreal_feed_lag_seconds > {LAG_SECONDS_MAX:g}",
+        "2m",
+        "warning",
+        "{{ $labels.instance }} is {{ $value | humanizeDuration }} behind the journal. Check its CPU use and network.",
+    ),
+    Alert(
+        "BorealRangeUnreadable",
+        'boreal_ranges{replicas="0"} > 0',
+        "1m",
+        "critical",
+        "{{ $value }} key ranges have no serving replica, so statements that need them fail. Start their storage nodes.",
+    ),
+    Alert(
+        "BorealStorageNodeUnreachable",
+        "boreal_storage_node_reachable == 0",
+        "1m",
+        "warning",
+        "{{ $labels.instance }} cannot reach storage node {{ $labels.node }}. Check that host and the network.",
+    ),
+    Alert(
+        "BorealStorageFills",
+        f"boreal_storage_node_disk_free_ratio < {DISK_FREE_MIN:g}",
+        "5m",
+        "warning",
+        "The disk of storage node {{ $labels.node }} is almost full. Add a storage node.",
     ),
     Alert(
         "BorealClockWrong",

@@ -19,9 +19,10 @@ from __future__ import annotations
 
 import resource
 import time
-from collections.abc import Callable, Iterator, Mapping
+from collections import Counter
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Literal, NamedTuple, Protocol
+from typing import TYPE_CHECKING, Literal, NamedTuple, Protocol, cast
 
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily
 from prometheus_client.registry import Collector
@@ -41,8 +42,27 @@ if TYPE_CHECKING:
     from frontend.gateway.usage import Totals
     from journal.runtime.replica import Replica
     from journal.runtime.report import MemberReport
+    from storage.ranges.placer import Placer
+    from storage.ranges.remote_store import RemoteStore
+    from storage.ranges.reports import NodeOverview
+    from storage.view import StorageView
 
 Labelled = Mapping[str, float] | Mapping[tuple[str, ...], float]
+
+
+class JournalPart(Protocol):
+    """What metrics read of `deploy.node.journal_part.JournalPart`."""
+
+    view: StorageView | None
+    placer: Placer | None
+
+    @property
+    def lag_seconds(self) -> float | None:
+        """Return how far a client of the members is behind them, or None on a member."""
+
+    @property
+    def range_views(self) -> Sequence[StorageView] | None:
+        """Return the views of a storage node's replicas, or None on any other node."""
 
 
 class Node(Protocol):
@@ -50,6 +70,10 @@ class Node(Protocol):
 
     config: Config
     loop_waiting: LoopLagMonitor
+
+    @property
+    def journal(self) -> JournalPart:
+        """Return the node's access to the journal, with its views."""
 
     @property
     def replica(self) -> Replica:
@@ -160,9 +184,45 @@ def _kept(value: Callable[[RetainedEvents], float]) -> Callable[[Node], float | 
     return lambda node: None if node.retention is None else value(node.retention.kept)
 
 
+def _viewed(value: Callable[[StorageView], float]) -> Callable[[Node], float | None]:
+    """Build a metric callback that reads the node's whole view or system view, and returns None on a witness."""
+    return lambda node: None if node.journal.view is None else value(node.journal.view)
+
+
 def _stored(name: str) -> Callable[[Node], float | None]:
-    """Build a metric callback that reads a RocksDB property of the storage view."""
-    return _served(lambda gateway: gateway.view.rocksdb_property(name))
+    """Build a metric callback that adds up a RocksDB property of the node's storage views."""
+
+    def total(node: Node) -> float | None:
+        view, replicas = node.journal.view, node.journal.range_views or ()
+        return None if view is None else sum(each.rocksdb_property(name) for each in (view, *replicas))
+
+    return total
+
+
+def _remote(value: Callable[[RemoteStore], float | Labelled]) -> Callable[[Node], float | Labelled | None]:
+    """Build a metric callback that reads the store of a stateless gateway, and returns None on any other node."""
+
+    def read(node: Node) -> float | Labelled | None:
+        is_stateless = node.gateway is not None and node.config.kind == "gateway"
+        return value(cast("RemoteStore", node.gateway.view.store)) if node.gateway and is_stateless else None
+
+    return read
+
+
+def _storage_nodes(value: Callable[[NodeOverview], float | None]) -> Callable[[Node], Labelled]:
+    """Build a metric callback that returns one value per storage node, as seen from a member."""
+
+    def values(node: Node) -> Labelled:
+        nodes = node.journal.placer.overview().nodes if node.journal.placer is not None else ()
+        found = {each.name: value(each) for each in nodes if each.replicas or not each.is_draining}
+        return {name: number for name, number in found.items() if number is not None}
+
+    return values
+
+
+def _ranges(node: Node) -> Labelled:
+    ranges = node.journal.placer.overview().ranges if node.journal.placer is not None else ()
+    return Counter(str(sum(one.state in ("serving", "leaving") for one in each.replicas)) for each in ranges)
 
 
 def _members(value: Callable[[MemberReport], float | None]) -> Callable[[Node], Labelled]:
@@ -209,9 +269,71 @@ METRICS: tuple[Metric, ...] = (
         "histogram",
         (
             "Time from a transaction's commit until this member applied it, by this host's clock. Sampled once per "
-            "applied batch, for its newest transaction. Not reported by a single node."
+            "applied batch, for its newest transaction. Reported only by the members of a cluster."
         ),
-        lambda node: node.replica.reads.lag if node.config.members else None,
+        lambda node: node.replica.reads.lag if node.config.members and node.config.is_member else None,
+    ),
+    Metric(
+        "boreal_feed_lag_seconds",
+        "gauge",
+        "On a gateway or storage node, the age of the latest instant up to which it is known to have every commit. An "
+        "idle node learns this five times a second.",
+        lambda node: node.journal.lag_seconds,
+    ),
+    Metric(
+        "boreal_row_cache_lookups",
+        "counter",
+        "Lookups in the row cache of a stateless gateway, by result: `hit` or `miss`. A statement that runs again "
+        "after a miss then counts a hit as well.",
+        _remote(lambda store: {"hit": store.lookups_count - store.misses_count, "miss": store.misses_count}),
+        labels=("result",),
+    ),
+    Metric(
+        "boreal_remote_reads",
+        "counter",
+        "Requests from a stateless gateway to storage nodes, without those of forked workers.",
+        _remote(lambda store: store.router.requests_count),
+    ),
+    Metric(
+        "boreal_remote_reads_repeated",
+        "counter",
+        "Times that such a request was sent again, because a replica was slow, behind or unreachable.",
+        _remote(lambda store: store.router.repeats_count),
+    ),
+    Metric(
+        "boreal_remote_reads_failed",
+        "counter",
+        "Requests to storage nodes that no replica answered in time, or whose snapshot was too old.",
+        _remote(lambda store: store.router.failures_count),
+    ),
+    Metric(
+        "boreal_range_replicas",
+        "gauge",
+        "Range replicas that this storage node has open. The `boreal_view_` metrics give their size.",
+        lambda node: None if (views := node.journal.range_views) is None else len(views),
+    ),
+    Metric(
+        "boreal_ranges",
+        "gauge",
+        "Key ranges by their number of reachable replicas that serve reads. Reported by members.",
+        _ranges,
+        labels=("replicas",),
+    ),
+    Metric(
+        "boreal_storage_node_reachable",
+        "gauge",
+        "1 if the storage node answers this member. Not reported for a node that has been drained.",
+        _storage_nodes(lambda each: each.is_reachable),
+        labels=("node",),
+    ),
+    Metric(
+        "boreal_storage_node_disk_free_ratio",
+        "gauge",
+        "The free share of the storage node's disk, from 0 to 1. Reported by members. Add storage nodes as it falls.",
+        _storage_nodes(
+            lambda each: (each.disk_free_bytes or 0) / each.disk_total_bytes if each.disk_total_bytes else None
+        ),
+        labels=("node",),
     ),
     Metric(
         "boreal_loop_wait_seconds",
@@ -289,13 +411,13 @@ METRICS: tuple[Metric, ...] = (
             "Position of the last event applied to the storage view, which is the number of write transactions "
             "committed since the database was created."
         ),
-        _served(lambda gateway: gateway.view.frontier.position),
+        _viewed(lambda view: view.frontier.position),
     ),
     Metric(
         "boreal_view_commit_timestamp_seconds",
         "gauge",
         "Commit timestamp of the last event applied to the storage view, in seconds since the Unix epoch.",
-        _served(lambda gateway: gateway.view.frontier.commit_ts / 1e6),
+        _viewed(lambda view: view.frontier.commit_ts / 1e6),
     ),
     Metric(
         "boreal_journal_begins_position",
@@ -339,19 +461,19 @@ METRICS: tuple[Metric, ...] = (
     Metric(
         "boreal_view_memtable_bytes",
         "gauge",
-        "Size of the storage view's RocksDB memtables (data not yet flushed to files).",
+        "Size of the storage views' RocksDB memtables (data not yet flushed to files).",
         _stored("rocksdb.cur-size-all-mem-tables"),
     ),
     Metric(
         "boreal_view_file_bytes",
         "gauge",
-        "Size of the storage view's live SST files.",
+        "Size of the storage views' live SST files.",
         _stored("rocksdb.live-sst-files-size"),
     ),
     Metric(
         "boreal_view_keys_estimated",
         "gauge",
-        "RocksDB's estimate of the number of key versions in the storage view.",
+        "RocksDB's estimate of the number of key versions in the storage views.",
         _stored("rocksdb.estimate-num-keys"),
     ),
     Metric(

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import time
 from abc import abstractmethod
 from collections.abc import Callable
@@ -18,6 +19,7 @@ from journal.errors import BorealError
 from journal.raft.listener import PeerListener
 from journal.remote.channel import Endpoint
 from journal.remote.client import JournalClient
+from storage.ranges.reports import OVERVIEW, Overview
 from storage.ranges.system_view import fetch_system_keys
 from storage.view import Seed, StorageView
 
@@ -121,6 +123,14 @@ class Client(JournalPart):
     def lag_seconds(self) -> float:
         """Return the age of the latest instant up to which this node is known to have every commit."""
         return max(self.client.now_us() - (self.client.closed_now_us() or 0), 0) / 1e6
+
+    async def fetch_ranges(self) -> Overview | None:
+        """Return the key ranges and the state of the storage nodes, or None if no member answers."""
+        channel = self.client.channel
+        if channel is not None and self.client.has_quorum:
+            with contextlib.suppress(ConnectionError):
+                return await channel.call(OVERVIEW, 0, Overview)
+        return None
 
     def describe(self, status: NodeStatus) -> None:
         """Fill in the member that this node uses, and what it is waiting for."""

@@ -27,7 +27,7 @@ from storage.view import Seed, StorageView
 
 RELEASE_SECONDS_MAX = 2.0
 """How long a stopping gateway waits to return its node number. Otherwise the lease expires."""
-_POLL_SECONDS = 0.01
+_POLL_SECONDS = 0.005
 
 
 class GatewayClient(Client):
@@ -96,17 +96,17 @@ class GatewaySql(SqlPart):
         A gateway that can read some ranges stays ready. All others would lack the same ranges, so a load balancer would
         be left with none.
         """
-        view = self._part.view
-        if not view.range_map.nodes:
+        router = self._part.view.store.router
+        if not router.range_map.nodes:
             return 'the first storage node; start a node with roles = ["storage"]'
-        if view.unreadable_count == len(view.range_map.ranges):
+        if router.unreadable_count == len(router.range_map.ranges):
             return "a storage node that serves a range and can be reached"
         return ""
 
     def describe(self, status: NodeStatus) -> None:
         """Fill in the fields of the status that concern sessions and their reads."""
         super().describe(status)
-        status.ranges_unreadable = self._part.view.unreadable_count
+        status.ranges_unreadable = self._part.view.store.router.unreadable_count
 
     def _granting_leader(self) -> Peer | None:
         client = self._part.client
@@ -124,7 +124,12 @@ class GatewaySql(SqlPart):
         members: dict[str, Peer] = {}
         with contextlib.suppress(ConnectionError):  # those members also connect to this gateway
             members = await self._part.client.call(SQL_MEMBERS, self.config.region, dict[str, Peer])
-        await asyncio.gather(self.gateway.region.join(members), self._part.view.start(self.gateway.oldest_snapshot))
-        deadline = time.monotonic() + self.config.join_seconds
-        while self.waiting_for and time.monotonic() < deadline:  # noqa: ASYNC110 - only while the cluster starts
+        await asyncio.gather(self.gateway.region.join(members), self._find_storage())
+
+    async def _find_storage(self) -> None:
+        router, deadline = self._part.view.store.router, time.monotonic() + self.config.join_seconds
+        while self.waiting_for and time.monotonic() < deadline:
+            for link in router.links.values():  # the view does this only once a second
+                router.connect(link)
             await asyncio.sleep(_POLL_SECONDS)
+        await self._part.view.start(self.gateway.oldest_snapshot)

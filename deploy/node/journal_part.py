@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from abc import ABC, abstractmethod
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any
 
 from deploy.node.context import NodeContext
@@ -95,6 +95,16 @@ class JournalPart(ABC):
     def waiting_for(self) -> str:
         """Return what this part lacks besides a quorum, or ""."""
         return ""
+
+    @property
+    def lag_seconds(self) -> float | None:
+        """Return how far a client of the members is behind them, or None on a member."""
+        return None
+
+    @property
+    def range_views(self) -> Sequence[StorageView] | None:
+        """Return the views of a storage node's replicas, or None on any other node."""
+        return None
 
     def probe_with(self, barrier: Callable[[ReadCallback], None]) -> None:
         """Start the readiness probe."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from pathlib import Path
 
 from deploy.monitoring.status import NodeStatus
@@ -41,6 +42,13 @@ class StoragePart(Client):
     def run(self) -> None:
         """Do nothing more, because the storage node runs its own background work."""
 
+    @property
+    def range_views(self) -> Sequence[StorageView]:
+        """Return the views of this node's replicas."""
+        return list(self.storage.views)
+
     def describe(self, status: NodeStatus) -> None:
         """Fill in the connection to the members, and the replicas."""
         super().describe(status)
+        status.replicas = len(self.range_views)
+        status.replica_bytes = sum(view.rocksdb_property("rocksdb.live-sst-files-size") for view in self.range_views)

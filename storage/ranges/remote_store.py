@@ -82,6 +82,7 @@ class RemoteStore(SystemStore):
         self._large_event_ts = 0
         self._room_bytes = max(cache_bytes, CACHE_BYTES_MIN)
         self._turn = 0
+        self.lookups_count = self.misses_count = 0  # of the row cache
 
     def follow(self, events: Sequence[Event]) -> None:
         """Update the caches for the next events, given with their writes to tables."""
@@ -101,6 +102,7 @@ class RemoteStore(SystemStore):
 
     def _cached(self, key: bytes, snapshot: int) -> bytes | None:
         """Return the value of a key at a snapshot no later than the frontier, or `_UNKNOWN`."""
+        self.lookups_count += 1
         entry = self._rows.get(key)
         if entry is not None:
             read_at, is_current, value = entry
@@ -113,6 +115,7 @@ class RemoteStore(SystemStore):
         version = written.young.get(key) or written.older.get(key)
         if version is not None and version[0] <= snapshot:
             return version[1] or None
+        self.misses_count += 1
         return _UNKNOWN  # type: ignore[no-any-return]
 
     def _keep(self, snapshot: int, keys: Iterable[bytes], values: Iterable[bytes | None]) -> None:

@@ -90,6 +90,8 @@ class Router:
 
     Attributes:
         links: By the name of the storage node.
+        requests_count, repeats_count, failures_count: How many reads were sent, sent again or to a further replica,
+            and failed.
         load_range_map: Returns the newest range map in a forked worker, which has no feed.
     """
 
@@ -97,6 +99,7 @@ class Router:
         self.range_map = RangeMap()
         self.links: dict[str, Link] = {}
         self.load_range_map: Callable[[], RangeMap] | None = None
+        self.requests_count = self.repeats_count = self.failures_count = 0
         self.loop = asyncio.get_running_loop()
         self._endpoint = endpoint
         self._timeout_seconds = timeout_seconds
@@ -121,6 +124,11 @@ class Router:
         links = self.links
         return [links[each.node] for each in key_range.replicas if each.state == "serving" and each.node in links]
 
+    @property
+    def unreadable_count(self) -> int:
+        """Count the ranges that have no serving replica to which a channel is open."""
+        return sum(not any(link.channel for link in self.replicas(each)) for each in self.range_map.ranges)
+
     def close(self) -> None:
         """Close the connections, and fail the open requests and any later ones."""
         self._is_closed = True
@@ -134,6 +142,7 @@ class Router:
     def send(self, request: Request) -> Request:
         """Send a request and return it. It is finished from the event loop, within the timeout."""
         self._open[request] = None
+        self.requests_count += 1
         if self._timer is None:
             self._timer = self.loop.call_later(TICK_SECONDS, self._tick)
         if self.range_map.ranges and not request.is_below:
@@ -168,6 +177,7 @@ class Router:
 
     def _finish(self, request: Request, error: waiting.ReadFailed | None) -> None:
         del self._open[request]
+        self.failures_count += error is not None
         for channel, number in request.asked.values():
             channel.forget(number)
         request.finish(error)
@@ -239,6 +249,7 @@ class Router:
         )
         if not (request.asked and link.slow_until and waited_seconds < patience_seconds * SLOW_PATIENCE_FACTOR):
             assert link.channel is not None
+            self.repeats_count += bool(request.asked or request.refusals)
             self._ask(request, link, link.channel)
 
     def _timeout_error(self, request: Request, key_range: KeyRange | None) -> waiting.ReadFailed:
