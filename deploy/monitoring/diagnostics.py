@@ -23,6 +23,10 @@ CERTIFICATE_DAYS_MIN = 30
 REFUSED_PER_MINUTE_MAX = 60
 DISK_FREE_MIN = 0.15
 DAY_SECONDS = 86_400
+NO_STORAGE_NODE = (
+    "This member has no tables, and the cluster has no storage node, so gateways cannot read tables. Start a node with "
+    'roles = ["storage"], or give this member all three roles.'
+)
 
 
 def problems_of(

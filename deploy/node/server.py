@@ -51,7 +51,7 @@ from deploy.data.retention import Retention
 from deploy.data.view_consumer import mark_damaged
 from deploy.data_directory import lock, make_private, refuse_other_role, refuse_unfinished
 from deploy.debug.node_state import Picture, capture_node_state
-from deploy.monitoring.diagnostics import problems_of, storage_problems
+from deploy.monitoring.diagnostics import NO_STORAGE_NODE, problems_of, storage_problems
 from deploy.monitoring.loop_lag import LoopLagMonitor
 from deploy.monitoring.status import NodeStatus, utc_text
 from deploy.node.auth_config import CatalogRoles, load_access
@@ -356,6 +356,8 @@ class Node:
         if storage is not None and storage.nodes:
             status.storage = storage
             status.problems += storage_problems(storage)
+        elif self.config.kind == "member without tables" and status.ready:
+            status.problems.append(NO_STORAGE_NODE)
         return status
 
     def status(self) -> NodeStatus:

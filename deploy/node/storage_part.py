@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import asyncio
+import time
 from collections.abc import Sequence
 from pathlib import Path
 
@@ -12,6 +14,8 @@ from storage.ranges.read_server import ReadServer
 from storage.ranges.storage_node import StorageLimits, StorageNode
 from storage.ranges.system_view import SystemView
 from storage.view import Seed, StorageView
+
+_POLL_SECONDS = 0.02
 
 
 class StoragePart(Client):
@@ -38,6 +42,26 @@ class StoragePart(Client):
         self.reads = ReadServer(self.endpoint, self.storage)
         context.closing.callback(self.reads.close)
         await self.storage.start()
+
+    async def join(self) -> None:
+        """Wait up to `join_seconds` for a quorum, and as long again until the replicas have caught up."""
+        await super().join()
+        deadline = time.monotonic() + self.config.join_seconds
+        while self.has_joined and self.waiting_for and time.monotonic() < deadline:  # noqa: ASYNC110 - only at the start
+            await asyncio.sleep(_POLL_SECONDS)
+
+    @property
+    def waiting_for(self) -> str:
+        """Return what this node lacks to answer the reads that the range map sends to it, or ""."""
+        name, storage, position = self.config.name, self.storage, self.view.frontier.position
+        if name not in storage.range_map.nodes:
+            return "its registration in the range map"
+        served = (
+            each for each in storage.range_map.ranges if (name, "serving") in ((r.node, r.state) for r in each.replicas)
+        )
+        views = (storage.replica_for(each.low) for each in served)
+        count = sum(view is None or view.frontier.position < position for view in views)
+        return f"{count} of its replicas to catch up" if count else ""
 
     def run(self) -> None:
         """Do nothing more, because the storage node runs its own background work."""

@@ -66,6 +66,10 @@ class GatewayMonitor(Collector):
             return any(each.load.is_ready for each in serving)
         return not (pool.is_closed or pool.failures or any(each.is_late for each in pool.in_phase("starting")))
 
+    async def full_status(self) -> NodeStatus:
+        """Return `status`. The parent has no connection to a member, which it could ask about the ranges."""
+        return self.status()
+
     def status(self) -> NodeStatus:
         """Return the sums of the gateways' last reports, with the oldest one's connection to the journal."""
         config, pool = self._config, self._pool

@@ -90,7 +90,14 @@ def test_a_node_counts_errors_and_shows_the_view_without_writing(node: Node, mon
     assert after["boreal_view_memtable_bytes", ()] > 0
     names = {name for name, _ in after}
     missing = {each.name for each in METRICS if not each.labels and not names.issuperset(each.series)}
-    assert missing == {"boreal_backup_timestamp_seconds", "boreal_backup_overdue", "boreal_replication_lag_seconds"}
+    assert missing == {
+        *("boreal_backup_timestamp_seconds", "boreal_backup_overdue", "boreal_replication_lag_seconds"),
+        *(
+            "boreal_feed_lag_seconds",
+            "boreal_range_replicas",
+        ),  # tests/cluster/test_roles.py reads the other roles' metrics
+        *("boreal_remote_reads", "boreal_remote_reads_repeated", "boreal_remote_reads_failed"),
+    }
 
 
 def test_latencies_are_measured(node: Node) -> None:
