@@ -93,6 +93,7 @@ class RemoteStore(SystemStore):
         self._begun: OrderedDict[_ScanKey, Request] = OrderedDict()
         self._begun_bytes = 0
         self._turn = 0
+        self.lookups_count = self.misses_count = 0  # of the row cache
 
     def follow(self, events: Sequence[Event]) -> None:
         """Update the caches for the next events, given with their writes to tables."""
@@ -112,6 +113,7 @@ class RemoteStore(SystemStore):
 
     def _cached(self, key: bytes, snapshot: int) -> bytes | None:
         """Return the value of a key at a snapshot no later than the frontier, or `_UNKNOWN`."""
+        self.lookups_count += 1
         entry = self._rows.get(key)
         if entry is not None:
             read_at, is_current, value = entry
@@ -124,6 +126,7 @@ class RemoteStore(SystemStore):
         version = written.young.get(key) or written.older.get(key)
         if version is not None and version[0] <= snapshot:
             return version[1] or None
+        self.misses_count += 1
         return _UNKNOWN  # type: ignore[no-any-return]
 
     def _keep(self, snapshot: int, keys: Iterable[bytes], values: Iterable[bytes | None]) -> None:
