@@ -42,6 +42,13 @@ class UnfinishedDirectory(BorealError):
     sqlstate = "55000"
 
 
+class DirectoryOfOtherRole(BorealError):
+    """The data directory belongs to a node with other roles."""
+
+    sqlstate = "55000"
+    next_step = "Start the node with its former roles, or give the new one a data directory and a name of its own."
+
+
 @contextmanager
 def lock(directory: Path) -> Iterator[None]:
     """Hold the exclusive lock on a data directory.
@@ -67,7 +74,7 @@ def lock(directory: Path) -> Iterator[None]:
 
 def make_private(directory: Path) -> None:
     """Set mode 0700 on the subdirectories that hold table data, regardless of the data directory's own mode."""
-    for name in ("journal", "view", "base"):
+    for name in ("journal", "view", "base", "ranges"):
         if (directory / name).is_dir():
             (directory / name).chmod(0o700)
 
@@ -76,6 +83,14 @@ def refuse_unfinished(directory: Path) -> None:
     """Raise UnfinishedDirectory if a restore into the directory has not completed."""
     if (directory / RESTORING_NAME).exists():
         raise UnfinishedDirectory(f"the restore into {directory} did not complete: run `boreal restore` again")
+
+
+def refuse_other_role(directory: Path, kind: str) -> None:
+    """Raise DirectoryOfOtherRole if the directory has data that a node of this kind (`Config.kind`) would leave behind."""
+    if kind in ("gateway", "storage node") and (directory / "journal").exists():
+        raise DirectoryOfOtherRole(f"data directory {directory} has the journal of a member, but this is a {kind}")
+    if kind != "storage node" and (directory / "ranges").exists():
+        raise DirectoryOfOtherRole(f"data directory {directory} has the ranges of a storage node, but this is a {kind}")
 
 
 def holder(directory: Path) -> int | None:

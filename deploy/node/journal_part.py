@@ -5,11 +5,13 @@ from __future__ import annotations
 import asyncio
 import logging
 from abc import ABC, abstractmethod
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any
 
 from deploy.node.context import NodeContext
 from deploy.node.readiness import Readiness
+from storage.maintenance import maintain
+from storage.store import NEWEST
 
 if TYPE_CHECKING:
     from deploy.monitoring.status import NodeStatus
@@ -32,6 +34,7 @@ class JournalPart(ABC):
         lifetime: Runs timers and background work until the node stops.
         placer: Exists on every member of a cluster but a witness.
         readiness: Probes the quorum. None on a single node.
+        oldest_snapshot: Returns the oldest snapshot at which this node reads `view`. The SQL part sets it.
     """
 
     lifetime: Lifetime
@@ -43,6 +46,7 @@ class JournalPart(ABC):
         self.view: StorageView | None = None
         self.endpoint: Endpoint | None = None
         self.readiness: Readiness | None = None
+        self.oldest_snapshot: Callable[[], int] = lambda: NEWEST
 
     @abstractmethod
     async def start(self) -> str:
@@ -51,6 +55,15 @@ class JournalPart(ABC):
     @abstractmethod
     def run(self) -> None:
         """Start the background work. The node's other parts exist by now."""
+
+    @abstractmethod
+    async def horizon(self) -> int:
+        """Return the commit timestamp (µs) from which the view must keep history, or 0 to keep all."""
+
+    def maintain_view(self, view: StorageView) -> None:
+        """Start archiving and collecting the view's old row versions."""
+        wall_us = self.context.environment.clock.wall_us
+        self.context.spawn(maintain(view, self.lifetime, wall_us, self.oldest_snapshot, self.horizon))
 
     @property
     @abstractmethod
@@ -77,6 +90,21 @@ class JournalPart(ABC):
     def has_joined(self) -> bool:
         """Check whether a quorum recently confirmed that this node is up to date."""
         return self.readiness is not None and self.readiness.has_majority
+
+    @property
+    def waiting_for(self) -> str:
+        """Return what this part lacks besides a quorum, or ""."""
+        return ""
+
+    @property
+    def lag_seconds(self) -> float | None:
+        """Return how far a client of the members is behind them, or None on a member."""
+        return None
+
+    @property
+    def range_views(self) -> Sequence[StorageView] | None:
+        """Return the views of a storage node's replicas, or None on any other node."""
+        return None
 
     def probe_with(self, barrier: Callable[[ReadCallback], None]) -> None:
         """Start the readiness probe."""

@@ -1,17 +1,17 @@
 """The composition root: starts a node's roles in one process from its configuration, and stops them.
 
     Config ──▶ Node.start:  lock the data directory
-                            the journal part  ──events──▶ the view
-                            the storage part; HTTP; wait for a quorum
+                            the journal part  ──events──▶ the view, and a storage node's replicas
+                            HTTP; wait for a quorum
                             the SQL part  ◀──▶ PostgreSQL listener
                Node.stop:   transfer leadership, drain connections, stop the parts in reverse order
 
-| node                            | journal part    | storage part  | SQL part     |
-| ------------------------------- | --------------- | ------------- | ------------ |
-| single or full node, follower   | `member.Member` | its view      | `MemberSql`  |
-| witness, member without tables  | `member.Member` |               |              |
-| storage node                    | `client.Client` | `StoragePart` |              |
-| stateless gateway               | `client.Client` |               | `GatewaySql` |
+| node                           | journal part                | SQL part                 |
+| ------------------------------ | --------------------------- | ------------------------ |
+| single or full node, follower  | `member.Member`             | `member_sql.MemberSql`   |
+| witness, member without tables | `member.Member`             |                          |
+| storage node                   | `storage_part.StoragePart`  |                          |
+| stateless gateway              | `gateway_sql.GatewayClient` | `gateway_sql.GatewaySql` |
 
 A node imports only the parts that it runs. No module outside this package knows how they are wired together.
 
@@ -49,9 +49,9 @@ from deploy.config import Config, ConfigError
 from deploy.data.checkpoints import Checkpoints
 from deploy.data.retention import Retention
 from deploy.data.view_consumer import mark_damaged
-from deploy.data_directory import lock, make_private, refuse_unfinished
+from deploy.data_directory import lock, make_private, refuse_other_role, refuse_unfinished
 from deploy.debug.node_state import Picture, capture_node_state
-from deploy.monitoring.diagnostics import problems_of, storage_problems
+from deploy.monitoring.diagnostics import NO_STORAGE_NODE, problems_of, storage_problems
 from deploy.monitoring.loop_lag import LoopLagMonitor
 from deploy.monitoring.status import NodeStatus, utc_text
 from deploy.node.auth_config import CatalogRoles, load_access
@@ -173,7 +173,7 @@ class Node:
         config, context, directory = self.config, self._context, self._context.directory
         began = time.perf_counter()
         access = load_access(config)
-        sql_of = _sql_maker(config) if config.runs_sql else None
+        journal_of, sql_of = _import_parts(config)
         memory_bytes = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")
         if config.cache_bytes > memory_bytes:  # RocksDB allocates the cache's hash table up front
             raise ConfigError(
@@ -182,12 +182,13 @@ class Node:
         directory.mkdir(0o700, parents=True, exist_ok=True)
         self._closing.enter_context(lock(directory))
         refuse_unfinished(directory)
+        refuse_other_role(directory, config.kind)
         make_private(directory)
         self._tls = load_tls(config)  # under the lock, because it may create or renew certificates
         context.peer_tls = _peer_tls(config)
         if self._faults is not None:
             context.spawn(self._faults.run())
-        journal = self.journal = Member(context)
+        journal = self.journal = journal_of(context)
         timings = await journal.start()
         journal.lifetime.failed.add_done_callback(self._on_failed)
         if sql_of is not None:
@@ -335,8 +336,14 @@ class Node:
     @property
     def is_ready(self) -> bool:
         """Check whether the node does the work of its roles. One that runs SQL can then read and commit."""
-        is_waiting = self.sql is not None and self.sql.waiting_for
-        return self._is_serving and self.has_joined and not is_waiting and not self._draining
+        return self._is_serving and not self.waiting_for and not self._draining
+
+    @property
+    def waiting_for(self) -> str:
+        """Return what the node lacks to be ready, or ""."""
+        if not self.has_joined:
+            return "a majority of its members"
+        return self.journal.waiting_for or (self.sql.waiting_for if self.sql is not None else "")
 
     def work_due_seconds(self, idle_since: float = 0.0) -> float:
         """Return the time until a job or a webhook needs this node to run: 0 if one does now, infinity if none will."""
@@ -349,6 +356,8 @@ class Node:
         if storage is not None and storage.nodes:
             status.storage = storage
             status.problems += storage_problems(storage)
+        elif self.config.kind == "member without tables" and status.ready:
+            status.problems.append(NO_STORAGE_NODE)
         return status
 
     def status(self) -> NodeStatus:
@@ -380,6 +389,7 @@ class Node:
         for part in (self.journal, self.sql):
             if part is not None:
                 part.describe(status)
+        status.waiting_for = status.waiting_for or (self.waiting_for if self.has_joined else "")
         status.problems = list(problems_of(status, certificate_expiry_times(config), backup))
         return status
 
@@ -409,22 +419,37 @@ class Node:
         if self.fatal is not None:
             return
         self.fatal = error
-        if exit_status(error) == EXIT_VIEW:
+        if (status := exit_status(error, is_member=self.config.is_member)) == EXIT_VIEW:
             mark_damaged(Path(self.config.data_directory))
             logger.critical(
                 "the node is stopping: %s; the next start rebuilds the storage view from the event log", error
             )
-        elif exit_status(error) != EXIT_AGAIN:
+        elif status != EXIT_AGAIN:
             logger.critical("the node is stopping: %s", error)
         self.stopped.set()
 
 
-def _sql_maker(config: Config) -> Callable[..., SqlPart]:
-    """Import the SQL part and check its limits. Return its constructor, which takes the journal part and `has_tls`."""
-    from deploy.node.member_sql import MemberSql
+def _import_parts(config: Config) -> tuple[type[JournalPart], Callable[..., SqlPart] | None]:
+    """Return the constructors of the journal part and of the SQL part, which takes the former and `has_tls`.
+
+    Raises:
+        ConfigError: The process may not open enough files to serve clients.
+    """
+    if config.kind == "storage node":
+        from deploy.node.storage_part import StoragePart
+
+        return StoragePart, None
+    if not config.runs_sql:
+        return Member, None
     from deploy.node.sql_part import wire_limits
 
-    return partial(MemberSql, limits=wire_limits(config))
+    if config.kind == "gateway":
+        from deploy.node.gateway_sql import GatewayClient, GatewaySql
+
+        return GatewayClient, partial(GatewaySql, limits=wire_limits(config))
+    from deploy.node.member_sql import MemberSql
+
+    return Member, partial(MemberSql, limits=wire_limits(config))
 
 
 def _environment(config: Config, faults: Faults | None) -> Environment:

@@ -176,6 +176,12 @@ class VersionedStore:
     def prefetch(self, keys: Sequence[bytes], snapshot: int) -> None:
         """Do nothing, because no read of this store waits."""
 
+    def prefetch_scans(
+        self, ranges: Sequence[tuple[bytes, bytes]], snapshot: int, *, reverse: bool = False
+    ) -> list[tuple[bytes, bytes]]:
+        """Return no pairs, because no scan of this store waits."""
+        return []
+
     def _get_ascending(self, keys: Sequence[bytes], snapshot: int) -> list[bytes | None]:
         """Return the values of sorted keys, none of which is among the recent versions.
 
@@ -225,6 +231,19 @@ class VersionedStore:
         """Release the shared iterator, which keeps RocksDB files and memory from being freed."""
         self._iterator = None
         self._iterator_age = 0
+
+    @property
+    def cached_bytes(self) -> int:
+        """Return the approximate memory that the read cache and the recent versions use."""
+        return self.cache.used_bytes + self.recent.used_bytes
+
+    def drop_caches(self) -> None:
+        """Empty the read cache and the recent versions, and free their memory."""
+        self.cache.clear()
+        while self.cache.free_some():
+            pass
+        self.recent.forget(self.first_live_keys.newest)
+        self.release()
 
     def take_iterator(self) -> Any:
         """Transfer ownership of the shared iterator, if any, to the caller. The next read creates a new one."""

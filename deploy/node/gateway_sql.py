@@ -1,0 +1,135 @@
+"""A stateless gateway: SQL sessions that read from the storage nodes and commit through a member."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import time
+from functools import partial
+from pathlib import Path
+
+from deploy.monitoring.status import NodeStatus
+from deploy.node.client import Client, write_behind
+from deploy.node.journal_adapters import HistoryAdapter, JournalAdapter
+from deploy.node.sql_part import Backend, SqlPart
+from deploy.node.strong_reads import RemoteReads
+from frontend.gateway.node_leases import NodeLease, gateways_in
+from frontend.gateway.region import Region
+from frontend.stream.retention import SlotRetention
+from frontend.stream.tail import JournalTailer
+from frontend.wire.codec.limits import WireLimits
+from journal.configuration import Peer
+from journal.proposals.transaction_ids import TRANSACTION_ID
+from journal.remote.gateway_services import SQL_MEMBERS
+from storage.ranges.gateway_view import GatewayView
+from storage.ranges.remote_log import RemoteEventLog
+from storage.view import Seed, StorageView
+
+RELEASE_SECONDS_MAX = 2.0
+"""How long a stopping gateway waits to return its node number. Otherwise the lease expires."""
+_POLL_SECONDS = 0.005
+
+
+class GatewayClient(Client):
+    """The journal client of a stateless gateway, with its leased node number."""
+
+    view: GatewayView
+    lease: NodeLease
+    log: RemoteEventLog
+
+    def _open_view(self, path: Path, seed: Seed) -> StorageView:
+        return GatewayView(path, seed, self.endpoint, cache_bytes=self.config.cache_bytes, later=write_behind)
+
+    async def _follow(self) -> None:
+        client, view, context = self.client, self.view, self.context
+        client.subscribe(view.apply, view.frontier.position, commit_ts=view.frontier.commit_ts, rows=False)
+        self.log = RemoteEventLog(client)
+        self.lease = NodeLease(view, client, context.environment.clock, self.name, self.address, self.config.region)
+        await self.lease.acquire(partial(client.call, TRANSACTION_ID, 0, int))
+        context.closing.push_async_callback(self._release)
+        await self.log.start()
+
+    @property
+    def name(self) -> str:
+        """Return the gateway's name in its region. The forked gateways of a host share the name of their node."""
+        return f"{self.config.name}/{self.context.hosted_as}" if self.context.hosted_as else self.config.name
+
+    async def _release(self) -> None:
+        if self.lifetime.running:
+            with contextlib.suppress(TimeoutError):
+                await asyncio.wait_for(self.lease.release(), RELEASE_SECONDS_MAX)
+
+    def run(self) -> None:
+        """Start maintaining the system view."""
+        self.maintain_view(self.view)
+
+
+class GatewaySql(SqlPart):
+    """A gateway on a journal client and a `GatewayView`."""
+
+    def __init__(self, part: GatewayClient, limits: WireLimits, *, has_tls: bool) -> None:
+        config, client, view, lease = part.config, part.client, part.view, part.lease
+        self._part = part
+        clock, roster = client.environment.clock, partial(gateways_in, view, config.region)
+        backend = Backend(
+            view,
+            JournalAdapter(client),
+            HistoryAdapter(part.log, client.closed_now_us),
+            lease.ids,
+            lease.number,
+            RemoteReads(client),
+            JournalTailer(part.log, view),
+            Region(part.name, part.endpoint, roster, clock.monotonic, clock.wall_us, lease.since_us),
+        )
+        super().__init__(part, backend, limits, has_tls=has_tls)
+        self.gateway.region_locks.frontier.hurry = partial(client.barrier, lambda _: None)
+        self.gateway.usage.is_multi_region = client.is_multi_region
+        self.gateway.slot_retention = SlotRetention(  # only to report the state of slots; the members enforce it
+            self.gateway.slots, part.log, bytes_max=config.slot_bytes_max, retention_us=self.context.retention_us
+        )
+        part.oldest_snapshot = self.gateway.oldest_snapshot
+
+    @property
+    def waiting_for(self) -> str:
+        """Return what this gateway lacks to read tables, or "".
+
+        A gateway that can read some ranges stays ready. All others would lack the same ranges, so a load balancer would
+        be left with none.
+        """
+        router = self._part.view.store.router
+        if not router.range_map.nodes:
+            return 'the first storage node; start a node with roles = ["storage"]'
+        if router.unreadable_count == len(router.range_map.ranges):
+            return "a storage node that serves a range and can be reached"
+        return ""
+
+    def describe(self, status: NodeStatus) -> None:
+        """Fill in the fields of the status that concern sessions and their reads."""
+        super().describe(status)
+        status.ranges_unreadable = self._part.view.store.router.unreadable_count
+
+    def _granting_leader(self) -> Peer | None:
+        client = self._part.client
+        leader = next((peer for peer, _ in client.status.members if peer.name == client.leader_name), None)
+        return leader if leader is not None and not leader.witness else None
+
+    def _keep_conflicts_since(self, snapshot: int) -> None:
+        self._part.client.adjudicator.kept_since = snapshot
+
+    def _keep_number(self) -> None:
+        self._part.lease.maintain()
+
+    async def _join_region(self) -> None:
+        """Find the region's lock manager, and wait up to `join_seconds` for the storage nodes."""
+        members: dict[str, Peer] = {}
+        with contextlib.suppress(ConnectionError):  # those members also connect to this gateway
+            members = await self._part.client.call(SQL_MEMBERS, self.config.region, dict[str, Peer])
+        await asyncio.gather(self.gateway.region.join(members), self._find_storage())
+
+    async def _find_storage(self) -> None:
+        router, deadline = self._part.view.store.router, time.monotonic() + self.config.join_seconds
+        while self.waiting_for and time.monotonic() < deadline:
+            for link in router.links.values():  # the view does this only once a second
+                router.connect(link)
+            await asyncio.sleep(_POLL_SECONDS)
+        await self._part.view.start(self.gateway.oldest_snapshot)
