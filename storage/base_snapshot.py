@@ -24,9 +24,11 @@ from pathlib import Path
 
 from rocksdict import Checkpoint
 
+from journal.errors import NodeFatal
 from journal.event import Event
 from storage.comparison import contents
 from storage.encoding.bounds import ALL_KEYS, Bounds
+from storage.encoding.versions import failure
 from storage.view import StorageView
 
 CACHE_BYTES = 8 << 20
@@ -45,7 +47,9 @@ def open_base(path: Path, bounds: Bounds = ALL_KEYS) -> StorageView:
     Raises:
         CorruptData: It is damaged, or lacks some of the keys within `bounds`.
     """
-    return StorageView(path, bounds=bounds, cache_bytes=CACHE_BYTES, needs_sizes=False)  # a recount would stall the node
+    return StorageView(
+        path, bounds=bounds, cache_bytes=CACHE_BYTES, needs_sizes=False
+    )  # a recount would stall the node
 
 
 def advance(base: StorageView, events: Iterable[Event], position: int, horizon: int) -> Iterator[None]:
@@ -126,8 +130,13 @@ async def link_files(view: StorageView, path: Path) -> None:
 
     The checkpoint consists of hard links to the storage view's files and must not be modified. Raises NodeFatal.
     """
-    await view.flush_async()
-    Checkpoint(view.written_database()).create_checkpoint(str(path))
+    try:
+        await view.flush_async()
+        Checkpoint(view.written_database()).create_checkpoint(str(path))
+    except NodeFatal:
+        raise
+    except Exception as error:  # rocksdict raises plain Exception, also if the view is closed during the flush
+        raise failure(view.path, error) from error
 
 
 def copy_durably(source: Path, target: Path) -> None:

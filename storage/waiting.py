@@ -84,7 +84,7 @@ class Waiter(Protocol):
         """Suspend the current greenlet until `pending` is done."""
 
 
-class Stack(greenlet):
+class Stack(greenlet):  # type: ignore[misc]  # greenlet has no type hints
     """A greenlet whose code may wait while `waiter` is set."""
 
     waiter: Waiter | None = None

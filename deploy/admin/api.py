@@ -287,7 +287,9 @@ def borrow_checkpoint(directory: Path, *, oldest: bool = False) -> Iterator[Path
         ControlError: The request was rejected, or no node is running.
     """
     file = read_control_file(directory)
-    with _post(directory, file, "checkpoint", CheckpointOrder(oldest, file.is_partial), CHECKPOINT_SECONDS_MAX) as response:
+    with _post(
+        directory, file, "checkpoint", CheckpointOrder(oldest, file.is_partial), CHECKPOINT_SECONDS_MAX
+    ) as response:
         yield Path(msgspec.json.decode(response.readline(), type=LentCheckpoint).path)
 
 

@@ -44,7 +44,15 @@ NO_JOURNAL = "gateways and storage nodes are not members; run this command on a 
 _LENT_POLL_SECONDS = 0.2
 
 Order = TypeVar(
-    "Order", MemberOrder, LeaderOrder, CheckpointOrder, PositionOrder, PictureOrder, RetentionOrder, DrainOrder, RangesOrder
+    "Order",
+    MemberOrder,
+    LeaderOrder,
+    CheckpointOrder,
+    PositionOrder,
+    PictureOrder,
+    RetentionOrder,
+    DrainOrder,
+    RangesOrder,
 )
 
 

@@ -42,16 +42,16 @@ from deploy.backup.listing import (
     short_hash,
     superfluous,
 )
+from deploy.backup.parts import Part, list_of
+from deploy.backup.range_copies import copy_range, locate, scratch_directory
 from deploy.backup.segments import BYTES_MAX, next_segment, segment_bytes
 from deploy.backup.target import BackupError, Item, OtherHistory, OtherRecipients, Removed
 from journal.log.timelines import Timelines
 from storage.base_snapshot import CACHE_BYTES
 from storage.comparison import contents
-from storage.view import Frontier, StorageView
 from storage.encoding.bounds import ALL_KEYS, SYSTEM_KEYS, Bounds
 from storage.ranges.range_map import END_KEY, FIRST_KEY
-from deploy.backup.parts import Part, list_of
-from deploy.backup.range_copies import copy_range, locate, scratch_directory
+from storage.view import Frontier, StorageView
 
 logger = logging.getLogger(__name__)
 

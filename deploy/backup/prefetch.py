@@ -58,9 +58,7 @@ def prefetch_objects(target: EncryptingTarget, names: Sequence[str], folder: Pat
             stack.close()
 
 
-def read_base(
-    target: EncryptingTarget, base: Base, into: Path | None, progress: Progress
-) -> None:
+def read_base(target: EncryptingTarget, base: Base, into: Path | None, progress: Progress) -> None:
     """Verify a base snapshot's files against their checksums, and write them to `into` unless that is None.
 
     Args:

@@ -14,7 +14,6 @@ the restore completes, a marker file prevents a node from starting in the direct
 
 from __future__ import annotations
 
-import hashlib
 import os
 import shutil
 import time
@@ -31,11 +30,14 @@ from deploy.backup.create import read_mark
 from deploy.backup.encryption import EncryptingTarget
 from deploy.backup.journal_reader import JournalReader
 from deploy.backup.listing import Segment, read_listing, short_hash
+from deploy.backup.parts import Part, read_parts
 from deploy.backup.planning import Plan, RestorePoint, plan
 from deploy.backup.prefetch import Progress, prefetch_objects
+from deploy.backup.replay import backup_events, download_tables, download_view
 from deploy.backup.segments import read_segment
 from deploy.backup.target import BackupError, BeforeFirstEvent, Missing
 from deploy.config import Config
+from deploy.data.restored_ranges import map_writes
 from deploy.data.view_consumer import BASE_NAME, VIEW_NAME
 from deploy.data_directory import LOCK_NAME, RESTORING_NAME, lock, make_private
 from journal.configuration import Peer
@@ -48,12 +50,9 @@ from journal.log.segment import Record
 from journal.runtime.host import SystemDisk
 from journal.runtime.restore_bootstrap import FIRST_INDEX, begin_cluster
 from storage.base_snapshot import copy_durably, fsync_directory
-from deploy.backup.parts import Part, read_parts
-from deploy.backup.replay import backup_events, download_tables, download_view
-from deploy.data.restored_ranges import FINGERPRINT_NAME, map_writes
 from storage.comparison import batches
 from storage.encoding.bounds import ALL_KEYS, SYSTEM_KEYS
-from deploy.data_directory import RANGES_NAME
+from storage.ranges.replica_files import RANGES_NAME
 from storage.view import StorageView
 
 APPLY_BATCH_EVENTS = 500
@@ -130,12 +129,12 @@ def restore(
         restored = Restored(log.first_position, log.position, log.commit_ts, log.hash.hex(), mark.timelines.number + 1)
         founders = [Peer(each.name, each.host, each.port, each.witness) for each in config.members]
         used_us = max(planned.newest_us, time.time_ns() // 1000)
-        fingerprint = _fingerprint(shares, log.commit_ts)
+        layout = msgspec.json.encode([*shares.items()]) if shares else b""
         holders = {part.bounds: name for part, name in shares.items()}
-        writes = map_writes(view, holders, fingerprint) if view is not None else []
+        writes = map_writes(view, holders) if view is not None else []
         disk, journal = SystemDisk(), str(directory / "journal")
         added = begin_cluster(
-            disk, journal, log, mark.timelines, config.cluster, founders, config.name, used_us, writes, fingerprint
+            disk, journal, log, mark.timelines, config.cluster, founders, config.name, used_us, writes, layout
         )
         if view is not None:
             view.apply(added)
@@ -169,11 +168,6 @@ def _shares(target: EncryptingTarget, planned: Plan, storage_nodes: Collection[s
     return shares
 
 
-def _fingerprint(shares: dict[Part, str], commit_ts: int) -> bytes:
-    """Return a value that is equal on the nodes that restore these shares up to this commit timestamp (µs)."""
-    return hashlib.sha256(msgspec.json.encode([commit_ts, *shares.items()])).digest() if shares else b""
-
-
 def _restore_ranges(
     target: EncryptingTarget,
     config: Config,
@@ -195,8 +189,6 @@ def _restore_ranges(
             path = directory / RANGES_NAME / f"restored-{number}"
             views.append(download_view(target, part.base, part.bounds, path, lambda *_: None))
             stack.callback(views[-1].close)
-            for _ in views[-1].trim(*part.bounds):
-                pass
             done += part.base.byte_count
             progress("tables", done, total)
         after = min([part.base.position for part in parts])
@@ -205,7 +197,6 @@ def _restore_ranges(
             for view in views:
                 view.apply(batch)
         position, commit_ts, _ = views[0].frontier
-    (directory / FINGERPRINT_NAME).write_bytes(_fingerprint(shares, commit_ts))
     return Restored(after + 1, position, commit_ts, "", 0, len(parts))
 
 

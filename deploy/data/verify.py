@@ -18,6 +18,7 @@ from __future__ import annotations
 
 import tempfile
 from collections.abc import Iterator
+from contextlib import closing
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -33,8 +34,7 @@ from storage.base_snapshot import restore
 from storage.comparison import Difference, apply_all, compare, contents, miscounts
 from storage.encoding.bounds import ALL_KEYS, NO_KEYS
 from storage.ranges.range_map import range_name
-from contextlib import closing
-from deploy.data_directory import RANGES_NAME
+from storage.ranges.replica_files import RANGES_NAME
 from storage.view import StorageView
 
 
@@ -180,14 +180,21 @@ def verify_directory(directory: Path) -> Report:
         return _verify(directory)
 
 
+def is_storage_node(directory: Path) -> bool:
+    """Check whether a data directory belongs to a storage node."""
+    return (directory / RANGES_NAME).is_dir() and not (directory / "journal").is_dir()
+
+
 def verify_storage_node(directory: Path) -> RangesReport:
     """Verify the ranges in a stopped storage node's data directory. Raise OSError if it cannot be read."""
     report = RangesReport()
     with lock(directory):
         for path in sorted((directory / RANGES_NAME).iterdir()):
-            if "." in path.name:
-                continue  # an unfinished copy, which the next start deletes
+            if path.suffix:
+                continue  # not in use (`storage.ranges.replica_files`)
             try:
+                if not (path / "CURRENT").exists():  # RocksDB would create an empty database
+                    raise CorruptData("it has no file CURRENT")
                 with closing(StorageView(path, bounds=NO_KEYS)) as view:
                     name = f"range {range_name(view.bounds.low)} in {path}"
                     version_count = sum(1 for _ in contents(view))
@@ -232,7 +239,14 @@ def _verify(directory: Path) -> Report:
         has_tables = view.bounds == ALL_KEYS
         integrity = check_integrity(view, Path(temporary) / "keys") if has_tables else Integrity()
     report = Report(
-        log.first_position, log.position, base, view.frontier.position, log.hash.hex(), differences, integrity, has_tables
+        log.first_position,
+        log.position,
+        base,
+        view.frontier.position,
+        log.hash.hex(),
+        differences,
+        integrity,
+        has_tables,
     )
     view.close()
     log.close()

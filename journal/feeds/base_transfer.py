@@ -19,7 +19,7 @@ from __future__ import annotations
 import enum
 import hashlib
 import zlib
-from collections.abc import Iterator
+from collections.abc import Generator
 from contextlib import AbstractAsyncContextManager
 from typing import Protocol
 
@@ -33,6 +33,7 @@ CHUNK_BYTES = 128 << 10
 RECEIVED_NAME = "received"
 RECEIVED_FILES_NAME = "base.received"
 _CHECKSUM_BYTES = 4
+_SYNC_BYTES = 4 << 20  # one fsync for a whole large file would block the event loop for too long
 
 
 class BaseWanted(enum.IntEnum):
@@ -83,7 +84,7 @@ class BaseSnapshotProvider(Protocol):
         ...
 
 
-def read_base(disk: Disk, directory: str) -> Iterator[BasePiece]:
+def read_base(disk: Disk, directory: str) -> Generator[BasePiece, None, None]:
     """Yield all files of the base snapshot in chunks."""
     for name in disk.names(directory):
         file = disk.open(f"{directory}/{name}")
@@ -134,6 +135,8 @@ class BaseWriter:
                 raise CorruptData(f"file {self._name} of the base snapshot has a checksum mismatch")
             self._file.fsync()
             self.close()
+        elif self._size % _SYNC_BYTES < len(piece.data):
+            self._file.fsync()
 
     def close(self) -> None:
         """Close the file that is being written."""

@@ -13,7 +13,7 @@
 | `UNFOLLOW`  | client  | 0               |                                               |
 | `FRAGMENT`  | client  | {id: fragments} | `Staged`, as soon as there is any news        |
 | `EVENTS`    | member  | list[Event]     |                                               |
-| `PUBLISH`   | member  | last `Event`    |                                               |
+| `PUBLISH`   | member  | `Publish`       |                                               |
 
 A position in a reply is the member's frontier at the time of that reply.
 """
@@ -23,7 +23,7 @@ from __future__ import annotations
 import msgspec
 
 from journal.configuration import Peer
-from journal.event import Verdict
+from journal.event import Event, Verdict
 
 STATUS = "journal.status"
 PROPOSE = "propose"
@@ -43,11 +43,20 @@ REMOVED = -1
 ABSENT = -2
 """A quorum has confirmed that the journal has not reached the position."""
 
-Decided = tuple[Verdict, int]
-"""A verdict, and the position that the client must have before it passes the verdict on."""
 
-Confirmed = tuple[Verdict | None, int, int]
-"""(None or the reason for refusing strong reads, position, timestamp that is closed at that position)"""
+class Decided(msgspec.Struct, array_like=True, gc=False):
+    """A verdict, and the position that the client must have before it passes the verdict on."""
+
+    verdict: Verdict
+    position: int
+
+
+class Confirmed(msgspec.Struct, array_like=True, gc=False):
+    """The position that a strong read must see and the timestamp that is closed there, or the reason for a refusal."""
+
+    refusal: Verdict | None
+    position: int = 0
+    closed_us: int = 0
 
 
 class Status(msgspec.Struct, array_like=True):
@@ -101,6 +110,18 @@ class Page(msgspec.Struct, array_like=True):
     events: msgspec.Raw
     is_last: bool
     first_position: int
+
+
+class Publish(msgspec.Struct, array_like=True):
+    """The commit of a large transaction, for a client that may have staged its rows.
+
+    Attributes:
+        last: The event's last part, with the catalog changes of the first.
+        fragments: The encoded writes of the last few fragments, if the client has not fetched them yet.
+    """
+
+    last: Event
+    fragments: list[bytes]
 
 
 class Staged(msgspec.Struct, array_like=True):

@@ -83,7 +83,9 @@ def begin_cluster(
     index, added = FIRST_INDEX, []
     if writes:
         index = _NEW_EVENT_INDEX
-        added = [Event(events.position + 1, events.commit_ts + 1, 0, NO_PROVENANCE, [], [], 0, False, [], False, writes)]
+        added = [
+            Event(events.position + 1, events.commit_ts + 1, 0, NO_PROVENANCE, [], [], 0, False, [], False, writes)
+        ]
         events.append(index, added)
     events.close()
     log = RaftLog(disk, f"{directory}/raft")

@@ -29,11 +29,14 @@ from storage.ranges.range_map import END_KEY, FIRST_KEY
 from storage.ranges.read_requests import (
     COUNT,
     GET,
+    SCAN,
     SIZES,
     VERSIONS,
     GetRequest,
     Kind,
+    Pair,
     Projection,
+    ScanReply,
     ScanRequest,
     TableTotal,
     Totals,
@@ -55,6 +58,12 @@ VALUE_BYTES_MAX = 64 << 10
 KEYS_PER_REQUEST = 256
 REQUESTS_MAX = 16
 """The number of requests that one read of many keys has open at a time."""
+
+PREFETCHED_ROWS = 16
+PREFETCHED_BYTES_MAX = 8 << 20
+"""The memory for the first replies of scans that have been prefetched. The oldest are dropped."""
+
+_ScanKey = tuple[bytes, bytes, int, bool]  # (low, high, snapshot, is reverse)
 
 _ENTRY_BYTES = 260  # Python's memory overhead
 _TOO_LARGE = -1, False, None
@@ -81,7 +90,10 @@ class RemoteStore(SystemStore):
         self._rows: OrderedDict[bytes, tuple[int, bool, bytes | None]] = OrderedDict()  # (snapshot, is current, value)
         self._large_event_ts = 0
         self._room_bytes = max(cache_bytes, CACHE_BYTES_MIN)
+        self._begun: OrderedDict[_ScanKey, Request] = OrderedDict()
+        self._begun_bytes = 0
         self._turn = 0
+        self.lookups_count = self.misses_count = 0  # of the row cache
 
     def follow(self, events: Sequence[Event]) -> None:
         """Update the caches for the next events, given with their writes to tables."""
@@ -101,6 +113,7 @@ class RemoteStore(SystemStore):
 
     def _cached(self, key: bytes, snapshot: int) -> bytes | None:
         """Return the value of a key at a snapshot no later than the frontier, or `_UNKNOWN`."""
+        self.lookups_count += 1
         entry = self._rows.get(key)
         if entry is not None:
             read_at, is_current, value = entry
@@ -113,6 +126,7 @@ class RemoteStore(SystemStore):
         version = written.young.get(key) or written.older.get(key)
         if version is not None and version[0] <= snapshot:
             return version[1] or None
+        self.misses_count += 1
         return _UNKNOWN  # type: ignore[no-any-return]
 
     def _keep(self, snapshot: int, keys: Iterable[bytes], values: Iterable[bytes | None]) -> None:
@@ -201,9 +215,14 @@ class RemoteStore(SystemStore):
         return self._versions([(key, min(snapshot, self._frontier_ts))])[0]
 
     def get_at(self, wanted: Sequence[tuple[bytes, int]]) -> dict[tuple[bytes, int], bytes | None]:
-        """Return the value of each (key, snapshot), or None. A snapshot may be later than this gateway's frontier."""
-        versions = zip(wanted, self._versions(wanted), strict=True)
-        return {each: version[1] or None if version else None for each, version in versions}
+        """Return the value, or None, of the first (key, snapshot) and of as many others as a few replies hold.
+
+        A snapshot may be later than this gateway's frontier.
+        """
+        found = self._find_versions(wanted, is_partial=True)
+        if wanted[0] not in found:
+            found |= self._find_versions(wanted[:1])
+        return {each: version[1] or None if version else None for each, version in found.items()}
 
     def changed(self, keys: Sequence[bytes], snapshot: int, newest: int) -> bool:
         """Check whether any of the keys has a version after `snapshot` and no later than `newest`."""
@@ -215,6 +234,12 @@ class RemoteStore(SystemStore):
         return any(version is not None and version[0] > snapshot for version in versions)
 
     def _versions(self, wanted: Sequence[tuple[bytes, int]]) -> list[Version | None]:
+        found = self._find_versions(wanted)
+        return [found[each] for each in wanted]
+
+    def _find_versions(
+        self, wanted: Sequence[tuple[bytes, int]], *, is_partial: bool = False
+    ) -> dict[tuple[bytes, int], Version | None]:
         found: dict[tuple[bytes, int], Version | None] = {}
         for key, snapshot in wanted:
             if key < FIRST_KEY:
@@ -223,14 +248,21 @@ class RemoteStore(SystemStore):
                 found[key, snapshot] = version
         if missing := [each for each in wanted if each not in found]:
             waiting.require_waiting()
-            found |= self._read_many(VERSIONS, set(missing), VersionsRequest, None)
-        return [found[each] for each in wanted]
+            found |= self._read_many(VERSIONS, set(missing), VersionsRequest, None, is_partial=is_partial)
+        return found
 
     def _read_many(
-        self, kind: Kind, items: set[Any], body_of: Callable[[Any], object], keep: Callable[[Request], None] | None
+        self,
+        kind: Kind,
+        items: set[Any],
+        body_of: Callable[[Any], object],
+        keep: Callable[[Request], None] | None,
+        *,
+        is_partial: bool = False,
     ) -> dict[Any, Any]:
         self._turn += 1
         batch = _Batch(self.router, kind, sorted(items), body_of, keep, self._turn)
+        batch.is_partial = is_partial
         waiting.wait(batch)
         return batch.found
 
@@ -240,7 +272,32 @@ class RemoteStore(SystemStore):
         """Start a scan of the pairs with low <= key < high. It covers either system keys or others."""
         if low < FIRST_KEY:
             return super().scan(low, high, snapshot, reverse=reverse)
-        return RemoteScan(self._replies(low, high, snapshot, is_reverse=reverse))
+        replies = self._replies(low, high, snapshot, is_reverse=reverse)
+        if (begun := self._begun.get((low, high, min(snapshot, self._frontier_ts), reverse))) is not None:
+            replies.begin_with(begun)
+        return RemoteScan(replies)
+
+    def prefetch_scans(
+        self, ranges: Sequence[tuple[bytes, bytes]], snapshot: int, *, reverse: bool = False
+    ) -> list[Pair]:
+        """Read the first `PREFETCHED_ROWS` pairs of each range, and keep them for scans at that snapshot."""
+        waiting.require_waiting()
+        snapshot, begun = min(snapshot, self._frontier_ts), self._begun
+        self._turn += 1
+        requests: dict[_ScanKey, Request] = {}
+        for low, high in ranges:
+            if FIRST_KEY <= low < high <= END_KEY:
+                key, body = (low, high, snapshot, reverse), ScanRequest(snapshot, low, high, PREFETCHED_ROWS, reverse)
+                request = Request(SCAN, body, high if reverse else low, self._turn, is_below=reverse)
+                requests[key] = begun.get(key) or self.router.send(request)
+        for key, request in requests.items():
+            waiting.wait(request)
+            if key not in begun:
+                begun[key] = request
+                self._begun_bytes += _scan_bytes(request)
+                while self._begun_bytes > PREFETCHED_BYTES_MAX:
+                    self._begun_bytes -= _scan_bytes(begun.popitem(last=False)[1])
+        return [pair for request in requests.values() for pair in request.result.pairs]
 
     def scan_columns(
         self, low: bytes, high: bytes, snapshot: int, places: Sequence[int], added: Sequence[Any]
@@ -319,6 +376,11 @@ class RemoteStore(SystemStore):
         return sorted(replies, key=lambda each: each.low)
 
 
+def _scan_bytes(request: Request) -> int:
+    reply: ScanReply = request.result
+    return reply.bytes_read + (len(reply.pairs) + 4) * _ENTRY_BYTES
+
+
 class _Batch(waiting.Pending):
     """A read of many keys, or of (key, snapshot) pairs, in several requests.
 
@@ -326,7 +388,12 @@ class _Batch(waiting.Pending):
         items: What to read, in ascending order.
         body_of: Returns the body of a request for some of the items.
         keep: Called with each request that has ended.
+
+    Attributes:
+        is_partial: Whether to leave out the items that did not fit into their reply, instead of asking again.
     """
+
+    is_partial = False
 
     def __init__(
         self,
@@ -367,7 +434,7 @@ class _Batch(waiting.Pending):
             self.finish(request.error)
             return
         self.found.update(zip(items, request.result, strict=False))
-        if len(request.result) < len(items):
+        if len(request.result) < len(items) and not self.is_partial:
             self._unasked.append(items[len(request.result) :])
         self._ask()
         if not self._open:

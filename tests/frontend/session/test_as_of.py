@@ -27,12 +27,12 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from deploy.node.member_sql import COLLECT_SECONDS
 from frontend.errors import SqlError
 from frontend.evaluation.strong_reads import BarrierDone, LocalReads
 from frontend.session.state import as_of
 from frontend.settings.profiles import PROFILES
 from frontend.sql.parser import ast
+from storage.maintenance import COLLECT_SECONDS
 from tests.frontend.fake_context import FakeContext
 from tests.frontend.session.test_protocol import SYNC, bind, describe, execute, parse
 from tests.frontend.wire.serving import RawClient, closing_raw, error_fields, kinds
