@@ -47,9 +47,8 @@ def open_base(path: Path, bounds: Bounds = ALL_KEYS) -> StorageView:
     Raises:
         CorruptData: It is damaged, or lacks some of the keys within `bounds`.
     """
-    return StorageView(
-        path, bounds=bounds, cache_bytes=CACHE_BYTES, needs_sizes=False
-    )  # a recount would stall the node
+    # A recount of the sizes would stall the running node.
+    return StorageView(path, bounds=bounds, cache_bytes=CACHE_BYTES, needs_sizes=False)
 
 
 def advance(base: StorageView, events: Iterable[Event], position: int, horizon: int) -> Iterator[None]:

@@ -151,8 +151,9 @@ class JournalReader:
         deadline = time.monotonic() + BEHIND_SECONDS_MAX
         place = self.boundary_before(after + 1) if after < last else None
         while place is not None:
-            for record, place, _ in self.read(place):  # noqa: B020 - the next read continues there
-                for _, body in bodies_of(self._directory, record):
+            for found in self.read(place):
+                place = found.place
+                for _, body in bodies_of(self._directory, found.record):
                     event = decode_event(body, b"", b"")
                     if event.position > after:
                         yield event

@@ -96,7 +96,8 @@ def plan(
         if bases:
             raise BackupError(
                 "the backup has the tables at that point only in one piece: restore it into members that have all "
-                'roles, without --storage-nodes; then add storage nodes, and restart the members with roles = ["journal"]'
+                "roles, without --storage-nodes; then add storage nodes, and restart the members with "
+                'roles = ["journal"]'
             )
         raise Unreachable(
             f"the backup lacks the events before position {chain[0].first} and has no base snapshot between that "
