@@ -62,10 +62,10 @@ class Pending:
             callback()
 
 
-class WouldBlock(BaseException):
+class WouldBlock(Exception):
     """Raised by a read that needs a reply, in code that cannot be suspended.
 
-    It is not an Exception, so that no intermediate handler mistakes it for the result of the work.
+    It is no BorealError, so no handler of SQL errors catches it. Where nobody expects it, it is an internal error.
 
     Attributes:
         pending: A read after which a new attempt will find its result in the cache. None means that the work must run
