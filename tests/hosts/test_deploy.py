@@ -45,6 +45,7 @@ class Operator:
 
     def __init__(self, machines: Machines, directory: Path) -> None:
         self.machines = machines
+        self.addresses = {machine.name: machine.address for machine in machines.all}
         self.inventory = directory / "shop.toml"
         self.kept = directory / "shop"
         (example,) = (block for block in code_blocks(PAGE, "toml") if block.startswith("# shop.toml"))
@@ -66,7 +67,7 @@ class Operator:
         """Return a connection string that tries these nodes in order, with a password and verified TLS."""
         password = (self.kept / "postgres.password").read_text().strip()
         return (
-            f"host={','.join(ADDRESSES[name] for name in names)} port={port} user=postgres dbname=postgres "
+            f"host={','.join(self.addresses[name] for name in names)} port={port} user=postgres dbname=postgres "
             f"password={password} "
             f"sslmode=verify-full sslrootcert={self.kept}/clients/ca.pem tcp_user_timeout=3000 "
             "keepalives_idle=1 keepalives_interval=1"
@@ -83,16 +84,16 @@ class Operator:
         return done.stdout.strip()
 
     @contextmanager
-    def writers(self, *names: str) -> Iterator[list[dict[str, object]]]:
+    def writers(self, *names: str, then: tuple[str, ...] = ()) -> Iterator[list[dict[str, object]]]:
         """Run a background writer on each of these nodes, which fails over to another one if its node is down.
 
-        The yielded list is filled on exit with each writer's report of errors and pauses.
+        `then` names further nodes to try. The yielded list is filled on exit with each writer's errors and pauses.
         """
         reports: list[dict[str, object]] = []
         running = [
             subprocess.Popen(
                 self.machines.inside(
-                    sys.executable, "-m", "tests.hosts.writer", self.target(name, *(set(names) - {name})), name
+                    sys.executable, "-m", "tests.hosts.writer", self.target(name, *(set(names) - {name}), *then), name
                 ),
                 stdin=subprocess.PIPE,
                 stdout=subprocess.PIPE,
@@ -111,10 +112,15 @@ class Operator:
 
 @pytest.fixture(scope="module")
 def operator() -> Iterator[Operator]:
+    yield from operate(ADDRESSES)
+
+
+def operate(addresses: dict[str, str]) -> Iterator[Operator]:
+    """Boot empty hosts at these addresses, yield their operator, and remove them."""
     directory = Path(tempfile.gettempdir()) / "boreal-test-hosts"
     directory.mkdir(exist_ok=True)
     desk = directory / "operator"
-    machines = Machines(directory, ADDRESSES)
+    machines = Machines(directory, addresses)
     try:
         for each in desk.glob("shop*"):
             shutil.rmtree(each) if each.is_dir() else each.unlink()
