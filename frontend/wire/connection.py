@@ -386,10 +386,10 @@ class PostgresConnection(asyncio.Protocol):
             and all(map(_is_statement_reply, self._output))
         )
 
-    def _run_extended_batch(self, data: bytes) -> bool:
+    def _run_extended_batch(self, data: bytes, permitted: bool = False) -> bool:
         """Run `data` without the dispatch loop if it is exactly one Bind, [Describe,] Execute, Sync batch.
 
-        Return False if the caller must use `_dispatch` instead.
+        Return False if the caller must buffer it instead, for `_dispatch` or until a read barrier has completed.
         """
         size = len(data)
         if not data.endswith(_EXECUTE_SYNC):
@@ -403,8 +403,10 @@ class PostgresConnection(asyncio.Protocol):
         self._command = SYNC
         self._dispatching = True
         try:
-            reply = session.run_extended_batch(data[5:end], described, permitted=False)
+            reply = session.run_extended_batch(data[5:end], described, permitted=permitted)
             if reply is None:
+                if not permitted and self._reads.waits:
+                    self._wait_for_barrier(_B, data[5:end])
                 return False
             if not self._blocked:
                 self._output.append(reply + _READY[session.transaction_status])
@@ -670,6 +672,18 @@ class PostgresConnection(asyncio.Protocol):
         if self._blocked & CLOSED:
             return
         self._blocked &= ~AWAITING_BARRIER
+        chunks = self._chunks
+        if (
+            len(chunks) == 1
+            and error is None
+            and not (self._blocked or self._mode or self._ended or self._reading_paused)
+        ):
+            data = chunks[0]
+            if data[0] == _B and len(data) == self._buffered:  # Hot path: nothing has arrived but one batch.
+                self._chunks, self._buffered = [], 0
+                if self._run_extended_batch(data, True):
+                    return
+                self._chunks, self._buffered = chunks, len(data)
         self._granted = True
         self._barrier_error = error
         self._continue()

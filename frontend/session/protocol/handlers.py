@@ -70,6 +70,8 @@ if TYPE_CHECKING:
 
 BATCHES_MAX = 1000
 
+_BIND = ord("B")
+
 InlineStatement = tuple[PlannedStatement, tuple[int, ...], bool, bytes, PreparedStatement | None]
 """The data needed to retry an inline statement. Its parameters are in `Runner.state`.
 
@@ -168,6 +170,10 @@ class Session(Client):
 
     def wants_snapshot(self, kind: int, body: bytes) -> bool:
         """Check whether this node must catch up with the latest commits (a read barrier) before handling a message."""
+        if kind == _BIND and self.block.transaction is None and self.block.status != "E":
+            batch = self._batches.get(messages.bind_head(body) or b"")  # Hot path: saves parsing the message
+            if batch is not None and batch.node is None and self._prepared.get(batch.prepared.name) is batch.prepared:
+                return True
         return wants_snapshot(self, kind, body)
 
     # ── inline statements ─────────────────────────────────────────────────────────────────────────────────────────────

@@ -12,6 +12,7 @@ from frontend.errors import SqlError
 from frontend.gateway.plan_cache import PLANNABLE
 from frontend.offload.offloadable import TEXT_HERE_MAX
 from frontend.sql.parser import ast
+from frontend.sql.parser.fingerprint import fingerprint
 from frontend.wire.codec import messages
 
 if TYPE_CHECKING:
@@ -66,7 +67,11 @@ def wants_snapshot(client: Client, kind: int, body: bytes) -> bool:
         if kind in (_QUERY, _PARSE) and len(body) > TEXT_HERE_MAX:
             return True
         if kind == _QUERY:
-            return any(_reads_now(client, each.statement) for each in client.gateway.parse(body[:-1].decode()))
+            sql = body[:-1].decode()
+            key, literals = fingerprint(sql)
+            if literals is not None and client.gateway.plans.get((key, client.context.scope())) is not None:
+                return True  # Hot path: a query with a cached plan is not parsed.
+            return any(_reads_now(client, each.statement) for each in client.gateway.parse(sql))
         if kind == _PARSE:
             return any(
                 isinstance(each.statement, PLANNABLE) for each in client.gateway.parse(messages.parse_parse(body)[1])
