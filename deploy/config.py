@@ -164,6 +164,8 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
         range_bytes_max: Size above which a key range is split. Use the same value on members and storage nodes.
         range_replicas: Number of replicas of each range in each region that has storage nodes. Must be the same on
             every member.
+        storage_timeout_seconds: How long a read at a stateless gateway waits for the storage nodes before its statement
+            fails with 57P03.
         replica_lost_seconds: How long a storage node may be unreachable before its replicas are rebuilt on others.
         conflict_window_seconds: Maximum time between a SERIALIZABLE transaction's snapshot and its COMMIT, if other
             transactions write in the meantime.
@@ -271,6 +273,7 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     slot_bytes_max: Annotated[int, Meta(ge=0)] = 10 << 30
     range_bytes_max: Annotated[int, Meta(ge=1 << 10)] = 1 << 30
     range_replicas: Annotated[int, Meta(ge=1, le=16)] = 2
+    storage_timeout_seconds: Annotated[float, Meta(ge=0.1, le=3600)] = 10.0
     replica_lost_seconds: Annotated[float, Meta(ge=1, le=1_000_000)] = 60.0
     conflict_window_seconds: Positive = 300
     transaction_bytes_max: Positive = 16 << 30

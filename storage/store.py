@@ -43,6 +43,13 @@ class ProjectedScan(Protocol):
         """Return the next few hundred rows, with values as msgpack decodes them. The batch may be empty."""
 
 
+class SampledScan(Scan, Protocol):
+    """A scan that returns only some of the rows that it reads. The attributes count all that it has read so far."""
+
+    rows_read: int
+    bytes_read: int
+
+
 class Store(Protocol):
     """Reads at a snapshot. Keys have no version suffix, and a deleted key is absent unless a method says otherwise."""
 
@@ -87,6 +94,9 @@ class Store(Protocol):
             places: Zero-based positions of the wanted columns (attribute number - 1).
             added: For every column of the table, its value in rows written before the column was added.
         """
+
+    def sample(self, storage: int, snapshot: int, rows: int) -> SampledScan | None:
+        """Start a scan of at least about `rows` random rows of a table, or return None if a plain scan is as cheap."""
 
     def count_rows(self, storage: int, snapshot: int, /) -> int | None:
         """Return the exact number of rows under a storage id, or None if counting them requires a scan."""

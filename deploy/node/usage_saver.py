@@ -7,6 +7,8 @@ import logging
 from itertools import count
 from typing import TYPE_CHECKING
 
+from storage import waiting
+
 if TYPE_CHECKING:
     from frontend.gateway.usage import Usage
 
@@ -55,11 +57,20 @@ class UsageSaver:
 
     async def _measure(self) -> dict[str, int] | None:
         measuring = self._usage.measure_stored()
+
+        def step() -> dict[str, int] | None:
+            try:
+                next(measuring)
+            except StopIteration as end:
+                stored: dict[str, int] = end.value
+                return stored
+            return None
+
         try:
             for _ in range(MEASURE_STEPS_MAX):
-                next(measuring)
+                if (stored := await waiting.call(step)) is not None:
+                    return stored
                 await asyncio.sleep(0)
-        except StopIteration as end:
-            stored: dict[str, int] = end.value
-            return stored
+        except waiting.ReadFailed as error:
+            logger.info("could not measure the sizes of the databases: %s", error)
         return None

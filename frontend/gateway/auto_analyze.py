@@ -9,6 +9,8 @@ In a cluster the leader analyzes, or the holder of the job lease if the leader s
 through the journal with a write that is never checked for conflicts. Any other node does the same if no result arrives
 in time, because the leader may be a witness or run an older release.
 
+A stateless gateway has the storage nodes draw the sample, so that only the sampled rows cross the network.
+
 A table is not analyzed while it is being loaded. Reading it then takes several times as long, and the work is wasted
 because more rows arrive or the table is rewritten for its primary key.
 """
@@ -20,10 +22,11 @@ from collections.abc import Callable, Iterable, Iterator
 from itertools import chain
 from typing import TYPE_CHECKING, NamedTuple
 
-from frontend.sql.ddl.sampler import Sampler
+from frontend.sql.ddl.sampler import REMOTE_SAMPLE_ROWS, Sampler
 from frontend.sql.planner.auto_statistics import PUBLISHED_PREFIX, published_key
 from frontend.sql.planner.sampling import Analysis
 from journal.event import Proposal, Verdict, WriteKind
+from storage import waiting
 from storage.catalog.objects import Table
 from storage.encoding import keys
 
@@ -122,18 +125,27 @@ class AutoAnalyze:
         return False
 
     def _step(self) -> None:
-        assert self._work is not None
-        if next(self._work, self) is self:
-            self._work = None
-        else:
+        work = self._work
+        assert work is not None
+        waiting.start(lambda: next(work, self) is None, self._stepped)
+
+    def _stepped(self, has_more: bool | None, error: BaseException | None) -> None:
+        if has_more:
             self._run_in_background(self._step)
+            return
+        self._work = None
+        if isinstance(error, waiting.ReadFailed):
+            logger.info("automatic ANALYZE will be tried again: %s", error)
+        elif error is not None:
+            raise error
 
     def analyze(self, tables: Iterable[Table]) -> Iterator[None]:
         """Analyze the tables, yielding after every `CHUNK_ROWS` rows."""
         for table in tables:
             snapshot, changes = self._view.snapshot, self._view.row_count(table.storage).changes
             low = keys.prefix(table.storage, 0)
-            scan = self._view.store.scan(low, keys.successor(low), snapshot)
+            sample = self._view.store.sample(table.storage, snapshot, REMOTE_SAMPLE_ROWS)
+            scan = sample or self._view.store.scan(low, keys.successor(low), snapshot)
             catalogs = self._view.catalogs.by_database.values()
             sampler = Sampler(table, next((each for each in catalogs if each.objects.get(table.oid) is table), None))
             storage = self._storage(table)
@@ -142,6 +154,8 @@ class AutoAnalyze:
                 yield
             if self._storage(table) != storage:  # dropped, truncated or rewritten
                 continue
+            if sample is not None:
+                sampler.rows = sample.rows_read
             try:
                 analysis = yield from sampler.analyze()
             except Exception:  # unforeseen values; the only consequence is worse plans

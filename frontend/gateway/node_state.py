@@ -8,6 +8,7 @@ Gateway ── view ─────── reads at a snapshot
 
 from __future__ import annotations
 
+import asyncio
 import hashlib
 import time
 from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
@@ -670,6 +671,8 @@ class Gateway:
         """
         transaction.proposed = True
         merge_if_small(transaction)
+        if self.view.write_delay_seconds:
+            callback = partial(_delayed, self.view.write_delay_seconds, callback)
         if (
             transaction.write_only is None
             and transaction.bytes <= LARGE_TRANSACTION_BYTES
@@ -680,6 +683,11 @@ class Gateway:
         else:
             chunks = transaction.chunks(FRAGMENT_BYTES, LARGE_TRANSACTION_WRITES, metadata)
             self.journal.propose_large(transaction.header(provenance), chunks, callback)
+
+
+def _delayed(seconds: float, callback: Callable[[Verdict], None], verdict: Verdict) -> None:
+    """Pass on a verdict later, so that its session writes less while the storage nodes lag."""
+    asyncio.get_running_loop().call_later(seconds, callback, verdict)
 
 
 def _require_no_effects(bound: BoundStatement, *, is_rollback_only: bool) -> None:

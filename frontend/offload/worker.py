@@ -50,6 +50,7 @@ if TYPE_CHECKING:
     from frontend.sql.ddl.sequence_allocator import SessionSequences, ValueRun
     from journal.proposals.transaction_ids import TransactionIds
     from storage.catalog.catalog import Catalog
+    from storage.ranges.remote_store import RemoteStore
 
 _PR_SET_PDEATHSIG = 1
 _prctl = ctypes.CDLL(None, use_errno=True).prctl
@@ -194,6 +195,8 @@ class WorkerSide:
         gc.freeze()  # Keep the collector from touching inherited objects, which would trigger copy-on-write.
         large_values.disable_size_checks()
         self._kept = kept, session.view.become_worker()
+        if session.view.store.is_remote:
+            cast("RemoteStore", session.view.store).router.load_range_map = partial(self.ask, "range_map")
         if transaction_ids is not None:
             transaction_ids.draw_from(self._more_ids)
         transaction = session.block.transaction

@@ -33,7 +33,7 @@ from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from time import perf_counter
-from typing import TYPE_CHECKING, Any, NoReturn
+from typing import TYPE_CHECKING, Any, NoReturn, cast
 
 from frontend.errors import SqlError
 from frontend.offload import ipc
@@ -52,6 +52,8 @@ if TYPE_CHECKING:
     from frontend.offload.interruptible import Work
     from frontend.sql.ddl.sequence_allocator import RunUsage, ValueRun
     from journal.proposals.transaction_ids import TransactionIds
+    from storage.ranges.gateway_view import GatewayView
+    from storage.ranges.range_map import RangeMap
     from storage.view import StorageView
 
 FORK_SHARE = 10
@@ -551,6 +553,9 @@ class Worker:
         assert transaction is not None
         assert transaction.lock_manager is not None
         return transaction.lock_manager.take_nowait(key, transaction, strength)
+
+    def _do_range_map(self) -> RangeMap:
+        return cast("GatewayView", self._session.view).range_map
 
     def _do_locks(self) -> list[object]:
         return list(self._session.context.system.locks())

@@ -26,7 +26,7 @@ from sortedcontainers import SortedList
 
 from storage.encoding.keys import FIRST_TEMPORARY_STORAGE_ID, PREFIX_LENGTH, TEMPORARY_KEYS, prefix, successor
 from storage.mvcc.scans import BYTES_PER_BATCH_ROW
-from storage.store import ProjectedScan, Scan, Store
+from storage.store import ProjectedScan, SampledScan, Scan, Store
 
 FROZEN = 2
 """The xmin of rows in temporary tables: PostgreSQL's FrozenTransactionId, which is visible to all transactions."""
@@ -178,6 +178,10 @@ class TemporaryStore:
             added: For every column of the table, its value in rows written before the column was added.
         """
         return self._shared.scan_columns(low, high, snapshot, places, added)
+
+    def sample(self, storage: int, snapshot: int, rows: int) -> SampledScan | None:
+        """Start a scan of a random sample of a permanent table's rows, if that is cheaper than a plain scan."""
+        return self._shared.sample(storage, snapshot, rows) if storage < FIRST_TEMPORARY_STORAGE_ID else None
 
     def count_rows(self, storage: int, snapshot: int) -> int | None:
         """Return the maintained row count at `snapshot` of the table with storage id `storage`.

@@ -42,6 +42,7 @@ from storage.mvcc.scans import (
     forward,
 )
 from storage.optimizations import ENABLED
+from storage.store import SampledScan
 
 ITERATOR_EVENTS_MAX = 1000  # an older iterator would keep obsolete memtables and files from being freed
 STEPS_TRIED = 8  # after this many non-adjacent keys in a row, stop trying next() before seek()
@@ -283,6 +284,10 @@ class VersionedStore:
         if snapshot < self.archived_us or not ENABLED.column_pages:
             return RowScan(self.dedicated_scan(low, high, snapshot), places, added)
         return ColumnScan(self, low, high, snapshot, places, added)
+
+    def sample(self, storage: int, snapshot: int, rows: int) -> SampledScan | None:
+        """Return None, because a sample would have to read every row, like a plain scan."""
+        return None
 
     def fresh_iterator(self) -> Any:
         """Return the shared iterator, recreating it if events were applied since its creation."""

@@ -74,7 +74,6 @@ class GatewayView(SystemView):
         self._uncounted: list[Event] = []
         self._large_tally: Counter[bytes] = Counter()
         self._counted_before: dict[int, RowCount] = {}  # by storage id: what to add to the feed's counts
-        self._row_bytes: dict[int, tuple[int, int]] = {}  # by storage id: (size, rows), as last counted
         self._recounted: dict[int, int] = {}  # by storage id: the feed's change count at the last exact count
         self._statuses: dict[Link, list[ViewStatus]] = {}
         self._unanswered: set[Link] = set()
@@ -176,8 +175,8 @@ class GatewayView(SystemView):
 
     def estimate_bytes(self, storage: int) -> int:
         """Return the logical size of a table's rows, from their mean size when they were last counted."""
-        size, rows = self._row_bytes.get(storage, (0, 0))
-        return self.row_count(storage).rows * size // rows if rows else self.row_count(storage).rows * ROW_BYTES_DEFAULT
+        rows, counted = self.row_count(storage).rows, self.store.last_counts.get(storage)
+        return rows * counted.size_bytes // counted.rows if counted and counted.rows else rows * ROW_BYTES_DEFAULT
 
     def measure_sizes(self) -> Generator[None, None, Sizes]:
         """Return the logical sizes from the storage nodes. The generator's only step waits for them."""
@@ -188,7 +187,6 @@ class GatewayView(SystemView):
         """Return `RemoteStore.count_tables`, and correct this view's counts with it if `snapshot` is the frontier."""
         fed = {storage: self._counted_in_feed(storage) for storage in storages if snapshot >= self.snapshot}
         totals, is_exact = self.store.count_tables(storages, snapshot)
-        self._row_bytes |= {storage: (total.size_bytes, total.rows) for storage, total in totals.items()}
         for storage, (rows, changes) in fed.items():
             total, before = totals[storage], self._counted_before.get(storage)
             if is_exact or before is None:
@@ -201,7 +199,7 @@ class GatewayView(SystemView):
     async def _recount(self, counted: asyncio.Future[None]) -> None:
         while True:
             storages = {table.storage for table in self.catalogs.tables()}
-            for known in (self._counted_before, self._row_bytes, self._recounted):
+            for known in (self._counted_before, self.store.last_counts, self._recounted):
                 for storage in known.keys() - storages:
                     del known[storage]
             due = [
@@ -273,5 +271,6 @@ class GatewayView(SystemView):
         """Switch to read-only operation in a forked worker, with connections of its own."""
         inherited = self._router  # freeing its sockets would close descriptors that the worker has reused
         self._router = self.store.router = inherited.for_worker()
+        self.write_delay_seconds = 0.0
         waiting.block_with(self._router.block)
         return super().become_worker(), inherited

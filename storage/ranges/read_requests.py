@@ -2,7 +2,8 @@
 
 Every request names a snapshot and stands alone, so that any replica can answer it. A reply covers only as much as one
 storage view has and can read in a few milliseconds, and the gateway asks again for the rest. The reply to any request
-may instead be a string, which is one of the refusals below.
+may instead be a string, which is one of the refusals below, or the number of a reply that is too large for one message
+and must be fetched with `PIECE`.
 """
 
 from __future__ import annotations
@@ -122,10 +123,12 @@ class ViewStatus(msgspec.Struct, array_like=True):
     snapshot: int
 
 
-GET = Kind("get", GetRequest, list[bytes | None] | str)
-VERSIONS = Kind("versions", VersionsRequest, list[Version | None] | str)
-SCAN = Kind("scan", ScanRequest, ScanReply | str)
-COUNT = Kind("count rows", TotalsRequest, Totals | str)
-SIZES = Kind("measure sizes", TotalsRequest, Totals | str)
+GET = Kind("get", GetRequest, list[bytes | None] | str | int)
+VERSIONS = Kind("versions", VersionsRequest, list[Version | None] | str | int)
+SCAN = Kind("scan", ScanRequest, ScanReply | str | int)
+COUNT = Kind("count rows", TotalsRequest, Totals | str | int)
+SIZES = Kind("measure sizes", TotalsRequest, Totals | str | int)
+PIECE = Kind("reply piece", tuple[int, int], bytes)
+"""Given the number of a large reply and an offset, returns the next bytes of its encoding, or b"" at the end."""
 HOLD = Kind("hold snapshot", int, list[ViewStatus])
 """Sent every second with the gateway's oldest snapshot. The node keeps it readable while the channel is open."""

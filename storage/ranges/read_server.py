@@ -19,8 +19,10 @@ from functools import partial
 from typing import Any, NamedTuple, Protocol
 from zlib import crc32
 
+import msgspec
+
 from journal.errors import CorruptData
-from journal.remote.channel import Channel, Endpoint, Reply
+from journal.remote.channel import Channel, Endpoint, Reply, encode
 from storage.cache.column_pages import ColumnScan, RowScan, size_of
 from storage.cache.pages import AFTER_VERSIONS, PAGE_ROWS, pack, unpack
 from storage.encoding import keys
@@ -47,6 +49,12 @@ from storage.view import StorageView
 
 REPLY_BYTES = 512 << 10
 """A reply ends with the batch of rows that takes it beyond this size."""
+
+PIECE_BYTES = 2 << 20
+"""A larger reply, which has a very long row, is fetched in pieces of this size."""
+
+PIECE_SECONDS = 10.0
+"""Such a reply is discarded if no piece of it is fetched for this long."""
 
 SLICE_SECONDS = 0.003
 """A scan's reply ends with the batch of rows that takes it beyond this time."""
@@ -116,6 +124,8 @@ class ReadServer:
         # Of each pair, the first was added to in this period of `WAIT_SECONDS` and the second in the previous one.
         self._waiting: list[list[tuple[Callable[[Any], Any], Any, Channel, Reply]]] = [[], []]
         self._open_scans: list[dict[_OpenScan, Any]] = [{}, {}]
+        self._large: dict[int, tuple[bytes, asyncio.TimerHandle]] = {}  # encoded replies, by number
+        self._large_count = 0
         self._timer: asyncio.TimerHandle | None = None
         self._is_closed = False
         self._admitted: StorageView | None = None  # the view that is being read
@@ -129,6 +139,7 @@ class ReadServer:
         for kind, read in reads.items():
             endpoint.serve(kind.name, kind.body, partial(self._handle, read))
         endpoint.serve(requests.HOLD.name, int, self._hold)
+        endpoint.serve(requests.PIECE.name, requests.PIECE.body, self._send_piece)
         replicas.on_progress.append(self._retry_waiting)
         replicas.on_closing.append(self._close_scans)
 
@@ -179,8 +190,26 @@ class ReadServer:
             self._start_timer()
         elif type(answer) is _Measurement:
             self._enqueue(partial(self._answer, self._measure_more, answer, channel, reply))
+        elif len(encoded := encode(answer)) <= PIECE_BYTES:
+            reply(msgspec.Raw(encoded))
         else:
-            reply(answer)
+            self._large_count += 1
+            self._keep_large(self._large_count, encoded)
+            reply(self._large_count)
+
+    def _keep_large(self, number: int, encoded: bytes) -> None:
+        self._large[number] = encoded, self._loop.call_later(PIECE_SECONDS, self._large.pop, number)
+
+    def _send_piece(self, channel: Channel, wanted: tuple[int, int], reply: Reply) -> None:
+        number, offset = wanted
+        if number not in self._large:
+            reply(None)
+            return
+        encoded, timer = self._large.pop(number)
+        timer.cancel()
+        if offset < len(encoded):
+            self._keep_large(number, encoded)
+        reply(encoded[offset : offset + PIECE_BYTES])
 
     def _retry_waiting(self) -> None:
         if self._waiting[0] or self._waiting[1]:

@@ -68,6 +68,10 @@ class RemoteStore(SystemStore):
     Args:
         commit_ts: That of the frontier.
         cache_bytes: The size of the row cache.
+
+    Attributes:
+        long_scans: The scans that read ahead, and so share a memory limit.
+        last_counts: The latest result of `count_tables` for each storage id.
     """
 
     is_remote = True
@@ -76,6 +80,7 @@ class RemoteStore(SystemStore):
         super().__init__(database, commit_ts, 0, 0)
         self.router = router
         self.long_scans: WeakSet[Replies] = WeakSet()
+        self.last_counts: dict[int, TableTotal] = {}
         self._frontier_ts = commit_ts
         self._written = RecentVersions(commit_ts)
         self._rows: OrderedDict[bytes, tuple[int, bool, bytes | None]] = OrderedDict()  # (snapshot, is current, value)
@@ -266,8 +271,9 @@ class RemoteStore(SystemStore):
         """Start a scan of selected columns of a table. See `storage.store.Store`."""
         return RemoteColumnScan(self._replies(low, high, snapshot, projection=Projection(tuple(places), pack(added))))
 
-    def sample(self, storage: int, snapshot: int, every: int) -> RemoteScan:
-        """Start a scan that returns a random one in `every` rows of a table. The others stay at the storage nodes."""
+    def sample(self, storage: int, snapshot: int, rows: int) -> RemoteScan:
+        """Start a scan of at least about `rows` random rows of a table. The others stay at the storage nodes."""
+        every = max(self.count_tables([storage], snapshot)[0][storage].rows // rows, 1)
         low = encoding.prefix(storage, 0)
         return RemoteScan(self._replies(low, encoding.successor(low), snapshot, sample_every=every))
 
@@ -298,6 +304,7 @@ class RemoteStore(SystemStore):
                     total.rows += part.rows
                     total.changes += part.changes
                     total.size_bytes += part.size_bytes
+        self.last_counts |= totals
         return totals, all(reply.is_exact for reply in replies)
 
     def measure_sizes(self) -> dict[bytes, int]:

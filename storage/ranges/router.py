@@ -20,12 +20,14 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
+import msgspec
+
 from journal.configuration import Peer
 from journal.remote.channel import Channel, Endpoint
 from storage import waiting
 from storage.encoding.bounds import Bounds
 from storage.ranges.range_map import KeyRange, RangeMap, StorageNodeRecord
-from storage.ranges.read_requests import BEHIND, BUSY, TOO_OLD, Kind
+from storage.ranges.read_requests import BEHIND, BUSY, PIECE, TOO_OLD, Kind
 
 TICK_SECONDS = 0.025
 
@@ -156,6 +158,9 @@ class Router:
         request.asked_age = request.age
 
     def _take(self, request: Request, link: Link, reply: Any) -> None:
+        if type(reply) is int:
+            self._ask_piece(request, link, reply, bytearray())
+            return
         del request.asked[link]
         if reply is not None and type(reply) is not str:
             request.result = reply
@@ -165,6 +170,20 @@ class Router:
             link.slow_until = self.loop.time() + SLOW_SECONDS
         request.refusals[link] = reply or "closed the connection", request.age
         self._advance(request)
+
+    def _ask_piece(self, request: Request, link: Link, large: int, received: bytearray) -> None:
+        def take(piece: bytes | None) -> None:
+            if piece:
+                received.extend(piece)
+                request.age = request.asked_age = 0  # the timeout and the patience apply to each piece
+                request.refusals.clear()
+                self._ask_piece(request, link, large, received)
+            else:
+                reply = None if piece is None else msgspec.msgpack.decode(received, type=request.kind.reply)
+                self._take(request, link, reply)
+
+        channel = request.asked[link][0]
+        request.asked[link] = channel, channel.request(PIECE.name, (large, len(received)), bytes, take)
 
     def _finish(self, request: Request, error: waiting.ReadFailed | None) -> None:
         del self._open[request]
@@ -181,11 +200,13 @@ class Router:
 
     def _tick(self) -> None:
         self._timer = None
+        if self.load_range_map is not None and any(
+            request.age % RETRY_TICKS == 1 and (request.refusals or request.age > RETRY_TICKS) for request in self._open
+        ):
+            self.use(self.load_range_map())
         for request in [*self._open]:
             if not request.is_done:
                 request.age += 1
-                if self.load_range_map is not None and request.age % RETRY_TICKS == 0:
-                    self.use(self.load_range_map())
                 if request.age > 1:  # the first tick may have come at once
                     self._advance(request)
         if self._open and self._timer is None:

@@ -55,6 +55,7 @@ WRONG_VALUES = {
     "range_bytes_max": 1,
     "range_replicas": 0,
     "replica_lost_seconds": 0,
+    "storage_timeout_seconds": 0,
     "pg_host": 7,
     "pg_port": 65536,
     "pg_port_shared": "perhaps",

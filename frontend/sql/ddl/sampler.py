@@ -19,6 +19,9 @@ from storage.encoding.rows import table_decoder
 Item = TypeVar("Item")
 
 SAMPLE_ROWS = 1000
+REMOTE_SAMPLE_ROWS = SAMPLE_ROWS * 3 // 2
+"""The rows to request from a store that samples by itself (`Store.sample`)."""
+
 _ROWS_PER_STEP = 100
 
 

@@ -12,10 +12,11 @@ from typing import TYPE_CHECKING
 from frontend.errors import SqlError
 from frontend.settings.settings import kilobytes
 from frontend.sql.ddl import names
-from frontend.sql.ddl.sampler import Sampler
+from frontend.sql.ddl.sampler import REMOTE_SAMPLE_ROWS, Sampler
 from frontend.sql.ddl.utility_options import boolean_option
 from frontend.sql.planner.statistics import record
 from frontend.sql.system_catalog import registry
+from frontend.transaction.dpu import ACCESS_BYTES_MIN
 from storage.catalog.objects import Index, Sequence, Table, View
 from storage.encoding import keys
 
@@ -159,12 +160,18 @@ def _analyze(environment: DdlEnvironment, table: Table) -> Work:
     transaction = environment.transaction
     low = keys.prefix(table.storage, 0)
     ranges = len(transaction.ranges)
-    scan = transaction.scan(low, keys.successor(low))
+    sample = None
+    if not transaction.may_have_written(low, keys.successor(low)):
+        sample = transaction.store.sample(table.storage, transaction.snapshot, REMOTE_SAMPLE_ROWS)
+    scan = sample or transaction.scan(low, keys.successor(low))
     del transaction.ranges[ranges:]  # Statistics are approximate, so the scan need not be serializable.
     sampler = Sampler(table, environment.draft.catalog)
     while not scan.done:
         sampler.take(scan.fetch(CHUNK_ROWS))
         yield []
+    if sample is not None:
+        sampler.rows = sample.rows_read
+        transaction.meter.read += max(sample.bytes_read, ACCESS_BYTES_MIN)
     analysis = sampler.analyze()
     while True:
         try:
