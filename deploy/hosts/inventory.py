@@ -241,6 +241,8 @@ class Inventory(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
             values["tls_key_file"] = f"{SETTINGS_DIRECTORY}/clients/node.key"
         if name not in self.members:
             values["peer_host"], values["peer_port"] = host.address, self.peer_port(name)
+        if host.kind == "gateway":
+            values["fork_gateways"] = True
         if host.starts_on_demand:
             values["idle_exit_seconds"] = IDLE_EXIT_SECONDS
         values |= {key: value for key, value in self._settings(name).items() if key != "peer_port"}

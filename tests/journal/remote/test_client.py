@@ -105,6 +105,17 @@ async def following(
     return client, view
 
 
+def delay(cluster: PortCluster, kind: str) -> None:
+    """Make the first member handle one kind of request late, so that other requests overtake it."""
+    handlers = cluster.endpoints[0].handlers
+    decode, handler = handlers[kind]
+
+    def later(*arguments: Any) -> None:
+        asyncio.get_running_loop().call_later(0.1, handler, *arguments)
+
+    handlers[kind] = decode, later
+
+
 def is_live(client: JournalClient) -> bool:
     return client.channel is not None and client._follower._live is client.channel
 
@@ -120,6 +131,7 @@ def test_verdicts_come_after_the_events_and_reads_share_a_barrier() -> None:
             replica.propose(put(txid, 0, b"%d" % txid, value=bytes(5000)), lambda verdict: None)
         await replica.applier.reached(199)
         client, view = await cluster.client(), View()
+        delay(cluster, messages.READ)
         client.subscribe(view, 0)  # it needs several pages to catch up
         seen: list[tuple[Outcome, int]] = []
         for proposal in (put(200, 0, b"199"), put(201, 0, b"new")):
@@ -180,6 +192,7 @@ def test_another_history_stops_the_client_before_it_commits_or_reads(events_coun
         await cluster.crash(0)
         cluster.disks[0] = SimulatedDisk()
         await cluster.start(0)
+        delay(cluster, messages.COMMIT_TS)
         for txid in range(events_count):
             await cluster.commit(10 + txid)
         waiting = asyncio.gather(client.submit(put(3, client.frontier.commit_ts, b"3")), barrier(client))
@@ -250,7 +263,7 @@ def test_bad_messages_close_only_their_channel_and_channels_are_limited(monkeypa
     async def work(cluster: PortCluster) -> None:
         client, _ = await following(cluster)
         await cluster.commit(7)
-        stranger = cluster.endpoint("stranger")
+        other = cluster.endpoint("other")
         for kind, body in (
             (messages.PROPOSE, "text"),
             (messages.STAGE, []),
@@ -259,20 +272,20 @@ def test_bad_messages_close_only_their_channel_and_channels_are_limited(monkeypa
             (messages.STAGE, fragment(encode_writes([]), 99)),
             (messages.FRAGMENT, {1: -5}),
         ):
-            channel = await stranger.connect(cluster.peer(0))
+            channel = await other.connect(cluster.peer(0))
             with pytest.raises(ConnectionError):
                 await channel.call(kind, body, int)
             assert channel.is_closed
-        channel = await stranger.connect(cluster.peer(0))
+        channel = await other.connect(cluster.peer(0))
         for position, part in ((-1, 0), (1, 5), (1, -1), (1 << 63, 0)):
             await channel.call(messages.READ, messages.Read(position, part, True, False), messages.Page)
         assert (await client.submit(put(1, 0, b"a", kind=99))).outcome is Outcome.MALFORMED
         await until(lambda: len(cluster.endpoints[0].channels) == 2)
         monkeypatch.setattr(port, "CHANNELS_MAX", 2)
         with pytest.raises(ConnectionRefusedError, match="2 connections"):
-            await stranger.connect(cluster.peer(0))
+            await other.connect(cluster.peer(0))
         assert (await client.submit(put(2, 0, b"a"))).committed
-        await stranger.close()
+        await other.close()
 
     with_ports(work)
 
@@ -328,7 +341,8 @@ def test_every_kind_of_failure_moves_the_client_away_and_back_and_fails_no_commi
             while is_running:
                 txid = next(txids)
                 verdict = await client.submit(put(txid, client.frontier.commit_ts, b"%d" % txid))
-                assert verdict.committed and view.position >= verdict.position, verdict
+                assert verdict.committed, verdict
+                assert view.position >= verdict.position
                 committed.append(txid)
                 assert await barrier(client) is None
                 await asyncio.sleep(0.01 * (txid % 3))
@@ -447,6 +461,29 @@ def test_staged_rows_are_completed_from_the_log_or_discarded() -> None:
     with_ports(work, **TINY)
 
 
+@pytest.mark.parametrize(("lacking", "is_pushed"), [(3, True), (12, False)])
+def test_a_few_lacking_fragments_come_with_the_commit(lacking: int, is_pushed: bool) -> None:
+    async def work(cluster: PortCluster) -> None:
+        storage, view = await following(cluster, early=True)
+        replica, feed = cluster.replicas[0], cluster.member_ports[0].feed
+        await until(lambda: all(each.wants_fragment for each in feed.followers.values()))
+        view.is_behind = True  # it takes one more fragment
+        large = replica.begin_large(1, 0)
+        await large.add(rows(0))
+        await until(lambda: view.staged)
+        for chunk in range(1, lacking):
+            await large.add(rows(chunk))
+        pages: list[object] = []
+        decode, handler = cluster.endpoints[0].handlers[messages.READ]
+        cluster.endpoints[0].handlers[messages.READ] = decode, lambda *each: pages.append(handler(*each))
+        assert (await large.commit(Proposal(1, 0))).committed
+        await storage.reached(1)
+        assert view.events[0].writes == [write for chunk in range(lacking) for write in rows(chunk)]
+        assert (view.published, not pages) == ([1], is_pushed)
+
+    with_ports(work, **TINY)
+
+
 def test_the_feed_resumes_inside_a_large_event_at_another_member(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(feed_server, "PAGE_BYTES", 5000)
 
@@ -486,6 +523,9 @@ def test_a_gateway_predicts_what_the_members_decide_without_receiving_large_rows
             verdict = await client.submit(Proposal(txid, snapshots[-1], writes, locks, catalog_changes=changes))
             assert verdict.committed
             assert view.rows[SYSTEM + chosen[0]] == b"s"
+            locked = client.adjudicator.predict_conflict(0, snapshots[-1], {chosen[0]: (b"", 0)}, {}, (), {})
+            assert locked is not None
+            assert locked.winner == txid
             snapshots.append(verdict.commit_ts)
         await cluster.agree(60)
         outcomes = set()
