@@ -51,6 +51,34 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.member }} is {{ $value }} journal entries behind the leader."
+      - alert: BorealFeedLags
+        expr: "boreal_feed_lag_seconds > 5"
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} is {{ $value | humanizeDuration }} behind the journal. Check its CPU use and network."
+      - alert: BorealRangeUnreadable
+        expr: "boreal_ranges{replicas=\"0\"} > 0"
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $value }} key ranges have no serving replica, so statements that need them fail. Start their storage nodes."
+      - alert: BorealStorageNodeUnreachable
+        expr: "boreal_storage_node_reachable == 0"
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} cannot reach storage node {{ $labels.node }}. Check that host and the network."
+      - alert: BorealStorageFills
+        expr: "boreal_storage_node_disk_free_ratio < 0.15"
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The disk of storage node {{ $labels.node }} is almost full. Add a storage node."
       - alert: BorealClockWrong
         expr: "boreal_clock_distrusted == 1"
         for: 1m

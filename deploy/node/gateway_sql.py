@@ -38,7 +38,10 @@ class GatewayClient(Client):
     log: RemoteEventLog
 
     def _open_view(self, path: Path, seed: Seed) -> StorageView:
-        return GatewayView(path, seed, self.endpoint, cache_bytes=self.config.cache_bytes, later=write_behind)
+        cache_bytes, timeout_seconds = self.config.cache_bytes, self.config.storage_timeout_seconds
+        return GatewayView(
+            path, seed, self.endpoint, cache_bytes=cache_bytes, timeout_seconds=timeout_seconds, later=write_behind
+        )
 
     async def _follow(self) -> None:
         client, view, context = self.client, self.view, self.context

@@ -25,7 +25,6 @@ import msgspec
 from journal.configuration import Peer
 from journal.remote.channel import Channel, Endpoint
 from storage import waiting
-from storage.encoding.bounds import Bounds
 from storage.ranges.range_map import KeyRange, RangeMap, StorageNodeRecord
 from storage.ranges.read_requests import BEHIND, BUSY, PIECE, TOO_OLD, Kind
 
@@ -290,7 +289,7 @@ class Router:
                 reason = request.refusals.get(link, ("has not replied", 0))[0]
             reasons.append(f"{replica.node} {reason}")
         return waiting.ReadFailed(
-            f"no storage node has answered for the range {Bounds(key_range.low, key_range.high)} within "
+            f"no storage node has answered for the range {key_range.name} within "
             f"{self._timeout_seconds:g} s: {'; '.join(reasons) or 'the range has no replica'}",
             hint="Retry the transaction. sys.ranges and `boreal status` show the state of the replicas.",
         )

@@ -40,7 +40,9 @@ async def commit(client: JournalClient, numbers: range, *, value_bytes: int = 30
     for first in numbers[::5]:
         snapshot = client.frontier.commit_ts
         proposals = [
-            Proposal(number, snapshot, [(TABLE + b"%d" % number, bytes(value_bytes), 0)], [(TABLE + b"l%d" % number, 1)])
+            Proposal(
+                number, snapshot, [(TABLE + b"%d" % number, bytes(value_bytes), 0)], [(TABLE + b"l%d" % number, 1)]
+            )
             for number in range(first, first + 5)
         ]
         assert all(verdict.committed for verdict in await asyncio.gather(*map(client.submit, proposals)))

@@ -1,0 +1,298 @@
+"""What reads through a gateway's view cost, whom they ask, and how they fail."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from journal.event import Write, WriteKind
+from storage import waiting
+from storage.encoding import keys
+from storage.encoding.rows import encode_row
+from storage.encoding.versions import DamagedView
+from storage.mvcc.logical_sizes import finish
+from storage.ranges import gateway_view, read_server, remote_scans, router
+from storage.ranges.range_map import END_KEY, FIRST_KEY
+from storage.ranges.read_requests import GET, SCAN, VERSIONS
+from storage.store import NEWEST, Scan
+from tests.storage.ranges.reading import Cluster, until, with_cluster
+
+LOW = keys.prefix(1000, 0)
+HIGH = keys.successor(LOW)
+
+
+def key(number: int) -> bytes:
+    return LOW + number.to_bytes(4)
+
+
+def rows(count: int, kind: WriteKind = WriteKind.INSERT, text: str = "row") -> list[Write]:
+    return [(key(number), encode_row([number, text]), int(kind)) for number in range(count)]
+
+
+def load(cluster: Cluster, count: int) -> None:
+    """Insert rows with a large event, of which the gateway sees no values."""
+    cluster.commit(rows(count), more=True)
+    cluster.commit([], part=1)
+
+
+def drain(scan: Scan) -> list[tuple[bytes, bytes]]:
+    found = []
+    while not scan.done:
+        found += scan.fetch(256)
+    return found
+
+
+async def get(cluster: Cluster, number: int, snapshot: int = NEWEST) -> bytes | None:
+    return await waiting.call(cluster.store.get, key(number), snapshot)
+
+
+async def connect_all(cluster: Cluster) -> None:
+    links = cluster.store.router.links.values()
+    for link in links:
+        cluster.store.router.connect(link)
+    await until(lambda: all(link.channel for link in links))
+
+
+@pytest.fixture
+def patient(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Keep a slow machine from causing second requests or shorter replies."""
+    monkeypatch.setattr(router, "PATIENCE_SECONDS", 60)
+    monkeypatch.setattr(read_server, "SLICE_SECONDS", 60)
+
+
+@pytest.mark.usefixtures("patient")
+def test_the_feed_keeps_the_cache_right_and_answers_changed(tmp_path: Path) -> None:
+    async def test(cluster: Cluster) -> None:
+        cluster.place([])
+        load(cluster, 3)
+        store, loaded = cluster.store, cluster.view.snapshot
+        old = await get(cluster, 0)
+        assert await get(cluster, 7) is None
+        cluster.commit([(key(1), b"new", int(WriteKind.UPDATE))])
+        assert [store.get(key(number), NEWEST) for number in (0, 7, 1)] == [old, None, b"new"]
+        assert store.changed([key(0), key(1)], loaded, NEWEST)
+        assert not store.changed([key(0), key(2)], loaded, 2**63 - 1)
+        assert cluster.asked(GET.name) + cluster.asked(VERSIONS.name) == [2, 0]
+
+        held: list[Any] = []
+        cluster.deliver = held.append
+        late = asyncio.ensure_future(get(cluster, 2))
+        await until(lambda: held)
+        snapshot = cluster.view.snapshot
+        cluster.commit([(key(2), b"", int(WriteKind.DELETE))])
+        held.pop()()
+        assert await late == store.get(key(2), snapshot) == encode_row([2, "row"])
+        assert store.get(key(2), NEWEST) is None
+
+    with_cluster(tmp_path, test)
+
+
+@pytest.mark.usefixtures("patient")
+def test_reads_are_spread_over_the_own_region(tmp_path: Path) -> None:
+    async def test(cluster: Cluster) -> None:
+        cluster.place([])
+        await connect_all(cluster)
+        for number in range(10):
+            await get(cluster, number)
+        assert cluster.asked(GET.name) == [5, 0, 5]
+
+    with_cluster(tmp_path, test, ["north", "south", "north"])
+
+
+def test_frozen_and_lagging_replicas_are_passed_over(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(router, "SLOW_SECONDS", 60)
+
+    async def test(cluster: Cluster) -> None:
+        frozen, lagging, far = cluster.nodes
+        cluster.place([])
+        await connect_all(cluster)
+        frozen.is_frozen = True
+        load(cluster, 20)
+        for number in range(10):
+            assert await get(cluster, number)
+        assert cluster.asked(GET.name)[0] <= 1 or cluster.store.router.links["s2"].slow_until
+        lagging.is_following = False
+        cluster.commit([])
+        assert await get(cluster, 10)
+        assert cluster.asked(GET.name)[2] == 1
+        far.is_frozen = True
+        waits = asyncio.ensure_future(get(cluster, 11))
+        await until(lambda: lagging.asked[GET.name])
+        lagging.catch_up()
+        assert await waits
+
+    with_cluster(tmp_path, test, ["north", "north", "south"])
+
+
+def test_an_overloaded_range_does_not_get_each_request_twice(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(router, "SLOW_SECONDS", 60)
+    monkeypatch.setattr(router, "SLOW_PATIENCE_FACTOR", 1000)
+
+    async def test(cluster: Cluster) -> None:
+        cluster.place([])
+        await connect_all(cluster)
+        cluster.deliver = lambda send: asyncio.get_running_loop().call_later(0.2, send)
+        await asyncio.gather(*[get(cluster, number) for number in range(20)])
+        cluster.asked(GET.name)
+        await asyncio.gather(*[get(cluster, number) for number in range(20, 40)])
+        assert sum(cluster.asked(GET.name)) == 20
+
+    with_cluster(tmp_path, test, ["north", "north"])
+
+
+def test_a_read_that_fails_says_what_is_missing(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(read_server, "WAIT_SECONDS", 0.01)
+
+    async def test(cluster: Cluster) -> None:
+        with pytest.raises(waiting.ReadFailed, match="no storage node has joined"):
+            await get(cluster, 0)
+        early = asyncio.ensure_future(get(cluster, 0))
+        await asyncio.sleep(0)
+        cluster.place([])
+        assert await early is None
+        await connect_all(cluster)
+        dead, lagging, damaged = cluster.nodes
+        await dead.endpoint.close()
+        lagging.is_following = False
+
+        def fail(*_: object) -> None:
+            raise DamagedView("Corruption")
+
+        monkeypatch.setattr(
+            damaged.views[0],
+            "store",
+            type("Damaged", (), {"get": fail, "release": lambda _: None, "applied": lambda *_: None})(),
+        )
+        cluster.commit([])
+        with pytest.raises(waiting.ReadFailed) as failure:
+            await get(cluster, 1)
+        assert failure.value.sqlstate == "57P03"
+        for part in (
+            cluster.view.range_map.ranges[0].name,
+            "s1 is unreachable",
+            "s2 has not received",
+            "s3 does not have",
+        ):
+            assert part in str(failure.value)
+
+    with_cluster(tmp_path, test, ["north"] * 3, timeout_seconds=1)
+
+
+def test_a_snapshot_is_too_old_only_if_all_replicas_say_so(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(gateway_view, "POLL_SECONDS", 0.01)
+
+    async def test(cluster: Cluster) -> None:
+        cluster.place([])
+        load(cluster, 3)
+        old = cluster.view.snapshot
+        cluster.commit(rows(3, WriteKind.UPDATE, "new"))
+        cluster.nodes[0].views[0].collect(NEWEST)
+        assert [await get(cluster, number, old) for number in (0, 1)] == [value for _, value, _ in rows(2)]
+        cluster.nodes[1].views[0].collect(NEWEST)
+        with pytest.raises(waiting.ReadFailed, match="snapshot too old") as failure:
+            await get(cluster, 2, old)
+        assert failure.value.sqlstate == "72000"
+
+        await cluster.view.start(lambda: old)
+        await until(lambda: cluster.view.horizon == cluster.view.snapshot)
+        holds = cluster.nodes[0].holds
+        await until(lambda: [*holds.values()] == [old])
+        cluster.store.router.close()
+        await until(lambda: None in holds.values())
+
+    with_cluster(tmp_path, test, ["north", "north"])
+
+
+def test_writers_are_slowed_while_all_replicas_lag(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(gateway_view, "POLL_SECONDS", 0.01)
+
+    async def test(cluster: Cluster) -> None:
+        view, (first, second) = cluster.view, cluster.nodes
+        cluster.place([])
+        await view.start(lambda: view.snapshot)
+        first.is_following = second.is_following = False
+        cluster.commit([])
+        await until(lambda: view.write_delay_seconds == 1)
+        second.catch_up()
+        await until(lambda: view.write_delay_seconds == 0)
+
+    with_cluster(tmp_path, test, ["north", "north"])
+
+
+@pytest.mark.usefixtures("patient")
+def test_scans_start_small_and_then_ask_ranges_in_parallel(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def test(cluster: Cluster) -> None:
+        store, (node,) = cluster.store, cluster.nodes
+        cluster.place([key(number) for number in range(1000, 8000, 1000)])
+        load(cluster, 8000)
+        for reverse, first in ((False, 0), (True, 7999)):
+            found = await waiting.call(store.scan(LOW, HIGH, NEWEST, reverse=reverse).fetch, 1)
+            assert (found[0][0], node.bodies[-1].limit, cluster.asked(SCAN.name)) == (key(first), 1, [1])
+
+        held: list[Any] = []
+        cluster.deliver = held.append
+        scanning, most = asyncio.ensure_future(waiting.call(drain, store.scan(LOW, HIGH, NEWEST))), 0
+        while not scanning.done():
+            await asyncio.sleep(0.01)
+            most = max(most, len(held))
+            while held:
+                held.pop()()
+        assert await scanning == [pair[:2] for pair in rows(8000)]
+        assert most >= 3
+
+        cluster.deliver = lambda send: send()
+        monkeypatch.setattr(remote_scans, "AHEAD_BYTES_MAX", 1000)
+        monkeypatch.setattr(remote_scans, "REQUEST_ROWS_MAX", 10)
+        cluster.asked(SCAN.name)
+        idle = store.scan(LOW, HIGH, NEWEST)
+        for _ in range(10):
+            await waiting.call(idle.fetch, 10)
+        await asyncio.sleep(0.1)
+        assert cluster.asked(SCAN.name)[0] <= 10 + 2 + remote_scans.SEGMENTS_MAX
+
+    with_cluster(tmp_path, test)
+
+
+@pytest.mark.usefixtures("patient")
+def test_counts_sizes_and_samples_are_those_of_a_whole_view(tmp_path: Path) -> None:
+    async def test(cluster: Cluster) -> None:
+        store, view, model, (node,) = cluster.store, cluster.view, cluster.model, cluster.nodes
+        cluster.place([key(1000), key(3000)])
+        load(cluster, 4000)
+        assert view.row_count(1000) == model.row_count(1000)
+        node.build(FIRST_KEY, key(3000))  # as during a split: it answers for the second range, and covers the first
+        node.drop(node.views[1])
+        loaded = view.snapshot
+        assert await waiting.call(store.count_rows, 1000, loaded) == 4000
+        assert store.estimate_bytes(1000) == model.estimate_bytes(1000)
+        assert await waiting.call(finish, view.measure_sizes()) == finish(model.measure_sizes())
+        sample = await waiting.call(store.sample, 1000, loaded, 400)
+        sampled = await waiting.call(drain, sample)
+        assert (sample.rows_read, sample.bytes_read) == (4000, model.estimate_bytes(1000))
+        assert 300 < len(sampled) < 500
+        assert {int.from_bytes(each[-4:]) % 10 for each, _ in sampled} == set(range(10))
+        cluster.commit([(key(5), b"", int(WriteKind.DELETE))])
+        assert await waiting.call(store.count_rows, 1000, loaded) == 4000
+
+    with_cluster(tmp_path, test)
+
+
+def test_a_row_may_be_larger_than_a_frame(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("journal.frames.FRAME_BYTES_MAX", 3 << 20)
+
+    async def test(cluster: Cluster) -> None:
+        value = os.urandom(5 << 20)
+        cluster.place([])
+        cluster.commit([(key(0), value, int(WriteKind.INSERT))], more=True)
+        cluster.commit([], part=1)
+        assert await get(cluster, 0) == value
+        assert await waiting.call(drain, cluster.store.scan(FIRST_KEY, END_KEY, NEWEST)) == [(key(0), value)]
+        with pytest.raises(waiting.WouldBlock) as blocked:
+            cluster.store.get(key(0), NEWEST)
+        assert blocked.value.pending is None  # running the statement again would not help
+
+    with_cluster(tmp_path, test)
