@@ -23,7 +23,7 @@ from click.core import ParameterSource
 from deploy import VERSION, logs
 from deploy import config as configuration
 from deploy.cli.access_keys import access_key
-from deploy.cli.backup import backup, restore
+from deploy.cli.backup import backup, open_backup, restore
 from deploy.cli.cluster import cert, cluster, member, storage, token
 from deploy.cli.debug import debug
 from deploy.cli.discovery import NODE_DIRECTORY, is_running
@@ -136,7 +136,7 @@ def _serve(config: configuration.Config, prepare: Prepare | None = None) -> NoRe
     if config.fork_gateways:
         from deploy.service.gateway_host import run_gateway_host
 
-        run_gateway_host(config, lambda *ports: click.echo(_ready_message(config, *ports, has_joined=True)))
+        run_gateway_host(config, lambda *ports: click.echo(_ready_message(config, *ports)))
         sys.exit(0)
     import uvloop
 
@@ -184,7 +184,7 @@ async def _run_once(config: configuration.Config, prepare: Prepare | None) -> in
     except asyncio.CancelledError:
         return 0
     except (BorealError, OSError) as error:
-        status = exit_status(error) if isinstance(error, NodeFatal) else EXIT_ERROR
+        status = exit_status(error, is_member=config.is_member) if isinstance(error, NodeFatal) else EXIT_ERROR
         if status == EXIT_AGAIN:
             return status
         if prepare is not None or sys.stderr.isatty():  # a person is reading, not a log collector
@@ -197,7 +197,7 @@ async def _run_once(config: configuration.Config, prepare: Prepare | None) -> in
     tune_garbage_collection()
     notifier = sdnotify.SystemdNotifier()
     try:
-        message = _ready_message(config, node.pg_port, node.http_port, has_joined=node.has_joined)
+        message = _ready_message(config, node.pg_port, node.http_port, waiting_for=node.waiting_for)
         notifier.notify("READY=1")
         click.echo(message + (await prepare(node) if prepare else ""))
     except Exception:
@@ -209,7 +209,7 @@ async def _run_once(config: configuration.Config, prepare: Prepare | None) -> in
     for task in (*waits, watchdog):
         task.cancel()
     if node.fatal is not None:
-        status = exit_status(node.fatal)
+        status = exit_status(node.fatal, is_member=config.is_member)
         if status == EXIT_AGAIN:
             await node.abandon()
         else:
@@ -220,13 +220,13 @@ async def _run_once(config: configuration.Config, prepare: Prepare | None) -> in
         await node.stop()
     except NodeFatal as error:
         logs.logger.critical("while stopping: %s", explain(error))
-        return exit_status(error)
+        return exit_status(error, is_member=config.is_member)
     return 0
 
 
-def _ready_message(config: configuration.Config, pg_port: int, http_port: int, *, has_joined: bool) -> str:
+def _ready_message(config: configuration.Config, pg_port: int, http_port: int, *, waiting_for: str = "") -> str:
     """Return what a node prints once it has started. For a dsql profile, also write its clients' variables."""
-    state = "Boreal is ready" if has_joined else "Boreal is waiting for a majority of its members"
+    state = f"Boreal is waiting for {waiting_for}" if waiting_for else "Boreal is ready"
     http = f"web console and HTTP on {config.http_host}:{http_port}, data in {config.data_directory}"
     if not config.runs_sql:
         return f"{state}: {config.kind} {config.name}   ({http})"
@@ -257,21 +257,44 @@ def _errors_as_json(as_json: bool, fields: dict[str, object]) -> Iterator[None]:
     default="./boreal-data",
     show_default=True,
     metavar="DIR",
-    help="Data directory of a stopped node.",
+    help="Data directory of a stopped node or, with --cluster, of a running member.",
+)
+@click.option("--cluster", is_flag=True, help="Compare the replicas of each range in a running cluster.")
+@click.option(
+    "--backup", "address", metavar="TARGET", help="With --cluster: compare them with a replay of this backup."
+)
+@click.option("--key", type=click.Path(path_type=Path), metavar="FILE", help="Secret key for an encrypted backup.")
+@click.option(
+    "--tables",
+    is_flag=True,
+    help="With --cluster: also check indexes and constraints. This needs room for all tables in the data directory.",
 )
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
-def verify(data_directory: str, as_json: bool) -> None:
-    """Check a stopped node's data for corruption.
+def verify(
+    data_directory: str, cluster: bool, address: str | None, key: Path | None, tables: bool, as_json: bool
+) -> None:
+    """Check a stopped node's data, or a running cluster's ranges, for corruption.
 
     Verifies the journal, compares the storage view with a replay of the journal, and checks all indexes, constraints
-    and row counts. The node must not be running.
+    and row counts. The node must not be running. On a storage node, reads every range and checks its row counts.
 
     Exit status: 0 if all checks pass; 1 if a check fails (the output names it).
     """
-    from deploy.data.verify import verify_directory
+    from deploy.data.verify import RangesReport, Report, is_storage_node, verify_directory, verify_storage_node
 
+    if ((address or tables) and not cluster) or (key and not address):
+        raise click.UsageError("--backup and --tables require --cluster, and --key requires --backup")
+    directory = Path(data_directory)
+    report: Report | RangesReport
     with _errors_as_json(as_json, {"ok": False}):
-        report = verify_directory(Path(data_directory))
+        if cluster:
+            from deploy.backup.verify_cluster import verify_cluster
+
+            report = verify_cluster(directory, open_backup(address, key=key) if address else None, checks_tables=tables)
+        elif is_storage_node(directory):
+            report = verify_storage_node(directory)
+        else:
+            report = verify_directory(directory)
     click.echo(json.dumps(report.to_dict()) if as_json else report.to_text())
     sys.exit(0 if report.ok else 1)
 

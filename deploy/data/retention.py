@@ -4,7 +4,9 @@
                                       ──▶ base snapshot flushed ──▶ their segments removed
 
 The oldest segment is removed first. It is kept while any of its events is still needed, by the journal for transactions
-of the last few minutes or by a replication slot. `RetainedEvents.held_by` names the holder.
+of the last few minutes, by a replication slot, or by a storage node that does not have it on disk yet.
+`RetainedEvents.held_by` names the holder. A member without tables has no rows in its base snapshot, so it removes only
+what the storage nodes have, and nothing while there are none.
 
 If updating the base snapshot fails, no events are removed. The update is retried later, and `boreal status` shows the
 error.
@@ -26,6 +28,8 @@ from journal.log.event_log import EventLog
 from journal.log.event_segments import RetentionPoint
 from journal.runtime.compaction import LogCompactor
 from storage.base_snapshot import advance, open_base, rebuild
+from storage.encoding.bounds import ALL_KEYS
+from storage.ranges.range_map import RangeMap
 from storage.view import StorageView
 
 logger = logging.getLogger(__name__)
@@ -57,13 +61,14 @@ class RetentionHold(NamedTuple):
 
     Attributes:
         who: Name of what needs the events, for status reports.
-        lsn, commit_ts: The events from this LSN onward, or after this commit timestamp (µs), must be kept. The defaults
-            keep nothing.
+        lsn, commit_ts, position: The events from this LSN onward, or after this commit timestamp (µs) or position, must
+            be kept. The defaults keep nothing.
     """
 
     who: str
     lsn: int = 1 << 63
     commit_ts: int = 1 << 63
+    position: int = 1 << 63
 
 
 class RetainedEvents(NamedTuple):
@@ -106,10 +111,21 @@ def choose(
         if not is_old and not (limits.bytes_max and end - begin > limits.bytes_max):
             break
         for need in needs:
-            if place.lsn > need.lsn or place.commit_ts > need.commit_ts:
+            if place.lsn > need.lsn or place.commit_ts > need.commit_ts or place.position > need.position:
                 return chosen, need.who
         chosen, begin = place, place.lsn
     return chosen, ""
+
+
+def storage_holds(view: StorageView) -> list[RetentionHold]:
+    """Return what the storage nodes need of the journal, according to a member's storage view."""
+    ranges = RangeMap.read(view.store, view.snapshot)
+    if ranges.ranges:
+        who = f"the storage nodes, of which one has only position {ranges.durable_position} on disk (see sys.ranges)"
+        return [RetentionHold(who, position=ranges.durable_position)]
+    if view.bounds != ALL_KEYS:
+        return [RetentionHold("the lack of storage nodes: this member has no tables", position=0)]
+    return []
 
 
 class Retention:
@@ -159,6 +175,11 @@ class Retention:
         if self._oldest[0] != position and not log.large_behind:
             self._oldest = position, next(log.read(position)).commit_ts
         return RetainedEvents(*self._oldest, log.written_lsn - log.first_lsn, self._held_by)
+
+    @property
+    def has_tables(self) -> bool:
+        """Check whether the base snapshot includes the tables, or only the system keys."""
+        return self._view is not None and self._view.bounds == ALL_KEYS
 
     async def run(self) -> None:
         """Remove old events periodically until canceled. Return immediately if there are no limits."""
@@ -223,6 +244,8 @@ class Retention:
         needs = [
             RetentionHold("recent transactions (conflict_window_seconds)", commit_ts=self._keeper.removable_through)
         ]
+        if self._view is not None:
+            needs += storage_holds(self._view)
         lsn = self._slots_lsn()
         if lsn is not None:
             needs.append(RetentionHold("a replication slot", lsn=lsn))
@@ -236,7 +259,7 @@ class Retention:
         The node's storage view is flushed first, so that its durable state is never behind the base snapshot.
         """
         await view.flush_async()
-        base = open_base(self._path)
+        base = open_base(self._path, view.bounds)
         try:
             horizon = 0
             if self._view_retention_us:

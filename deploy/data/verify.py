@@ -9,12 +9,16 @@
    events ahead of the event log, which is written after the verdicts. Those events are in the Raft log and the next
    start writes them, so they are left out of the comparison.
 4. Indexes, constraints and row counts are checked against the rows (`frontend.sql.ddl.integrity`).
+
+A member without tables has only system keys to compare, and skips step 4. A storage node has no journal, so each of its
+ranges is only read through, and its counts are checked. `deploy.backup.verify_cluster` compares the ranges' rows.
 """
 
 from __future__ import annotations
 
 import tempfile
 from collections.abc import Iterator
+from contextlib import closing
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -27,7 +31,10 @@ from journal.log.event_log import EventLog
 from journal.log.raft_log import RaftLog
 from journal.runtime.host import real_environment
 from storage.base_snapshot import restore
-from storage.comparison import Difference, apply_all, compare
+from storage.comparison import Difference, apply_all, compare, contents, miscounts
+from storage.encoding.bounds import ALL_KEYS, NO_KEYS
+from storage.ranges.range_map import range_name
+from storage.ranges.replica_files import RANGES_NAME
 from storage.view import StorageView
 
 
@@ -43,6 +50,7 @@ class Report:
             is behind.
         differences: Up to ten differences between the storage view and the replay.
         integrity: Violations of indexes, constraints and row counts.
+        has_tables: False on a member without tables.
     """
 
     begins: int
@@ -52,6 +60,7 @@ class Report:
     hash: str
     differences: list[Difference] = field(default_factory=list)
     integrity: Integrity = field(default_factory=Integrity)
+    has_tables: bool = True
 
     @property
     def ok(self) -> bool:
@@ -68,11 +77,7 @@ class Report:
             "view_position": self.frontier,
             "hash": self.hash,
             "differences": [difference.key.hex() for difference in self.differences],
-            "tables": self.integrity.table_count,
-            "rows": self.integrity.row_count,
-            "violation_count": self.integrity.counts.total(),
-            "violations": [violation._asdict() for violation in self.integrity.violations],
-            "skipped_constraints": self.integrity.skipped,
+            **_integrity_fields(self.integrity),
         }
 
     def to_text(self) -> str:
@@ -85,7 +90,64 @@ class Report:
             f"view: at position {self.frontier}" + ("" if self.differences else f", equal to {replay} of the journal"),
         ]
         lines += [f"view differs from the journal at key {difference.key.hex()}" for difference in self.differences]
+        if not self.has_tables:
+            return "\n".join([*lines, "tables: none on this member; `boreal verify --cluster` checks the ranges"])
         return "\n".join([*lines, *_integrity_lines(self.integrity)])
+
+
+@dataclass
+class RangesReport:
+    """The result of verifying the ranges of a storage node or of a cluster.
+
+    Attributes:
+        passed, problems: One line for each range without problems, and for each problem.
+        has_wrong: Whether some replica is known to be wrong.
+        is_undecided: Whether replicas disagree, and nothing says which is right.
+        integrity: None unless indexes and constraints were checked.
+    """
+
+    passed: list[str] = field(default_factory=list)
+    problems: list[str] = field(default_factory=list)
+    has_wrong: bool = False
+    is_undecided: bool = False
+    integrity: Integrity | None = None
+
+    def add_wrong(self, replica: str, problems: list[str]) -> None:
+        """Record the problems, if any, that show a replica to be wrong."""
+        self.problems += [f"{replica}: {problem}" for problem in problems]
+        self.has_wrong |= bool(problems)
+
+    @property
+    def ok(self) -> bool:
+        """Check whether verification found no problems and no violations."""
+        return not self.problems and not (self.integrity is not None and self.integrity.violations)
+
+    def to_dict(self) -> dict[str, object]:
+        """Return the report as printed by `--json`."""
+        more = _integrity_fields(self.integrity) if self.integrity is not None else {}
+        return {"ok": self.ok, "ranges": self.passed, "problems": self.problems, **more}
+
+    def to_text(self) -> str:
+        """Return the report as human-readable text."""
+        lines = [*self.passed, *self.problems] or ["no ranges"]
+        if self.is_undecided:
+            lines.append("To learn which replica is wrong, add --backup TARGET.")
+        if self.has_wrong:
+            lines.append(
+                "To replace a wrong replica, stop its node, delete the range's directory (`boreal verify` on that node "
+                'names it), and start the node. See "Verifying ranges" in docs/guides/backups.md.'
+            )
+        return "\n".join([*lines, *(_integrity_lines(self.integrity) if self.integrity is not None else ())])
+
+
+def _integrity_fields(integrity: Integrity) -> dict[str, object]:
+    return {
+        "tables": integrity.table_count,
+        "rows": integrity.row_count,
+        "violation_count": integrity.counts.total(),
+        "violations": [violation._asdict() for violation in integrity.violations],
+        "skipped_constraints": integrity.skipped,
+    }
 
 
 def _integrity_lines(integrity: Integrity) -> Iterator[str]:
@@ -104,7 +166,7 @@ def _integrity_lines(integrity: Integrity) -> Iterator[str]:
 
 
 def verify_directory(directory: Path) -> Report:
-    """Verify a stopped node's data directory.
+    """Verify a stopped member's data directory.
 
     Raises:
         CorruptData: The journal itself is damaged. The message names the file and offset.
@@ -118,6 +180,41 @@ def verify_directory(directory: Path) -> Report:
         return _verify(directory)
 
 
+def is_storage_node(directory: Path) -> bool:
+    """Check whether a data directory belongs to a storage node."""
+    return (directory / RANGES_NAME).is_dir() and not (directory / "journal").is_dir()
+
+
+def verify_storage_node(directory: Path) -> RangesReport:
+    """Verify the ranges in a stopped storage node's data directory. Raise OSError if it cannot be read."""
+    report = RangesReport()
+    with lock(directory):
+        for path in sorted((directory / RANGES_NAME).iterdir()):
+            if path.suffix:
+                continue  # not in use (`storage.ranges.replica_files`)
+            try:
+                if not (path / "CURRENT").exists():  # RocksDB would create an empty database
+                    raise CorruptData("it has no file CURRENT")
+                with closing(StorageView(path, bounds=NO_KEYS)) as view:
+                    name = f"range {range_name(view.bounds.low)} in {path}"
+                    version_count = sum(1 for _ in contents(view))
+                    report.add_wrong(name, problems := replica_problems(view))
+                    if not problems:
+                        position = view.frontier.position
+                        report.passed.append(f"{name}: at position {position}, {version_count} versions intact")
+            except CorruptData as error:
+                report.add_wrong(f"the range in {path}", [f"it is damaged: {error}"])
+    return report
+
+
+def replica_problems(view: StorageView) -> list[str]:
+    """Describe the row counts and sizes of a range's storage view that do not match its rows."""
+    return [
+        f"the counter {each.key.hex()} is {int(each.in_view or 0)}, but a scan finds {int(each.in_replay or 0)}"
+        for each in miscounts(view, view)
+    ]
+
+
 def _verify(directory: Path) -> Report:
     # Nothing is appended here, so do not grow the newest segment: the node may use a smaller segment size than the
     # default.
@@ -126,11 +223,11 @@ def _verify(directory: Path) -> Report:
         pass
     # Opening the Raft log reads and checks every record.
     RaftLog(real_environment().disk, str(directory / "journal" / "raft"), segment_bytes=0).abandon()
-    view = StorageView(directory / "view")
+    view = StorageView(directory / "view", bounds=NO_KEYS)
     with tempfile.TemporaryDirectory(prefix="boreal-verify-", dir=directory) as temporary:
         fresh = Path(temporary) / "view"
         restore(directory / BASE_NAME, fresh)
-        replayed = StorageView(fresh)
+        replayed = StorageView(fresh, bounds=view.bounds)
         base = replayed.frontier.position
         if base < log.first_position - 1:
             raise CorruptData(
@@ -139,9 +236,17 @@ def _verify(directory: Path) -> Report:
         apply_all(replayed, _between(log, base, view.frontier.position))
         differences = compare(view, replayed)
         replayed.close()
-        integrity = check_integrity(view, Path(temporary) / "keys")
+        has_tables = view.bounds == ALL_KEYS
+        integrity = check_integrity(view, Path(temporary) / "keys") if has_tables else Integrity()
     report = Report(
-        log.first_position, log.position, base, view.frontier.position, log.hash.hex(), differences, integrity
+        log.first_position,
+        log.position,
+        base,
+        view.frontier.position,
+        log.hash.hex(),
+        differences,
+        integrity,
+        has_tables,
     )
     view.close()
     log.close()

@@ -14,26 +14,31 @@ import asyncio
 import logging
 import ssl
 import time
-from collections.abc import Callable
 from functools import partial
+from os.path import abspath
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from deploy.admin.api import RangeLocation, RangeLocations
 from deploy.config import Config
 from deploy.data.retention import Limits, Retention
 from deploy.data.view_consumer import BASE_NAME, ViewConsumer, install_received_base
 from deploy.monitoring.status import NodeStatus, cluster_status, utc_text
+from deploy.node.strong_reads import ReplicaReads
+from frontend.stream.retention import SlotRetention, member_slots
+from journal.configuration import Peer
 from journal.environment import Environment
 from journal.event import Verdict
 from journal.remote.gateway_services import GatewayServices
 from journal.runtime.replica import Replica, ReplicaSettings
+from storage.ranges.range_map import RangeMap
 from storage.ranges.reports import Overview
 from storage.view import StorageView
 
 if TYPE_CHECKING:
     pass
 
-from deploy.node.context import HOUR_US, NodeContext, naming
+from deploy.node.context import HOUR_US, naming
 from deploy.node.journal_part import JournalPart
 
 if TYPE_CHECKING:
@@ -41,6 +46,7 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger(__name__)
 
+LOANS_NAME = "loans"
 READ_SECONDS_MAX = 0.9
 """Timeout for a quorum to confirm a strong read, chosen so that the client gets its error within a second."""
 
@@ -49,25 +55,24 @@ class Member(JournalPart):
     """A journal replica with its view.
 
     Attributes:
-        slots_lsn: Callback that returns the oldest LSN that a replication slot needs, or None.
+        reads: Confirms strong reads. None on a witness and on a single node.
+        slot_retention: What replication slots need. None on a witness. The SQL part sets it, if there is one.
     """
 
     replica: Replica
     retention: Retention
     gateway_services: GatewayServices | None = None
-
-    def __init__(self, context: NodeContext) -> None:
-        super().__init__(context)
-        self.slots_lsn: Callable[[], int | None] = lambda: None
+    reads: ReplicaReads | None = None
+    slot_retention: SlotRetention | None = None
 
     async def start(self) -> str:
         """Open the view and the replica, and replay the events that the view lacks."""
         config, context, closing = self.config, self.context, self.context.closing
         began = time.perf_counter()
-        install_received_base(context.environment.disk, context.directory)
+        install_received_base(context.environment.disk, context.directory, has_tables=config.has_all_tables)
         following: ViewConsumer | None = None
         if not config.is_witness:
-            following = ViewConsumer(context.directory, config.cache_bytes)
+            following = ViewConsumer(context.directory, config.cache_bytes, has_tables=config.has_all_tables)
             closing.callback(following.close)
         replica = self.replica = _replica(config, context.environment, *context.peer_tls)
         self.lifetime = replica.lifetime
@@ -96,9 +101,11 @@ class Member(JournalPart):
     def _serve_other_nodes(self, view: StorageView) -> None:
         """Accept the channels of gateways and storage nodes on the peer port."""
         from journal.remote.channel import Endpoint  # a single node needs none of these
+        from journal.remote.port import MemberPort
         from storage.ranges.placement import PlacementLimits
         from storage.ranges.placer import Placer
         from storage.ranges.system_view import serve_system_keys
+        from storage.ranges.transfer import RangeLender
 
         config, context, replica = self.config, self.context, self.replica
         endpoint = Endpoint(context.environment, config.cluster, config.name, config.region, *context.peer_tls)
@@ -110,13 +117,55 @@ class Member(JournalPart):
         self.placer = Placer(
             endpoint, view, replica.propose, replica.transaction_ids.next, lambda: replica.is_leader, limits
         )
-        replica.transport.on_channel = endpoint.accept
+        self.reads = ReplicaReads(
+            replica.reads,
+            context.environment.clock,
+            preference=config.read_path,
+            error_us=config.clock_error_us if config.clock_error_us >= 0 else None,
+            fast_commit=config.fast_commit,
+            timeout_seconds=READ_SECONDS_MAX,
+        )
+        MemberPort(replica, endpoint).confirm = self.reads.confirm
+        if config.has_all_tables:
+            lender = RangeLender(endpoint, self.lifetime, context.directory / LOANS_NAME, lambda bounds: view)
+            context.closing.push_async_callback(lender.close)
+        else:
+            slots = member_slots(view, replica, config.node_id)
+            self.slot_retention = SlotRetention(
+                slots, replica.events, bytes_max=config.slot_bytes_max, retention_us=context.retention_us
+            )
 
     def run(self) -> None:
-        """Start removing old events, and placing ranges."""
+        """Start removing old events and row versions, and placing ranges."""
+        if self.view is not None:
+            self.maintain_view(self.view)
+        if self.endpoint is not None and self.slot_retention is not None:
+            self.slot_retention.serve(self.endpoint)
         if self.placer is not None:
             self.context.spawn(self.placer.run())
         self.context.spawn(self.retention.run())
+
+    def range_locations(self) -> RangeLocations:
+        """Return where a local process finds the serving replicas of each range, those in this region first."""
+        config = self.config
+        found = RangeMap.read(self.view.store, self.view.snapshot) if self.view is not None else RangeMap()
+        ranges = []
+        for each in found.ranges:
+            nodes = [found.nodes[one.node] for one in each.replicas if one.state == "serving"]
+            nodes.sort(key=lambda node: node.region != config.region)
+            ranges.append(RangeLocation(each.low, each.high, [Peer(node.name, node.host, node.port) for node in nodes]))
+        ca, certificate, key = map(abspath, (config.peer_ca_file, config.peer_certificate_file, config.peer_key_file))
+        files = (ca, certificate, key) if self.context.peer_tls[0] is not None else None
+        return RangeLocations(config.cluster, config.name, config.region, files, ranges)
+
+    async def horizon(self) -> int:
+        """Invalidate the slots that lag too far. Return the commit timestamp (µs) from which to keep history, or 0."""
+        slots, now_us, retention_us = self.slot_retention, self.replica.clock.last_us, self.context.retention_us
+        if slots is None or not retention_us:
+            return 0
+        slots.invalidate_lagging(now_us)
+        needed = slots.needed()
+        return now_us - retention_us if needed is None else min(now_us - retention_us, needed.commit_ts)
 
     def _retention(self) -> Retention:
         config, replica = self.config, self.replica
@@ -128,7 +177,7 @@ class Member(JournalPart):
             lambda: replica.clock.last_us,
             self.view,
             self.context.retention_us,
-            lambda: self.slots_lsn(),  # the attribute is set later
+            lambda: self.slot_retention.needed_lsn() if self.slot_retention is not None else None,
         )
 
     async def hand_over(self) -> None:
@@ -198,6 +247,7 @@ def _replica(
         base_directory=config.data_directory,
         joining=config.joins,
         witness=config.is_witness,
+        has_tables=config.has_all_tables,
         has_gateway=config.runs_sql,
         window_us=config.conflict_window_seconds * 1_000_000,
         transaction_bytes_max=config.transaction_bytes_max,

@@ -391,7 +391,6 @@ class SqlPart(ABC):
         gateway = self.gateway
         status.sessions = len(gateway.sessions)
         status.transactions_open = sum(session.block.status != "I" for session in gateway.sessions)
-        status.waiting_for = status.waiting_for or self.waiting_for
         relation, status.refused_per_minute = gateway.conflicts.most_contended(postgres_now() - MINUTE_US)
         if relation:
             found = gateway.view.catalogs.find(relation)

@@ -42,6 +42,7 @@ from storage.mvcc.scans import (
     forward,
 )
 from storage.optimizations import ENABLED
+from storage.store import SampledScan
 
 ITERATOR_EVENTS_MAX = 1000  # an older iterator would keep obsolete memtables and files from being freed
 STEPS_TRIED = 8  # after this many non-adjacent keys in a row, stop trying next() before seek()
@@ -176,6 +177,12 @@ class VersionedStore:
     def prefetch(self, keys: Sequence[bytes], snapshot: int) -> None:
         """Do nothing, because no read of this store waits."""
 
+    def prefetch_scans(
+        self, ranges: Sequence[tuple[bytes, bytes]], snapshot: int, *, reverse: bool = False
+    ) -> list[tuple[bytes, bytes]]:
+        """Return no pairs, because no scan of this store waits."""
+        return []
+
     def _get_ascending(self, keys: Sequence[bytes], snapshot: int) -> list[bytes | None]:
         """Return the values of sorted keys, none of which is among the recent versions.
 
@@ -296,6 +303,10 @@ class VersionedStore:
         if snapshot < self.archived_us or not ENABLED.column_pages:
             return RowScan(self.dedicated_scan(low, high, snapshot), places, added)
         return ColumnScan(self, low, high, snapshot, places, added)
+
+    def sample(self, storage: int, snapshot: int, rows: int) -> SampledScan | None:
+        """Return None, because a sample would have to read every row, like a plain scan."""
+        return None
 
     def fresh_iterator(self) -> Any:
         """Return the shared iterator, recreating it if events were applied since its creation."""

@@ -20,12 +20,13 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
+import msgspec
+
 from journal.configuration import Peer
 from journal.remote.channel import Channel, Endpoint
 from storage import waiting
-from storage.encoding.bounds import Bounds
 from storage.ranges.range_map import KeyRange, RangeMap, StorageNodeRecord
-from storage.ranges.read_requests import BEHIND, BUSY, TOO_OLD, Kind
+from storage.ranges.read_requests import BEHIND, BUSY, PIECE, TOO_OLD, Kind
 
 TICK_SECONDS = 0.025
 
@@ -90,6 +91,8 @@ class Router:
 
     Attributes:
         links: By the name of the storage node.
+        requests_count, repeats_count, failures_count: How many reads were sent, sent again or to a further replica,
+            and failed.
         load_range_map: Returns the newest range map in a forked worker, which has no feed.
     """
 
@@ -97,6 +100,7 @@ class Router:
         self.range_map = RangeMap()
         self.links: dict[str, Link] = {}
         self.load_range_map: Callable[[], RangeMap] | None = None
+        self.requests_count = self.repeats_count = self.failures_count = 0
         self.loop = asyncio.get_running_loop()
         self._endpoint = endpoint
         self._timeout_seconds = timeout_seconds
@@ -121,6 +125,11 @@ class Router:
         links = self.links
         return [links[each.node] for each in key_range.replicas if each.state == "serving" and each.node in links]
 
+    @property
+    def unreadable_count(self) -> int:
+        """Count the ranges that have no serving replica to which a channel is open."""
+        return sum(not any(link.channel for link in self.replicas(each)) for each in self.range_map.ranges)
+
     def close(self) -> None:
         """Close the connections, and fail the open requests and any later ones."""
         self._is_closed = True
@@ -134,6 +143,7 @@ class Router:
     def send(self, request: Request) -> Request:
         """Send a request and return it. It is finished from the event loop, within the timeout."""
         self._open[request] = None
+        self.requests_count += 1
         if self._timer is None:
             self._timer = self.loop.call_later(TICK_SECONDS, self._tick)
         if self.range_map.ranges and not request.is_below:
@@ -156,6 +166,9 @@ class Router:
         request.asked_age = request.age
 
     def _take(self, request: Request, link: Link, reply: Any) -> None:
+        if type(reply) is int:
+            self._ask_piece(request, link, reply, bytearray())
+            return
         del request.asked[link]
         if reply is not None and type(reply) is not str:
             request.result = reply
@@ -166,8 +179,23 @@ class Router:
         request.refusals[link] = reply or "closed the connection", request.age
         self._advance(request)
 
+    def _ask_piece(self, request: Request, link: Link, large: int, received: bytearray) -> None:
+        def take(piece: bytes | None) -> None:
+            if piece:
+                received.extend(piece)
+                request.age = request.asked_age = 0  # the timeout and the patience apply to each piece
+                request.refusals.clear()
+                self._ask_piece(request, link, large, received)
+            else:
+                reply = None if piece is None else msgspec.msgpack.decode(received, type=request.kind.reply)
+                self._take(request, link, reply)
+
+        channel = request.asked[link][0]
+        request.asked[link] = channel, channel.request(PIECE.name, (large, len(received)), bytes, take)
+
     def _finish(self, request: Request, error: waiting.ReadFailed | None) -> None:
         del self._open[request]
+        self.failures_count += error is not None
         for channel, number in request.asked.values():
             channel.forget(number)
         request.finish(error)
@@ -181,11 +209,13 @@ class Router:
 
     def _tick(self) -> None:
         self._timer = None
+        if self.load_range_map is not None and any(
+            request.age % RETRY_TICKS == 1 and (request.refusals or request.age > RETRY_TICKS) for request in self._open
+        ):
+            self.use(self.load_range_map())
         for request in [*self._open]:
             if not request.is_done:
                 request.age += 1
-                if self.load_range_map is not None and request.age % RETRY_TICKS == 0:
-                    self.use(self.load_range_map())
                 if request.age > 1:  # the first tick may have come at once
                     self._advance(request)
         if self._open and self._timer is None:
@@ -239,6 +269,7 @@ class Router:
         )
         if not (request.asked and link.slow_until and waited_seconds < patience_seconds * SLOW_PATIENCE_FACTOR):
             assert link.channel is not None
+            self.repeats_count += bool(request.asked or request.refusals)
             self._ask(request, link, link.channel)
 
     def _timeout_error(self, request: Request, key_range: KeyRange | None) -> waiting.ReadFailed:
@@ -258,7 +289,7 @@ class Router:
                 reason = request.refusals.get(link, ("has not replied", 0))[0]
             reasons.append(f"{replica.node} {reason}")
         return waiting.ReadFailed(
-            f"no storage node has answered for the range {Bounds(key_range.low, key_range.high)} within "
+            f"no storage node has answered for the range {key_range.name} within "
             f"{self._timeout_seconds:g} s: {'; '.join(reasons) or 'the range has no replica'}",
             hint="Retry the transaction. sys.ranges and `boreal status` show the state of the replicas.",
         )

@@ -61,6 +61,7 @@ from frontend.sql.parser.ast import is_transaction_exit
 from frontend.sql.parser.fingerprint import fingerprint
 from frontend.transaction.locks import LockConflict
 from frontend.wire.codec import messages
+from storage.waiting import Pending, WouldBlock, wait
 
 if TYPE_CHECKING:
     from frontend.access.memberships import LoggedIn
@@ -68,6 +69,8 @@ if TYPE_CHECKING:
     from frontend.wire.session_contract import Connection, TransactionStatus
 
 BATCHES_MAX = 1000
+
+_BIND = ord("B")
 
 InlineStatement = tuple[PlannedStatement, tuple[int, ...], bool, bytes, PreparedStatement | None]
 """The data needed to retry an inline statement. Its parameters are in `Runner.state`.
@@ -167,6 +170,10 @@ class Session(Client):
 
     def wants_snapshot(self, kind: int, body: bytes) -> bool:
         """Check whether this node must catch up with the latest commits (a read barrier) before handling a message."""
+        if kind == _BIND and self.block.transaction is None and self.block.status != "E":
+            batch = self._batches.get(messages.bind_head(body) or b"")  # Hot path: saves parsing the message
+            if batch is not None and batch.node is None and self._prepared.get(batch.prepared.name) is batch.prepared:
+                return True
         return wants_snapshot(self, kind, body)
 
     # ── inline statements ─────────────────────────────────────────────────────────────────────────────────────────────
@@ -263,11 +270,13 @@ class Session(Client):
         self.meter.stop()
         if offloaded_to(end) is not None:
             self.state_changed_us = postgres_now()
-        elif not isinstance(end, (LockConflict, MustWait)):
+        elif not isinstance(end, (LockConflict, MustWait, WouldBlock)):
             raise end
+        elif isinstance(end, WouldBlock) and statement[0].has_side_effects:
+            self.block.undo_statement()
         self.limits.begin_statement()
-        run = self._as_task(statement, None if isinstance(end, MustWait) else end)
-        self.tasks.start(self._run_and_reply(run, commits))
+        run = self._as_task(statement, None if isinstance(end, (MustWait, WouldBlock)) else end)
+        self.tasks.start(self._run_and_reply(run, commits, end.pending if isinstance(end, WouldBlock) else None))
 
     def _as_task(self, statement: InlineStatement, after: BaseException | None = None) -> Repeat:
         """Return a function that runs the latest inline statement through `Runner.execute`, and returns its reply.
@@ -311,8 +320,14 @@ class Session(Client):
         sql = self.current_sql
         return self.gateway.plan_text(self.context, self.gateway.parse(sql)[0], sql)
 
-    def _run_and_reply(self, run: Repeat, commits: bool) -> Generator[Signal, None, None]:
-        """Run a statement in a task, and send its reply once any commit that it implies has succeeded."""
+    def _run_and_reply(self, run: Repeat, commits: bool, missed: Pending | None) -> Generator[Signal, None, None]:
+        """Run a statement in a task, and send its reply once any commit that it implies has succeeded.
+
+        Args:
+            missed: The read that ended the first attempt. The snapshot is taken when its rows are in the cache.
+        """
+        if missed is not None:
+            wait(missed)
         if self.block.in_block:
             self._send_whole((yield from run()))
             self.limits.idle()
