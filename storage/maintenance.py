@@ -34,15 +34,13 @@ async def maintain(
     Raises:
         NodeFatal: The storage view is damaged or cannot be written.
     """
-    task = asyncio.current_task()
-    assert task is not None
     failed: asyncio.Future[None] = asyncio.get_running_loop().create_future()
 
     def oldest() -> int:
         return min(oldest_snapshot(), view.snapshot)
 
     def archive() -> None:
-        if failed.done() or task.cancelling():  # the view may be closed before the task has seen its cancellation
+        if failed.done() or view.is_closed:  # the view may be closed before the task has seen its cancellation
             return
         try:
             # A snapshot does not read what its own commit has superseded, so an idle node archives its last commit too.

@@ -201,6 +201,7 @@ class StorageView:
         seed: Seed | None = None,
     ) -> None:
         self.path = path
+        self.is_closed = False
         self._later = later
         try:
             options = _options(block_cache or new_block_cache(cache_bytes // 2), write_buffer_bytes)
@@ -686,7 +687,7 @@ class StorageView:
             batch.put(key, value)
         self._sizes.save(batch, META_KEY, _encode(self.frontier))
         write_batch(database, batch)
-        self.store.release()
+        self.store.drop_caches()
         yield from trim_queue(database, bounds)
 
     async def reclaim_space(self) -> None:
@@ -815,6 +816,7 @@ class StorageView:
 
     def close(self) -> None:
         """Flush and close the storage view."""
+        self.is_closed = True
         self.store.release()
         try:
             self.layers.close()

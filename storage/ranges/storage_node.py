@@ -47,8 +47,8 @@ UNWANTED_SECONDS = 5.0
 """How long a view is kept after the map has stopped naming it, for the reads of gateways that have an older map."""
 RETRY_SECONDS = 0.25
 RETRY_SECONDS_MAX = 10.0
-COPIES_MAX = 2
-"""How many ranges the node fetches from others at a time."""
+BUILDS_MAX = 2
+"""How many ranges the node fetches from others at a time, and how many it builds from its own."""
 WRITE_BUFFER_BYTES = 16 << 20
 MEMORY_BYTES_MIN = 32 << 20
 """Allowance, beyond their shares of `cache_bytes`, for all memtables and for all caches of recent writes."""
@@ -128,7 +128,8 @@ class StorageNode:
         self._live = _LiveDealer(self._on_error, self._progressed)
         self._replicas: dict[StorageView, _Replica] = {}
         self._builds: dict[Bounds, asyncio.Task[None]] = {}
-        self._copies = asyncio.Semaphore(COPIES_MAX)
+        self._copies = asyncio.Semaphore(BUILDS_MAX)
+        self._splits = asyncio.Semaphore(BUILDS_MAX)
         self._tasks: dict[asyncio.Task[None], None] = {}
         self._holds: dict[Hashable, int] = {}
         self._horizon = 0
@@ -543,9 +544,10 @@ class StorageNode:
         """Make `path` a closed view with exactly these bounds, and return where it came from."""
         client = self._client
         if source is not None:
-            await link_files(source, path)
-            await trim_copy(client, path, bounds, verifies=False)
-            return f"range {source.bounds}"
+            async with self._splits:
+                await link_files(source, path)
+                await trim_copy(client, path, bounds, verifies=False)
+                return f"range {source.bounds}"
         async with self._copies:
             origin = await obtain_files(client, sources_of(client, self.range_map, bounds, attempt), bounds, path)
             await trim_copy(client, path, bounds, verifies=True)

@@ -113,8 +113,8 @@ class Workload:
                 tables, rows = self.state_at(snapshot)
                 assert {table.oid: table.storage for table in view.catalogs_at(snapshot).tables()} == tables
                 found = []
-                for storage in sorted(tables.values()):  # without regard to the bounds, so that leftovers are found
-                    found += fetch_all(view.store.scan(storage.to_bytes(4), (storage + 1).to_bytes(4), snapshot))
+                for prefix in sorted(keys.prefix(storage, index) for storage in tables.values() for index in (0, 1)):
+                    found += fetch_all(view.store.scan(prefix, keys.successor(prefix), snapshot))  # finds leftovers too
                 assert found == sorted(pair for pair in rows.items() if low <= pair[0] < high), (view.bounds, snapshot)
         tables, rows = self.state_at(view.snapshot)
         sizes = finish(view.measure_sizes())
