@@ -116,6 +116,9 @@ def switch_back() -> None:
 
 _block: Callable[[Pending], None] | None = None
 
+waits_count = 0
+"""How often this process has needed a reply that had not come yet."""
+
 
 def block_with(block: Callable[[Pending], None]) -> None:
     """Make every `wait` of this process call `block`, which returns when the read is done. For forked workers."""
@@ -143,6 +146,8 @@ def wait(pending: Pending) -> None:
         BaseException: The work was canceled meanwhile. The read goes on without it.
     """
     if not pending.is_done:
+        global waits_count
+        waits_count += 1
         if _block is not None:
             _block(pending)
         elif (waiter := getattr(getcurrent(), "waiter", None)) is not None:

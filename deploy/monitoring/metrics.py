@@ -33,6 +33,7 @@ from frontend.session.state.client import clients_of
 from frontend.transaction.dpu import Dpus
 from frontend.wire.codec.messages import errors_sent
 from journal.histogram import Histogram
+from storage import waiting
 
 if TYPE_CHECKING:
     from deploy.config import Config
@@ -293,6 +294,12 @@ METRICS: tuple[Metric, ...] = (
         "counter",
         "Requests from a stateless gateway to storage nodes, without those of forked workers.",
         _remote(lambda store: store.router.requests_count),
+    ),
+    Metric(
+        "boreal_remote_read_waits",
+        "counter",
+        "Times that a statement or a job had to wait for such requests. Requests that are sent together count once.",
+        _remote(lambda _: waiting.waits_count),
     ),
     Metric(
         "boreal_remote_reads_repeated",

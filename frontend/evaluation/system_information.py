@@ -63,6 +63,7 @@ class SessionRow(msgspec.Struct, array_like=True):
     certificate: bytes | None = None  # Client certificate in DER format
     awaits_worker: bool = False  # The statement is waiting for a forked worker slot
     awaits_budget: bool = False  # The statement is delayed because its role has exceeded its budget
+    awaits_read: bool = False  # The statement is waiting for a storage node
 
 
 class WebhookRow(NamedTuple):

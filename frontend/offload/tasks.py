@@ -215,6 +215,11 @@ class TaskRunner:
         """Check whether the caller is running inside this runner's task, and can therefore wait."""
         return self._task is not None and self._stack is getcurrent()
 
+    @property
+    def is_waiting_for_read(self) -> bool:
+        """Check whether the task is suspended in `wait_for_read`."""
+        return self._reading is not None
+
     def start(self, task: Task) -> None:
         """Run the generator `task` for its first time slice now, propagating its errors.
 

@@ -38,8 +38,9 @@ class Variant:
 
     def server(self) -> Server:
         """Return such a node, not yet started."""
-        server = Server()
-        server.settings = {"optimizations_off": self.off} if self.off else {}
+        server = Server(optimizations_off=self.off)
+        if not self.off:
+            del server.settings["optimizations_off"]  # an older build may not know the setting
         server.module = "tests.tiny_thresholds" if self.tiny else "deploy.cli"
         if self.build is not None:
             server.checkout, server.python = self.build, str(self.build / ".venv" / "bin" / "python")

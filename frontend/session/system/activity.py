@@ -151,6 +151,7 @@ def session_row(client: Client, *, is_asking: bool) -> SessionRow:
         startup.client_certificate,
         client.workers.is_waiting(client.tasks),
         client.throttle.is_waiting,
+        client.tasks.is_waiting_for_read,
     )
 
 

@@ -67,6 +67,8 @@ def _pg_stat_activity(context: Context) -> Iterator[Row]:
             wait = ("IPC", "ForkedWorker")
         elif session.awaits_budget:
             wait = ("Timeout", "DpuBudget")
+        elif session.awaits_read:
+            wait = ("IO", "DataFileRead")
         backend = "walsender" if session.is_sender else "client backend"
         yield (
             *who, peer_address(session.client_address), None, session.client_port, session.backend_start,
