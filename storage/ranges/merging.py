@@ -1,0 +1,98 @@
+"""Merging: builds one storage view of all keys from copies of ranges that were taken at different positions.
+
+    system keys at the oldest position ──┐
+    each range's versions up to there ───┴─▶ one view ◀── replay up to the newest position ──▶ rows counted anew
+
+A range may already have collected versions that a snapshot at the oldest position would see. The events that superseded
+them are replayed, so every snapshot from the newest horizon on is right. Only one range is needed at a time.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import closing
+from itertools import chain, count, islice
+from pathlib import Path
+from typing import NamedTuple
+
+import msgspec
+from rocksdict import WriteBatch
+
+from journal.errors import CorruptData
+from journal.event import Event
+from storage.comparison import apply_all, contents
+from storage.encoding.bounds import Bounds
+from storage.encoding.versions import VERSION_LENGTH, timestamp_of, write_batch
+from storage.mvcc.garbage import DROPPED_INDEXES_PREFIX, DROPPED_PREFIX, HORIZON_KEY
+from storage.mvcc.staged_writes import QUEUE_PREFIX
+from storage.ranges.range_map import END_KEY, range_name
+from storage.view import META_KEY, Frontier, StorageView
+
+BATCH_RECORDS = 1000
+
+
+class Source(NamedTuple):
+    """A storage view, and the keys to take from it."""
+
+    view: StorageView
+    bounds: Bounds
+
+
+def merge_ranges(path: Path, sources: Iterable[Source], events: Callable[[int, int], Iterable[Event]]) -> None:
+    """Create a closed storage view of all keys in the new directory `path`, at the position of the newest source.
+
+    Args:
+        sources: The system keys, and then all other keys in order. No source is older than the first. Each is used only
+            until the next one is requested.
+        events: Called with (after, last), and returns the events with after < position <= last.
+
+    Raises:
+        CorruptData: A source is damaged, or the sources or the events are not as described.
+    """
+    oldest, newest, horizon, covered = None, 0, 0, b""
+    numbers = count()
+    with closing(StorageView(path)) as merged:
+        for view, bounds in sources:
+            oldest = oldest or Frontier(*view.frontier[:2])
+            if bounds.low != covered or not view.bounds.covers(bounds) or view.frontier.position < oldest.position:
+                raise CorruptData(f"the copy of range {range_name(bounds.low)} does not fit the others")
+            newest, horizon, covered = max(newest, view.frontier.position), max(horizon, view.horizon), bounds.high
+            _write(merged, chain(_with_queue(contents(view, oldest.commit_ts, bounds), numbers), _dropped(view)))
+        if oldest is None or covered < END_KEY:
+            raise CorruptData(f"the range {range_name(covered)} is missing")
+        _write(merged, iter([(META_KEY, msgspec.msgpack.encode(oldest)), (HORIZON_KEY, horizon.to_bytes(8))]))
+    with closing(StorageView(path, needs_sizes=False)) as merged:
+        apply_all(merged, events(oldest.position, newest))
+        if merged.frontier.position != newest:
+            raise CorruptData(f"the events end at position {merged.frontier.position}, before position {newest}")
+        merged.recount()
+
+
+def _write(view: StorageView, records: Iterator[tuple[bytes, bytes]]) -> None:
+    while some := list(islice(records, BATCH_RECORDS)):
+        batch = WriteBatch(raw_mode=True)
+        for key, value in some:
+            batch.put(key, value)
+        write_batch(view.written_database(), batch)
+
+
+def _with_queue(versions: Iterable[tuple[bytes, bytes]], numbers: Iterator[int]) -> Iterator[tuple[bytes, bytes]]:
+    """Yield the versions, and a record of the garbage queue for each that is a tombstone or supersedes another."""
+    newer, is_queued = b"", False
+    for stored, value in versions:
+        key = stored[:-VERSION_LENGTH]
+        superseding = [newer] if key == newer[:-VERSION_LENGTH] and not is_queued else []
+        newer, is_queued = stored, not value
+        for each in [*superseding, stored] if is_queued else superseding:
+            record = QUEUE_PREFIX + timestamp_of(each).to_bytes(8) + next(numbers).to_bytes(8)
+            yield record, msgspec.msgpack.encode([key])
+        yield stored, value
+
+
+def _dropped(view: StorageView) -> Iterator[tuple[bytes, bytes]]:
+    """Yield the records that queue dropped tables and indexes for deletion."""
+    for queue in (DROPPED_PREFIX, DROPPED_INDEXES_PREFIX):
+        for stored, prefix in view.written_database().items(from_key=queue):
+            if not stored.startswith(queue):
+                break
+            yield stored, prefix
