@@ -61,6 +61,7 @@ soak: $(VENV)/.test-ready
 	$(BIN)/pip install -q --no-compile -e '.[soak]'
 	BOREAL_SOAK=1 $(BIN)/python -m pytest -n 2 --dist loadgroup $(APART)
 	BOREAL_SOAK=1 $(BIN)/python -m pytest $(CLUSTERS)
+	SCALE_OUT=1 $(BIN)/python -m pytest -n 2 --dist loadgroup tests/compat tests/frontend tests/metamorphic
 	$(BIN)/python -m pytest tests/hosts
 
 # Test installation, upgrade and replacement on three hosts with systemd and sshd (docs/guides/deploy.md). This needs

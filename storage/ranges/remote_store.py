@@ -295,7 +295,7 @@ class RemoteStore(SystemStore):
                 key, body = (low, high, snapshot, reverse), ScanRequest(snapshot, low, high, PREFETCHED_ROWS, reverse)
                 request = Request(SCAN, body, high if reverse else low, self._turn, is_below=reverse)
                 requests[key] = begun.get(key) or self.router.send(request)
-        for key, request in requests.items():
+        for key, request in reversed(requests.items()):  # the last reply mostly follows all others
             waiting.wait(request)
             if key not in begun:
                 begun[key] = request
