@@ -9,7 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 
 from loadtest.target import free_port
-from tests.server import Server
+from tests.server import ScaleOut, Server
 
 FORMED_SECONDS_MAX = 60.0
 
@@ -37,6 +37,17 @@ def region(
         with ThreadPoolExecutor(count) as pool:  # a member is ready only when a majority is running
             list(pool.map(stack.enter_context, nodes))
         yield nodes if is_split else manager_first(nodes)
+
+
+@contextmanager
+def gateway_region(*, is_mixed: bool = False, **settings: str) -> Iterator[list[Server]]:
+    """Do what `region` does with three stateless gateways, or with a full node and two if `is_mixed`."""
+    roles = "journal,storage,frontend" if is_mixed else "journal"
+    cluster = ScaleOut(None, gateways=2 if is_mixed else 3, member_roles=roles, **settings)
+    for node in cluster.nodes:
+        node.module = "tests.long_timeouts"
+    with cluster:
+        yield manager_first(cluster.gateways + (cluster.members if is_mixed else []))
 
 
 def manager_first(nodes: list[Server]) -> list[Server]:

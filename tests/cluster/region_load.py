@@ -1,7 +1,7 @@
 """Clients that never retry, spread over several nodes: TPC-B-like, one hot row, and a SKIP LOCKED queue.
 
 `python -m tests.cluster.region_load` measures each workload on two of three members, once with row locks for the
-region and once with every node in a region of its own.
+region and once with every node in a region of its own. With `--gateways` it uses two stateless gateways instead.
 """
 
 from __future__ import annotations
@@ -10,6 +10,7 @@ import asyncio
 import os
 import random
 import statistics
+import sys
 import time
 from collections import Counter
 from collections.abc import Awaitable, Callable, Sequence
@@ -22,7 +23,7 @@ import psycopg
 
 from deploy.admin.api import LeaderOrder, send_admin_request
 from deploy.monitoring.status import fetch_status
-from tests.region import region
+from tests.region import gateway_region, region
 from tests.server import Server
 
 CLIENTS = 32
@@ -152,6 +153,11 @@ def _measure(label: str, nodes: list[Server], used: list[Server], workload: str,
 
 def main() -> None:
     """Print failures, latency and CPU time. The first node is the leader and, in one region, the lock manager."""
+    if "--gateways" in sys.argv:
+        with gateway_region(check_plans="false") as gateways:
+            for workload in WORKLOADS:
+                _measure("gateways", gateways, gateways[:2], workload, CLIENTS, 1600)
+        return
     with ExitStack() as stack:
         clusters = {
             "one region": stack.enter_context(region(check_plans="false")),

@@ -2,7 +2,8 @@
 
 Method: three voting members of one region run as real processes; the first is the lock manager. The interleavings of
 tests/compat/test_interleavings.py run with their sessions on different nodes and must match PostgreSQL. Other tests
-cover the load of clients that never retry, large statements, the lock views, and the loss of a node.
+cover the load of clients that never retry, large statements, the lock views, and the loss of a node. The soak repeats
+them on stateless gateways, and on a full node with two of those.
 """
 
 from __future__ import annotations
@@ -12,7 +13,8 @@ import signal
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
-from contextlib import ExitStack, closing
+from contextlib import AbstractContextManager, ExitStack, closing
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -27,7 +29,7 @@ from frontend.session.commands.results import HELD_BYTES_MAX
 from tests.cluster import region_load
 from tests.compat.test_interleavings import Stage, cases, random_interleaving, transcript
 from tests.oracle import Oracle
-from tests.region import manager_first, region
+from tests.region import gateway_region, manager_first, region
 from tests.server import Server
 from tests.soak import SOAK, soak
 
@@ -39,9 +41,18 @@ PLACEMENTS = {"manager first": (0, 1, 2), "manager second": (1, 0, 2), "manager 
 """The node of each of an interleaving's three sessions."""
 
 
-@pytest.fixture(scope="module")
-def nodes() -> Iterator[list[Server]]:
-    with region(log_lock_waits="true") as started:
+REGIONS: dict[str, Callable[..., AbstractContextManager[list[Server]]]] = {
+    "members": region,
+    "gateways": gateway_region,
+    "mixed": partial(gateway_region, is_mixed=True),
+}
+
+
+@pytest.fixture(
+    scope="module", params=["members", pytest.param("gateways", marks=soak), pytest.param("mixed", marks=soak)]
+)
+def nodes(request: pytest.FixtureRequest) -> Iterator[list[Server]]:
+    with REGIONS[request.param](log_lock_waits="true") as started:
         yield started
 
 
@@ -442,6 +453,24 @@ def test_a_silent_node_blocks_no_row_for_good(paused: int) -> None:
         assert sessions.value("SELECT v FROM t WHERE id = 1") == 2
         while sessions.value("SELECT count(*) FROM pg_locks"):
             time.sleep(0.05)
+
+
+def test_draining_another_node_costs_nothing(nodes: list[Server], sessions: Sessions) -> None:
+    """The node's last commit is followed at once by the end of its links, and the next holder must still see it."""
+    sessions.second.execute("BEGIN; UPDATE t SET v = 1 WHERE id = 1")
+    waiting = sessions.blocked(sessions.third, "BEGIN; UPDATE t SET v = v + 2 WHERE id = 1")
+    notices: list[object] = []
+    sessions.observer.add_notice_handler(notices.append)
+    stopping = sessions.start(nodes[1].stop)
+    try:
+        sessions.second.execute("COMMIT")
+        assert stopping.result() == 0
+        waiting.result()
+        sessions.third.execute("COMMIT")
+        assert sessions.value("SELECT v FROM t WHERE id = 1 AND (SELECT count(*) > 0 FROM pg_stat_activity)") == 3
+        assert not notices
+    finally:
+        nodes[1].start()
 
 
 def test_losing_the_lock_manager_under_load_loses_no_commit_and_hangs_no_client(nodes: list[Server]) -> None:

@@ -1,0 +1,1 @@
+"""Benchmarks of a cluster with separate members, storage nodes and gateways."""
