@@ -1,6 +1,6 @@
 """Node numbers for stateless gateways, which have no disk to keep a number and the high-water mark of its ids.
 
-    free ──acquire: one commit──▶ held ──renewed every RENEWAL_SECONDS──▶ released, or revoked when it has expired ──▶ free
+    free ──acquire: one commit──▶ held, and renewed every RENEWAL_SECONDS ──release, or expiry──▶ free
 
 Each number of `LEASED_NODES` has one row, with its holder and its mark. The row also has the holder's address, so the
 rows are the roster of each region's stateless gateways.

@@ -4,10 +4,10 @@
                                                       ▲                 ╲ otherwise: retry with backoff; after the
                                                       └─────────────────┘ last attempt, store in sys.webhook_failures
 
-Senders run only on the journal leader, and only while it knows that no other node can be leader. Each webhook therefore
-has a single sender. After a failover, the new leader resumes from the position stored in the webhook's replication
-slot. Changes sent since the slot was last written (about one second's worth) are sent again, with the same cursors and
-in the same order.
+Senders run only on the node that is in charge of cluster-wide jobs, and only while it knows that no other node can be
+(`journal.remote.gateway_services`). Each webhook therefore has a single sender. After a failover, the next node resumes
+from the position stored in the webhook's replication slot. Changes sent since the slot was last written (about one
+second's worth) are sent again, with the same cursors and in the same order.
 """
 
 from __future__ import annotations
@@ -70,7 +70,7 @@ class WebhookSenders:
 
     Args:
         version: The node's software version.
-        is_in_charge: Returns True if this node is the leader and no other node can be.
+        is_in_charge: Returns True if this node runs the cluster-wide jobs and no other node can.
     """
 
     def __init__(self, gateway: Gateway, tail: JournalTailer, version: str, is_in_charge: Callable[[], bool]) -> None:

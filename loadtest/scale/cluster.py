@@ -49,8 +49,8 @@ def cluster(nodes: Mapping[str, Mapping[str, str]]) -> Iterator[dict[str, Node]]
     """
     with tempfile.TemporaryDirectory(prefix="boreal-scale-") as temporary, ExitStack() as stack:
         directory, certificates = Path(temporary), Path(temporary, "certificates")
-        for arguments in (["ca"], *(["node", name] for name in nodes)):
-            subprocess.run([*_PROGRAM, "cert", *arguments, "--dir", certificates], check=True, capture_output=True)
+        for arguments in (["ca"], *(["node", name, "--host", HOST, "--ca", str(certificates)] for name in nodes)):
+            subprocess.run([*_PROGRAM, "cert", *arguments, "--out", certificates], check=True, capture_output=True)
         ports = {name: free_port() for name, settings in nodes.items() if "journal" in settings["roles"]}
         started = {}
         for number, (name, settings) in enumerate(nodes.items(), 1):
