@@ -120,7 +120,7 @@ def test_monitoring_starts_no_gateway_and_every_client_does(host: Server) -> Non
     with urllib.request.urlopen(request) as response:
         assert "42" in json.dumps(json.load(response)["rows"])
     wait_until(lambda: not gateway_count(host))
-    with psycopg.connect(host=host.data, port=host.port, user="postgres") as session:
+    with psycopg.connect(host=str(host.data), port=host.port, user="postgres") as session:
         assert value(session, "SELECT inet_client_addr()") is None
     assert host.log.read_text().count("is ready after") == started + 2
 
