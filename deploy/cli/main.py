@@ -136,7 +136,7 @@ def _serve(config: configuration.Config, prepare: Prepare | None = None) -> NoRe
     if config.fork_gateways:
         from deploy.service.gateway_host import run_gateway_host
 
-        run_gateway_host(config, lambda *ports: click.echo(_ready_message(config, *ports, has_joined=True)))
+        run_gateway_host(config, lambda *ports: click.echo(_ready_message(config, *ports)))
         sys.exit(0)
     import uvloop
 
@@ -184,7 +184,7 @@ async def _run_once(config: configuration.Config, prepare: Prepare | None) -> in
     except asyncio.CancelledError:
         return 0
     except (BorealError, OSError) as error:
-        status = exit_status(error) if isinstance(error, NodeFatal) else EXIT_ERROR
+        status = exit_status(error, is_member=config.is_member) if isinstance(error, NodeFatal) else EXIT_ERROR
         if status == EXIT_AGAIN:
             return status
         if prepare is not None or sys.stderr.isatty():  # a person is reading, not a log collector
@@ -197,7 +197,7 @@ async def _run_once(config: configuration.Config, prepare: Prepare | None) -> in
     tune_garbage_collection()
     notifier = sdnotify.SystemdNotifier()
     try:
-        message = _ready_message(config, node.pg_port, node.http_port, has_joined=node.has_joined)
+        message = _ready_message(config, node.pg_port, node.http_port, waiting_for=node.waiting_for)
         notifier.notify("READY=1")
         click.echo(message + (await prepare(node) if prepare else ""))
     except Exception:
@@ -209,7 +209,7 @@ async def _run_once(config: configuration.Config, prepare: Prepare | None) -> in
     for task in (*waits, watchdog):
         task.cancel()
     if node.fatal is not None:
-        status = exit_status(node.fatal)
+        status = exit_status(node.fatal, is_member=config.is_member)
         if status == EXIT_AGAIN:
             await node.abandon()
         else:
@@ -220,13 +220,13 @@ async def _run_once(config: configuration.Config, prepare: Prepare | None) -> in
         await node.stop()
     except NodeFatal as error:
         logs.logger.critical("while stopping: %s", explain(error))
-        return exit_status(error)
+        return exit_status(error, is_member=config.is_member)
     return 0
 
 
-def _ready_message(config: configuration.Config, pg_port: int, http_port: int, *, has_joined: bool) -> str:
+def _ready_message(config: configuration.Config, pg_port: int, http_port: int, *, waiting_for: str = "") -> str:
     """Return what a node prints once it has started. For a dsql profile, also write its clients' variables."""
-    state = "Boreal is ready" if has_joined else "Boreal is waiting for a majority of its members"
+    state = f"Boreal is waiting for {waiting_for}" if waiting_for else "Boreal is ready"
     http = f"web console and HTTP on {config.http_host}:{http_port}, data in {config.data_directory}"
     if not config.runs_sql:
         return f"{state}: {config.kind} {config.name}   ({http})"

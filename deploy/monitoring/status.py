@@ -96,6 +96,7 @@ class NodeStatus(msgspec.Struct, kw_only=True, omit_defaults=True):
         backup_at: When this node's backup was last up to date.
         kind: What the roles make the node (`Config.kind`). Releases without storage nodes leave it empty.
         member, leader_name: For a gateway or a storage node, the member that it is connected to, and the leader.
+        ranges_unreadable: The number of ranges of which a gateway reaches no serving replica.
         replicas, replica_bytes: The number and size of a storage node's range replicas.
         gateways, gateway_load: On a host with `fork_gateways`, its gateway processes and `boreal_gateway_load`.
         problems: Messages about conditions that need an operator's attention.
@@ -130,6 +131,7 @@ class NodeStatus(msgspec.Struct, kw_only=True, omit_defaults=True):
     kind: str = ""
     member: str = ""
     leader_name: str = ""
+    ranges_unreadable: int | None = None
     replicas: int | None = None
     replica_bytes: int | None = None
     gateways: int | None = None
