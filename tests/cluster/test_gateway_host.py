@@ -115,7 +115,7 @@ def test_monitoring_starts_no_gateway_and_every_client_does(host: Server) -> Non
     request = urllib.request.Request(
         f"http://127.0.0.1:{host.http_port}/sql",
         b'{"query": "SELECT 41 + 1 AS n"}',
-        {"Content-Type": "application/json"},
+        {"Neon-Connection-String": "postgresql://postgres@localhost/postgres"},
     )
     with urllib.request.urlopen(request) as response:
         assert "42" in json.dumps(json.load(response)["rows"])
