@@ -17,7 +17,7 @@ import time
 import urllib.request
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from pathlib import Path
 from typing import Any
 
@@ -27,7 +27,9 @@ from psycopg import errors
 
 from deploy.monitoring.status import fetch_status
 from frontend.wire.cancellation import NODE_SHIFT
+from journal.proposals.transaction_ids import LEASED_NODES
 from loadtest.target import foreign_environment
+from tests.frontend.http.webhook_receiver import Receiver
 from tests.server import ScaleOut, Server
 from tests.soak import soak
 
@@ -216,6 +218,54 @@ def test_under_systemd_the_parent_ends_with_its_last_gateway(cluster: ScaleOut, 
             assert parent.wait() == 0
         finally:
             parent.kill()
+
+
+@soak
+def test_a_webhook_keeps_a_gateway_until_it_has_delivered(host: Server) -> None:
+    with closing(Receiver()) as receiver:
+        receiver.status = 500
+        with host.connect() as session:
+            session.execute("CREATE TABLE sent (id int PRIMARY KEY)")
+            session.execute("SELECT sys.create_webhook('hook', %s, 'sent')", [receiver.url])
+            session.execute("INSERT INTO sent VALUES (1)")
+        time.sleep(5)
+        receiver.status = 200
+        wait_until(lambda: not gateway_count(host) and receiver.rows())
+        with host.connect() as session:
+            session.execute("INSERT INTO sent VALUES (2)")
+        wait_until(lambda: not gateway_count(host))
+        assert [number for _, number in receiver.rows()] == [1, 2]
+        with host.connect() as session:
+            session.execute("SELECT sys.drop_webhook('hook')")
+
+
+@soak
+def test_a_killed_gateway_leaves_nothing_behind() -> None:
+    """The victim is in another region, so the survivor knows of its sessions only through the journal."""
+    cluster = ScaleOut(storage_nodes=1, gateways=0)
+    victim, survivor = cluster.new_gateway(), cluster.new_gateway(region="far")
+    victim.module = survivor.module = "tests.short_leases"
+    cluster.gateways.remove(survivor)
+    with cluster, closing(Receiver()) as receiver, victim.connect() as doomed:
+        wait_until(lambda: "now runs the cluster-wide jobs" in victim.log.read_text())
+        doomed.execute("CREATE DATABASE used")
+        doomed.execute("CREATE TABLE sent (id int PRIMARY KEY)")
+        doomed.execute("SELECT sys.create_webhook('hook', %s, 'sent')", [receiver.url])
+        doomed.execute("SELECT pg_advisory_lock(7), pg_create_logical_replication_slot('passing', 'pgoutput', true)")
+        with survivor, survivor.connect() as session, closing(victim.connect(dbname="used")):
+            time.sleep(3)
+            with pytest.raises(errors.ObjectInUse):
+                session.execute("DROP DATABASE used")
+            victim.kill()
+            session.execute("INSERT INTO sent VALUES (1); SELECT pg_advisory_lock(7)")
+            wait_until(receiver.rows)
+            wait_until(
+                lambda: value(session, "SELECT array_agg(slot_name::text) FROM pg_replication_slots") == ["hook"]
+            )
+            session.execute("DROP DATABASE used")
+            victim.start()
+            with victim.connect() as successor:
+                assert successor.info.backend_pid >> NODE_SHIFT == max(LEASED_NODES)
 
 
 @soak
