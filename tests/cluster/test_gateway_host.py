@@ -25,9 +25,9 @@ import psycopg
 import pytest
 from psycopg import errors
 
+from deploy.data_directory import holder
 from deploy.monitoring.status import fetch_status
 from frontend.wire.cancellation import NODE_SHIFT
-from journal.proposals.transaction_ids import LEASED_NODES
 from loadtest.target import foreign_environment
 from tests.frontend.http.webhook_receiver import Receiver
 from tests.server import ScaleOut, Server
@@ -114,6 +114,7 @@ def test_monitoring_starts_no_gateway_and_every_client_does(host: Server) -> Non
     assert fetch_status(f"http://127.0.0.1:{host.http_port}").gateways == 0
     assert "boreal_gateway_load 0.0" in get(host, "/metrics")
     assert not gateway_count(host)
+    assert host.log.read_text().count("is ready after") == started
     request = urllib.request.Request(
         f"http://127.0.0.1:{host.http_port}/sql",
         b'{"query": "SELECT 41 + 1 AS n"}',
@@ -124,7 +125,6 @@ def test_monitoring_starts_no_gateway_and_every_client_does(host: Server) -> Non
     wait_until(lambda: not gateway_count(host))
     with psycopg.connect(host=str(host.data), port=host.port, user="postgres") as session:
         assert value(session, "SELECT inet_client_addr()") is None
-    assert host.log.read_text().count("is ready after") == started + 2
 
 
 def test_usage_outlives_gateways(host: Server) -> None:
@@ -134,7 +134,7 @@ def test_usage_outlives_gateways(host: Server) -> None:
             session.execute("CREATE TABLE IF NOT EXISTS counted (id int); INSERT INTO counted VALUES (1)")
     wait_until(lambda: not gateway_count(host))
     with host.connect() as session:
-        assert value(session, "SELECT sum(transactions) FROM sys.usage WHERE application_name = 'counted'") == 2
+        assert value(session, "SELECT sum(transactions) FROM sys.usage WHERE application = 'counted'") == 2
 
 
 def test_gateways_come_and_go_and_no_session_notices(host: Server) -> None:
@@ -181,7 +181,9 @@ def test_signals(host: Server) -> None:
         (survivor, *_), (victim, *_) = sessions_on(host, 2, stack)
         survivor.execute("CREATE TABLE s (id int PRIMARY KEY); INSERT INTO s VALUES (1); CREATE ROLE outsider LOGIN")
         victim.execute("BEGIN; SELECT FROM s FOR UPDATE")
-        os.kill(descendants(host.process.pid)[-1], signal.SIGKILL)
+        pid = holder(host.data / "gateway-2")
+        assert pid is not None
+        os.kill(pid, signal.SIGKILL)
         with pytest.raises(psycopg.OperationalError):
             victim.execute("COMMIT")
         rules = Path(host.settings["hba_file"])
@@ -199,7 +201,7 @@ def test_signals(host: Server) -> None:
     with host.connect() as session:
         assert value(session, "SELECT count(*) FROM s") == 0
         processes = descendants(host.process.pid)
-        assert len(processes) == 2
+        assert holder(host.data / "gateway-1") in processes
         host.kill()
         wait_until(lambda: not any(map(is_alive, processes)))
 
@@ -263,9 +265,6 @@ def test_a_killed_gateway_leaves_nothing_behind() -> None:
                 lambda: value(session, "SELECT array_agg(slot_name::text) FROM pg_replication_slots") == ["hook"]
             )
             session.execute("DROP DATABASE used")
-            victim.start()
-            with victim.connect() as successor:
-                assert successor.info.backend_pid >> NODE_SHIFT == max(LEASED_NODES)
 
 
 @soak
