@@ -28,6 +28,7 @@ from deploy.admin.api import (
     PictureOrder,
     Position,
     PositionOrder,
+    RangesOrder,
     RetentionOrder,
 )
 from deploy.data.checkpoints import CheckpointRefused
@@ -43,7 +44,15 @@ NO_JOURNAL = "gateways and storage nodes are not members; run this command on a 
 _LENT_POLL_SECONDS = 0.2
 
 Order = TypeVar(
-    "Order", MemberOrder, LeaderOrder, CheckpointOrder, PositionOrder, PictureOrder, RetentionOrder, DrainOrder
+    "Order",
+    MemberOrder,
+    LeaderOrder,
+    CheckpointOrder,
+    PositionOrder,
+    PictureOrder,
+    RetentionOrder,
+    DrainOrder,
+    RangesOrder,
 )
 
 
@@ -67,6 +76,7 @@ class AdminHandlers:
             web.post("/control/drain", self._drain),
             web.post("/control/position", self._position),
             web.post("/control/picture", self._picture),
+            web.post("/control/ranges", self._ranges),
             web.post("/control/retention", self._retention),
         ]
 
@@ -118,6 +128,12 @@ class AdminHandlers:
         await self._decode_request(request, PictureOrder)
         return web.Response(body=msgspec.json.encode(await self._control.picture()))
 
+    async def _ranges(self, request: web.Request) -> web.Response:
+        await self._decode_request(request, RangesOrder)
+        if self._control.ranges is None:
+            return _answer(NO_JOURNAL)
+        return web.Response(body=msgspec.json.encode(self._control.ranges()))
+
     async def _retention(self, request: web.Request) -> web.Response:
         order = await self._decode_request(request, RetentionOrder)
         if self._control.retention is None:
@@ -131,6 +147,8 @@ class AdminHandlers:
             return _answer(NO_JOURNAL)
         if self._control.checkpoints is None:
             return _answer("a witness has no tables")
+        if self._control.checkpoints.is_partial and not order.accepts_partial:
+            return _answer("this member has no tables: restart `boreal backup` with the member's release")
         lend = self._control.retention.pause if order.oldest else self._control.checkpoints.lend
         try:
             async with lend() as path:

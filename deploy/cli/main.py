@@ -23,7 +23,7 @@ from click.core import ParameterSource
 from deploy import VERSION, logs
 from deploy import config as configuration
 from deploy.cli.access_keys import access_key
-from deploy.cli.backup import backup, restore
+from deploy.cli.backup import backup, open_backup, restore
 from deploy.cli.cluster import cert, cluster, member, storage, token
 from deploy.cli.debug import debug
 from deploy.cli.discovery import NODE_DIRECTORY, is_running
@@ -257,21 +257,44 @@ def _errors_as_json(as_json: bool, fields: dict[str, object]) -> Iterator[None]:
     default="./boreal-data",
     show_default=True,
     metavar="DIR",
-    help="Data directory of a stopped node.",
+    help="Data directory of a stopped node or, with --cluster, of a running member.",
+)
+@click.option("--cluster", is_flag=True, help="Compare the replicas of each range in a running cluster.")
+@click.option(
+    "--backup", "address", metavar="TARGET", help="With --cluster: compare them with a replay of this backup."
+)
+@click.option("--key", type=click.Path(path_type=Path), metavar="FILE", help="Secret key for an encrypted backup.")
+@click.option(
+    "--tables",
+    is_flag=True,
+    help="With --cluster: also check indexes and constraints. This needs room for all tables in the data directory.",
 )
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
-def verify(data_directory: str, as_json: bool) -> None:
-    """Check a stopped node's data for corruption.
+def verify(
+    data_directory: str, cluster: bool, address: str | None, key: Path | None, tables: bool, as_json: bool
+) -> None:
+    """Check a stopped node's data, or a running cluster's ranges, for corruption.
 
     Verifies the journal, compares the storage view with a replay of the journal, and checks all indexes, constraints
-    and row counts. The node must not be running.
+    and row counts. The node must not be running. On a storage node, reads every range and checks its row counts.
 
     Exit status: 0 if all checks pass; 1 if a check fails (the output names it).
     """
-    from deploy.data.verify import verify_directory
+    from deploy.data.verify import RangesReport, Report, is_storage_node, verify_directory, verify_storage_node
 
+    if ((address or tables) and not cluster) or (key and not address):
+        raise click.UsageError("--backup and --tables require --cluster, and --key requires --backup")
+    directory = Path(data_directory)
+    report: Report | RangesReport
     with _errors_as_json(as_json, {"ok": False}):
-        report = verify_directory(Path(data_directory))
+        if cluster:
+            from deploy.backup.verify_cluster import verify_cluster
+
+            report = verify_cluster(directory, open_backup(address, key=key) if address else None, checks_tables=tables)
+        elif is_storage_node(directory):
+            report = verify_storage_node(directory)
+        else:
+            report = verify_directory(directory)
     click.echo(json.dumps(report.to_dict()) if as_json else report.to_text())
     sys.exit(0 if report.ok else 1)
 

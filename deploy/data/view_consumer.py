@@ -5,6 +5,10 @@
 
 A storage view is never repaired, and is never trusted again once damage has been detected. The node then leaves a
 marker file in the data directory, and the next start rebuilds the storage view.
+
+**A change of roles.** A member without tables has only the system keys in its storage view and its base snapshot. A
+full member gives up its tables when it starts as one, first in the storage view and then in the base snapshot. So after
+a crash in between, either role finds what it needs, and a member with a whole storage view has a whole base snapshot.
 """
 
 from __future__ import annotations
@@ -14,6 +18,7 @@ import logging
 import shutil
 import time
 from collections.abc import Callable, Sequence
+from contextlib import closing
 from pathlib import Path
 
 from journal.environment import Disk
@@ -22,8 +27,10 @@ from journal.event import Event
 from journal.feeds.base_transfer import RECEIVED_FILES_NAME, RECEIVED_NAME, read_received
 from journal.log.event_segments import begin_log
 from journal.runtime.replica import Replica
-from storage.base_snapshot import fsync_directory, restore
+from storage.base_snapshot import fsync_directory, open_base, restore
+from storage.encoding.bounds import ALL_KEYS, NO_KEYS, SYSTEM_KEYS, Bounds
 from storage.encoding.versions import DamagedView
+from storage.ranges.range_map import RangeMap
 from storage.view import StorageView
 
 logger = logging.getLogger(__name__)
@@ -35,12 +42,22 @@ BASE_NAME = "base"
 _MARK = "view.damaged"
 
 
+class RolesRefused(BorealError):
+    """The data directory cannot be changed to fit the node's roles. Nothing was deleted."""
+
+    sqlstate = "55000"
+
+    def __init__(self, message: str, next_step: str) -> None:
+        super().__init__(message)
+        self.next_step = next_step
+
+
 def mark_damaged(directory: Path) -> None:
     """Leave a marker file that makes the next start rebuild the storage view."""
     (directory / _MARK).touch()
 
 
-def install_received_base(disk: Disk, directory: Path) -> None:
+def install_received_base(disk: Disk, directory: Path, *, has_tables: bool = True) -> None:
     """Install the base snapshot received from another member, if there is one.
 
     The event log is restarted at the snapshot's position and the storage view is rebuilt from the snapshot. This is
@@ -63,19 +80,55 @@ def install_received_base(disk: Disk, directory: Path) -> None:
         received.rename(base)
         fsync_directory(directory)
     if base.exists():
+        if not has_tables:
+            _remove_tables_from(base)
         restore(base, directory / VIEW_NAME)
     disk.remove(str(directory / RECEIVED_NAME))
     disk.fsync_directory(str(directory))
 
 
+def _remove_tables(view: StorageView) -> None:
+    """Durably reduce a storage view to the system keys, and free the disk space."""
+    if view.bounds != SYSTEM_KEYS:
+        for _ in view.trim(*SYSTEM_KEYS):
+            pass
+        view.flush()
+        view.written_database().compact_range(None, None)
+
+
+def _remove_tables_from(base: Path) -> None:
+    with closing(open_base(base, SYSTEM_KEYS)) as opened:
+        _remove_tables(opened)
+
+
+def _require_replicas(view: StorageView) -> None:
+    """Raise RolesRefused unless, according to this storage view, storage nodes serve all its tables."""
+    ranges = RangeMap.read(view.store, view.snapshot).ranges
+    lacking = [each for each in ranges if not any(replica.state == "serving" for replica in each.replicas)]
+    if lacking or not ranges:
+        why = f"no storage node served the range {lacking[0].name}" if lacking else "it had no ranges"
+        raise RolesRefused(
+            f'roles = ["journal"] would delete this member\'s tables, but when it stopped, {why}',
+            "Start it with its former roles, add storage nodes, and wait until `boreal status` shows a serving replica "
+            "of every range. Then change the roles.",
+        )
+
+
 class ViewConsumer:
     """Opens the storage view of a data directory and keeps it up to date with the journal.
 
+    Args:
+        has_tables: False on a member without tables.
+
     Attributes:
         view: The storage view. `follow` may replace it with a rebuilt one.
+
+    Raises:
+        RolesRefused: The directory has tables that the member must not give up yet.
     """
 
-    def __init__(self, directory: Path, cache_bytes: int) -> None:
+    def __init__(self, directory: Path, cache_bytes: int, *, has_tables: bool = True) -> None:
+        self._bounds = ALL_KEYS if has_tables else SYSTEM_KEYS
         self._directory = directory
         self._cache_bytes = cache_bytes
         path = directory / VIEW_NAME
@@ -90,14 +143,40 @@ class ViewConsumer:
             logger.error("%s; rebuilding the storage view from the journal", error)
             restore(directory / BASE_NAME, path)
             self.view = self._open()
+        if not has_tables:
+            try:
+                self._give_up_tables()
+            except RolesRefused:
+                self.close()
+                raise
 
-    def _open(self) -> StorageView:
+    def _give_up_tables(self) -> None:
+        base = self._directory / BASE_NAME
+        if not self.view.frontier.position and base.exists():  # the base snapshot may have the only copy of the tables
+            self._restore(NO_KEYS)
+        if self.view.frontier.position and self.view.bounds == ALL_KEYS:
+            _require_replicas(self.view)
+            logger.warning("deleting this member's tables, which the storage nodes have")
+        _remove_tables(self.view)
+        if base.exists():
+            try:
+                _remove_tables_from(base)
+            except CorruptData as error:  # `deploy.data.retention` rebuilds it before it removes any event
+                logger.error("%s", error)
+
+    def _restore(self, bounds: Bounds) -> None:
+        """Replace the storage view with a copy of the base snapshot, or with an empty one if there is none."""
+        self.view.close()
+        restore(self._directory / BASE_NAME, self.view.path)
+        self.view = self._open(bounds)
+
+    def _open(self, bounds: Bounds = NO_KEYS) -> StorageView:
         loop = asyncio.get_running_loop()
 
         def later(work: Callable[[], None]) -> None:
             loop.call_later(WRITE_BEHIND_SECONDS, work)
 
-        return StorageView(self._directory / VIEW_NAME, cache_bytes=self._cache_bytes, later=later)
+        return StorageView(self._directory / VIEW_NAME, bounds=bounds, cache_bytes=self._cache_bytes, later=later)
 
     def close(self) -> None:
         """Flush and close the storage view."""
@@ -113,7 +192,10 @@ class ViewConsumer:
 
         Raises:
             CorruptData: Some events are in neither the base snapshot nor the journal.
+            RolesRefused: The member has given up its tables, and cannot rebuild them.
         """
+        if not self.view.bounds.covers(self._bounds):
+            self._regain_tables(replica.events.first_position)
         position, log_position = self.view.frontier.position, replica.frontier.position
         if position > log_position and is_member:
             logger.warning("the storage view is at position %d, ahead of the journal's %d", position, log_position)
@@ -125,6 +207,23 @@ class ViewConsumer:
         await _subscribe(replica, self.view, before)
         return self.view.frontier.position - before
 
+    def _regain_tables(self, first: int) -> None:
+        """Replace a system view with a whole one, to which the events from `first` on can be applied."""
+        base, is_whole = self._directory / BASE_NAME, False
+        if base.exists():
+            with closing(open_base(base, NO_KEYS)) as opened:
+                is_whole = opened.bounds == ALL_KEYS
+        if not is_whole and first > 1:
+            raise RolesRefused(
+                f"this member has no tables, and cannot rebuild them, because its journal begins at position {first}",
+                'Start it with roles = ["journal"]. To get a full node, add a new member while another full node is '
+                "running, or restore a backup.",
+            )
+        logger.warning("rebuilding this member's tables from the journal")
+        if not is_whole:
+            shutil.rmtree(base, ignore_errors=True)
+        self._restore(ALL_KEYS)
+
     def _renew(self, first: int, last: int) -> None:
         """Rebuild the storage view from the base snapshot, so that events `first` to `last` can be applied to it."""
         logger.error(
@@ -133,10 +232,8 @@ class ViewConsumer:
             first,
             last,
         )
-        self.view.close()
+        self._restore(self._bounds)
         base = self._directory / BASE_NAME
-        restore(base, self.view.path)
-        self.view = self._open()
         position = self.view.frontier.position
         if not first - 1 <= position <= last:
             raise CorruptData(
