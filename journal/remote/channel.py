@@ -274,6 +274,8 @@ class Endpoint:
 
     async def accept(self, hello: Hello, reader: PeerReader, writer: asyncio.StreamWriter) -> None:
         """Serve a connection whose hello has been checked, until it ends."""
+        if writer.is_closing():
+            return
         write_frame(writer, encode(Welcome(self.name, self.region)))
         await asyncio.wait([self.channels[self._open(hello.name, hello.region, reader, writer)]])
 

@@ -75,7 +75,7 @@ class MemberPort:
         endpoint = self._endpoint
         if len(endpoint.channels) < CHANNELS_MAX:
             await endpoint.accept(hello, reader, writer)
-        else:
+        elif not writer.is_closing():
             write_frame(writer, encode(Welcome(endpoint.name, endpoint.region, f"it has {CHANNELS_MAX} connections")))
 
     # ---- status and barriers ----------------------------------------------------------------------------------------

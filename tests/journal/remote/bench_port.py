@@ -5,7 +5,8 @@ submits 1, 10 or 100 proposals at a time and waits for the verdicts; the proposa
 table gives the CPU time of each process in µs per transaction, including fsync but without TLS. "per follower" is the
 increase at the serving member for each further client that follows the feed.
 
-`--profile` prints the leader's profile at batches of 100 instead.
+`--profile` prints the leader's profile at batches of 100 instead. `--large` commits a million rows, with one member, a
+gateway and a storage node in this process, and prints their CPU time between the verdict and its effects.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ import uvloop
 
 from journal.adjudication.adjudicator import Adjudicator
 from journal.configuration import Peer
-from journal.event import Event, Verdict
+from journal.event import Event, Proposal, Verdict
 from journal.remote.channel import Channel, Endpoint, Reply, encode
 from journal.remote.client import JournalClient
 from journal.remote.port import MemberPort
@@ -143,6 +144,44 @@ def following() -> None:
         print(f"{what}: {(time.process_time() - began) * 10:.2f} µs an event")
 
 
+async def large(directory: str) -> None:
+    peer = Peer("node-0", "127.0.0.1", free_ports(1)[0])
+    replica = Replica(real_environment(), ReplicaSettings(directory=directory), address=(peer.host, peer.port))
+    await replica.start()
+    system, rows = StorageView(Path(directory) / "system", bounds=SYSTEM_KEYS), StorageView(Path(directory) / "rows")
+    replica.subscribe(system.apply, 0, system)
+    MemberPort(replica, Endpoint(replica.environment, "boreal", peer.name, ""))
+    gateway, storage = clients = [
+        JournalClient(Endpoint(real_environment(), "boreal", name, ""), [peer], predicts=name == "gateway")
+        for name in ("gateway", "storage")
+    ]
+    for client in clients:
+        await client.start()
+    gateway.subscribe(lambda events: None, 0, rows=False)
+    storage.subscribe(rows.apply, 0, rows)
+    await gateway.submit(proposal_of(1, 0))
+    await storage.reached(1)
+
+    async def judged() -> float:
+        while replica.adjudicator.position < 2:  # noqa: ASYNC110 - measurement
+            await asyncio.sleep(0.001)
+        return time.thread_time()
+
+    began, at = time.thread_time(), asyncio.ensure_future(judged())
+    chunks = (
+        [(b"\0\0\x40\x03\0\0" + number.to_bytes(8), b"r" * 110, 0) for number in range(start, start + 4000)]
+        for start in range(0, 1_000_000, 4000)
+    )
+    assert (await gateway.propose_large(Proposal(1, gateway.frontier.commit_ts), chunks)).committed
+    await storage.reached(2)
+    ended = time.thread_time()
+    print(f"{ended - began:.2f} s in all, {(ended - await at) * 1000:.1f} ms after the verdict")
+    for part in (*clients, replica):
+        await part.stop()
+    system.close()
+    rows.close()
+
+
 async def main(directory: str) -> None:
     ports = [str(port) for port in free_ports(3)]
     command = (sys.executable, "-m", "tests.journal.remote.bench_port", "--member")
@@ -165,4 +204,4 @@ if __name__ == "__main__":
     else:
         following()
         with tempfile.TemporaryDirectory(dir=next((each for each in sys.argv[1:] if each[0] != "-"), None)) as base:
-            uvloop.run(main(base))
+            uvloop.run(large(base) if "--large" in sys.argv else main(base))
