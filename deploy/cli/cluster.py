@@ -5,6 +5,7 @@ Each command imports its implementation when it runs, so that `boreal status` do
 
 from __future__ import annotations
 
+import contextlib
 import os
 import signal
 import sys
@@ -498,7 +499,8 @@ def _run(found: LocalCluster) -> None:
                 how = f"was killed by signal {-status}" if status < 0 else f"exited with status {status}"
                 click.echo(f"{name} {how}; `boreal cluster revive {name}` starts it again")
     finally:
-        click.echo("stopping")
+        with contextlib.suppress(OSError):  # the nodes must stop even if the terminal or pipe is gone
+            click.echo("stopping")
         late = found.stop()
     if late:
         raise CommandError(

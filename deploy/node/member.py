@@ -165,7 +165,7 @@ class Member(JournalPart):
 
     async def hand_over(self) -> None:
         """Transfer leadership before shutting down. If no member is suitable, the others elect a leader later."""
-        if not self.config.members or not self.replica.is_leader:
+        if not self.replica.is_leader or self.replica.membership.is_alone:
             return
         ended: asyncio.Future[Verdict | None] = asyncio.get_running_loop().create_future()
         self.replica.members.transfer(None, ended.set_result)

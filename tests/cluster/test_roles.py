@@ -1,0 +1,243 @@
+"""Members without tables, storage nodes and stateless gateways start, report their state, and stop.
+
+Method: one cluster of real processes with mutual TLS, made by `LocalCluster`. Each role is asked through its HTTP port
+and its admin API, as operators' tools do.
+"""
+
+from __future__ import annotations
+
+import os
+import shutil
+import signal
+import subprocess
+import sys
+import tarfile
+import time
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from urllib.error import HTTPError
+from urllib.request import urlopen
+
+import psycopg
+import pytest
+from prometheus_client.parser import text_string_to_metric_families
+
+from deploy.admin.api import ControlError, LeaderOrder, send_admin_request
+from deploy.config import load
+from deploy.data_directory import DirectoryOfOtherRole, refuse_other_role, wait_until_free
+from deploy.monitoring.status import NodeStatus
+from deploy.sandbox.local_cluster import ClusterError, LocalCluster
+from loadtest.target import foreign_environment
+from tests.cluster.test_local_cluster import ROOT, boreal
+from tests.server import ScaleOut
+from tests.soak import soak
+
+pytestmark = [pytest.mark.xdist_group("roles"), pytest.mark.timeout(300)]
+
+
+def until(condition: Callable[[], object]) -> None:
+    deadline = time.monotonic() + 90
+    while not condition():
+        assert time.monotonic() < deadline
+        time.sleep(0.1)
+
+
+def status(cluster: LocalCluster, name: str) -> NodeStatus:
+    found = cluster.status(name, 30)
+    assert found is not None, cluster.log_tail(name)
+    return found
+
+
+def ask(cluster: LocalCluster, name: str, sql: str) -> object:
+    with psycopg.connect(cluster.node(name).dsn, autocommit=True) as connection:
+        result = connection.execute(sql)
+        return result.fetchall()[0][0] if result.description else None
+
+
+def metrics(cluster: LocalCluster, name: str) -> dict[str, float]:
+    """Return a node's samples by name and label values, such as `boreal_ranges 1`."""
+    with urlopen(f"{cluster.node(name).url}/metrics") as answer:
+        families = text_string_to_metric_families(answer.read().decode())
+    return {" ".join([each.name, *each.labels.values()]): each.value for family in families for each in family.samples}
+
+
+def code_of(cluster: LocalCluster, name: str, path: str) -> int:
+    try:
+        with urlopen(cluster.node(name).url + path) as answer:
+            return int(answer.status)
+    except HTTPError as error:
+        return error.code
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
+    """Start n1, g1 and s1, in this order, and check what each says while the next is missing."""
+    made = LocalCluster.make(
+        tmp_path_factory.mktemp("roles"),
+        regions=1,
+        witness=False,
+        gateways=1,
+        storage_nodes=1,
+        settings={"join_seconds": "0.5"},
+    )
+    try:
+        made.start("n1")
+        made.start("g1")
+        made.wait_until_ready(["n1"])
+        assert "the cluster has no storage node" in " ".join(status(made, "n1").problems)
+        until(lambda: (found := made.status("g1")) and "the first storage node" in found.waiting_for)
+        assert (code_of(made, "g1", "/health"), code_of(made, "g1", "/ready")) == (200, 503)
+        made.start("s1")
+        made.wait_until_ready(["s1", "g1"])
+        ask(made, "g1", "CREATE TABLE notes AS SELECT n FROM generate_series(1, 100) n")
+        yield made
+    finally:
+        late = made.stop()
+    assert not late
+    assert [name for name in ("n1", "s1", "g1") if "Traceback" in made.log(name).read_text()] == []
+
+
+def test_status_and_metrics(cluster: LocalCluster) -> None:
+    assert ask(cluster, "g1", "SELECT sum(n) FROM notes") == 5050
+    member, storage, gateway = (status(cluster, name) for name in ("n1", "s1", "g1"))
+    assert (member.kind, storage.kind, gateway.kind) == ("member without tables", "storage node", "gateway")
+    assert (storage.member, storage.leader_name, storage.replicas, storage.cluster) == ("n1", "n1", 1, None)
+    assert (gateway.member, gateway.ranges_unreadable) == ("n1", 0)
+    assert all(each.storage is not None and len(each.storage.ranges) == 1 for each in (member, storage, gateway))
+
+    of_member, of_storage, of_gateway = (metrics(cluster, name) for name in ("n1", "s1", "g1"))
+    assert of_member["boreal_ranges 1"] == of_member["boreal_storage_node_reachable s1"] == 1
+    assert 0 < of_member["boreal_storage_node_disk_free_ratio s1"] <= 1
+    assert of_storage["boreal_range_replicas"] == 1
+    assert of_storage["boreal_view_keys_estimated"] >= 100
+    assert of_gateway["boreal_remote_reads_total"] > 0
+    assert "boreal_row_cache_lookups_total miss" in of_gateway
+    for each in (of_storage, of_gateway):
+        assert 0 <= each["boreal_feed_lag_seconds"] < 60
+        assert each["process_cpu_seconds_total"] > 0
+        assert "boreal_disk_synchronization_seconds" not in each
+    assert "boreal_sessions" not in of_member | of_storage
+
+
+def test_requests_for_another_role_say_where_to_go(cluster: LocalCluster) -> None:
+    for name in ("s1", "g1"):
+        with pytest.raises(ControlError, match="run this command on a member's host"):
+            send_admin_request(cluster.data(name), LeaderOrder())
+    with pytest.raises(ClusterError, match=r"s1 is a storage node and runs no SQL; .* one of g1"):
+        cluster.node_for_clients("s1")
+    assert cluster.node_for_clients(None).name == "g1"
+
+
+def test_a_directory_of_another_role_is_refused(cluster: LocalCluster) -> None:
+    for name, kind in (("n1", "gateway"), ("n1", "storage node"), ("s1", "full node"), ("s1", "gateway")):
+        with pytest.raises(DirectoryOfOtherRole, match=f"but this is a {kind}"):
+            refuse_other_role(cluster.data(name), kind)
+    for node in cluster.nodes:
+        refuse_other_role(cluster.data(node.name), node.kind)
+
+
+def test_reload_and_a_gateway_without_its_disk(cluster: LocalCluster) -> None:
+    for name in ("n1", "s1", "g1"):
+        process = cluster.process(name)
+        assert process is not None
+        os.kill(process, signal.SIGHUP)
+        until(lambda: "reloaded certificates" in cluster.log(name).read_text())  # noqa: B023 - called at once
+    cluster.kill("g1")
+    shutil.rmtree(cluster.data("g1"))
+    cluster.start("g1")
+    cluster.wait_until_ready(["g1"])
+    ask(cluster, "g1", "INSERT INTO notes VALUES (0)")
+    assert ask(cluster, "g1", "SELECT count(*) FROM notes") == 101
+
+
+@soak
+def test_partitions_make_a_gateway_not_ready(cluster: LocalCluster) -> None:
+    for name, awaited in (("s1", "a storage node"), ("n1", "the members")):
+        cluster.partition([name], one_way=True)
+        until(lambda: awaited in status(cluster, "g1").waiting_for)  # noqa: B023 - called at once
+        assert code_of(cluster, "g1", "/ready") == 503
+        cluster.heal()
+        cluster.wait_until_ready(["n1", "s1", "g1"])
+        assert ask(cluster, "g1", "SELECT sum(n) FROM notes") == 5050
+
+
+@soak
+@pytest.mark.parametrize("name", ["n1", "s1", "g1"])
+def test_debug_bundle(cluster: LocalCluster, name: str, tmp_path: Path) -> None:
+    settings, bundle = cluster.directory / name / "boreal.toml", tmp_path / "bundle.tar.gz"
+    command = [
+        sys.executable,
+        "-m",
+        "deploy.cli",
+        "debug",
+        "bundle",
+        "--config",
+        str(settings),
+        "--output",
+        str(bundle),
+    ]
+    subprocess.run(command, check=True, cwd=ROOT, env=foreign_environment(), capture_output=True)
+    with tarfile.open(bundle) as archive:
+        assert {"status.json", "metrics.txt", "stacks.txt", "files.txt"} <= {
+            Path(each).name for each in archive.getnames()
+        }
+
+
+def test_layout_by_region(tmp_path: Path) -> None:
+    made = LocalCluster.make(tmp_path, gateways=1, storage_nodes=2, settings={"range_replicas": "1"})
+    configs = [load(tmp_path / node.name / "boreal.toml", {}, {}) for node in made.nodes]
+    assert [(each.name, each.region[-1], each.kind) for each in configs] == [
+        *(("n1", "1", "member without tables"), ("n2", "2", "member without tables"), ("n3", "3", "witness")),
+        *(("g1", "1", "gateway"), ("g2", "2", "gateway")),
+        *((f"s{number}", region, "storage node") for number, region in enumerate("1122", 1)),
+    ]
+    made.set_wan({(0, 1): 12_000, (0, 2): 62_000, (1, 2): 60_000})
+    assert made.faults("g1").delays_ms == {"n2": 6, "g2": 6, "s3": 6, "s4": 6, "n3": 31}
+    assert made.faults("g1").added_ports["s3"] == made.node("s3").peer_port
+
+
+@soak
+def test_cluster_start_with_gateways_and_storage_nodes(tmp_path: Path) -> None:
+    data = ("--data", str(tmp_path))
+    command = [sys.executable, "-m", "deploy.cli", "cluster", "start", "--gateways", "1", "--storage-nodes", "1"]
+    with subprocess.Popen(
+        [*command, "--base-port", "0", "--wan", "12ms,62ms,60ms", *data],
+        stdout=subprocess.PIPE,
+        text=True,
+        cwd=ROOT,
+        env={**foreign_environment(), "COLUMNS": "160"},
+    ) as process:
+        try:
+            assert process.stdout is not None
+            said = ""
+            while "Ctrl-C" not in said:
+                said += process.stdout.readline() or pytest.fail(said)
+            found = LocalCluster.open(tmp_path)
+            assert said.count("psql -h") == 2
+            assert all(f"-p {found.node(name).pg_port} " in said for name in ("g1", "g2"))
+            ask(found, "g1", "CREATE TABLE notes AS SELECT n FROM generate_series(1, 100) n")
+            assert boreal("join", "s9", "--as", "storage-node", *data).stdout == "s9 has joined\n"
+            assert "psql -h" in boreal("join", "g9", "--as", "gateway", "--region", "region-2", *data).stdout
+            found = LocalCluster.open(tmp_path)
+            assert found.faults("g9").delays_ms["s9"] == 6
+            until(lambda: status(found, "s9").replicas)
+            assert boreal("kill", "s1", "s2", "leader", *data).returncode == 0
+            found.wait_until_ready(["g9"])
+            until(lambda: boreal("status", "g9", *data).returncode == 0 and found.leader())
+            assert ask(found, "g9", "SELECT sum(n) FROM notes") == 5050
+            assert boreal("revive", *data).returncode == 0
+            assert boreal("status", *data).stdout.count("ready") == 9
+        finally:
+            process.send_signal(signal.SIGINT)
+            process.communicate()
+    assert process.returncode == 0
+    assert all(wait_until_free(found.data(node.name), 0) for node in found.nodes)
+
+
+@soak
+def test_scale_out_harness_has_several_ranges() -> None:
+    with ScaleOut(range_bytes_max="20000") as nodes, nodes.gateways[0].connect() as connection:
+        connection.execute("CREATE TABLE notes AS SELECT n, md5(n::text) FROM generate_series(1, 2000) n")
+        until(lambda: connection.execute("SELECT count(*) >= 3 FROM sys.ranges").fetchone() == (True,))
+        assert connection.execute("SELECT sum(n) FROM notes").fetchone() == (2001000,)
+        assert nodes.stop() == 0
