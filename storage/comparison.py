@@ -9,8 +9,10 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from journal.event import Event
+from storage.catalog.databases import Catalogs
 from storage.catalog.objects import FIRST_USER_STORAGE_ID, Index
 from storage.encoding import keys
+from storage.encoding.bounds import ALL_KEYS, Bounds
 from storage.encoding.versions import DIRECT_LOAD_SUFFIX, SENTINEL, damage, inverted
 from storage.mvcc import version_archive
 from storage.mvcc.logical_sizes import SIZES_PREFIX, finish
@@ -21,14 +23,18 @@ _FIRST_USER_STORAGE = struct.pack(">I", FIRST_USER_STORAGE_ID)
 _MAXIMUM = 0xFFFFFFFFFFFFFFFF
 
 
-def contents(view: StorageView, snapshot: int | None = None) -> Iterator[tuple[bytes, bytes]]:
-    """Yield (key with version suffix, value) for every version up to `snapshot`, in key order.
+def contents(
+    view: StorageView, snapshot: int | None = None, bounds: Bounds = ALL_KEYS
+) -> Iterator[tuple[bytes, bytes]]:
+    """Yield (key with version suffix, value) for every version within `bounds` up to `snapshot`, in key order.
 
     Used for verification. `snapshot` defaults to the frontier, and bookkeeping records are omitted.
     """
     suffix = inverted(view.frontier.commit_ts if snapshot is None else snapshot)
     database = view.written_database()
-    for stored, value in heapq.merge(_present(database), version_archive.versions(database)):
+    for stored, value in heapq.merge(_present(database, bounds.low), version_archive.versions(database, bounds.low)):
+        if stored >= bounds.high:
+            return
         committed = _as_committed(view, stored)
         if committed[-8:] >= suffix:
             yield committed, value
@@ -45,8 +51,8 @@ def _as_committed(view: StorageView, stored: bytes) -> bytes:
     return stored[:-8] + inverted(_MAXIMUM if commit_ts is None else commit_ts)  # None: not committed
 
 
-def _present(database: Any) -> Iterator[tuple[bytes, bytes]]:
-    last = keys.prefix(1, 0)
+def _present(database: Any, low: bytes) -> Iterator[tuple[bytes, bytes]]:
+    last = max(low, keys.prefix(1, 0))
     for stored, value in database.items(from_key=last):
         if stored == SENTINEL:
             return
@@ -64,23 +70,27 @@ class Difference(NamedTuple):
 
 
 def compare(view: StorageView, replayed: StorageView, *, limit: int = 10) -> list[Difference]:
+    """Return up to `limit` differences in the versions, row counts and sizes of two storage views with equal bounds."""
+    differences = differing_versions(view, replayed, limit=limit)
+    if len(differences) < limit and view.frontier.position == replayed.frontier.position:
+        differences += miscounts(view, replayed)
+    return differences[:limit]
+
+
+def differing_versions(view: StorageView, replayed: StorageView, *, limit: int = 10) -> list[Difference]:
     """Return up to `limit` differences between two storage views, up to the older of their frontiers.
 
     Data beyond a frontier is ignored. It can be the first parts of a large event during which the node was killed;
     these are invisible, and are rewritten identically when the event is delivered again.
 
     Data that garbage collection has removed from only one storage view is not a difference: superseded versions, and
-    the key ranges of dropped tables and indexes.
+    the key ranges of dropped tables and indexes. Neither are keys outside the bounds of one of them.
     """
     differences: list[Difference] = []
     snapshot = min(view.frontier.commit_ts, replayed.frontier.commit_ts)
-    catalogs = replayed.load_catalogs(snapshot)
-    storages = [table.storage for table in catalogs.tables()]
-    owned = {keys.prefix(storage, 0) for storage in storages}
-    for table in catalogs.tables():
-        indexes = [catalogs.find(oid) for oid in table.indexes]
-        owned.update([keys.prefix(table.storage, index.index_id) for index in indexes if isinstance(index, Index)])
-    for key, ours, theirs in _merged(contents(view, snapshot), contents(replayed, snapshot)):
+    owned = _owned_prefixes(replayed.load_catalogs(snapshot))
+    shared = Bounds(max(view.bounds.low, replayed.bounds.low), min(view.bounds.high, replayed.bounds.high))
+    for key, ours, theirs in _merged(contents(view, snapshot, shared), contents(replayed, snapshot, shared)):
         if ours == theirs:
             continue
         is_owned = key[: keys.PREFIX_LENGTH] in owned or key[:4] < _FIRST_USER_STORAGE
@@ -91,18 +101,36 @@ def compare(view: StorageView, replayed: StorageView, *, limit: int = 10) -> lis
             continue
         differences.append(Difference(key, ours, theirs))
         if len(differences) >= limit:
-            return differences
-    if view.frontier.position == replayed.frontier.position:
-        for storage in storages:  # compare with a scan: a counting bug would affect both counters alike
-            noted, found = view.row_count(storage).rows, replayed.count_rows(storage)
-            if noted != found:
-                differences.append(Difference(record_key(storage), str(noted).encode(), str(found).encode()))
-        sizes = finish(view.measure_sizes())
-        for prefix in sorted(owned):
-            noted, found = sizes.get(prefix, 0), _count_bytes(replayed, prefix)
-            if noted != found:
-                differences.append(Difference(SIZES_PREFIX + prefix, str(noted).encode(), str(found).encode()))
-    return differences[:limit]
+            break
+    return differences
+
+
+def miscounts(view: StorageView, scanned: StorageView) -> list[Difference]:
+    """Compare the row counts and sizes that a storage view maintains with a scan of it, or of an equal storage view.
+
+    The other view's own counters are of no use, because a counting bug would affect both alike.
+    """
+    differences = []
+    for table in scanned.catalogs.tables():
+        noted, found = view.row_count(table.storage).rows, scanned.count_rows(table.storage)
+        if noted != found:
+            differences.append(Difference(record_key(table.storage), str(noted).encode(), str(found).encode()))
+    sizes = finish(view.measure_sizes())
+    for prefix in sorted(_owned_prefixes(scanned.catalogs)):
+        noted, found = sizes.get(prefix, 0), _count_bytes(scanned, prefix)
+        if noted != found:
+            differences.append(Difference(SIZES_PREFIX + prefix, str(noted).encode(), str(found).encode()))
+    return differences
+
+
+def _owned_prefixes(catalogs: Catalogs) -> set[bytes]:
+    """Return the key prefixes of all tables and indexes."""
+    owned = set()
+    for table in catalogs.tables():
+        indexes = [catalogs.find(oid) for oid in table.indexes]
+        index_ids = [0, *[index.index_id for index in indexes if isinstance(index, Index)]]
+        owned.update([keys.prefix(table.storage, index_id) for index_id in index_ids])
+    return owned
 
 
 def _count_bytes(view: StorageView, prefix: bytes) -> int:
@@ -155,11 +183,17 @@ def replay(events: Iterable[Event], path: Path, *, chunk: int = 500) -> StorageV
 
 def apply_all(view: StorageView, events: Iterable[Event], *, chunk: int = 500) -> None:
     """Apply `events` to a storage view in batches of `chunk`."""
+    for batch in batches(events, chunk):
+        view.apply(batch)
+
+
+def batches(events: Iterable[Event], chunk: int = 500) -> Iterator[list[Event]]:
+    """Group events into lists of at most `chunk`. A part of a large event ends its list, which bounds their size."""
     waiting: list[Event] = []
     for event in events:
         waiting.append(event)
-        if len(waiting) >= chunk:
-            view.apply(waiting)
+        if len(waiting) >= chunk or event.more or event.part:
+            yield waiting
             waiting = []
     if waiting:
-        view.apply(waiting)
+        yield waiting

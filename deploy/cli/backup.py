@@ -60,7 +60,8 @@ _key = click.option(
 _json = click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
 
 
-def _open(address: str, recipients: tuple[str, ...] = (), key: Path | None = None) -> EncryptingTarget:
+def open_backup(address: str, recipients: tuple[str, ...] = (), key: Path | None = None) -> EncryptingTarget:
+    """Open a backup target, with the public keys for writing and the secret key's file for reading."""
     from deploy.backup.encryption import EncryptingTarget, read_identities
     from deploy.backup.target import open_target
 
@@ -139,10 +140,10 @@ def take(
 
     logs.configure()
     with keep_awake(Path(data_directory)):  # --follow only reads files, so it lets a cluster sleep
-        taker = BackupWriter(_open(address, recipients), Path(data_directory))
+        taker = BackupWriter(open_backup(address, recipients), Path(data_directory))
         count = taker.advance_to_now()
         if wants_base or taker.base_is_due:
-            _take_base(taker)
+            _take_base(taker, taker.advance)
             count += taker.advance_to_now()
     _record_backup(Path(data_directory), address, seconds if follow else DAY_SECONDS)
     newest = taker.newest
@@ -162,7 +163,7 @@ def _record_backup(directory: Path, address: str, again_seconds: float) -> None:
         logger.warning("could not record the backup in the node's data directory: %s", explain(error))
 
 
-def _take_base(taker: BackupWriter) -> None:
+def _take_base(taker: BackupWriter, between: Callable[[], object] = lambda: None) -> None:
     """Take a base snapshot, and log a failure instead of raising it.
 
     Without a new base snapshot everything can still be restored, only more slowly, so the backup continues.
@@ -170,7 +171,7 @@ def _take_base(taker: BackupWriter) -> None:
     from journal.errors import BorealError
 
     try:
-        base = taker.take_base()
+        base = taker.take_base(between)
     except (BorealError, OSError) as error:
         logger.error("could not take a base snapshot: %s", explain(error))
     else:
@@ -227,7 +228,7 @@ def list_backup(address: str, as_json: bool) -> None:
     from deploy.backup.listing import exact_time
     from deploy.backup.prune import encryption_state, read_backup, spans
 
-    listing = read_backup(_open(address))
+    listing = read_backup(open_backup(address))
     found = spans(listing)
     byte_count = sum([segment.byte_count for segment in listing.segments] + [base.byte_count for base in listing.bases])
     if as_json:
@@ -246,7 +247,8 @@ def list_backup(address: str, as_json: bool) -> None:
         since = exact_time(span.since_us) if span.since_us else "the first transaction"
         click.echo(f"restorable from {since} to {exact_time(span.through_us)} (positions {span.first} to {span.last})")
     for base in listing.bases:
-        click.echo(f"base snapshot at {exact_time(base.commit_ts)} (position {base.position}), {base.byte_count} bytes")
+        kind = "base snapshot by range" if base.is_by_range else "base snapshot"
+        click.echo(f"{kind} at {exact_time(base.commit_ts)} (position {base.position}), {base.byte_count} bytes")
     click.echo(f"{len(listing.segments)} journal segments, {byte_count} bytes in total")
     _show_encryption(listing)
 
@@ -275,7 +277,7 @@ def verify_backup(address: str, key: Path | None) -> None:
     from deploy.backup.prune import verify
 
     with _progress() as progress:
-        listing = verify(_open(address, key=key), progress)
+        listing = verify(open_backup(address, key=key), progress)
     click.echo(f"verified: {len(listing.segments)} journal segments, {len(listing.bases)} base snapshots")
     _show_encryption(listing)
 
@@ -297,7 +299,7 @@ def expire_backup(address: str, days: float) -> None:
     """
     from deploy.backup.prune import expire
 
-    bases, segments = expire(_open(address), round((time.time() - days * 86_400) * 1e6))
+    bases, segments = expire(open_backup(address), round((time.time() - days * 86_400) * 1e6))
     click.echo(f"removed: {len(segments)} journal segments, {len(bases)} base snapshots")
 
 
@@ -335,9 +337,21 @@ def key(file: Path) -> None:
     is_flag=True,
     help="Skip older history: start the journal at the newest base snapshot before the restore point.",
 )
+@click.option(
+    "--storage-nodes",
+    default="",
+    metavar="NAME,…",
+    help="For members without tables: the new storage nodes that share the ranges. Give the same list on every host.",
+)
 @_key
 def restore(
-    address: str, at: str, data_directory: str | None, config_file: Path | None, recent: bool, key: Path | None
+    address: str,
+    at: str,
+    data_directory: str | None,
+    config_file: Path | None,
+    recent: bool,
+    storage_nodes: str,
+    key: Path | None,
 ) -> None:
     """Restore a backup into a new data directory. Start a node on that directory afterward.
 
@@ -353,7 +367,16 @@ def restore(
     config = configuration.load(config_file, os.environ, {"data_directory": data_directory})
     os.umask(0o077)
     with _progress() as progress:
-        restored = restore_from(_open(address, key=key), config, restore_point, is_recent=recent, progress=progress)
+        names = {name.strip() for name in storage_nodes.split(",")} - {""}
+        target = open_backup(address, key=key)
+        restored = restore_from(target, config, restore_point, is_recent=recent, progress=progress, storage_nodes=names)
+    if not config.is_member:
+        if restored.range_count:
+            what = f"{restored.range_count} ranges at position {restored.position}, {exact_time(restored.commit_ts)}"
+        else:
+            what = "no ranges; the node gets its share when the cluster runs"
+        click.echo(f"restored into {config.data_directory}: {what}")
+        return
     if config.is_witness:  # a witness needs only the end of the journal, which may contain no events
         positions = f"a witness at position {restored.position}"
     elif restored.first > restored.position:

@@ -18,11 +18,12 @@ from pathlib import Path
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, NamedTuple, cast
 
+import msgspec
 from rocksdict import Options, Rdict
 
 from frontend.builtin.keywords import quote_identifier
 from frontend.errors import SqlError
-from frontend.evaluation.context import plain_context
+from frontend.evaluation.context import Context, plain_context
 from frontend.sql import functions
 from frontend.sql.compiler.domains import domains_of, value_row
 from frontend.sql.compiler.foreign_keys import ParentFinder
@@ -103,6 +104,42 @@ def check_integrity(view: StorageView, scratch: Path) -> Integrity:
     return result
 
 
+def key_text(view: StorageView, key: bytes, value: bytes | None) -> str:
+    """Name the row or index entry that is stored under a key, for a report. `value` is any version of it."""
+    functions.load()
+    storage, index_id = int.from_bytes(key[:4]), int.from_bytes(key[4 : keys.PREFIX_LENGTH])
+    for catalog in view.catalogs.by_database.values():
+        for table in catalog.objects.values():
+            if isinstance(table, Table) and table.storage == storage:
+                name = f"{_qualified(catalog, table)} in database {catalog.database.name}"
+                if value and not index_id:
+                    try:
+                        row = _row_text(table, table_decoder(table.columns)(value), plain_context(catalog))
+                        return f"the row {row[:KEY_CHARACTERS_MAX]} of {name}"
+                    except (msgspec.MsgspecError, ValueError, TypeError, LookupError):  # the value itself is damaged
+                        pass
+                index = next((each for each in catalog.indexes_of(table) if each.index_id == index_id), None)
+                kind = f"entry of index {index.name}" if index_id and index is not None else "row"
+                return f"the {kind} with the key 0x{key[keys.PREFIX_LENGTH :].hex()} of {name}"
+    return f"the key 0x{key.hex()}"
+
+
+def _qualified(catalog: Catalog, table: Table) -> str:
+    return f"{quote_identifier(catalog.objects[table.schema].name)}.{quote_identifier(table.name)}"
+
+
+def _row_text(table: Table, row: Row, context: Context) -> str:
+    every_column = [column.number for column in table.columns if not column.dropped]
+    return _columns_text(table, table.key_columns or every_column, row, context)
+
+
+def _columns_text(table: Table, numbers: Sequence[int], row: Row, context: Context) -> str:
+    columns = [table.columns[number - 1] for number in numbers]
+    labels = ", ".join(quote_identifier(column.name) for column in columns)
+    texts = ", ".join(value_text(column.type, row[column.number - 1], context) for column in columns)
+    return f"({labels})=({texts})"
+
+
 class _TableCheck:
     def __init__(self, view: StorageView, catalog: Catalog, table: Table, result: Integrity, unindexed: Rdict) -> None:
         self._view = view
@@ -115,7 +152,7 @@ class _TableCheck:
         self._environment = cast(
             "DdlEnvironment", SimpleNamespace(draft=SimpleNamespace(catalog=catalog), context=self._context)
         )
-        self._name = f"{quote_identifier(catalog.objects[table.schema].name)}.{quote_identifier(table.name)}"
+        self._name = _qualified(catalog, table)
         self._decode = table_decoder(table.columns)
         self._required = [column for column in table.columns if column.not_null and not column.dropped]
         self._indexes = [index for index in catalog.indexes_of(table) if index.is_maintained]
@@ -227,7 +264,8 @@ class _TableCheck:
                 parent_key = None if wanted is None else finder.key(wanted)
                 is_valid = parent_key is not None and self._get(parent_key) is not None
             if not is_valid:
-                self._report(constraint.name, "foreign key violated", self._columns_text(constraint.columns, row))
+                text = _columns_text(self._table, constraint.columns, row, self._context)
+                self._report(constraint.name, "foreign key violated", text)
 
         return check
 
@@ -318,14 +356,7 @@ class _TableCheck:
         return index_key_text(self._environment, self._table, index, row)
 
     def _row_text(self, row: Row) -> str:
-        every_column = [column.number for column in self._table.columns if not column.dropped]
-        return self._columns_text(self._table.key_columns or every_column, row)
-
-    def _columns_text(self, numbers: Sequence[int], row: Row) -> str:
-        columns = [self._table.columns[number - 1] for number in numbers]
-        labels = ", ".join(quote_identifier(column.name) for column in columns)
-        texts = ", ".join(value_text(column.type, row[column.number - 1], self._context) for column in columns)
-        return f"({labels})=({texts})"
+        return _row_text(self._table, row, self._context)
 
     def _report(self, name: str, problem: str, key: str) -> None:
         group = (self._catalog.database.name, self._name, name, problem)

@@ -46,6 +46,8 @@ OPTIONS: dict[str, Any] = {"window_us": 1000, "event_segment_bytes": 256 << 10, 
 class Keeper:
     """A base snapshot provider that serves `FILES`."""
 
+    has_tables = True
+
     def __init__(self, disk: SimulatedDisk) -> None:
         for name, content in FILES.items():
             disk.open(f"/base/{name}", create=True).write(content, 0)
