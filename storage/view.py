@@ -32,6 +32,7 @@ import asyncio
 import shutil
 import struct
 from collections.abc import Callable, Generator, Iterator, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -246,7 +247,8 @@ class StorageView:
                 self._sizes.recount(commit_ts)
             self.catalogs = self.load_catalogs(commit_ts)
         except Exception as error:  # RocksDB's get reports corruption as a plain Exception
-            self._database.close()
+            with suppress(Exception):  # it would only report the same damage
+                self._database.close()
             raise CorruptData(f"view {path}: {error}") from error
         self.snapshot = self.frontier.commit_ts
         self.store = self._new_store(_UpToDate(self), cache_bytes // 8, cache_bytes * 3 // 8)
@@ -815,14 +817,17 @@ class StorageView:
             await asyncio.sleep(FLUSH_POLL_SECONDS)
 
     def close(self) -> None:
-        """Flush and close the storage view."""
+        """Flush and close the storage view. It is closed even if that raises NodeFatal."""
         self.is_closed = True
         self.store.release()
         try:
             self.layers.close()
             self.flush()
         finally:
-            self._database.close()
+            try:
+                self._database.close()
+            except Exception as error:  # an earlier error of a background thread
+                raise failure(self.path, error) from error
 
 
 class _UpToDate:

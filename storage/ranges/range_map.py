@@ -120,8 +120,10 @@ class RangeMap:
 
 
 def changes_map(events: Sequence[Event]) -> bool:
-    """Check whether any of the events changes the range map."""
-    return any(key.startswith(_MAP_PREFIX) for event in events for key, _, _ in event.writes)
+    """Check whether any of the events may change the range map. A large one does so with its last part."""
+    return any(event.part and not event.more for event in events) or any(
+        key.startswith(_MAP_PREFIX) for event in events for key, _, _ in event.writes
+    )
 
 
 def _values(store: VersionedStore, prefix: bytes, snapshot: int) -> list[bytes]:
