@@ -135,7 +135,7 @@ def in_directory(directory: Path, node: str | None = None) -> Target:
     if not control.pg_port:
         raise CommandError(
             f"the node in {directory} does not accept SQL connections",
-            "If it is still starting, try again. If it is a witness, connect to another node.",
+            "If it is still starting, try again. If it lacks the role frontend, connect to a node that has it.",
         )
     return Target(control.pg_host, control.pg_port)
 

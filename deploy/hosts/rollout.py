@@ -240,7 +240,7 @@ class Rollout:
         """Change hosts one at a time. The leader goes last: any other order causes more leadership changes."""
         plans = list(plans)
         leader = self._nodes.cluster().leader if len(plans) > 1 else None
-        for plan in sorted(plans, key=lambda plan: plan.name == leader):
+        for plan in sorted(plans, key=lambda plan: (plan.name == leader, plan.drops_tables)):
             began, node = time.monotonic(), self._nodes.configurations[plan.name]
             if node.is_member and not self.facts[plan.name].has_data:
                 self._join(plan)
@@ -343,7 +343,7 @@ class Rollout:
             self._start(plan)
             self._wait(remote)
             raise RolloutError(f"{plan.name} was rolled back, and the remaining hosts were not changed") from error
-        if plan.activates:  # keep the previous release for rollback
+        if plan.activates and facts.release:  # keep the previous release for rollback
             kept = f"{plan.release}|{facts.release}"
             remote.run(f'cd {RELEASES}; for each in *; do case "$each" in {kept}) ;; *) rm -rf "$each" ;; esac; done')
 
@@ -443,6 +443,13 @@ class Rollout:
 
     def _wait(self, remote: Remote) -> None:
         """Wait until the node is ready. Raise RemoteError, with the tail of its log, if it fails or times out."""
+        self._wait_for_status(remote)
+        if self._nodes.configurations[remote.name].fork_gateways:
+            # The parent is ready before it has forked a gateway, and only one of those shows that the host works.
+            self._nodes.sql(remote.name, "SELECT 1")
+            self._wait_for_status(remote)
+
+    def _wait_for_status(self, remote: Remote) -> None:
         # A gateway may become ready and then stop for lack of clients before its status is checked.
         wakes = '    [ "$(systemctl is-active boreal)" != inactive ] || systemctl start boreal || true\n'
         remote.run(

@@ -372,7 +372,7 @@ class Node:
             draining=self._draining,
             leader=False,
             name=config.name,
-            node_id=gateway.node_id if gateway is not None else config.node_id,
+            node_id=gateway.node_id if gateway is not None else config.node_id if config.is_member else 0,
             region=config.region,
             roles=config.roles,
             kind=config.kind,

@@ -2,7 +2,7 @@
 
     PostgreSQL port, Unix socket ───────────────────────────────▶ GatewayPool ──the socket──▶ the least busy gateway
     HTTP port ──▶ first bytes ──▶ any other request, or TLS ────▶      └── Start ──▶ fork server, which has the code
-                      └─ GET /health, /ready, /load, /status, /metrics ──▶ the parent (`deploy.service.gateway_monitor`)
+                      └─ /health, /ready, /load, /status, /metrics, admin ─▶ the parent (`deploy.service.gateway_monitor`)
     monitor_port ─────────────────────────────────────────────────────▶
 
 The parent has no connection to the cluster and no state. A gateway starts only for a client that has sent something, so
@@ -27,9 +27,10 @@ from typing import TYPE_CHECKING
 import msgspec
 import sdnotify
 
-from deploy.admin.api import FILE, ControlFile
+from deploy.admin.api import Control
 from deploy.config import Config
 from deploy.data_directory import lock, make_private
+from deploy.debug.node_state import Picture, capture_node_state
 from deploy.node.auth_config import load_access
 from deploy.node.client_tls import RENEWAL_CHECK_SECONDS, certificate_files, load_tls
 from deploy.node.context import load_module, naming
@@ -40,7 +41,6 @@ from deploy.service.fork_server import ForkServer
 from deploy.service.gateway_pool import GatewayPool
 from frontend.http.lazy_listener import listen, wait_until_readable
 from frontend.wire.listener import BACKLOG
-from journal.durable_files import replace_file
 from journal.errors import BorealError
 from journal.pending_connections import PendingConnections
 
@@ -55,7 +55,7 @@ SILENT_SECONDS_MAX = 60.0
 _ACCEPTED_MAX = 64
 """Connections that are accepted in one event loop iteration."""
 _ACCEPT_PAUSE_SECONDS = 0.1
-_MONITORING = re.compile(rb"(GET|HEAD) /(health|ready|load|status|metrics)[ ?]")
+_MONITORING = re.compile(rb"(GET|HEAD) /(health|ready|load|status|metrics)[ ?]|POST /control/")
 
 
 def run_gateway_host(config: Config, announce: Callable[[int, int], None]) -> None:
@@ -156,9 +156,11 @@ class _Parent:
             closing.callback(path.unlink, missing_ok=True)
             path.chmod(0o777)  # as in PostgreSQL, pg_hba.conf and the directory's permissions control access
         url = f"http://{f'[{config.http_host}]' if ':' in config.http_host else config.http_host}:{http_port}"
-        control = ControlFile(url, "", config.cluster, config.pg_host if path is None else str(path.parent), pg_port)
-        replace_file(Path(config.data_directory, FILE), msgspec.json.encode(control))
-        closing.callback(Path(config.data_directory, FILE).unlink, missing_ok=True)
+        self._control = Control(
+            None, Path(config.data_directory), config.cluster, None, None, self._position, self._diagnostic_state
+        )
+        self._control.open(url, config.pg_host if path is None else str(path.parent), pg_port)
+        closing.callback(self._control.close)
         return http_sockets
 
     def _config_of(self, number: int) -> Config:
@@ -240,11 +242,19 @@ class _Parent:
                 await load_module("deploy.service.gateway_monitor")
                 from deploy.service.gateway_monitor import GatewayMonitor
 
-                monitor = GatewayMonitor(self._config, self._pool, self._access, self._began)
+                monitor = GatewayMonitor(self._config, self._pool, self._access, self._began, self._control)
                 await monitor.start(self._tls)
                 self._monitor = monitor
                 self._closing.push_async_callback(monitor.stop)
             return self._monitor
+
+    def _position(self) -> int:
+        assert self._monitor is not None  # it has received the request
+        return self._monitor.status().journal_position
+
+    async def _diagnostic_state(self) -> Picture:
+        assert self._monitor is not None
+        return capture_node_state(self._monitor.status(), self._config, self._monitor)
 
     async def _monitor_client(self, client: socket.socket) -> None:
         try:

@@ -14,6 +14,8 @@ from prometheus_client.core import GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
 from deploy import VERSION
+from deploy.admin.api import Control
+from deploy.admin.handlers import AdminHandlers
 from deploy.config import Config
 from deploy.monitoring.host_metrics import HOST_METRICS
 from deploy.monitoring.status import NodeStatus
@@ -33,13 +35,16 @@ class GatewayMonitor(Collector):
         began: When the parent started, on the monotonic clock.
     """
 
-    def __init__(self, config: Config, pool: GatewayPool, access: AuthConfig, began: float) -> None:
+    def __init__(self, config: Config, pool: GatewayPool, access: AuthConfig, began: float, control: Control) -> None:
         self._config = config
         self._pool = pool
         self._began = began
         self._admission = Authenticator(access, None, tls_required=config.tls_required, cluster=config.cluster)
         browsers = BrowserPolicy([config.http_host, *config.http_allowed_hosts], config.http_allowed_origins)
-        login, routes = Login(self._admission, None, list), [web.get("/load", self._load)]
+        login, routes = (
+            Login(self._admission, None, list),
+            [web.get("/load", self._load), *AdminHandlers(control).routes],
+        )
         # The next request of a client may be one for a gateway.
         self.server = HttpServer(self, login, self, browsers, routes, keeps_alive=False)
 
@@ -82,6 +87,7 @@ class GatewayMonitor(Collector):
             node_id=reports[0].node_id if reports else 0,
             region=config.region,
             roles=config.roles,
+            kind=config.kind,
             version=VERSION,
             position=min([each.position for each in reports], default=0),
             journal_position=max([each.journal_position for each in reports], default=0),

@@ -18,13 +18,15 @@ from pathlib import Path
 from urllib.error import HTTPError
 from urllib.request import urlopen
 
+import msgspec
 import psycopg
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
-from deploy.admin.api import ControlError, LeaderOrder, send_admin_request
+from deploy.admin.api import ControlError, LeaderOrder, fetch_node_state, send_admin_request
 from deploy.config import load
 from deploy.data_directory import DirectoryOfOtherRole, refuse_other_role, wait_until_free
+from deploy.debug.node_state import Picture
 from deploy.monitoring.status import NodeStatus
 from deploy.sandbox.local_cluster import ClusterError, LocalCluster
 from loadtest.target import foreign_environment
@@ -235,7 +237,18 @@ def test_cluster_start_with_gateways_and_storage_nodes(tmp_path: Path) -> None:
 
 
 @soak
-def test_scale_out_harness_has_several_ranges() -> None:
+def test_a_forking_parent_answers_admin_requests_itself() -> None:
+    with ScaleOut(storage_nodes=1, gateways=0) as nodes:
+        parent = nodes.new_gateway(fork_gateways="true")
+        parent.start()
+        found = msgspec.json.decode(fetch_node_state(parent.data), type=Picture)
+        assert (found.status.kind, found.status.gateways is not None) == ("gateway", True)
+        with pytest.raises(ControlError, match="run this command on a member's host"):
+            send_admin_request(parent.data, LeaderOrder())
+
+
+@soak
+def test_all_roles_stop_cleanly_after_splits() -> None:
     with ScaleOut(range_bytes_max="20000") as nodes, nodes.gateways[0].connect() as connection:
         connection.execute("CREATE TABLE notes AS SELECT n, md5(n::text) FROM generate_series(1, 2000) n")
         until(lambda: connection.execute("SELECT count(*) >= 3 FROM sys.ranges").fetchone() == (True,))
