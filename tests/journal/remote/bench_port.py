@@ -176,8 +176,9 @@ async def large(directory: str) -> None:
     await storage.reached(2)
     ended = time.thread_time()
     print(f"{ended - began:.2f} s in all, {(ended - await at) * 1000:.1f} ms after the verdict")
-    for part in (*clients, replica):
-        await part.stop()
+    for client in clients:
+        await client.stop()
+    await replica.stop()
     system.close()
     rows.close()
 
