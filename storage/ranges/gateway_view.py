@@ -132,7 +132,7 @@ class GatewayView(SystemView):
         raise TypeError("a gateway's view takes no rows before they commit; subscribe it without `early`")
 
     def _follow_map(self, events: Sequence[Event]) -> None:
-        if changes_map(events) or any(event.part and not event.more for event in events):
+        if changes_map(events):
             self._router.use(RangeMap.read(self.store, self.snapshot))
 
     # ── row counts and sizes ───────────────────────────────────────────────────────────────────────────────────────

@@ -3,7 +3,7 @@
 | case                 | the files come from                                               |
 | -------------------- | ----------------------------------------------------------------- |
 | split                | hard links to a view of this node                                 |
-| move, repair         | a storage node or a full member, own region first (`transfer`)    |
+| move, repair         | another storage node, or else a full member (`transfer`)          |
 | no node has a copy   | nowhere: an empty view will do if the journal begins at position 1 |
 
 The result is at some earlier position, from which the storage node catches it up. The source keeps serving throughout
@@ -37,24 +37,11 @@ BEHIND_PAUSE_SECONDS = 0.05
 logger = logging.getLogger(__name__)
 
 
-def sources_of(client: JournalClient, range_map: RangeMap, bounds: Bounds, attempt: int) -> list[Peer]:
-    """Return the other nodes that may have a copy of the range, in the order in which to ask them.
-
-    Each `attempt` starts with another one, so that a node whose copy is damaged does not prevent the build.
-    """
-    endpoint = client.endpoint
-    names = [each.node for key_range in range_map.overlapping(*bounds) for each in key_range.replicas]
-    nodes = [range_map.nodes[name] for name in dict.fromkeys(names) if name in range_map.nodes]
-    found = [(Peer(node.name, node.host, node.port), node.region) for node in nodes if node.port]
-    found += [(peer, region) for peer, region in client.status.members if not peer.witness]
-    found.sort(key=lambda source: source[1] != endpoint.region)
-    peers = [peer for peer, _ in found if peer.name != endpoint.name]
-    first = attempt % max(len(peers), 1)
-    return peers[first:] + peers[:first]
-
-
-async def obtain_files(client: JournalClient, sources: list[Peer], bounds: Bounds, path: Path) -> str:
+async def obtain_files(client: JournalClient, range_map: RangeMap, bounds: Bounds, path: Path, skipped: int) -> str:
     """Copy a view that covers `bounds` to `path`, or leave `path` absent if the range is to be replayed.
+
+    Args:
+        skipped: How many of the possible sources to ask last, because earlier attempts got damaged copies.
 
     Returns:
         Where the replica comes from, for the log.
@@ -64,8 +51,11 @@ async def obtain_files(client: JournalClient, sources: list[Peer], bounds: Bound
         OSError: The disk is too full or cannot be written.
     """
     require_room(path.parent)
-    reasons, has_copy = [], False
-    for peer in sources:
+    sources, reasons, is_busy = _sources(client, range_map, bounds), [], False
+    first = skipped % max(len(sources), 1)
+    for peer in sources[first:] + sources[:first]:
+        if is_busy and peer.name not in range_map.nodes:
+            continue  # waiting is cheaper than copying all tables from a member
         try:
             channel = await client.endpoint.connect(peer)
         except OSError as error:
@@ -76,14 +66,27 @@ async def obtain_files(client: JournalClient, sources: list[Peer], bounds: Bound
             return peer.name
         except (RangeUnavailable, ConnectionError, CorruptData) as error:
             reasons.append(str(error))
-            has_copy = has_copy or isinstance(error, LenderBusy)
+            is_busy = is_busy or isinstance(error, LenderBusy)
         finally:
             channel.close()
-    if not has_copy and client.status.first_position <= 1:
-        return "the journal"
-    raise RangeUnavailable(
-        "; ".join(reasons) or "no other node has a copy, and the journal has removed its first events"
-    )
+    if is_busy:
+        raise RangeUnavailable("; ".join(reasons))
+    if client.status.first_position > 1:
+        raise RangeUnavailable("; ".join([*reasons, "the journal has removed its first events"]))
+    return "the journal"
+
+
+def _sources(client: JournalClient, range_map: RangeMap, bounds: Bounds) -> list[Peer]:
+    """Return the other nodes that may have a copy of the range: storage nodes, then members, each own region first."""
+    names = [each.node for key_range in range_map.overlapping(*bounds) for each in key_range.replicas]
+    records = [range_map.nodes[name] for name in dict.fromkeys(names) if name in range_map.nodes]
+    nodes = [(Peer(node.name, node.host, node.port), node.region) for node in records if node.port]
+    return [
+        peer
+        for group in (nodes, client.status.members)
+        for peer, _ in sorted(group, key=lambda source: source[1] != client.endpoint.region)
+        if peer.name != client.endpoint.name and not peer.witness
+    ]
 
 
 async def trim_copy(client: JournalClient, path: Path, bounds: Bounds, *, verifies: bool) -> None:

@@ -32,7 +32,7 @@ class ReplicaFiles:
         self.folder = directory / RANGES_NAME
         self.folder.mkdir(parents=True, exist_ok=True)
         fsync_directory(directory)
-        for path in [*self.find(".new"), *self.find(".old")]:
+        for path in [*self.find(".new"), *self.find(".old"), *self.folder.glob("*.new.tmp")]:  # the last is RocksDB's
             shutil.rmtree(path)
         self._number = max((int(path.stem) for path in self.folder.iterdir() if path.stem.isdecimal()), default=0)
 

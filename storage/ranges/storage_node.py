@@ -14,7 +14,9 @@ do not notice. It stays on disk until its replacement is current.
 from __future__ import annotations
 
 import asyncio
+import errno
 import logging
+import os
 import shutil
 from bisect import bisect_right
 from collections.abc import Awaitable, Callable, Coroutine, Hashable, Sequence
@@ -35,7 +37,7 @@ from storage.maintenance import COLLECT_SECONDS, maintain
 from storage.ranges import range_sizes
 from storage.ranges.dealer import Dealer
 from storage.ranges.range_map import END_KEY, FIRST_KEY, NODE_PREFIX, RangeMap, StorageNodeRecord, changes_map
-from storage.ranges.replica_builder import BEHIND_PAUSE_SECONDS, obtain_files, sources_of, trim_copy
+from storage.ranges.replica_builder import BEHIND_PAUSE_SECONDS, obtain_files, trim_copy
 from storage.ranges.replica_files import ReplicaFiles, State, delete_files
 from storage.ranges.reports import REPORT, ReplicaReport, StorageReport
 from storage.ranges.transfer import RangeLender, RangeUnavailable, background_turn, require_room
@@ -52,6 +54,8 @@ BUILDS_MAX = 2
 WRITE_BUFFER_BYTES = 16 << 20
 MEMORY_BYTES_MIN = 32 << 20
 """Allowance, beyond their shares of `cache_bytes`, for all memtables and for all caches of recent writes."""
+
+_SHORTAGES = (errno.ENOSPC, errno.EDQUOT, errno.EMFILE, errno.ENFILE, errno.ENOMEM)
 
 logger = logging.getLogger(__name__)
 
@@ -123,6 +127,7 @@ class StorageNode:
         self._limits = limits
         self._needed_us = needed_us
         self._files = ReplicaFiles(directory)
+        self._damaged = self._files.find(".damaged")
         self._block_cache = new_block_cache(limits.cache_bytes // 2)
         self._lender = RangeLender(endpoint, self._lifetime, self._files.folder / "lent.links", self._covering)
         self._live = _LiveDealer(self._on_error, self._progressed)
@@ -142,7 +147,11 @@ class StorageNode:
         self.on_closing: list[Callable[[StorageView], None]] = []
 
     async def start(self) -> None:
-        """Open the views on disk and start following the journal. They catch up after the call has returned."""
+        """Open the views on disk and start following the journal. They catch up after the call has returned.
+
+        Raises:
+            NodeFatal: A view cannot be opened for lack of disk space, memory or file descriptors.
+        """
         system_view = self._system_view
         for path in self._files.find(""):
             self._adopt(path)
@@ -261,7 +270,10 @@ class StorageNode:
             if view is not None:
                 with suppress(NodeFatal):
                     view.close()
-            logger.error("%s; keeping it as %s until it is replaced", error, self._files.rename(path, ".damaged"))
+            if any(os.strerror(number) in str(error) for number in _SHORTAGES):
+                raise NodeFatal(str(error)) from None
+            logger.error("%s; keeping it until its range has been copied again", error)
+            self._damaged.append(path)  # not renamed, so that the next start tries again
         else:
             self._add(view, is_expendable=False)
 
@@ -315,7 +327,7 @@ class StorageNode:
             logger.warning("abandoned the new copy of range %s: %s", view.bounds, error)
             self._discard(replica, ".old")
         elif isinstance(error, CorruptData):
-            path = self._discard(replica, ".damaged")
+            self._damaged.append(path := self._discard(replica, ".damaged"))
             logger.error("%s; keeping it as %s until range %s has been copied again", error, path, view.bounds)
         else:
             raise error
@@ -505,13 +517,13 @@ class StorageNode:
             if is_replaced or replica.unwanted_ticks * TICK_SECONDS > UNWANTED_SECONDS:
                 logger.info("deleting the view of range %s", view.bounds)
                 self._discard(replica, ".old")
-        if is_safe(FIRST_KEY, END_KEY):
-            for path in self._files.find(".damaged"):
+        while self._damaged and is_safe(FIRST_KEY, END_KEY):  # their bounds may be unreadable
+            if (path := self._damaged.pop()).exists():
                 self._set_aside(path, ".old")
 
     async def _build(self, bounds: Bounds) -> None:
         """Build a replica of a range and catch it up, trying again until it is current."""
-        attempt = 0
+        pause_seconds, skipped = RETRY_SECONDS, 0
         while True:
             while any(_may_become_source(each, bounds) for each in self._replicas.values()):  # noqa: ASYNC110 - rare
                 await asyncio.sleep(BEHIND_PAUSE_SECONDS)
@@ -519,15 +531,17 @@ class StorageNode:
                 return
             path = self._files.unused(".new")
             try:
-                origin = await self._build_files(bounds, source, path, attempt)
+                origin = await self._build_files(bounds, source, path, skipped)
                 path = self._files.rename(path, "")
                 replica = self._add(self._open(path), is_expendable=source is None)
             except (RangeUnavailable, NodeFatal, OSError) as error:
                 logger.warning("could not build a replica of range %s yet: %s", bounds, error)
                 if path.exists():
                     shutil.rmtree(path)
-                if source is not None and isinstance(error, CorruptData) and "Corruption" in str(error):
-                    self._on_error(source, error)  # it has the same files
+                if isinstance(error, CorruptData):
+                    skipped += 1
+                    if source is not None and "Corruption" in str(error):
+                        self._on_error(source, error)  # it has the same files
             except asyncio.CancelledError:
                 shutil.rmtree(path, ignore_errors=True)
                 raise
@@ -537,10 +551,10 @@ class StorageNode:
                 if replica.is_current:
                     logger.info("built a replica of range %s from %s", bounds, origin)
                     return
-            await asyncio.sleep(min(RETRY_SECONDS * 2 ** min(attempt, 10), RETRY_SECONDS_MAX))
-            attempt += 1
+            await asyncio.sleep(pause_seconds)
+            pause_seconds = min(2 * pause_seconds, RETRY_SECONDS_MAX)
 
-    async def _build_files(self, bounds: Bounds, source: StorageView | None, path: Path, attempt: int) -> str:
+    async def _build_files(self, bounds: Bounds, source: StorageView | None, path: Path, skipped: int) -> str:
         """Make `path` a closed view with exactly these bounds, and return where it came from."""
         client = self._client
         if source is not None:
@@ -549,7 +563,7 @@ class StorageNode:
                 await trim_copy(client, path, bounds, verifies=False)
                 return f"range {source.bounds}"
         async with self._copies:
-            origin = await obtain_files(client, sources_of(client, self.range_map, bounds, attempt), bounds, path)
+            origin = await obtain_files(client, self.range_map, bounds, path, skipped)
             await trim_copy(client, path, bounds, verifies=True)
             return origin
 

@@ -249,7 +249,9 @@ def test_uncommitted_rows_are_invisible_in_a_range_where_their_table_or_index_is
 def test_trimming_frees_the_space_without_further_writes(tmp_path: Path) -> None:
     view = StorageView(tmp_path / "view")
     for position in range(1, 9):
-        view.apply([event(position, [(row_key(1000, position * 100 + n), os.urandom(2000), INSERT) for n in range(50)])])
+        view.apply(
+            [event(position, [(row_key(1000, position * 100 + n), os.urandom(2000), INSERT) for n in range(50)])]
+        )
         view.flush()
     for _ in view.trim(row_key(1000, 700), END_KEY):
         pass

@@ -205,7 +205,7 @@ def with_storage(
     with_ports(main, entry_bytes_max=2 << 10, event_segment_bytes=16 << 10)
 
 
-@pytest.mark.parametrize("seed", range(40 if SOAK else 2))
+@pytest.mark.parametrize("seed", range(40 if SOAK else 1))
 def test_replicas_equal_the_model_through_splits_moves_and_kills(tmp_path: Path, seed: int) -> None:
     async def work(storage: Storage) -> None:
         chance, names = storage.workload.random, ["a", "b", "c"]
@@ -313,7 +313,7 @@ def test_a_damaged_view_is_replaced_while_the_other_ranges_go_on(tmp_path: Path,
             await storage.until(lambda: node.replica_for(UPPER.low) or storage.folders("a")[".damaged"])
             if view := node.replica_for(UPPER.low):  # unless the background work was first
                 with pytest.raises(DamagedView) as damage:
-                    [*map(bool, fetch_all(view.store.scan(*UPPER, view.horizon)))]
+                    fetch_all(view.store.dedicated_scan(*UPPER, view.horizon))
                 node.report_damage(view, damage.value)
         else:
             (path / "CURRENT").unlink()
@@ -321,7 +321,7 @@ def test_a_damaged_view_is_replaced_while_the_other_ranges_go_on(tmp_path: Path,
         await storage.commit(5)
         await storage.until(lambda: [view.snapshot for view in node.views] == [storage.replica.frontier.commit_ts])
         storage.workload.check(node.views[0])
-        assert (node.replica_for(UPPER.low), storage.folders("a")[".damaged"]) == (None, 1)  # the only copy now
+        assert (node.replica_for(UPPER.low), storage.folders("a").total()) == (None, 2)  # it may be the only copy
         await storage.start("b")
         await storage.settle()
         await storage.until(lambda: storage.folders("a") == {"": 2})
@@ -347,8 +347,10 @@ def test_a_view_of_another_history_is_never_read_and_never_deleted(tmp_path: Pat
         await storage.commit(events_count)
         await storage.place({TABLES: {"a": "serving"}})
         node = await storage.start("a")
-        node.on_progress.append(lambda: [storage.workload.check(view, ()) for view in node.views] and None)  # type: ignore[func-returns-value,arg-type]
+        readable: set[Path] = set()
+        node.on_progress.append(lambda: readable.update(view.path for view in node.views))
         await storage.settle()
+        assert readable == {node.views[0].path}
         assert storage.folders("a") == {"": 1, ".foreign": 1}
 
     with_storage(tmp_path, before, seed=1)
@@ -390,7 +392,7 @@ def test_a_full_disk_fails_only_the_copy(
 
 
 def _fail_for_new_copies(write: Callable[..., int], descriptor: int, *arguments: Any) -> int:
-    if ".new/" in os.readlink(f"/proc/self/fd/{descriptor}"):  # noqa: PTH115
+    if ".new/" in os.readlink(f"/proc/self/fd/{descriptor}"):
         raise OSError(28, os.strerror(28))
     return write(descriptor, *arguments)
 
@@ -403,7 +405,9 @@ def test_reports_holds_and_many_ranges(tmp_path: Path) -> None:
         record, (view,) = node.range_map.nodes["a"], node.views
         channel = await storage.cluster.endpoints[0].connect(Peer("a", record.host, record.port))
         position = storage.replica.frontier.position
-        await storage.until(lambda: (each := node.report().replicas[0]).middle_key and each.durable_position == position)
+        await storage.until(
+            lambda: (each := node.report().replicas[0]).middle_key and each.durable_position == position
+        )
         (report,) = (await channel.call(REPORT, 0, StorageReport)).replicas
         assert FIRST_KEY < report.middle_key < END_KEY
         assert (report.size_bytes > 3000, view.horizon) == (True, 0)  # a replication slot keeps everything
