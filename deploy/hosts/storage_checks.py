@@ -48,8 +48,8 @@ def check_storage(
         room_bytes = sum(min(facts[name].disk_free_bytes + held.get(name, 0), table_bytes) for name in names)
         if room_bytes < copies * table_bytes:
             text = (
-                f"the storage hosts of {region} have room for {room_bytes >> 20} MB, but {copies} replicas of the tables "
-                f"need {copies * table_bytes >> 20} MB; add a storage host there"
+                f"the storage hosts of {region} have room for {room_bytes >> 20} MB, but {copies} replicas of "
+                f"the tables need {copies * table_bytes >> 20} MB; add a storage host there"
             )
             yield names[0], Finding(text)
         if copies == 1 == len(regions):

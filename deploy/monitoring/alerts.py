@@ -115,7 +115,7 @@ ALERTS = (
         'boreal_ranges{replicas="0"} > 0',
         "1m",
         "critical",
-        "{{ $value }} key ranges have no serving replica, so statements that need them fail. Start their storage nodes.",
+        "{{ $value }} key ranges have no serving replica, so reading them fails. Start their storage nodes.",
     ),
     Alert(
         "BorealStorageNodeUnreachable",

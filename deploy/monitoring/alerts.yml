@@ -64,7 +64,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "{{ $value }} key ranges have no serving replica, so statements that need them fail. Start their storage nodes."
+          summary: "{{ $value }} key ranges have no serving replica, so reading them fails. Start their storage nodes."
       - alert: BorealStorageNodeUnreachable
         expr: "boreal_storage_node_reachable == 0"
         for: 1m

@@ -175,6 +175,32 @@ ROWS: tuple[tuple[str, tuple[Panel, ...]], ...] = (
         ),
     ),
     (
+        "Gateways and storage nodes",
+        (
+            Panel(
+                "Feed lag",
+                "s",
+                "How far each is behind the journal. Reads wait for a storage node that lags. Check its CPU usage.",
+                ((_INSTANCE, _now("boreal_feed_lag_seconds")),),
+            ),
+            Panel(
+                "Remote reads",
+                "ops",
+                "Requests from gateways to storage nodes. Repeated ones point to a slow or unreachable replica.",
+                (
+                    ("{{instance}} sent", _rate("boreal_remote_reads_total")),
+                    ("{{instance}} repeated", _rate("boreal_remote_reads_repeated_total")),
+                ),
+            ),
+            Panel(
+                "Free disk space",
+                "percentunit",
+                "The free share of each storage node's disk. Add a storage node before it runs out.",
+                (("{{node}}", f"min by (node) ({_now('boreal_storage_node_disk_free_ratio')})"),),
+            ),
+        ),
+    ),
+    (
         "Resources",
         (
             Panel(

@@ -128,7 +128,7 @@ class SqlPart(ABC):
             context.closing.callback(gateway.region.leave)
 
     def leads(self) -> bool:
-        """Check whether this node should run the cluster-wide jobs that are harmless if two nodes do for a moment."""
+        """Check whether this node should run the cluster-wide jobs that are harmless if two nodes briefly do."""
         return self.is_in_charge()
 
     def is_in_charge(self) -> bool:

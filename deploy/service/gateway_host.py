@@ -2,7 +2,7 @@
 
     PostgreSQL port, Unix socket ───────────────────────────────▶ GatewayPool ──the socket──▶ the least busy gateway
     HTTP port ──▶ first bytes ──▶ any other request, or TLS ────▶      └── Start ──▶ fork server, which has the code
-                      └─ /health, /ready, /load, /status, /metrics, admin ─▶ the parent (`deploy.service.gateway_monitor`)
+                      └─ monitoring and admin requests ────────────────▶ the parent (`deploy.service.gateway_monitor`)
     monitor_port ─────────────────────────────────────────────────────▶
 
 The parent has no connection to the cluster and no state. A gateway starts only for a client that has sent something, so

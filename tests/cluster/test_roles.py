@@ -143,7 +143,7 @@ def test_reload_and_a_gateway_without_its_disk(cluster: LocalCluster) -> None:
         process = cluster.process(name)
         assert process is not None
         os.kill(process, signal.SIGHUP)
-        until(lambda: "reloaded certificates" in cluster.log(name).read_text())  # noqa: B023 - called at once
+        until(lambda: "reloaded certificates" in cluster.log(name).read_text())  # noqa: B023 - called immediately
     cluster.kill("g1")
     shutil.rmtree(cluster.data("g1"))
     cluster.start("g1")
@@ -156,7 +156,7 @@ def test_reload_and_a_gateway_without_its_disk(cluster: LocalCluster) -> None:
 def test_partitions_make_a_gateway_not_ready(cluster: LocalCluster) -> None:
     for name, awaited in (("s1", "a storage node"), ("n1", "the members")):
         cluster.partition([name], one_way=True)
-        until(lambda: awaited in status(cluster, "g1").waiting_for)  # noqa: B023 - called at once
+        until(lambda: awaited in status(cluster, "g1").waiting_for)  # noqa: B023 - called immediately
         assert code_of(cluster, "g1", "/ready") == 503
         cluster.heal()
         cluster.wait_until_ready(["n1", "s1", "g1"])
