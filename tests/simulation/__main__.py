@@ -17,7 +17,7 @@ from collections import Counter
 from dataclasses import replace
 
 from tests.simulation.mutants import MUTANTS, seeds_needed
-from tests.simulation.run import ONE_REGION, SQL, Plan, Result, run_seed
+from tests.simulation.run import ONE_REGION, SCALE_OUT, SQL, Plan, Result, run_seed
 from tests.simulation.stories import SEED, STORIES, run_story
 
 
@@ -28,10 +28,11 @@ def main() -> int:
     parser.add_argument("--story", choices=STORIES, help="play this story")
     parser.add_argument("--from", dest="first", type=int, default=1, help="first of many seeds")
     parser.add_argument("--count", type=int, default=100, help="how many")
-    parser.add_argument("--seconds", type=float, default=Plan.seconds, help="virtual seconds under faults")
+    parser.add_argument("--seconds", type=float, help="virtual seconds under faults")
     parser.add_argument("--mutants", action="store_true", help="count the seeds that catch each mutant")
     parser.add_argument("--sql", action="store_true", help="clients speak SQL to gateways")
     parser.add_argument("--region", action="store_true", help="like --sql, with all nodes in one region")
+    parser.add_argument("--scale-out", action="store_true", help="stateless gateways, storage nodes, tiny ranges")
     parser.add_argument("--hashes", action="store_true", help="print the hash of each seed's output")
     arguments = parser.parse_args()
     if arguments.mutants:
@@ -39,7 +40,9 @@ def main() -> int:
     if arguments.story:
         print(run_story(arguments.story, SEED if arguments.seed is None else arguments.seed))
         return 0
-    plan = replace(ONE_REGION if arguments.region else SQL if arguments.sql else Plan(), seconds=arguments.seconds)
+    plan = replace(ONE_REGION if arguments.region else SQL if arguments.sql else Plan(), seconds=Plan.seconds)
+    plan = SCALE_OUT if arguments.scale_out else plan
+    plan = plan if arguments.seconds is None else replace(plan, seconds=arguments.seconds)
     if arguments.seed is not None:
         result = run_seed(arguments.seed, plan)
         print(_text(result))
@@ -52,6 +55,7 @@ def main() -> int:
         if arguments.hashes:
             print(f"{seed} {hashlib.sha256(_text(result).encode()).hexdigest()[:16]}", flush=True)
         totals.update({**result.figures, "steps": result.steps, "virtual seconds": round(result.seconds)})
+        totals.update(result.counts if arguments.scale_out else {})
         if result.problems:
             failed += 1
             print(f"seed {seed}: {result.problems[0]}", flush=True)

@@ -141,11 +141,11 @@ class SimulatedNode:
         joining: True if the node, when started with an empty disk, waits to be added to the cluster.
     """
 
-    def __init__(self, cluster: Cluster, number: int) -> None:
+    def __init__(self, cluster: Cluster, number: int, name: str = "") -> None:
         chance = cluster.chance
         self.cluster = cluster
         self.number = number
-        self.name = f"n{number}"
+        self.name = name or f"n{number}"
         self.disk = SimulatedDisk()
         good = cluster.shape.good_clocks
         drift, offset_us = (0.0004, 3_000) if good else (0.02, 200_000)
@@ -161,6 +161,7 @@ class SimulatedNode:
         self.started = False
         self.expected_failures: set[str] = set()
         self.witness = self.name == cluster.shape.witness
+        self.serves_sql = not self.witness
         self.founder = number <= cluster.shape.voters
         self.absent = self.joining = not self.founder
 
@@ -190,10 +191,10 @@ class SimulatedNode:
         self.cluster.trace(self.name, f"starts (boot {self.incarnation})")
         self.cluster.loop.create_task(self._run(self.process), context=self.process.context)
 
-    async def _run(self, process: Process) -> None:
+    def _environment(self) -> Environment:
         cluster = self.cluster
         chance = Random(f"{cluster.seed}/{self.name}/{self.incarnation}")
-        environment = Environment(
+        return Environment(
             self.clock,
             chance,
             self.disk,
@@ -201,6 +202,9 @@ class SimulatedNode:
             self.clock_error,
             synchronizer=lambda loop, file: SimulatedSynchronizer(loop, lambda: self._synchronization_seconds(chance)),
         )
+
+    async def _run(self, process: Process) -> None:
+        cluster, environment = self.cluster, self._environment()
         peers = [
             Peer(each.name, each.name, 1, each.witness) for each in cluster.nodes if each is not self and each.founder
         ]
@@ -217,7 +221,8 @@ class SimulatedNode:
             await asyncio.sleep(0.005)
         if self.rows.position > replica.frontier.position:
             self.rows = Rows()
-        replica.subscribe(self.rows.apply, self.rows.position, self.rows)
+        if not cluster.clients:  # otherwise the journal is truncated, and the member has only a system view
+            replica.subscribe(self.rows.apply, self.rows.position, self.rows)
         cluster.trace(
             self.name,
             f"recovered event position {replica.frontier.position}, term {replica.log.getCurrentTerm()}, "
@@ -319,6 +324,8 @@ class Cluster:
         flood: Callback that makes clients on a node propose many transactions without waiting for verdicts.
 
     Attributes:
+        nodes: The members and spares.
+        clients: The gateways and storage nodes, which are clients of the journal (`tests.simulation.scale_out`).
         counts: How often each fault and each consequence occurred, which shows what a run exercised.
         stopped_by: The errors with which replicas stopped themselves.
     """
@@ -336,6 +343,7 @@ class Cluster:
     flood: Callable[[SimulatedNode], None] = lambda node: None
     finished: bool = False
     nodes: list[SimulatedNode] = field(default_factory=list)
+    clients: list[SimulatedNode] = field(default_factory=list)
     counts: Counter[str] = field(default_factory=Counter)
     stopped_by: list[BorealError] = field(default_factory=list)
 
@@ -345,14 +353,18 @@ class Cluster:
         self.network = SimulatedNetwork(self.loop, Random(f"{self.seed}/network"), self.trace)
         self.geography = self.chance.choice(GEOGRAPHIES)
         self.nodes = [SimulatedNode(self, number + 1) for number in range(self.shape.voters + self.shape.spares)]
-        for one in self.nodes:
-            for other in self.nodes:
+        self.lay_links()
+        self.trace("-", f"{self.shape}, {self.geography.name}")
+
+    def lay_links(self) -> None:
+        """Give the links between all machines the delays of the geography."""
+        for one in self.machines:
+            for other in self.machines:
                 if one is not other:
                     link = self.network.link(one.name, other.name)
                     pair = (min(one.number, other.number) + max(one.number, other.number)) % 3
                     link.seconds = self.geography.seconds[pair]
                     link.jitter = self.geography.jitter
-        self.trace("-", f"{self.shape}, {self.geography.name}")
 
     def replica_settings(self, node: SimulatedNode) -> ReplicaSettings:
         """Return the replica settings for `node`."""
@@ -374,6 +386,16 @@ class Cluster:
         self.counts[what] += 1
 
     @property
+    def machines(self) -> list[SimulatedNode]:
+        """Return every node that a fault can strike."""
+        return [*self.nodes, *self.clients]
+
+    @property
+    def sql_nodes(self) -> list[SimulatedNode]:
+        """Return the nodes to which SQL clients connect. Some may be absent."""
+        return [node for node in self.clients or self.nodes if node.serves_sql]
+
+    @property
     def members(self) -> list[SimulatedNode]:
         """Return the nodes that should be members of the cluster."""
         return [node for node in self.nodes if not node.absent]
@@ -388,9 +410,9 @@ class Cluster:
         return next(node for node in self.nodes if node.name == name)
 
     def start(self) -> None:
-        """Boot all founding members."""
-        for node in self.members:
-            node.start()
+        """Boot all nodes that are not spares."""
+        for node in self.machines:
+            node.start_unless_up()
 
     async def wait_for(self, condition: Callable[[], bool], seconds: float, what: str) -> None:
         """Wait until `condition` holds, or raise AssertionError after `seconds` of virtual time."""

@@ -61,6 +61,25 @@ def virtual_slices(loop: SimulatedLoop) -> Iterator[None]:
         yield
 
 
+async def serve_sql(node: SimulatedNode, gateway: Gateway, registry: CancelRegistry) -> None:
+    """Accept SQL clients at a node. Call this in its process."""
+    turn = WriteBatcher(node.cluster.loop)
+    # An unreferenced StreamWriter closes its transport.
+    held: list[asyncio.StreamWriter] = []
+
+    async def accept(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        held.append(writer)
+        process_id, _ = registry.allocate()
+        transport: asyncio.Transport = writer.transport  # type: ignore[assignment]
+        startup = Startup("postgres", "postgres", process_id=process_id)
+        connection = PostgresConnection(
+            transport, startup, 0, registry, WireLimits(), None, lambda connection: None, turn
+        )
+        connection.start(partial(open_session, gateway), b"")
+
+    await node.cluster.network.of(node.name).listen(accept, node.name, SQL_PORT, None)
+
+
 class Gateways:
     """The gateways and storage views of a cluster.
 
@@ -103,23 +122,9 @@ class Gateways:
         )
         self._gateways[node.name] = gateway
         gateway.index_builds.leads = lambda: replica.is_leader
-        registry = CancelRegistry(node.number)
-        turn = WriteBatcher(self._cluster.loop)
-        # An unreferenced StreamWriter closes its transport.
-        held: list[asyncio.StreamWriter] = []
-
-        async def accept(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-            held.append(writer)
-            process_id, _ = registry.allocate()
-            transport: asyncio.Transport = writer.transport  # type: ignore[assignment]
-            startup = Startup("postgres", "postgres", process_id=process_id)
-            connection = PostgresConnection(
-                transport, startup, 0, registry, WireLimits(), None, lambda connection: None, turn
-            )
-            connection.start(partial(open_session, gateway), b"")
 
         async def listen() -> None:
-            await self._cluster.network.of(node.name).listen(accept, node.name, SQL_PORT, None)
+            await serve_sql(node, gateway, CancelRegistry(node.number))
             while True:
                 await asyncio.sleep(0.3 + self._chance.random())
                 _flush(view)

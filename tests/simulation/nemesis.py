@@ -20,6 +20,7 @@ from tests.simulation.leadership import ambush, return_of_the_leader, transfer
 from tests.simulation.members import Operator, grow, replace
 
 Undo = Callable[[], None]
+Faults = dict[str, tuple[int, Callable[["Nemesis", Cluster], bool]]]
 
 
 class Nemesis:
@@ -29,6 +30,7 @@ class Nemesis:
         cluster: The target cluster.
         pause_seconds: Mean time between two faults.
         faults: Names of the faults to choose from. If empty, any fault may be chosen.
+        known: The faults that can strike this cluster, if they are not `FAULTS`.
 
     Attributes:
         chance: This injector's random number generator.
@@ -36,19 +38,23 @@ class Nemesis:
         healed: True once no more faults may be injected.
     """
 
-    def __init__(self, cluster: Cluster, pause_seconds: float = 0.5, faults: tuple[str, ...] = ()) -> None:
+    def __init__(
+        self, cluster: Cluster, pause_seconds: float = 0.5, faults: tuple[str, ...] = (), known: Faults | None = None
+    ) -> None:
         self._cluster = cluster
+        self._known = known = known or FAULTS
+        self._aimed_at: SimulatedNode | None = None
         self.chance = Random(f"{cluster.seed}/nemesis")
         self._pause_seconds = pause_seconds
         self._lasting: dict[int, Undo] = {}
         self._count = 0
         self.healed = False
-        names = faults or tuple(name for name in FAULTS if not cluster.shape.good_clocks or name not in CLOCKS)
+        names = faults or tuple(name for name in known if not cluster.shape.good_clocks or name not in CLOCKS)
         # Some runs use every kind of fault, and others repeat a few kinds.
         if not faults and self.chance.random() < 0.5:
             names = tuple(sorted(self.chance.sample(names, self.chance.randrange(1, 5))))
         self._names = names
-        self._weights = [FAULTS[name][0] for name in names]
+        self._weights = [known[name][0] for name in names]
         self.operator = Operator(cluster)
 
     async def strike(self, seconds: float) -> None:
@@ -61,10 +67,17 @@ class Nemesis:
                 await asyncio.sleep(max(0.0, end - loop.time()))
                 break
             await asyncio.sleep(pause)
-            name = self.chance.choices(self._names, self._weights)[0]
-            if FAULTS[name][1](self, self._cluster):
-                self._cluster.count(name)
+            self.inject(self.chance.choices(self._names, self._weights)[0])
         self.heal()
+
+    def inject(self, name: str, target: SimulatedNode | None = None) -> bool:
+        """Inject one fault now, at `target` if that is given. Return whether it has struck."""
+        self._aimed_at = target
+        has_struck = not self.healed and self._known[name][1](self, self._cluster)
+        self._aimed_at = None
+        if has_struck:
+            self._cluster.count(name)
+        return has_struck
 
     def heal(self) -> None:
         """End every fault. A membership change in progress continues."""
@@ -72,7 +85,7 @@ class Nemesis:
         for number in sorted(self._lasting):
             self._lasting.pop(number)()
         self._cluster.on_candidate = lambda node: None
-        for node in self._cluster.nodes:
+        for node in self._cluster.machines:
             node.start_unless_up()
         self._cluster.trace("-", "all faults have ended")
 
@@ -90,11 +103,13 @@ class Nemesis:
 
         self._cluster.loop.call_later(seconds, end)
 
-    def victim(self) -> SimulatedNode:
-        """Pick a random node, with a bias toward the leader."""
-        nodes = self._cluster.nodes
+    def victim(self, nodes: list[SimulatedNode] | None = None) -> SimulatedNode:
+        """Pick one of `nodes`, or of all machines, at random with a bias toward the leader."""
+        if self._aimed_at is not None:
+            return self._aimed_at
+        nodes = nodes or self._cluster.machines
         leaders = [node for node in nodes if node.up and node.replica is not None and node.replica.is_leader]
-        if leaders and self.chance.random() < 0.4:
+        if leaders and self.chance.random() < (0.15 if self._cluster.clients else 0.4):
             return self.chance.choice(leaders)
         return self.chance.choice(nodes)
 
@@ -120,7 +135,7 @@ class Nemesis:
     def crash_all(self, cluster: Cluster) -> bool:
         """Cut the power to all nodes simultaneously."""
         loss = self.chance.choice((Loss.EVERYTHING, Loss.SOME))
-        for node in cluster.nodes:
+        for node in cluster.machines:
             node.crash(loss)
             self.last(self.seconds(), node.start_unless_up)
         return True
@@ -148,7 +163,7 @@ class Nemesis:
         inward, outward = self.chance.choice(((True, True), (True, True), (True, False), (False, True)))
         ways = [
             way
-            for other in cluster.nodes
+            for other in cluster.machines
             if other is not node
             for way in (((other.name, node.name),) if inward else ()) + (((node.name, other.name),) if outward else ())
         ]
@@ -162,7 +177,7 @@ class Nemesis:
 
         With three nodes, this leaves two nodes that cannot reach each other.
         """
-        names = [node.name for node in cluster.nodes]
+        names = [node.name for node in cluster.machines]
         middle = self.victim().name
         others = [name for name in names if name != middle]
         self.chance.shuffle(others)
@@ -173,7 +188,7 @@ class Nemesis:
 
     def split(self, cluster: Cluster) -> bool:
         """Partition a minority from the other nodes: one node of three, or two of five."""
-        names = [node.name for node in cluster.nodes]
+        names = [node.name for node in cluster.machines]
         self.chance.shuffle(names)
         count = len(names) // 2
         ways = [way for a in names[:count] for b in names[count:] for way in ((a, b), (b, a))]
@@ -201,14 +216,14 @@ class Nemesis:
 
     def cut(self, cluster: Cluster) -> bool:
         """Reset the connections between two nodes, which then reconnect."""
-        one, other = self.chance.sample(cluster.nodes, 2)
+        one, other = self.chance.sample(cluster.machines, 2)
         cluster.trace("-", f"connections between {one.name} and {other.name} are cut")
         cluster.network.cut_between(one.name, other.name, "cut")
         return True
 
     def slow_link(self, cluster: Cluster) -> bool:
         """Multiply the latency of one direction of a link for a while."""
-        one, other = self.chance.sample(cluster.nodes, 2)
+        one, other = self.chance.sample(cluster.machines, 2)
         link = cluster.network.link(one.name, other.name)
         factor = self.chance.choice((3.0, 20.0, 100.0))
         cluster.trace("-", f"{one.name} → {other.name} is {factor:.0f} times slower")
@@ -244,7 +259,7 @@ class Nemesis:
 
     def slow_disk(self, cluster: Cluster) -> bool:
         """Multiply one node's fsync latency for a while."""
-        node = self.victim()
+        node = self.victim(cluster.nodes)
         factor = self.chance.choice((10.0, 100.0, 500.0))
         cluster.trace(node.name, f"disk is {factor:.0f} times slower")
         node.pace.slow *= factor
@@ -257,7 +272,7 @@ class Nemesis:
 
     def fail_synchronize(self, cluster: Cluster) -> bool:
         """Make an upcoming fsync fail, which must stop the node."""
-        node = self.victim()
+        node = self.victim(cluster.nodes)
         if node.process is None:
             return False
         cluster.trace(node.name, "an fsync will fail")
@@ -267,7 +282,7 @@ class Nemesis:
 
     def fill_disk(self, cluster: Cluster) -> bool:
         """Make one node's disk full for a while."""
-        node = self.victim()
+        node = self.victim(cluster.nodes)
         disk = node.disk
         if node.process is None or disk.capacity_bytes is not None:
             return False
@@ -284,7 +299,7 @@ class Nemesis:
         return True
 
 
-FAULTS: dict[str, tuple[int, Callable[[Nemesis, Cluster], bool]]] = {
+FAULTS: Faults = {
     "crash": (6, Nemesis.crash),
     "crash_all": (1, Nemesis.crash_all),
     "pause": (4, Nemesis.pause),

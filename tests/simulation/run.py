@@ -12,7 +12,7 @@ import asyncio
 import logging
 from collections import Counter
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from random import Random
@@ -23,13 +23,19 @@ from zlib import crc32
 from pysyncobj.node import Node
 
 from journal.adjudication import generations
+from tests.checker.history import Transaction
+from tests.simulation.changes import ChangeConsumer
 from tests.simulation.checks import check_history, check_logs
 from tests.simulation.cluster import Cluster, SimulatedNode
 from tests.simulation.gateway import Gateways, virtual_slices
 from tests.simulation.history import History
+from tests.simulation.lists import LIST_SCHEMA, ListClient
 from tests.simulation.loop import Process, SimulatedLoop
 from tests.simulation.nemesis import Nemesis
 from tests.simulation.raftcheck import RaftObserver
+from tests.simulation.range_faults import RangeFaults
+from tests.simulation.real_disk import scratch_directory
+from tests.simulation.scale_out import ScaleOut
 from tests.simulation.shape import draw
 from tests.simulation.sql import Ledger, SqlClient
 from tests.simulation.workload import Client
@@ -42,6 +48,9 @@ OPERATOR_SECONDS = 15.0
 
 AGREEMENT_SECONDS = 10.0
 """Time limit after the last transaction for all nodes to have the same events."""
+
+REPAIR_SECONDS = 20.0
+"""Time limit for each step of the recovery of a cluster with storage nodes. A dead channel is noticed after 5 s."""
 
 
 @dataclass(frozen=True)
@@ -59,6 +68,7 @@ class Plan:
         draw_count_max: Maximum number of sequence values that one nextval() query fetches.
         value_bytes: The size of one value in each large transaction, or 0 to size it like the other values.
         region: The region of all nodes, which then share their row locks. If empty, each node keeps its own.
+        scale_out: Whether the members have no tables, and clients send SQL to stateless gateways.
     """
 
     seconds: float = 4.0
@@ -71,10 +81,12 @@ class Plan:
     draw_count_max: int = 90
     value_bytes: int = 0
     region: str = ""
+    scale_out: bool = False
 
 
 SQL = Plan(seconds=2.0, nodes_count=3, clients=1, pause_seconds=0.03, fault_pause_seconds=0.4, sql=True)
 ONE_REGION = replace(SQL, clients=2, region="north")
+SCALE_OUT = Plan(seconds=6.0, nodes_count=3, clients=1, pause_seconds=0.04, fault_pause_seconds=0.7, scale_out=True)
 
 
 @dataclass
@@ -141,11 +153,12 @@ def run_seed(seed: int, plan: Plan | None = None) -> Result:
     loop = SimulatedLoop(lambda: 0.0005 + chance.random() * 0.002)
     # An iterator may briefly keep a crashed node's database open, and the database may create a file while its
     # directory is being removed.
-    files = TemporaryDirectory(ignore_cleanup_errors=True)
+    files = TemporaryDirectory(ignore_cleanup_errors=True, dir=scratch_directory() if plan.scale_out else None)
     with deterministic_world(), virtual_slices(loop), files as directory:
         run = _Run(seed, plan, loop, Path(directory))
         try:
-            return run.run()
+            with nullcontext() if run.scale_out is None else run.scale_out.running():
+                return run.run()
         finally:
             run.close()
             loop.close()
@@ -172,15 +185,17 @@ class _Run:
         self._gateways = Gateways(self._cluster, directory) if plan.sql else None
         if self._gateways is not None:
             self._cluster.on_crashed = self._gateways.crash
+        self.scale_out = ScaleOut(self._cluster, directory) if plan.scale_out else None
         self._nodes = {node.name: node for node in self._cluster.nodes}
         loop.after_step = self._after_step
 
     def run(self) -> Result:
         try:
-            self._loop.run_until_complete(self._main(), seconds_max=self._plan.seconds + 90)
+            main = self._main() if self.scale_out is None else self._main_scale_out(self.scale_out)
+            self._loop.run_until_complete(main, seconds_max=self._plan.seconds + 90)
         except Exception as error:  # Any exception is a failure of this seed.
             self._problems.append(f"{type(error).__name__}: {error}")
-            for node in self._cluster.nodes:
+            for node in self._cluster.machines:
                 self._trace(node.name, str(node))
         # An error that stopped a replica is also raised to its callers. It was already checked when the replica
         # stopped.
@@ -214,6 +229,9 @@ class _Run:
 
     def _on_started(self, node: SimulatedNode) -> None:
         self._observer.attach(node)
+        if self.scale_out is not None:
+            self.scale_out.start_member(node)
+            return
         if self._gateways is not None:
             if not node.witness:
                 self._gateways.start(node)
@@ -232,7 +250,7 @@ class _Run:
         self._loop.create_task(reader.read_on())
 
     def _flood(self, node: SimulatedNode) -> None:
-        if node.up and node.process is not None and self._gateways is None:
+        if node.up and node.process is not None and self._gateways is None and self.scale_out is None:
             self._floods += 1
             client = Client(node, 100 + self._floods, self._history, self._plan.pause_seconds, lambda: self._working)
             self._loop.create_task(client.flood(40), context=node.process.context.copy())
@@ -285,6 +303,35 @@ class _Run:
                 await asyncio.sleep(1.0)  # the last releases are still on their way to the lock manager
             self._problems += self._gateways.problems()
             await clients[0].judge()
+
+    async def _main_scale_out(self, scale_out: ScaleOut) -> None:
+        cluster, history, plan = self._cluster, self._history, self._plan
+        cluster.start()
+        transactions: list[Transaction] = []
+        clients = [
+            ListClient(transactions, cluster, number, history, self._ledger, plan.pause_seconds, lambda: self._working)
+            for number in range(plan.clients * len(cluster.nodes) + 1)
+        ]
+        consumer = ChangeConsumer(scale_out, history, clients.pop())
+        await consumer.start()
+        await clients[0].create_schema(LIST_SCHEMA)
+        working = [client.start() for client in clients]
+        faults = RangeFaults(scale_out, plan.fault_pause_seconds, plan.faults)
+        await faults.strike(plan.seconds)
+        healed_at = self._loop.time()
+        await cluster.wait_for(
+            lambda: history.last_commit_began > healed_at, REPAIR_SECONDS, "no transaction committed after the faults"
+        )
+        self._working = False
+        await asyncio.wait(working)
+        await cluster.wait_for(lambda: not scale_out.unsettled(), REPAIR_SECONDS, "the ranges do not settle")
+        await clients[0].judge()
+        await consumer.finish(REPAIR_SECONDS)
+        await cluster.wait_for(
+            lambda: self._agree() and not scale_out.unsettled(), REPAIR_SECONDS, "the nodes do not agree"
+        )
+        with scale_out.replayed() as replayed:
+            self._problems += scale_out.problems(replayed) + consumer.problems(replayed)
 
     def _agree(self) -> bool:
         """Check that all members are up, one is the leader, and all have applied its whole log."""

@@ -15,7 +15,7 @@ from __future__ import annotations
 
 import asyncio
 import struct
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable, Sequence
 from random import Random
 
 from tests.checker import allocations
@@ -159,6 +159,12 @@ class SqlClient:
         self._chance = Random(f"{cluster.seed}/sql/{number}")
         self._connection: Connection | None = None
         self._count = 0
+        self._works: dict[Callable[[Connection], Awaitable[None]], float] = {  # with their weights
+            self._transfer: 10,
+            self._allocate: 6,
+            self._audit: 4,
+            self._define: 1,
+        }
 
     def start(self) -> asyncio.Task[None]:
         """Start the client in its own process."""
@@ -171,10 +177,10 @@ class SqlClient:
             await asyncio.sleep(self._chance.expovariate(1.0) * self._pause_seconds)
             try:
                 connection = await self.connected()
-                works = self._transfer, self._allocate, self._audit, self._define
-                work = self._chance.choices(works, (10, 6, 4, 1))[0]
-                await work(connection)
+                await self._chance.choices([*self._works], [*self._works.values()])[0](connection)
             except (Refused, Gone) as error:
+                if isinstance(error, Refused) and error.sqlstate.startswith("XX"):
+                    self._history.violation(f"{self._name} got an internal error: {error}")
                 # The node may not be the leader, so try another one.
                 if isinstance(error, Gone) or error.sqlstate != "40001":
                     self._leave()
@@ -182,7 +188,7 @@ class SqlClient:
     async def connected(self) -> Connection:
         """Return the current connection, or connect to a random node. Raises `Gone` on failure."""
         if self._connection is None:
-            node = self._chance.choice([node for node in self._cluster.nodes if not node.witness])
+            node = self._chance.choice(self._cluster.sql_nodes)
             try:
                 reader, writer = await self._cluster.network.of(self._name).connect(node.name, SQL_PORT, None)
             except OSError as error:
@@ -197,15 +203,15 @@ class SqlClient:
             self._connection.close()
             self._connection = None
 
-    async def create_schema(self) -> None:
+    async def create_schema(self, statements: Sequence[str] = SCHEMA) -> None:
         """Create the schema, retrying each statement on random nodes until it succeeds."""
-        for statement in SCHEMA:
+        for statement in statements:
             while True:
                 try:
                     await (await self.connected()).query(statement)
                     break
                 except (Refused, Gone) as error:
-                    if isinstance(error, Refused) and error.sqlstate in ("42P07", "23505"):
+                    if isinstance(error, Refused) and error.sqlstate in ("42P07", "42710", "23505"):
                         break
                     self._leave()
                     await asyncio.sleep(0.05)
@@ -323,8 +329,8 @@ class SqlClient:
 
     async def judge(self) -> None:
         """Compare the final ledger on every node with the outcomes that the clients saw."""
-        for node in self._cluster.members:
-            if node.witness:
+        for node in self._cluster.sql_nodes:
+            if node.absent:
                 continue
             reader, writer = await self._cluster.network.of(self._name).connect(node.name, SQL_PORT, None)
             connection = Connection(node.name, reader, writer)
