@@ -188,6 +188,7 @@ class SqlPart(ABC):
             usage_directory=directory / "usage" if config.is_member else None,  # a leased number's are in the journal
             statistics_directory=directory / "statistics",
             reads=backend.reads,
+            monotonic=self.context.environment.clock.monotonic,
             facts={
                 **profile.facts,
                 "boreal.profile": config.profile,

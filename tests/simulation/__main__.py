@@ -16,8 +16,9 @@ import time
 from collections import Counter
 from dataclasses import replace
 
-from tests.simulation.mutants import MUTANTS, seeds_needed
+from tests.simulation.mutants import MUTANTS, Mutant, seeds_needed
 from tests.simulation.run import ONE_REGION, SCALE_OUT, SQL, Plan, Result, run_seed
+from tests.simulation.scale_out_mutants import SCALE_OUT_MUTANTS
 from tests.simulation.stories import SEED, STORIES, run_story
 
 
@@ -36,7 +37,7 @@ def main() -> int:
     parser.add_argument("--hashes", action="store_true", help="print the hash of each seed's output")
     arguments = parser.parse_args()
     if arguments.mutants:
-        return _mutants()
+        return _mutants(SCALE_OUT_MUTANTS if arguments.scale_out else MUTANTS)
     if arguments.story:
         print(run_story(arguments.story, SEED if arguments.seed is None else arguments.seed))
         return 0
@@ -71,9 +72,9 @@ def _text(result: Result) -> str:
     return "\n".join([*result.trace, f"{result.steps} steps, {result.seconds:.3f} virtual seconds, {result.figures}"])
 
 
-def _mutants() -> int:
+def _mutants(mutants: dict[str, Mutant]) -> int:
     missed = 0
-    for name, mutant in MUTANTS.items():
+    for name, mutant in mutants.items():
         count, what = seeds_needed(mutant)
         missed += not count
         print(f"{name:28} {count or 'missed':>6}  {what}", flush=True)

@@ -43,6 +43,8 @@ class ChangeConsumer:
 
     async def start(self) -> None:
         """Create the slot, and start consuming. Call this before the first table is created."""
+        gateways = self._scale_out.gateways
+        await self._cluster.wait_for(lambda: all(node.up for node in gateways), 20, "the gateways do not start")
         await self._client.create_schema(["SELECT pg_create_logical_replication_slot('consumer', 'pgoutput')"])
         rows = await (await self._client.connected()).query("SELECT confirmed_flush_lsn FROM pg_replication_slots")
         cursor = parse_cursor(str(rows[0][0]))

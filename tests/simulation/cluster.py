@@ -320,6 +320,7 @@ class Cluster:
         trace: Callback that receives each trace line.
         unexpected: Callback that receives a description of each unexpected failure.
         shape: The number and kinds of nodes.
+        geographies: Those from which the seed picks one.
         on_started, on_crashed, on_disk_lost, on_candidate: Callbacks that receive the affected node.
         flood: Callback that makes clients on a node propose many transactions without waiting for verdicts.
 
@@ -336,6 +337,7 @@ class Cluster:
     unexpected: Callable[[str], None]
     shape: Shape = Shape()
     settings: ReplicaSettings = REPLICA_SETTINGS
+    geographies: tuple[Geography, ...] = GEOGRAPHIES
     on_started: Callable[[SimulatedNode], None] = lambda node: None
     on_crashed: Callable[[SimulatedNode], None] = lambda node: None
     on_disk_lost: Callable[[SimulatedNode], None] = lambda node: None
@@ -351,7 +353,7 @@ class Cluster:
         self.chance = Random(f"{self.seed}/cluster")
         self.context = Process("cluster").context
         self.network = SimulatedNetwork(self.loop, Random(f"{self.seed}/network"), self.trace)
-        self.geography = self.chance.choice(GEOGRAPHIES)
+        self.geography = self.chance.choice(self.geographies)
         self.nodes = [SimulatedNode(self, number + 1) for number in range(self.shape.voters + self.shape.spares)]
         self.lay_links()
         self.trace("-", f"{self.shape}, {self.geography.name}")

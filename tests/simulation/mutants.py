@@ -65,18 +65,20 @@ class Mutant:
 
     Attributes:
         what: A description of the defect.
-        owner, method: The class and the name of the method to replace. For a property, the getter is replaced.
+        owner, method: The class or module, and the name of the method to replace. For a property, the getter is replaced.
         replacement: Builds the defective method from the original.
         seeds_max: The number of seeds within which the defect must be detected.
         plan: A plan likely to expose the defect. By default, the run is derived from the seed as usual.
+        first_seed: The seed with which the search begins. It detected the defect when it was chosen.
     """
 
     what: str
-    owner: type
+    owner: object
     method: str
     replacement: Replacement
     seeds_max: int = 40
     plan: Plan = Plan()
+    first_seed: int = 1
 
     @contextmanager
     def active(self) -> Iterator[None]:
@@ -91,11 +93,11 @@ class Mutant:
             yield
 
 
-def seeds_needed(mutant: Mutant, first: int = 1) -> tuple[int, str]:
+def seeds_needed(mutant: Mutant) -> tuple[int, str]:
     """Return (number of seeds run until a check failed, its message), or (0, "") if none failed."""
     with mutant.active():
         for count in range(mutant.seeds_max):
-            result = run_seed(first + count, mutant.plan)
+            result = run_seed(mutant.first_seed + count, mutant.plan)
             if result.problems:
                 return count + 1, result.problems[0]
     return 0, ""

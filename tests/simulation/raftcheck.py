@@ -126,7 +126,7 @@ class RaftObserver:
 
         log.compact = noted_compact
         self._durable[node.name] = log.last_index
-        node.replica.subscribe(lambda events: self.publish(node.name, events), 0)
+        node.replica.subscribe(lambda events: self.publish(node.name, events), node.replica.events.first_position - 1)
         self._seen[node.name] = _Seen(0)
 
     def forget(self, node: SimulatedNode) -> None:

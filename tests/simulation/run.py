@@ -26,7 +26,7 @@ from journal.adjudication import generations
 from tests.checker.history import Transaction
 from tests.simulation.changes import ChangeConsumer
 from tests.simulation.checks import check_history, check_logs
-from tests.simulation.cluster import Cluster, SimulatedNode
+from tests.simulation.cluster import GEOGRAPHIES, Cluster, SimulatedNode
 from tests.simulation.gateway import Gateways, virtual_slices
 from tests.simulation.history import History
 from tests.simulation.lists import LIST_SCHEMA, ListClient
@@ -176,8 +176,10 @@ class _Run:
         self._working = True
         self._floods = 0
         shape = draw(seed, plan.nodes_count)
+        # Every read of a gateway crosses the network, so little happens in a few seconds if all links are long.
+        geographies = (*GEOGRAPHIES[:2], *GEOGRAPHIES[:2], *GEOGRAPHIES) if plan.scale_out else GEOGRAPHIES
         self._cluster = Cluster(
-            seed, loop, self._trace, self._problems.append, shape, on_started=self._on_started, flood=self._flood
+            seed, loop, self._trace, self._problems.append, shape, geographies=geographies, on_started=self._on_started, flood=self._flood
         )
         self._cluster.settings = replace(self._cluster.settings, region=plan.region)
         self._observer = RaftObserver(self._cluster, self._history.violation, self._trace)
