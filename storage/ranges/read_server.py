@@ -53,8 +53,8 @@ REPLY_BYTES = 512 << 10
 PIECE_BYTES = 2 << 20
 """A larger reply, which has a very long row, is fetched in pieces of this size."""
 
-PIECE_SECONDS = 10.0
-"""Such a reply is discarded if no piece of it is fetched for this long."""
+KEPT_SECONDS = 10.0
+"""How long such a reply, or a scan that has no key at which to resume, is kept for the gateway's next request."""
 
 SLICE_SECONDS = 0.003
 """A scan's reply ends with the batch of rows that takes it beyond this time."""
@@ -121,10 +121,9 @@ class ReadServer:
         self._monotonic = endpoint.environment.clock.monotonic
         self._loop = asyncio.get_running_loop()
         self._queue: deque[Callable[[], None]] = deque()
-        # Of each pair, the first was added to in this period of `WAIT_SECONDS` and the second in the previous one.
+        # The requests that began to wait in this period of `WAIT_SECONDS`, and those of the previous one.
         self._waiting: list[list[tuple[Callable[[Any], Any], Any, Channel, Reply]]] = [[], []]
-        self._open_scans: list[dict[_OpenScan, Any]] = [{}, {}]
-        self._large: dict[int, tuple[bytes, asyncio.TimerHandle]] = {}  # encoded replies, by number
+        self._kept: dict[_OpenScan | int, tuple[Any, asyncio.TimerHandle]] = {}  # scans, and large replies by number
         self._large_count = 0
         self._timer: asyncio.TimerHandle | None = None
         self._is_closed = False
@@ -147,7 +146,9 @@ class ReadServer:
         """Stop using the storage views. Call this before they are closed."""
         self._is_closed = True
         self._queue.clear()
-        self._waiting, self._open_scans = [[], []], [{}, {}]
+        self._waiting = [[], []]
+        for name in [*self._kept]:
+            self._take_kept(name)
         if self._timer is not None:
             self._timer.cancel()
 
@@ -194,22 +195,25 @@ class ReadServer:
             reply(msgspec.Raw(encoded))
         else:
             self._large_count += 1
-            self._keep_large(self._large_count, encoded)
+            self._keep(self._large_count, encoded)
             reply(self._large_count)
 
-    def _keep_large(self, number: int, encoded: bytes) -> None:
-        self._large[number] = encoded, self._loop.call_later(PIECE_SECONDS, self._large.pop, number)
+    def _keep(self, name: _OpenScan | int, value: object) -> None:
+        self._kept[name] = value, self._loop.call_later(KEPT_SECONDS, self._take_kept, name)
+
+    def _take_kept(self, name: _OpenScan | int) -> Any:
+        if name not in self._kept:
+            return None
+        value, timer = self._kept.pop(name)
+        timer.cancel()
+        return value
 
     def _send_piece(self, channel: Channel, wanted: tuple[int, int], reply: Reply) -> None:
         number, offset = wanted
-        if number not in self._large:
-            reply(None)
-            return
-        encoded, timer = self._large.pop(number)
-        timer.cancel()
-        if offset < len(encoded):
-            self._keep_large(number, encoded)
-        reply(encoded[offset : offset + PIECE_BYTES])
+        encoded: bytes | None = self._take_kept(number)
+        if encoded is not None and offset < len(encoded):
+            self._keep(number, encoded)
+        reply(encoded and encoded[offset : offset + PIECE_BYTES])
 
     def _retry_waiting(self) -> None:
         if self._waiting[0] or self._waiting[1]:
@@ -230,8 +234,7 @@ class ReadServer:
         for *_, reply in self._waiting.pop():
             reply(BEHIND)
         self._waiting.insert(0, [])
-        self._open_scans = [{}, self._open_scans[0]]
-        if self._waiting[1] or self._open_scans[1]:
+        if self._waiting[1]:
             self._start_timer()
 
     def _admit(self, view: StorageView | None, snapshot: int) -> StorageView | str:
@@ -292,7 +295,7 @@ class ReadServer:
         store = view.store
         low, high = max(low, view.bounds.low), min(high, view.bounds.high)
         name = _OpenScan(request, view, snapshot < store.archived_us)
-        scan = self._open_scans[0].pop(name, None) or self._open_scans[1].pop(name, None)
+        scan = self._take_kept(name) if self._kept else None
         if projection is None:
             scan = scan or store.scan(low, high, snapshot, reverse=request.is_reverse)
             reply = self._read_pairs(scan, request)
@@ -303,14 +306,12 @@ class ReadServer:
             reply.resume = low if request.is_reverse else high
         elif reply.resume == (request.high if request.is_reverse else request.low):
             # The scan is in a long run of keys that the snapshot does not see, and has no key at which to resume.
-            self._open_scans[0][name] = scan
-            self._start_timer()
+            self._keep(name, scan)
         return reply
 
     def _close_scans(self, view: StorageView) -> None:
-        self._open_scans = [
-            {name: scan for name, scan in scans.items() if name.view is not view} for scans in self._open_scans
-        ]
+        for name in [name for name in self._kept if isinstance(name, _OpenScan) and name.view is view]:
+            self._take_kept(name)
 
     def _read_pairs(self, scan: Scan, request: ScanRequest) -> ScanReply:
         reply = ScanReply(request.high if request.is_reverse else request.low)

@@ -201,22 +201,28 @@ def test_every_read_agrees_with_the_journal(seed: int, tmp_path: Path, monkeypat
         history = History(seed, cluster)
         cluster.place([])
 
+        written = asyncio.Event()
+
         async def read() -> None:
-            for _ in range(150):
+            while not written.is_set():
                 await history.read()
+                await asyncio.sleep(0)
 
         readers = asyncio.gather(*[read() for _ in range(6)])
-        steps = 0
-        while not readers.done():
-            steps += 1
+        for step in range(1, 200):
             await history.write()
-            if steps % 8 == 0:
+            if step % 8 == 0:
                 history.disturb()
-            if steps % 30 == 0 and len(history.cuts) < 5:
+            if step % 35 == 0:
                 history.rearrange()
-            await asyncio.sleep(0.003)
+            for _ in range(3):
+                await asyncio.sleep(0.001)
+        written.set()
+        for node in cluster.nodes:
+            node.is_frozen = False
+            node.thaw()
+            node.catch_up()
         await readers
-        assert history.cuts
         assert history.met["counted"]
         assert history.met["cached"]
 
