@@ -116,7 +116,7 @@ class Switches:
         recent_writes: keep the newest versions of recently written keys. Every write since a known commit timestamp is
             recorded.
         row_cache: keep rows that an index or join reached. A write evicts the row, and the reader's snapshot is not
-            older than the cached version.
+            older than the cached version. A stateless gateway keeps every row that it reads by key.
         range_cache: keep the first entries of short key ranges, with the same rule for every key in the range.
         index_pages: keep key ranges of an index in pages, with the same rule for every key in the page.
         column_pages: keep the columns that full scans read in pages, with the same rule. The transaction has not

@@ -102,6 +102,8 @@ class GatewayView(SystemView):
         """
         counted = asyncio.get_running_loop().create_future()
         self._tasks = [asyncio.create_task(each) for each in (self._poll(oldest_snapshot), self._recount(counted))]
+        for task in self._tasks:
+            task.add_done_callback(_raise_failure)
         await asyncio.wait([counted], timeout=START_SECONDS_MAX)
 
     def close(self) -> None:
@@ -274,3 +276,9 @@ class GatewayView(SystemView):
         self.write_delay_seconds = 0.0
         waiting.block_with(self._router.block)
         return super().become_worker(), inherited
+
+
+def _raise_failure(task: asyncio.Task[None]) -> None:
+    """Pass a task's error to the event loop's exception handler now, instead of when the task is freed."""
+    if not task.cancelled():
+        task.result()

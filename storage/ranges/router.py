@@ -26,12 +26,15 @@ from journal.configuration import Peer
 from journal.remote.channel import Channel, Endpoint
 from storage import waiting
 from storage.ranges.range_map import KeyRange, RangeMap, StorageNodeRecord
-from storage.ranges.read_requests import BEHIND, BUSY, PIECE, TOO_OLD, Kind
+from storage.ranges.read_requests import BEHIND, BUSY, GET, PIECE, TOO_OLD, Kind
 
 TICK_SECONDS = 0.025
 
 PATIENCE_SECONDS = 0.05
 """How long a request waits for one replica before it asks the next, in addition to two of its round trips."""
+
+LONG_PATIENCE_SECONDS = 0.2
+"""The same for anything but `GET`, because such a request may be queued behind others of a few milliseconds each."""
 
 SLOW_PATIENCE_FACTOR = 10
 SLOW_SECONDS = 1.0
@@ -244,7 +247,8 @@ class Router:
         waited_seconds, patience_seconds = (age - request.asked_age - 1) * TICK_SECONDS, 0.0
         if request.asked:
             last = next(reversed(request.asked))
-            patience_seconds = PATIENCE_SECONDS + 2 * last.round_trip_seconds
+            patience_seconds = PATIENCE_SECONDS if request.kind is GET else LONG_PATIENCE_SECONDS
+            patience_seconds += 2 * last.round_trip_seconds
             if waited_seconds < patience_seconds:
                 return
             last.slow_until = now + SLOW_SECONDS

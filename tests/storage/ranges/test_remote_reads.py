@@ -61,6 +61,7 @@ async def connect_all(cluster: Cluster) -> None:
 def patient(monkeypatch: pytest.MonkeyPatch) -> None:
     """Keep a slow machine from causing second requests or shorter replies."""
     monkeypatch.setattr(router, "PATIENCE_SECONDS", 60)
+    monkeypatch.setattr(router, "LONG_PATIENCE_SECONDS", 60)
     monkeypatch.setattr(read_server, "SLICE_SECONDS", 60)
 
 
