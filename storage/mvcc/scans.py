@@ -370,15 +370,25 @@ class LayerScan:
 
 
 class PinnedDatabase:
-    """A RocksDB snapshot with the read interface of the database, for scans that create more iterators later."""
+    """A proxy of the database for one scan, whose `items` always shows the state at the proxy's creation.
 
-    __slots__ = ("items", "iter", "path")
+    It seeks with one iterator, because the iterators of rocksdict's snapshots show the newest state instead (0.3.29).
+    """
+
+    __slots__ = ("_iterator", "iter", "path")
 
     def __init__(self, database: Any) -> None:
-        snapshot = database.snapshot()
-        self.items = snapshot.items
-        self.iter = snapshot.iter
+        self._iterator = database.iter()
+        self.iter = database.iter
         self.path = database.path
+
+    def items(self, from_key: bytes) -> Iterator[tuple[bytes, bytes]]:
+        """Yield the stored pairs from `from_key` on. The result of an earlier call must not be used any more."""
+        iterator = self._iterator
+        iterator.seek(from_key)
+        while (stored := iterator.key()) is not None:
+            yield stored, iterator.value()
+            iterator.next()
 
 
 class ArchiveScan:

@@ -42,7 +42,8 @@ from storage.mvcc.scans import (
     forward,
 )
 from storage.optimizations import ENABLED
-from storage.store import SampledScan
+from storage.store import ProjectedScan, SampledScan
+from storage.store import Scan as AnyScan
 
 ITERATOR_EVENTS_MAX = 1000  # an older iterator would keep obsolete memtables and files from being freed
 STEPS_TRIED = 8  # after this many non-adjacent keys in a row, stop trying next() before seek()
@@ -284,7 +285,7 @@ class VersionedStore:
                     return layer.commit_ts, value
         return version
 
-    def scan(self, low: bytes, high: bytes, snapshot: int, *, reverse: bool = False) -> StoredScan:
+    def scan(self, low: bytes, high: bytes, snapshot: int, *, reverse: bool = False) -> AnyScan:
         """Start a scan of the visible (key, value) pairs with low <= key < high, in key order or in reverse."""
         if self.layers or snapshot < self.archived_us or (not reverse and low in self.first_live_keys.starts):
             return self.dedicated_scan(low, high, snapshot, reverse=reverse)
@@ -292,7 +293,7 @@ class VersionedStore:
 
     def scan_columns(
         self, low: bytes, high: bytes, snapshot: int, places: Sequence[int], added: Sequence[Any]
-    ) -> ColumnScan | RowScan:
+    ) -> ProjectedScan:
         """Start a full table scan that returns batches of rows with only the selected columns, as raw msgpack values.
 
         Args:
@@ -323,10 +324,11 @@ class VersionedStore:
         database = self.database
         kind = ReverseScan if reverse else Scan
         if snapshot < self.archived_us:
-            pinned = PinnedDatabase(database)  # more versions may be archived during the scan
-            archived = kind(pinned, ARCHIVE_PREFIX + low, ARCHIVE_PREFIX + (high or SENTINEL), snapshot)
+            # More versions may be archived during the scan.
+            archived = kind(PinnedDatabase(database), ARCHIVE_PREFIX + low, ARCHIVE_PREFIX + (high or SENTINEL), snapshot)
             # If both have a visible version of a key, the one in the main range is newer.
-            return MergedScan(ArchiveScan(archived), kind(pinned, low, high, snapshot), reverse=reverse)
+            current = kind(PinnedDatabase(database), low, high, snapshot)
+            return MergedScan(ArchiveScan(archived), current, reverse=reverse)
         layers = [layer for layer in self.layers if layer.commit_ts <= snapshot and layer.holds(low, high or SENTINEL)]
         first_live_keys = None if layers else self.first_live_keys  # moving staged rows does not invalidate the hints
         scan: StoredScan = (

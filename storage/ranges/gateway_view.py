@@ -95,7 +95,7 @@ class GatewayView(SystemView):
         return self._router.range_map
 
     async def start(self, oldest_snapshot: Callable[[], int]) -> None:
-        """Start polling the storage nodes, and wait a moment for the row counts. Call this after subscribing.
+        """Start polling the storage nodes, and wait briefly for the row counts. Call this after subscribing.
 
         Args:
             oldest_snapshot: Returns the oldest snapshot that the gateway still reads.
@@ -248,8 +248,8 @@ class GatewayView(SystemView):
             link.round_trip_seconds += (seconds - link.round_trip_seconds) / 4
 
     def _review_statuses(self) -> None:
-        """Derive the horizon and the writers' delay from the nodes that have answered since the last poll."""
-        statuses, self._statuses = self._statuses, {}
+        """Derive the horizon and the writers' delay from the last answers of the nodes that are connected."""
+        statuses = self._statuses = {link: views for link, views in self._statuses.items() if link.channel is not None}
         horizon = lag_polls = 0
         for key_range in self.range_map.ranges:
             found = []

@@ -95,7 +95,7 @@ class Replies:
             self._source.long_scans.add(self)
         self._count += 1
         first = segments[0]
-        if first.request is not None and first.request.is_done:  # it failed while nobody was waiting for it
+        if first.request is not None and first.request.is_done:  # it failed before the caller needed it
             first.request = None
         self._read_ahead()
         if not first.replies:

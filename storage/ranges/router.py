@@ -219,7 +219,7 @@ class Router:
         for request in [*self._open]:
             if not request.is_done:
                 request.age += 1
-                if request.age > 1:  # the first tick may have come at once
+                if request.age > 1:  # the first tick may have come immediately
                     self._advance(request)
         if self._open and self._timer is None:
             self._timer = self.loop.call_later(TICK_SECONDS, self._tick)

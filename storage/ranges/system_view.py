@@ -31,6 +31,7 @@ from storage.encoding.bounds import SYSTEM_KEYS
 from storage.encoding.messages import MESSAGES_STORAGE_ID, NOTIFICATIONS_STORAGE_ID
 from storage.encoding.versions import VERSION_LENGTH, inverted, key_of
 from storage.mvcc.store import StoredScan, VersionedStore
+from storage.store import Scan
 from storage.view import Seed, StorageView
 
 SYSTEM_PIECE = "system keys"
@@ -201,7 +202,7 @@ class SystemStore(VersionedStore):
             self._require_history(key, snapshot)
         return super().changed(keys, snapshot, newest)
 
-    def scan(self, low: bytes, high: bytes, snapshot: int, *, reverse: bool = False) -> StoredScan:
+    def scan(self, low: bytes, high: bytes, snapshot: int, *, reverse: bool = False) -> Scan:
         self._require_history(low, snapshot)
         return super().scan(low, high, snapshot, reverse=reverse)
 

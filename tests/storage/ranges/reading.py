@@ -117,7 +117,7 @@ class Cluster:
         self._directory = directory
         self._paths = 0
         self.events: list[Event] = []
-        self.deliver: Callable[[Callable[[], None]], object] = lambda send: send()
+        self.deliver: Callable[[Callable[[], None]], Any] = lambda send: send()
         self.nodes = [Node(self, f"s{number}", region) for number, region in enumerate(regions, 1)]
         self.model = StorageView(self.new_path())
         self.endpoint = Endpoint(real_environment(), "shop", "g1", "north")
@@ -189,6 +189,7 @@ def with_cluster(
                 await node.endpoint.close()
                 for view in [*node.views]:
                     node.drop(view)
-            assert not errors
+            if errors:
+                raise AssertionError(errors[0]) from errors[0].get("exception")
 
     asyncio.run(run())

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import pickle
 from pathlib import Path
 from typing import Any
 
@@ -280,6 +281,34 @@ def test_counts_sizes_and_samples_are_those_of_a_whole_view(tmp_path: Path) -> N
         assert await waiting.call(store.count_rows, 1000, loaded) == 4000
 
     with_cluster(tmp_path, test)
+
+
+def test_a_forked_worker_continues_a_scan_while_its_range_moves(tmp_path: Path) -> None:
+    async def test(cluster: Cluster) -> None:
+        view, (old, new), saved_map = cluster.view, cluster.nodes, tmp_path / "map"
+        cluster.place([key(500)], [old])
+        load(cluster, 1000)
+        scan = cluster.store.scan(LOW, HIGH, NEWEST)
+        found = [pair for _ in range(3) for pair in await waiting.call(scan.fetch, 5)]
+        old.is_frozen = True  # the scan's requests stay open
+        saved_map.write_bytes(pickle.dumps(view.range_map))
+        kept = view.prepare_fork()
+        if not (worker := os.fork()):
+            is_right = False
+            try:
+                kept = kept, view.become_worker()
+                view.store.router.load_range_map = lambda: pickle.loads(saved_map.read_bytes())
+                is_right = found + drain(scan) == [each[:2] for each in rows(1000)]
+            finally:
+                os._exit(0 if is_right else 1)
+        del kept
+        await until(lambda: len(old.endpoint.channels) == 2)
+        cluster.place([key(300), key(500)], [new])
+        (tmp_path / "new map").write_bytes(pickle.dumps(view.range_map))
+        (tmp_path / "new map").replace(saved_map)
+        assert (await asyncio.to_thread(os.waitpid, worker, 0))[1] == 0
+
+    with_cluster(tmp_path, test, ["north", "north"])
 
 
 def test_a_row_may_be_larger_than_a_frame(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
