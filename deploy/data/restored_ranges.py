@@ -29,7 +29,8 @@ def map_writes(view: StorageView, holders: Mapping[Bounds, str]) -> list[Write]:
     rows = dict.fromkeys(_stored_keys(view, RANGES_STORAGE_ID), b"")
     for bounds, name in holders.items():
         rows[RANGE_PREFIX + bounds.low] = _encode(KeyRange(*bounds, (RangeReplica(name, "serving"),)))
-        rows[NODE_PREFIX + name.encode()] = _encode(StorageNodeRecord(name, "", "", 0))  # until the node registers
+        # Nothing listens on port 0. The node replaces this record when it starts.
+        rows[NODE_PREFIX + name.encode()] = _encode(StorageNodeRecord(name, "", "127.0.0.1", 0))
     if rows:
         rows |= dict.fromkeys(_stored_keys(view, PRESENCE_STORAGE_ID), b"")
     return [(key, value, int(WriteKind.UPDATE if value else WriteKind.DELETE)) for key, value in sorted(rows.items())]

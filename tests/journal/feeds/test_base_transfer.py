@@ -25,10 +25,12 @@ from journal.feeds.base_transfer import (
     RECEIVED_NAME,
     BasePiece,
     BaseReceived,
+    BaseWanted,
     BaseWriter,
     read_base,
     read_received,
 )
+from journal.feeds.remote_feed import FeedClient, FeedRefused
 from journal.log.event_log import EventLog
 from journal.log.event_segments import begin_log
 from journal.log.lookup import lsn_of
@@ -121,6 +123,28 @@ def test_joining_member_receives_the_base_snapshot(is_witness: bool) -> None:
         assert begin_with_received(cluster.disks[3])
         joining = await cluster.start(3, joining=True)
         await is_like_the_others(cluster, joining)
+        await cluster.stop()
+
+    run(work())
+
+
+def test_only_a_member_without_tables_gets_a_base_snapshot_without_tables() -> None:
+    async def work() -> None:
+        cluster = Cluster(3, **OPTIONS)
+        await forgetful(cluster)
+        source = cluster.replicas[0]
+        assert isinstance(source.feeds.base, Keeper)
+        source.feeds.base.has_tables = False
+        client = FeedClient(source.environment, source.settings.cluster, cluster.replicas[1].settings.name)
+        (peer,) = [each for each in cluster.replicas[1].transport.peers if each.name == source.settings.name]
+
+        async def names(wanted: BaseWanted) -> set[str]:
+            stream = client.open(peer, 1, until_cut=True, base=wanted)
+            return {message.name async for message in stream if isinstance(message, BasePiece)}
+
+        with pytest.raises(FeedRefused, match="has no tables"):
+            await names(BaseWanted.FILES)
+        assert await names(BaseWanted.SYSTEM_FILES) == set(FILES)
         await cluster.stop()
 
     run(work())
