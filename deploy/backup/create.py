@@ -45,7 +45,8 @@ from deploy.backup.listing import (
 from deploy.backup.parts import Part, list_of
 from deploy.backup.range_copies import copy_range, locate, scratch_directory
 from deploy.backup.segments import BYTES_MAX, next_segment, segment_bytes
-from deploy.backup.target import BackupError, Item, OtherHistory, OtherRecipients, Removed
+from deploy.backup.target import BackupError, Item, OtherHistory, OtherRecipients, Removed, Unreachable
+from deploy.backup.planning import RestorePoint, plan
 from journal.log.timelines import Timelines
 from storage.base_snapshot import CACHE_BYTES
 from storage.comparison import contents
@@ -328,6 +329,16 @@ class BackupWriter:
 
     # ---- base snapshots
     # -----------------------------------------------------------------------------------------------
+
+    @property
+    def is_restorable(self) -> bool:
+        """Check whether the backup's newest event can be restored, or it has no events."""
+        try:
+            if self.newest is not None:
+                plan(self._listing, RestorePoint(), is_recent=True, is_witness=False)
+        except Unreachable:
+            return False
+        return True
 
     @property
     def base_is_due(self) -> bool:

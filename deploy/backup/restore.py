@@ -138,6 +138,11 @@ def restore(
         )
         if view is not None:
             view.apply(added)
+        stack.close()
+        if added and config.has_all_tables and (directory / BASE_NAME).exists():
+            # A storage view that is rebuilt with the old map would let the member give up the only copy of its tables.
+            shutil.rmtree(directory / BASE_NAME)
+            copy_durably(directory / VIEW_NAME, directory / BASE_NAME)
         return restored
 
 

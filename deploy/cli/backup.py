@@ -145,18 +145,22 @@ def take(
         if wants_base or taker.base_is_due:
             _take_base(taker, taker.advance)
             count += taker.advance_to_now()
-    _record_backup(Path(data_directory), address, seconds if follow else DAY_SECONDS)
+    _record_backup(taker, Path(data_directory), address, seconds if follow else DAY_SECONDS)
     newest = taker.newest
     if newest is None:
         click.echo("the journal holds no events yet")
     else:
         click.echo(f"{count} events written; the backup ends at position {newest.last}, {exact_time(newest.commit_ts)}")
+    if not taker.is_restorable:
+        logger.error("the newest events cannot be restored until a base snapshot has been taken")
     if follow:
-        _follow(taker, seconds, lambda: _record_backup(Path(data_directory), address, seconds))
+        _follow(taker, seconds, lambda: _record_backup(taker, Path(data_directory), address, seconds))
 
 
-def _record_backup(directory: Path, address: str, again_seconds: float) -> None:
+def _record_backup(taker: BackupWriter, directory: Path, address: str, again_seconds: float) -> None:
     """Record the backup in the node's status file. A failure is only logged, because the backup itself is valid."""
+    if not taker.is_restorable:
+        return  # it lacks a base snapshot, so the node must report it as overdue
     try:
         write_record(directory, address, again_seconds)
     except OSError as error:
@@ -166,7 +170,7 @@ def _record_backup(directory: Path, address: str, again_seconds: float) -> None:
 def _take_base(taker: BackupWriter, between: Callable[[], object] = lambda: None) -> None:
     """Take a base snapshot, and log a failure instead of raising it.
 
-    Without a new base snapshot everything can still be restored, only more slowly, so the backup continues.
+    The events are of use to an earlier base snapshot, or to a later one, so the backup continues.
     """
     from journal.errors import BorealError
 

@@ -136,9 +136,7 @@ def history(tmp_path_factory: pytest.TempPathFactory) -> History:
             positions.append(fetch_position(server.data))
     with closing(StorageView(server.data / "view")) as view:
         (item,) = [each for each in view.catalogs.tables() if isinstance(each, Table) and each.name == "item"]
-        rows = [
-            key for key, _ in view.store.scan(*(keys.prefix(item.storage, n) for n in (0, 1)), view.snapshot).fetch(99)
-        ]
+        rows = [stored[:-8] for stored, _ in contents(view) if stored.startswith(keys.prefix(item.storage, 0))]
     edges = [FIRST_KEY, rows[20], keys.prefix(item.storage, 1), keys.prefix(item.storage + 1, 0), END_KEY]
     ranges = [Bounds(*pair) for pair in pairwise(edges)]
     oldest = positions[OLDEST]
@@ -177,6 +175,8 @@ def test_segments_are_kept_from_the_oldest_part_and_restores_start_at_the_newest
     for segment in listing.segments[:2]:
         (pruned / segment.name).unlink()
     assert not spans(read_backup(opened(pruned)))
+    writer = BackupWriter(opened(pruned), history.data)
+    assert (writer.is_restorable, writer.base_is_due) == (False, True)
     with pytest.raises(Unreachable):
         restored(pruned, tmp_path / "gap")
 
@@ -225,6 +225,7 @@ def test_a_damaged_part_is_named(history: History, pruned: Path, tmp_path: Path)
 
 def restore_node(backup: Path, path: Path, role: str, point: RestorePoint, names: tuple[str, ...]) -> None:
     settings = {"members": MEMBERS, "peer_tls": "off", "roles": role, "node_name": path.name, "data_directory": path}
+    settings |= {"peer_port": 2} if role == "storage" else {}
     environment = {f"BOREAL_{key.upper()}": str(value) for key, value in settings.items()}
     loaded = config.load(None, environment, {})
     restore(opened(backup), loaded, point, is_recent=True, progress=silent, storage_nodes=names)

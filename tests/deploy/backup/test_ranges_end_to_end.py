@@ -8,6 +8,7 @@ nodes, and into a classic cluster.
 
 from __future__ import annotations
 
+import asyncio
 import json
 import shutil
 import subprocess
@@ -34,6 +35,7 @@ from deploy.backup.restore import restore
 from deploy.backup.target import DirectoryTarget
 from deploy.backup.verify_cluster import verify_cluster
 from deploy.data.verify import verify_directory, verify_storage_node
+from deploy.data.view_consumer import RolesRefused, ViewConsumer
 from deploy.sandbox.local_cluster import LocalCluster
 from loadtest.target import foreign_environment
 from storage.catalog.objects import Table
@@ -193,6 +195,13 @@ def test_restore_into_a_classic_cluster_whose_quorum_needs_the_witness(lost: Los
     finally:
         cluster.stop()
     assert verify_directory(cluster.data("n1")).ok
+    shutil.rmtree(cluster.data("n2") / "view")  # the base snapshot must not name the old storage nodes either
+
+    async def give_up_tables() -> None:
+        ViewConsumer(cluster.data("n2"), 8 << 20, has_tables=False)
+
+    with pytest.raises(RolesRefused):
+        asyncio.run(give_up_tables())
 
 
 def flip_a_row(directory: Path) -> Path:

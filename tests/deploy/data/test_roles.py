@@ -7,6 +7,7 @@ commits range maps itself, with a storage node that never answers.
 from __future__ import annotations
 
 import asyncio
+import os
 import shutil
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, closing
@@ -87,8 +88,8 @@ class Member:
     async def write_until(self, condition: Callable[[], bool]) -> None:
         async with asyncio.timeout(120):
             while not condition():
-                await self.put(FILLER, b"x" * 20_000)
-                await asyncio.sleep(0.03)
+                await self.put(FILLER, os.urandom(30_000))
+                await asyncio.sleep(0.1)
 
     @property
     def begins(self) -> int:
