@@ -29,7 +29,7 @@ from frontend.access.memberships import LoggedIn
 from frontend.evaluation import large_values
 from frontend.evaluation.strong_reads import StrongReads
 from frontend.gateway.auto_analyze import AutoAnalyze, Cluster
-from frontend.gateway.node_leases import LeaseExpiry
+from frontend.gateway.node_leases import LeaseExpiry, has_expired_leases
 from frontend.gateway.node_state import Gateway
 from frontend.gateway.region import ANSWER_SECONDS_MAX, Region
 from frontend.offload.watchdog import Watchdog
@@ -376,9 +376,10 @@ class SqlPart(ABC):
         gateway, lease = self.gateway, self._job_lease
         if lease is not None and not self.is_in_charge():
             is_left_to_other = lease.refused_at - max(lease.refused_since, idle_since) > 2 * JOB_LEASE_SECONDS
-            if gateway.region.coordinator is not None or is_left_to_other:
+            is_left_to_leader = self.config.is_member and self._granting_leader() is None
+            if gateway.region.coordinator is not None or is_left_to_other or is_left_to_leader:
                 return math.inf
-        if any(not job.is_over for job, _ in gateway.index_builds.jobs()):
+        if any(not job.is_over for job, _ in gateway.index_builds.jobs()) or has_expired_leases(gateway.view):
             return 0.0
         if self._webhooks is not None:
             return self._webhooks.due_seconds()

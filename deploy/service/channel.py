@@ -150,9 +150,11 @@ class Channel:
         return cls(here), there
 
     def offer(self, message: Message, attached: socket.socket | None = None) -> bool:
-        """Send a message without waiting. Return False if the channel is full or closed."""
+        """Send a message without waiting. Return False if it is too large, or the channel is full or closed."""
+        if len(data := pickle.dumps(message)) > MESSAGE_BYTES_MAX:
+            return False
         try:
-            socket.send_fds(self.socket, [pickle.dumps(message)], [attached.fileno()] if attached else [])
+            socket.send_fds(self.socket, [data], [attached.fileno()] if attached else [])
         except OSError:
             return False
         return True

@@ -39,6 +39,7 @@ from frontend.gateway.advisory_locks import (
     Done,
     LockKey,
 )
+from frontend.gateway.node_leases import has_left
 from frontend.transaction.commit_errors import refusal
 from frontend.transaction.proposer import Proposer
 from journal.event import Lock, LockStrength, Proposal, Verdict, Write, WriteKind
@@ -304,7 +305,8 @@ class ClusterAdvisoryLocks(AdvisoryLocks):
         latest = max([ticket.version for ticket in tickets] + [heartbeat[0] if heartbeat is not None else 0])
         known = self._heartbeats.get(node)
         if known is None or known.commit_ts != latest:
-            self._heartbeats[node] = _Heartbeat(latest, now)
+            # A gateway that lives only for seconds would never see the timeout.
+            self._heartbeats[node] = _Heartbeat(latest, now - GONE_SECONDS if has_left(view, node) else now)
         elif now - known.seen_at > GONE_SECONDS:
             logger.warning("node %d has stopped sending heartbeats: revoking its %d advisory locks", node, len(tickets))
             self._heartbeats[node] = _Heartbeat(latest, now)  # delay the retry in case the proposal fails

@@ -111,6 +111,11 @@ def has_left(view: StorageView, number: int) -> bool:
     return number in LEASED_NODES and not _read(view, number)[0].holder
 
 
+def has_expired_leases(view: StorageView) -> bool:
+    """Check whether a lease awaits revocation, which takes a node that stays for `GRACE_SECONDS`."""
+    return any(view.snapshot - commit_ts > EXPIRY_SECONDS * 1e6 for _, _, commit_ts in _held(view))
+
+
 def gateways_in(view: StorageView, region: str) -> dict[str, Peer]:
     """Return the addresses of the stateless gateways of a region, by name. Some may have died recently."""
     held = sorted(_held(view), key=lambda each: each[2])  # a gateway that was killed and restarted has two rows

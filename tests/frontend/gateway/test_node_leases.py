@@ -14,6 +14,8 @@ from random import Random
 
 import pytest
 
+from frontend.gateway.advisory_locks import AdvisoryLockRequest
+from frontend.gateway.cluster_locks import ClusterAdvisoryLocks
 from frontend.gateway.node_leases import (
     EXPIRY_SECONDS,
     GRACE_SECONDS,
@@ -23,12 +25,13 @@ from frontend.gateway.node_leases import (
     LeaseLost,
     NodeLease,
     gateways_in,
+    has_expired_leases,
     has_left,
 )
 from journal.configuration import Peer
 from journal.event import Outcome, Proposal, Verdict
 from journal.proposals.transaction_ids import BLOCK_MAX, LEASED_NODES, NODE_BITS
-from tests.frontend.gateway.test_cluster_locks import Cluster, JournalLink
+from tests.frontend.gateway.test_cluster_locks import KEY, Cluster, JournalLink
 
 MEMBER = 1
 
@@ -75,7 +78,7 @@ def expiry_of(cluster: Cluster) -> LeaseExpiry:
     return LeaseExpiry(view, journal, lambda: next(cluster.numbers) << NODE_BITS | MEMBER, lambda: cluster.now)
 
 
-def pass_seconds(cluster: Cluster, seconds: float, *work: Callable[[], None]) -> None:
+def pass_seconds(cluster: Cluster, seconds: float, *work: Callable[[], object]) -> None:
     for _ in range(int(seconds)):
         cluster.now += 1
         for each in work:
@@ -113,6 +116,21 @@ def test_a_silent_gateway_loses_its_number_and_stops(cluster: Cluster) -> None:
         lease.maintain()
 
 
+def test_a_later_gateway_needs_only_seconds_to_clean_up_after_a_dead_one(cluster: Cluster) -> None:
+    view, dead, expiry = cluster.views[MEMBER], Host(cluster, 2).start(), expiry_of(cluster)
+    holder = ClusterAdvisoryLocks(dead.number, dead.ids.next, cluster.views[2], Host(cluster, 2), lambda: cluster.now)
+    holder.enter(AdvisoryLockRequest(dead.ids.next(), KEY, dead.number, 1, False, 0), lambda _: None)
+    cluster.now += EXPIRY_SECONDS + 1
+    Host(cluster, 3).start()
+    assert has_expired_leases(view)
+    assert set(gateways_in(view, "north")) == {"g3"}
+    pass_seconds(cluster, GRACE_SECONDS + 2, expiry.poll)
+    assert not has_expired_leases(view)
+    assert list(cluster.locks[MEMBER].queues())
+    pass_seconds(cluster, 2, cluster.locks[MEMBER].maintain)
+    assert not list(cluster.locks[MEMBER].queues())
+
+
 def test_an_outage_of_the_journal_ends_no_lease(cluster: Cluster) -> None:
     early, late, expiry = Host(cluster, 2).start(), Host(cluster, 3).start(), expiry_of(cluster)
     expiry.poll()
@@ -128,7 +146,7 @@ def test_an_outage_of_the_journal_ends_no_lease(cluster: Cluster) -> None:
 def test_ids_end_at_the_mark_while_it_cannot_be_renewed(cluster: Cluster) -> None:
     lease = Host(cluster, 2).start()
     blocks = []
-    with pytest.raises(LeaseLost):  # noqa: PT012
+    with pytest.raises(LeaseLost):
         while True:
             blocks.append(lease.ids.block(BLOCK_MAX))
     assert blocks[-1][-1] >> NODE_BITS <= cluster.now * 1e6 + RESERVED_US
@@ -172,6 +190,6 @@ def test_no_id_is_used_twice(cluster: Cluster, seed: int) -> None:
                 ids = lease.ids.block(chance.choice([1, BLOCK_MAX]))
                 spans.setdefault(lease, [ids[0], 0])[1] = ids[-1]
     ordered = sorted((lease.number, *span) for lease, span in spans.items())
-    reused = [(one, other) for one, other in zip(ordered, ordered[1:], strict=False) if one[0] == other[0]]  # noqa: RUF007
+    reused = [(one, other) for one, other in zip(ordered, ordered[1:], strict=False) if one[0] == other[0]]
     assert len(reused) > 5
     assert all(one[2] < other[1] for one, other in reused)
