@@ -232,7 +232,7 @@ class _Parent:
         if self._pool.is_idle and len(self._silent):
             asyncio.get_running_loop().call_later(1.0, self._end_if_idle)
         elif self._pool.is_idle:
-            self._stop_accepting()  # at once, so that the next client waits in systemd's backlog
+            self._stop_accepting()  # immediately, so that the next client waits in systemd's backlog
 
     # ── monitoring and certificates ────────────────────────────────────────────────────────────────────────────────
 

@@ -248,12 +248,12 @@ def test_a_killed_gateway_leaves_nothing_behind() -> None:
     victim, survivor = cluster.new_gateway(), cluster.new_gateway(region="far")
     victim.module = survivor.module = "tests.short_leases"
     cluster.gateways.remove(survivor)
-    with cluster, closing(Receiver()) as receiver, victim.connect() as doomed:
+    with cluster, closing(Receiver()) as receiver, victim.connect() as lost:
         wait_until(lambda: "now runs the cluster-wide jobs" in victim.log.read_text())
-        doomed.execute("CREATE DATABASE used")
-        doomed.execute("CREATE TABLE sent (id int PRIMARY KEY)")
-        doomed.execute("SELECT sys.create_webhook('hook', %s, 'sent')", [receiver.url])
-        doomed.execute("SELECT pg_advisory_lock(7), pg_create_logical_replication_slot('passing', 'pgoutput', true)")
+        lost.execute("CREATE DATABASE used")
+        lost.execute("CREATE TABLE sent (id int PRIMARY KEY)")
+        lost.execute("SELECT sys.create_webhook('hook', %s, 'sent')", [receiver.url])
+        lost.execute("SELECT pg_advisory_lock(7), pg_create_logical_replication_slot('passing', 'pgoutput', true)")
         with survivor, survivor.connect() as session, closing(victim.connect(dbname="used")):
             time.sleep(3)
             with pytest.raises(errors.ObjectInUse):

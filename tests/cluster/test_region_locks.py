@@ -456,7 +456,7 @@ def test_a_silent_node_blocks_no_row_for_good(paused: int) -> None:
 
 
 def test_draining_another_node_costs_nothing(nodes: list[Server], sessions: Sessions) -> None:
-    """The node's last commit is followed at once by the end of its links, and the next holder must still see it."""
+    """The node's last commit is followed directly by the end of its links, and the next holder must still see it."""
     sessions.second.execute("BEGIN; UPDATE t SET v = 1 WHERE id = 1")
     waiting = sessions.blocked(sessions.third, "BEGIN; UPDATE t SET v = v + 2 WHERE id = 1")
     notices: list[object] = []

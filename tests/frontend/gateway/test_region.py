@@ -151,7 +151,7 @@ async def test_a_node_that_leaves_on_purpose_is_not_missed(network: Network) -> 
 
 
 @simulated
-async def test_nodes_that_connect_to_each_other_at_once_keep_their_links(network: Network) -> None:
+async def test_nodes_that_connect_to_each_other_concurrently_keep_their_links(network: Network) -> None:
     await network.start("a")
     first, network.roster = network.roster, {}
     await network.start("b")
