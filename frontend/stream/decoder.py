@@ -331,15 +331,17 @@ class Decoder:
     def _rows_before(self, relation: StreamedRelation, commit_ts: int) -> Iterator[list[list[Any]]]:
         """Yield, in batches, all rows that the table had just before the event at `commit_ts`."""
         view = self._view
-        if commit_ts <= view.horizon:
-            if self._beyond_history:
-                return
-            raise HistoryRemoved(view.horizon)
-        scan = view.store.scan(relation.prefix, keys.successor(relation.prefix), commit_ts - 1)
-        while not scan.done:
-            with old_versions(commit_ts):
-                rows = scan.fetch(CHANGES_PER_PART)
-            yield [relation.decode(value) for _, value in rows]
+        try:
+            if commit_ts <= view.horizon:
+                raise HistoryRemoved(view.horizon)
+            scan = view.store.scan(relation.prefix, keys.successor(relation.prefix), commit_ts - 1)
+            while not scan.done:
+                with old_versions(commit_ts):
+                    rows = scan.fetch(CHANGES_PER_PART)
+                yield [relation.decode(value) for _, value in rows]
+        except HistoryRemoved:
+            if not self._beyond_history:
+                raise
 
     def _exchanges(
         self,
@@ -358,7 +360,12 @@ class Decoder:
         for key, value, kind in chain.from_iterable(read()):
             if not value or key[:_PREFIX_LENGTH] != relation.prefix:
                 continue
-            before = self._old_rows.get(key, commit_ts) if kind != _WRITE_INSERT else None
+            try:
+                before = self._old_rows.get(key, commit_ts) if kind != _WRITE_INSERT else None
+            except HistoryRemoved:  # a storage node knows its horizon before the gateway does
+                if self._beyond_history:
+                    return False
+                raise
             after = relation.decode(value)
             for place, numbers in enumerate(relation.unique):
                 if before is not None:

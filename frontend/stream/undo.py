@@ -44,6 +44,7 @@ from storage.catalog.objects import MaterializedView, Table
 from storage.encoding import keys
 from storage.encoding.rows import table_decoder
 from storage.view import StorageView
+from storage.waiting import ReadFailed
 
 ROWS_MAX = 100_000
 BYTES_MAX = 32 << 20
@@ -178,9 +179,12 @@ def _read_changes(
             prefix = key[: keys.PREFIX_LENGTH]
             if prefix not in tables:
                 tables[prefix] = _TableUndo(_current_table(context, then[prefix], txid), context)
-            if not place % BATCH_ROWS:
-                view.store.prefetch([write[0] for write in writes[place : place + BATCH_ROWS]], event.commit_ts - 1)
-            before = view.store.get(key, event.commit_ts - 1)
+            try:
+                if not place % BATCH_ROWS:
+                    view.store.prefetch([each[0] for each in writes[place : place + BATCH_ROWS]], event.commit_ts - 1)
+                before = view.store.get(key, event.commit_ts - 1)
+            except ReadFailed as error:  # a storage node knows its horizon before the gateway does
+                raise _not_retained(event) if error.sqlstate == "72000" else error from None
             _require_retained(view, event)
             rows, size = rows + 1, size + len(before or b"") + len(after)
             if rows > ROWS_MAX or size > BYTES_MAX:
@@ -196,8 +200,12 @@ def _read_changes(
 
 def _require_retained(view: StorageView, event: Event) -> None:
     if event.commit_ts <= view.horizon:
-        message = f"cannot undo transaction {event.txid} because the earlier versions of its rows are not retained"
-        raise SqlError("55000", message, hint="The setting retention_hours determines how long they are kept.")
+        raise _not_retained(event)
+
+
+def _not_retained(event: Event) -> SqlError:
+    message = f"cannot undo transaction {event.txid} because the earlier versions of its rows are not retained"
+    return SqlError("55000", message, hint="The setting retention_hours determines how long they are kept.")
 
 
 def _current_table(context: Context, then: Table, txid: int) -> Table:

@@ -98,9 +98,11 @@ def test_every_transport_has_the_same_sequence(server: Server) -> None:
         return list(await asyncio.gather(*reading))
 
     def work() -> None:
-        with writers(server, "same", 4):
-            time.sleep(1)
         with server.connect() as connection:
+            with writers(server, "same", 4):
+                time.sleep(1)
+                while connection.execute("select count(*) > 100 from same").fetchone() != (True,):
+                    time.sleep(0.1)
             connection.execute("insert into same values (-1, 0)")
 
     with server.connect() as connection:

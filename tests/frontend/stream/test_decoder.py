@@ -26,8 +26,12 @@ from storage.encoding import keys
 from storage.encoding.rows import encode_row
 from storage.view import StorageView
 from tests.server import Server
+from tests.soak import needs_full_node
 
-pytestmark = pytest.mark.xdist_group("decoder")  # create the tables only once
+pytestmark = [
+    pytest.mark.xdist_group("decoder"),  # create the tables only once
+    needs_full_node("it decodes the data directory of a full node"),
+]
 
 
 class Model:

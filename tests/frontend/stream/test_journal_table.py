@@ -29,6 +29,7 @@ from storage.catalog.catalog import Catalog
 from storage.catalog.objects import BOOTSTRAP_ROLE_OID
 from tests.frontend.stream.test_decoder import Journal
 from tests.server import Server
+from tests.soak import SCALE_OUT, needs_full_node
 
 SOAK = bool(os.environ.get("BOREAL_SOAK"))
 """In soak runs, the tests are repeated with every eligible statement offloaded to a forked worker."""
@@ -104,7 +105,7 @@ def test_changes_show_historical_names_and_row_images(connection: Connection) ->
 
 def test_changes_record_user_application_and_metadata(connection: Connection) -> None:
     found = rows(connection, "select distinct username, application, metadata, node, schema from sys.journal")
-    assert found == [("postgres", "bank", {"why": "test"}, 1, "public")]
+    assert found == [("postgres", "bank", {"why": "test"}, 767 if SCALE_OUT else 1, "public")]
     txid = rows(connection, "select txid from sys.journal order by position desc limit 1")[0][0]
     assert rows(connection, "select sys.transaction_status(%s)", txid) == [("committed",)]
 
@@ -322,6 +323,7 @@ insert into customers values ('r', 11)
 
 
 @pytest.mark.long
+@needs_full_node("it decodes the data directory of a full node")
 def test_deletes_report_a_primary_key_that_was_added_later(tmp_path: Path) -> None:
     """Such rows are not stored under their primary key, so the key is taken from elsewhere in the event."""
     told = [
@@ -334,6 +336,7 @@ def test_deletes_report_a_primary_key_that_was_added_later(tmp_path: Path) -> No
     ]  # fmt: skip
 
 
+@needs_full_node("it decodes the data directory of a full node")
 def test_changes_are_reported_after_old_versions_are_collected(tmp_path: Path) -> None:
     """The event log may outlive old row versions. The changes are then still reported, but without before-images."""
     told = _changes_after_garbage_collection(tmp_path, CHANGES)

@@ -19,6 +19,9 @@ import pytest
 from frontend.stream.changes import Message, Part
 from tests.frontend.stream.test_decoder import Journal
 from tests.server import Server
+from tests.soak import needs_full_node
+
+pytestmark = needs_full_node("it decodes the data directory of a full node")
 
 SOAK = bool(os.environ.get("BOREAL_SOAK"))
 """In soak runs, the tests are repeated with every eligible statement offloaded to a forked worker."""
