@@ -81,7 +81,7 @@ def test_stop_ends_nodes_that_joined_later(tmp_path: Path) -> None:
     made = LocalCluster.make(tmp_path)
     other = LocalCluster.open(tmp_path)
     other.nodes = (*other.nodes, msgspec.structs.replace(other.nodes[0], name="n4", founder=False))
-    other._write({})
+    other._write()
     program = (
         "import sys, time, pathlib; from deploy.data_directory import lock\n"
         "with lock(pathlib.Path(sys.argv[1])): print('locked', flush=True); time.sleep(60)"
@@ -207,7 +207,7 @@ def test_a_node_that_cannot_start_does_not_stop_the_others(tmp_path: Path) -> No
     made = LocalCluster.make(tmp_path)
     ports = {"pg_port": free_port(), "http_port": free_port(), "peer_port": free_port()}
     made.nodes = (*made.nodes, msgspec.structs.replace(made.nodes[0], name="n4", founder=False, **ports))
-    made._write({})
+    made._write()
     (tmp_path / "n3" / "boreal.toml").write_text("cluster = 4")
     output = tmp_path / "output"
     with output.open("wb") as file:
