@@ -43,10 +43,10 @@ from deploy.backup.listing import (
     superfluous,
 )
 from deploy.backup.parts import Part, list_of
+from deploy.backup.planning import RestorePoint, plan
 from deploy.backup.range_copies import copy_range, locate, scratch_directory
 from deploy.backup.segments import BYTES_MAX, next_segment, segment_bytes
 from deploy.backup.target import BackupError, Item, OtherHistory, OtherRecipients, Removed, Unreachable
-from deploy.backup.planning import RestorePoint, plan
 from journal.log.timelines import Timelines
 from storage.base_snapshot import CACHE_BYTES
 from storage.comparison import contents

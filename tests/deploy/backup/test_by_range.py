@@ -275,6 +275,16 @@ def test_roles_must_fit_the_list_of_storage_nodes(
     assert not (tmp_path / name).exists()
 
 
+def test_a_whole_base_snapshot_is_not_restored_into_storage_nodes(history: History, tmp_path: Path) -> None:
+    target = opened(shutil.copytree(history.backup, tmp_path / "backup"))
+    replay(history.data, tmp_path / "whole", ALL_KEYS, history.positions[-1])
+    whole = BackupWriter(target, history.data).put_base(tmp_path / "whole")
+    assert [base.folder for base in expire(target, whole.commit_ts)[0]] == [history.base.folder]
+    assert not target.items(RANGES)
+    with pytest.raises(BackupError, match="restore it into members that have all roles"):
+        restore_node(tmp_path / "backup", tmp_path / "n1", "journal", RestorePoint(), ("s1",))
+
+
 def test_a_partial_view_is_never_stored_as_a_whole_base_snapshot(history: History, tmp_path: Path) -> None:
     replay(history.data, tmp_path / "system", SYSTEM_KEYS, history.positions[0])
     writer = BackupWriter(opened(shutil.copytree(history.backup, tmp_path / "backup")), history.data)
@@ -293,7 +303,9 @@ def test_a_flipped_row_is_named(
     target = opened(pruned) if source == "backup" else None
     report = verify_cluster.verify_cluster(history.data, target, checks_tables=target is None)
     row = "the row (id)=(1) of public.item in database postgres"
-    assert [each.partition(" on ")[2] for each in report.problems] == [f"s2: {row} differs from a replay of the {source}"]
+    assert [each.partition(" on ")[2] for each in report.problems] == [
+        f"s2: {row} differs from a replay of the {source}"
+    ]
     assert len(report.passed) == len(history.ranges) - 1
     assert "stop its node" in report.to_text()
     if target is None:

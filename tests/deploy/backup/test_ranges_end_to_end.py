@@ -144,12 +144,16 @@ def lost(tmp_path_factory: pytest.TempPathFactory) -> Lost:
         finally:
             stopped.set()
             writer.join()
+        until(lambda: all(JournalReader(cluster.data(name)).first_position() > 1 for name in ("n2", "n3")))
+        cluster.join("n4", vote=False, seconds_max=SECONDS_MAX)
         found = Lost(backup, key, query(dsn))
         taker.advance_to_now()
         done = boreal("verify", "--cluster", "--data", member, "--backup", backup, "--key", key, "--tables", "--json")
         assert done.returncode == 0, done.stdout
         assert json.loads(done.stdout)["rows"] == found.expected[1]  # type: ignore[index]
     assert verify_directory(member).ok
+    joined = verify_directory(cluster.data("n4"))
+    assert (joined.ok, joined.has_tables, joined.base > 0) == (True, False, True)
     assert verify_storage_node(cluster.data("s1")).ok
     shutil.rmtree(cluster.directory)
     assert len(expire(found.target(), time.time_ns() // 1000)[0]) == 1
