@@ -86,6 +86,8 @@ def begin(
     else:
         waited = 0.0
         while not _closed(context, wanted):
+            if not waited and context.gateway.view.store.is_remote:
+                context.gateway.reads.barrier(lambda _: None)  # its reply advances the closed timestamp
             if waited >= WAIT_SECONDS_MAX:
                 raise SqlError("55000", "transactions may still commit at or before the AS OF timestamp")
             yield Sleep(_WAIT_SECONDS)

@@ -37,7 +37,7 @@ from tests.frontend.fake_context import FakeContext
 from tests.frontend.session.test_protocol import SYNC, bind, describe, execute, parse
 from tests.frontend.wire.serving import RawClient, closing_raw, error_fields, kinds
 from tests.server import Server
-from tests.soak import soak
+from tests.soak import SCALE_OUT, soak
 
 pytestmark = pytest.mark.xdist_group("as_of")  # The tests share one node.
 
@@ -437,7 +437,7 @@ def test_invalid_as_of_statements_are_rejected(
         ("select b from t as of system time '5s'", "22023"),
         ("select b from t as of system time 'infinity'", "22023"),
         ("select b from t as of system time null", "22023"),
-        (f"select b from t as of position {here + 1}", "22023"),
+        (f"select b from t as of position {here + (1000 if SCALE_OUT else 1)}", "22023"),
         ("select b from t as of position -1", "22023"),
         ("select b from t as of position null::bigint", "22023"),
         ("select b from t as of system time 'nonsense'", "22007"),
@@ -459,7 +459,7 @@ def test_invalid_as_of_statements_are_rejected(
         (f"insert into t select 5, b from t as of position {first}", "0A000"),
     ):
         assert refusal(lambda sql=sql: connection.execute(sql))[0] == sqlstate, sql
-    assert position(node) == here
+    assert SCALE_OUT or position(node) == here  # a cluster commits leases and its range map at any time
     for sql in ("create table u (a int)", "drop table t", "truncate t", "copy t from stdin", "create index on t (b)"):
         connection.execute(f"begin as of position {first}")
         assert refusal(lambda sql=sql: connection.execute(sql))[0] == "25006", sql
@@ -587,12 +587,13 @@ def test_result_columns_must_match_the_described_ones(raw: RawClient, connection
     connection.execute("insert into t values (1)")
     place = position(node)
     connection.execute("alter table t add column b int default 2")
+    altered = position(node)
     answer(raw, parse("select * from t as of position $1", "p"))
     assert data(answer(raw, bind(str(place), name="p"), execute())) == [b"1"]
     answer(raw, describe("S", "p"))
     received = answer(raw, bind(str(place), name="p"), execute())
     assert error_fields(received[0][1])["C"] == "0A000"
-    assert kinds(answer(raw, bind(str(place + 1), name="p"), execute())) == "2DCZ"
+    assert kinds(answer(raw, bind(str(altered), name="p"), execute())) == "2DCZ"
 
 
 # ── Random histories, read at every position ─────────────────────────────────────────────────────────────────────────
@@ -695,7 +696,9 @@ class FakeAsOfContext(FakeContext):
         answers = iter(closed_us or [])
         history = SimpleNamespace(commit_ts=lambda position: commit_ts, closed_us=lambda: next(answers, 0))
         view = SimpleNamespace(snapshot=1000, horizon=300, frontier=SimpleNamespace(position=7))
+        view.store = SimpleNamespace(is_remote=False)
         self.gateway = SimpleNamespace(view=view, history=history, reads=LocalReads(), profile=PROFILES["postgres"])
+        self.gateway.workers = SimpleNamespace(worker_side=None)
 
     def read(self, kind: Literal["time", "position"], value: int) -> list[object]:
         clause = ast.AsOf(kind, ast.Parameter(1))
