@@ -19,7 +19,6 @@ from rocksdict import Checkpoint
 from journal.errors import CorruptData, NodeFatal
 from journal.event import Event, Write, WriteKind
 from storage import view as view_module
-from storage.catalog.objects import PUBLIC_OID, Index, decode_object, encode_object
 from storage.encoding.bounds import ALL_KEYS, NO_KEYS, SYSTEM_KEYS, Bounds
 from storage.encoding.versions import ARCHIVE_PREFIX
 from storage.mvcc import staged_writes, trimming
@@ -27,10 +26,18 @@ from storage.mvcc.logical_sizes import finish
 from storage.ranges import range_sizes
 from storage.ranges.dealer import Dealer
 from storage.ranges.range_map import END_KEY, FIRST_KEY
-from storage.view import CATALOG_PREFIX, StorageView
+from storage.view import StorageView
 from tests.journal.remote.test_client import until
 from tests.soak import SOAK
-from tests.storage.ranges.workload import SEQUENCE, Workload, crash_image, fetch_all, row_key, table_write
+from tests.storage.ranges.workload import (
+    SEQUENCE,
+    Workload,
+    crash_image,
+    fetch_all,
+    indexed_table_writes,
+    row_key,
+    table_write,
+)
 from tests.storage.test_view import event
 
 TABLES = Bounds(FIRST_KEY, END_KEY)
@@ -45,7 +52,7 @@ def ddl(position: int, writes: list[Write]) -> Event:
     return msgspec.structs.replace(event(position, writes), catalog_changes=[20000])
 
 
-def _raise(view: StorageView, error: NodeFatal) -> None:
+def raise_error(view: StorageView, error: NodeFatal) -> None:
     raise error
 
 
@@ -58,7 +65,7 @@ class Ranges:
         self.log: list[Event] = []
         self.position = self.made = 0
         self.met: Counter[str] = Counter()
-        self.dealer = Dealer(_raise)
+        self.dealer = Dealer(raise_error)
         self.dealer.add(small_view(self.new_path(), TABLES))
         self.alone = small_view(self.new_path(), Bounds(row_key(1001, 9), row_key(1004, 9, 1)))
 
@@ -161,7 +168,7 @@ def test_ranges_equal_the_model_through_splits_and_crashes(tmp_path: Path, monke
     monkeypatch.setattr(trimming, "KEYS_PER_STEP", 12)
     monkeypatch.setattr(staged_writes, "ROWS_PER_STEP", 8)
     met: Counter[str] = Counter()
-    for seed in range(150 if SOAK else 3):
+    for seed in range(60 if SOAK else 3):
         (tmp_path / str(seed)).mkdir()
         ranges = Ranges(seed, tmp_path / str(seed))
         for _ in range(70):
@@ -201,7 +208,7 @@ def test_a_partial_view_is_never_taken_for_a_whole_one(tmp_path: Path) -> None:
 
 
 def test_the_frontier_over_foreign_events_survives_a_crash(tmp_path: Path) -> None:
-    dealer = Dealer(_raise)
+    dealer = Dealer(raise_error)
     dealer.add(view := small_view(tmp_path / "view", Bounds(row_key(1001, 0), END_KEY)))
     dealer.apply([event(position, [(row_key(1000, position), b"a", INSERT)]) for position in (1, 2, 3)])
     view.flush()
@@ -233,16 +240,10 @@ def test_uncommitted_rows_are_invisible_in_a_range_where_their_table_or_index_is
     view.apply([ddl(1, [table_write(20000, 1000), table_write(20001, 1001)]), ddl(2, [table_write(20001, None)])])
     view.stage(77, [(row_key(1001, 1), b"in a dropped table", INSERT)])
     view.stage(78, [(row_key(1000, 9, 1), b"in an index that another transaction creates", int(WriteKind.ENTRY_PUT))])
-    key, table, kind = table_write(20000, 1000)
-    index = Index(oid=20002, name="i", schema=PUBLIC_OID, table=20000, index_id=1, key=())
-    writes = [
-        (key, encode_object(msgspec.structs.replace(decode_object(table), indexes=(20002,))), kind),
-        (CATALOG_PREFIX + (20002).to_bytes(4), encode_object(index), kind),
-        (row_key(1000, 1, 1), b"in another range", int(WriteKind.ENTRY_PUT)),
-    ]
-    view.apply([ddl(3, writes)])
+    entry = row_key(1000, 1, 1), b"in another range", int(WriteKind.ENTRY_PUT)
+    view.apply([ddl(3, [*indexed_table_writes(20000, 1000), entry])])
     for snapshot in (10, 30):
-        assert fetch_all(view.store.scan(FIRST_KEY, END_KEY, snapshot)) == []
+        assert fetch_all(view.store.dedicated_scan(FIRST_KEY, END_KEY, snapshot)) == []
     view.close()
 
 

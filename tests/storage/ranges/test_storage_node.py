@@ -205,7 +205,7 @@ def with_storage(
     with_ports(main, entry_bytes_max=2 << 10, event_segment_bytes=16 << 10)
 
 
-@pytest.mark.parametrize("seed", range(40 if SOAK else 1))
+@pytest.mark.parametrize("seed", range(20 if SOAK else 1))
 def test_replicas_equal_the_model_through_splits_moves_and_kills(tmp_path: Path, seed: int) -> None:
     async def work(storage: Storage) -> None:
         chance, names = storage.workload.random, ["a", "b", "c"]

@@ -9,7 +9,7 @@ from random import Random
 from typing import NamedTuple
 
 from journal.event import Write, WriteKind
-from storage.catalog.objects import PUBLIC_OID, Column, Table, encode_object
+from storage.catalog.objects import PUBLIC_OID, Column, Index, Table, encode_object
 from storage.encoding import keys
 from storage.encoding.bounds import Bounds
 from storage.mvcc.logical_sizes import finish
@@ -32,11 +32,21 @@ def row_key(storage: int, number: int, index: int = 0) -> bytes:
     return keys.prefix(storage, index) + number.to_bytes(2)
 
 
-def table_write(oid: int, storage: int | None) -> Write:
+def table_write(oid: int, storage: int | None, indexes: tuple[int, ...] = ()) -> Write:
     """Return the write that gives a table this storage id, or drops it."""
     columns = (Column(number=1, name="a", type=23),)
-    table = storage and Table(oid=oid, name=f"t{oid}", schema=PUBLIC_OID, storage=storage, columns=columns)
-    return CATALOG_PREFIX + oid.to_bytes(4), encode_object(table) if table else b"", int(WriteKind.KEY_UPDATE)
+    table = Table(oid=oid, name=f"t{oid}", schema=PUBLIC_OID, storage=storage or 0, columns=columns, indexes=indexes)
+    return CATALOG_PREFIX + oid.to_bytes(4), encode_object(table) if storage else b"", int(WriteKind.KEY_UPDATE)
+
+
+def indexed_table_writes(oid: int, storage: int | None) -> list[Write]:
+    """Like `table_write`, for a table that has the index 1."""
+    index = Index(oid=oid + 100, name=f"i{oid}", schema=PUBLIC_OID, table=oid, index_id=1, key=())
+    value = encode_object(index) if storage else b""
+    return [
+        table_write(oid, storage, (index.oid,)),
+        (CATALOG_PREFIX + index.oid.to_bytes(4), value, int(WriteKind.KEY_UPDATE)),
+    ]
 
 
 def fetch_all(scan: Scan) -> list[tuple[bytes, bytes]]:
@@ -66,10 +76,10 @@ class Workload:
         chance, oid = self.random, self.random.choice(OIDS)
         storage, writes, changes = self.tables.get(oid), [], []
         if storage is not None and chance.random() < 0.03:
-            return Transaction([table_write(oid, None)], [oid])
+            return Transaction(indexed_table_writes(oid, None), [oid])
         if storage is None or chance.random() < 0.08:
             storage = self._last_storage = self._last_storage + 1
-            writes, changes = [table_write(oid, storage)], [oid]
+            writes, changes = indexed_table_writes(oid, storage), [oid]
         for number in sorted(chance.sample(range(ROWS), chance.randint(ROWS // 2, ROWS) if is_large else 2)):
             row, entry = row_key(storage, number), row_key(storage, ROWS - number, 1)
             value = chance.randbytes(chance.randint(1, self._value_bytes))
