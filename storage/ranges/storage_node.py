@@ -394,6 +394,8 @@ class StorageNode:
             if (refusal := await asyncio.shield(confirmed)) is not None:
                 raise ConnectionError(refusal.reason)
         found = await client.commit_ts(position) if 0 < position <= client.frontier.position else 0
+        if found is None:
+            raise ConnectionError(f"the member that was asked has not reached position {position}")
         if view not in self._replicas:
             return
         if found == commit_ts:
@@ -474,7 +476,7 @@ class StorageNode:
             await asyncio.sleep(TICK_SECONDS)
 
     async def _reconcile(self) -> None:
-        """Build the views that the map asks for, and delete those that nobody needs."""
+        """Build the views that the map asks for, and delete those that are no longer needed."""
         self._lifetime.later(TICK_SECONDS, self._tick)
         while True:
             self._changed.clear()

@@ -42,9 +42,8 @@ def deal(path: Path, ranges: int, *, has_rows: bool) -> None:
     began = thread_time()
     for start in range(0, EVENTS, 10):
         dealer.apply(events[start : start + 10])
-    print(
-        f"{ranges} ranges, {'own' if has_rows else 'other'} keys: {(thread_time() - began) / EVENTS * 1e6:.1f} µs an event"
-    )
+    cost_us = (thread_time() - began) / EVENTS * 1e6
+    print(f"{ranges} ranges, {'own' if has_rows else 'other'} keys: {cost_us:.1f} µs an event")
     for view in dealer.views:
         view.close()
 
