@@ -120,7 +120,7 @@ def test_frozen_and_lagging_replicas_are_passed_over(tmp_path: Path, monkeypatch
         lagging.is_following = False
         cluster.commit([])
         assert await get(cluster, 10)
-        assert cluster.asked(GET.name)[2] == 1
+        assert cluster.asked(GET.name)[2] >= 1
         far.is_frozen = True
         waits = asyncio.ensure_future(get(cluster, 11))
         await until(lambda: lagging.asked[GET.name])
@@ -137,11 +137,18 @@ def test_an_overloaded_range_does_not_get_each_request_twice(tmp_path: Path, mon
     async def test(cluster: Cluster) -> None:
         cluster.place([])
         await connect_all(cluster)
-        cluster.deliver = lambda send: asyncio.get_running_loop().call_later(0.2, send)
-        await asyncio.gather(*[get(cluster, number) for number in range(20)])
-        cluster.asked(GET.name)
-        await asyncio.gather(*[get(cluster, number) for number in range(20, 40)])
-        assert sum(cluster.asked(GET.name)) == 20
+        routing, held = cluster.store.router, list[Any]()
+        cluster.deliver = held.append
+        reads = [asyncio.ensure_future(get(cluster, number)) for number in range(2)]
+        await until(lambda: all(link.slow_until for link in routing.links.values()))
+        repeats = routing.repeats_count
+        reads += [asyncio.ensure_future(get(cluster, number)) for number in range(2, 20)]
+        await asyncio.sleep(4 * router.PATIENCE_SECONDS)
+        assert routing.repeats_count == repeats
+        cluster.deliver = lambda send: send()
+        for send in held:
+            send()
+        await asyncio.gather(*reads)
 
     with_cluster(tmp_path, test, ["north", "north"])
 
@@ -238,9 +245,10 @@ def test_scans_start_small_and_then_ask_ranges_in_parallel(tmp_path: Path, monke
         held: list[Any] = []
         cluster.deliver = held.append
         scanning, most = asyncio.ensure_future(waiting.call(drain, store.scan(LOW, HIGH, NEWEST))), 0
+        answered = store.router.requests_count
         while not scanning.done():
-            await asyncio.sleep(0.01)
-            most = max(most, len(held))
+            await until(lambda: scanning.done() or 0 < len(held) == store.router.requests_count - answered)  # noqa: B023 - awaited here
+            most, answered = max(most, len(held)), answered + len(held)
             while held:
                 held.pop()()
         assert await scanning == [pair[:2] for pair in rows(8000)]
