@@ -153,6 +153,10 @@ class AdvisoryLocks:
         """Return the queues of all locks, as currently known to this node."""
         return self._queues
 
+    def is_released(self, ticket: AdvisoryLockRequest) -> bool:
+        """Check whether a session of this node has released a lock request that is still in `queues`."""
+        return False
+
     def would_wait(self, ticket: AdvisoryLockRequest) -> bool:
         """Check whether another session's request blocks this lock request, or would if it were queued now."""
         return bool(self._queues.blockers(ticket))

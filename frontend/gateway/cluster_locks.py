@@ -195,6 +195,10 @@ class ClusterAdvisoryLocks(AdvisoryLocks):
 
     # ── sessions ───────────────────────────────────────────────────────────────────────────────────────────────────
 
+    def is_released(self, ticket: AdvisoryLockRequest) -> bool:
+        """Check whether this node is deleting the lock request."""
+        return ticket.number in self._leaving
+
     def would_wait(self, ticket: AdvisoryLockRequest) -> bool:
         """Check whether another session's request blocks this lock request, ignoring those this node is deleting."""
         return any(other.number not in self._leaving for other in self.queues().blockers(ticket))

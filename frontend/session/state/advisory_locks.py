@@ -15,6 +15,7 @@ in `frontend.gateway.advisory_locks`.
 from __future__ import annotations
 
 from functools import partial
+from itertools import filterfalse
 from typing import TYPE_CHECKING
 
 from frontend.errors import SqlError
@@ -328,7 +329,7 @@ def lock_rows(locks: AdvisoryLocks) -> list[LockRow]:
     """Return the pg_locks rows of all granted and awaited locks in the advisory lock queues."""
     queues = locks.queues()
     rows = []
-    for ticket in queues:
+    for ticket in filterfalse(locks.is_released, queues):
         is_granted = not queues.blockers(ticket)
         waits_since = None if is_granted else ticket.entered_us
         key = ticket.key
