@@ -131,6 +131,17 @@ def test_others_are_served_while_a_point_read_waits(cluster: ScaleOut, connect: 
     assert future.result() == [(f"c{key}",)]
 
 
+def test_a_point_read_is_planned_again_after_ddl(cluster: ScaleOut, connect: Callable[[], Connection]) -> None:
+    a, b = connect(), connect()
+    a.execute("CREATE TABLE dropped (id int PRIMARY KEY)")
+    select = "SELECT FROM dropped WHERE id = %s"
+    for key in range(3):
+        a.execute(select, [key])
+    with waiting(cluster, b, a, select, 3) as future:
+        b.execute("DROP TABLE dropped")
+    assert isinstance(future.exception(), psycopg.errors.UndefinedTable)
+
+
 @pytest.mark.parametrize("sql", ["SELECT n FROM parent WHERE id = {}", "SELECT sum(n) FROM parent WHERE id < {}"])
 def test_a_wait_can_be_interrupted(cluster: ScaleOut, connect: Callable[[], Connection], sql: str) -> None:
     a, b = connect(), connect()

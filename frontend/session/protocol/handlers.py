@@ -275,8 +275,38 @@ class Session(Client):
         elif isinstance(end, WouldBlock) and statement[0].has_side_effects:
             self.block.undo_statement()
         self.limits.begin_statement()
+        missed = end.pending if isinstance(end, WouldBlock) else None
+        if missed is not None and self.block.transaction is None and not self.settings.touched:
+            self.tasks.start(self._read_after_miss(statement, missed, commits))
+            return
         run = self._as_task(statement, None if isinstance(end, (MustWait, WouldBlock)) else end)
-        self.tasks.start(self._run_and_reply(run, commits, end.pending if isinstance(end, WouldBlock) else None))
+        self.tasks.start(self._run_and_reply(run, commits, missed))
+
+    def _read_after_miss(
+        self, statement: InlineStatement, missed: Pending, commits: bool
+    ) -> Generator[Signal, None, None]:
+        """Run a read-only inline statement again when its row has arrived, still without a transaction. Hot path."""
+        planned, formats, described, before, _ = statement
+        block, runner = self.block, self.runner
+        catalog, after = block.newest_catalog, None
+        wait(missed)
+        if block.newest_catalog is catalog:
+            block.is_reader_waiting = True  # for any further rows
+            try:
+                rows = runner.run_inline(planned, runner.state.parameters)
+                reply = self._answer(planned, rows, formats, described=described, before=before)
+            except BaseException as end:
+                if self.replies.worker_side is not None:
+                    self.replies.worker_side.finish(end)
+                if offloaded_to(end) is None:
+                    raise
+                after = end
+            else:
+                self._send_whole(self._end_statement(reply, statement) if commits else reply)
+                return
+            finally:
+                block.is_reader_waiting = False
+        yield from self._run_and_reply(self._as_task(statement, after), commits, None)
 
     def _as_task(self, statement: InlineStatement, after: BaseException | None = None) -> Repeat:
         """Return a function that runs the latest inline statement through `Runner.execute`, and returns its reply.

@@ -151,6 +151,7 @@ class TransactionBlock:
         serializable, read_only, read_committed: The transaction's modes.
         default_modes: Default values of (`serializable`, `read_committed`, `read_only`).
         is_rollback_only: The session's transactions can write, but never commit or take locks, and stay in memory.
+        is_reader_waiting: A statement without a transaction (`reader`) may be waiting for a storage node.
         is_used: Some state was set that the next transaction must not inherit (see `reset_state`).
         deferred: Constraint checks deferred until COMMIT.
         constraints_deferred: The modes from SET CONSTRAINTS. The dict is replaced, not modified, on each change.
@@ -184,7 +185,7 @@ class TransactionBlock:
         "exported", "has_ended", "has_participants", "has_unstarted_plan", "implicit_several", "is_alone",
         "is_committing", "is_historical", "is_used", "may_retry", "meter", "newest", "oldest_cursor",
         "participants", "read_committed", "read_only", "requester", "restorers", "savepoints", "serializable",
-        "snapshot_catalog", "status", "temporary", "transaction", "is_rollback_only",
+        "snapshot_catalog", "status", "temporary", "transaction", "is_reader_waiting", "is_rollback_only",
     )  # fmt: skip
 
     context: TransactionContext
@@ -218,7 +219,7 @@ class TransactionBlock:
         self.default_modes = (False, False, False)
         self.may_retry = False
         self.has_participants = False
-        self.is_alone = self.is_rollback_only = False
+        self.is_alone = self.is_rollback_only = self.is_reader_waiting = False
         self._draft_before: DraftMark | None = None
         self._deferred_before = 0
         self._participants_before: tuple[int, ...] | None = None
@@ -296,7 +297,8 @@ class TransactionBlock:
     @property
     def oldest_snapshot(self) -> int:
         """Return the oldest snapshot that the transaction or one of its cursors still reads at."""
-        oldest = self._view.snapshot if self.transaction is None else self.transaction.snapshot
+        reader = self._reader if self.is_reader_waiting else self.transaction
+        oldest = self._view.snapshot if reader is None else reader.snapshot
         cursor = self.oldest_cursor()
         return oldest if cursor is None else min(oldest, cursor)
 
