@@ -18,13 +18,15 @@ from pathlib import Path
 from urllib.error import HTTPError
 from urllib.request import urlopen
 
+import msgspec
 import psycopg
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
-from deploy.admin.api import ControlError, LeaderOrder, send_admin_request
+from deploy.admin.api import ControlError, LeaderOrder, fetch_node_state, send_admin_request
 from deploy.config import load
 from deploy.data_directory import DirectoryOfOtherRole, refuse_other_role, wait_until_free
+from deploy.debug.node_state import Picture
 from deploy.monitoring.status import NodeStatus
 from deploy.sandbox.local_cluster import ClusterError, LocalCluster
 from loadtest.target import foreign_environment
@@ -141,7 +143,7 @@ def test_reload_and_a_gateway_without_its_disk(cluster: LocalCluster) -> None:
         process = cluster.process(name)
         assert process is not None
         os.kill(process, signal.SIGHUP)
-        until(lambda: "reloaded certificates" in cluster.log(name).read_text())  # noqa: B023 - called at once
+        until(lambda: "reloaded certificates" in cluster.log(name).read_text())  # noqa: B023 - called immediately
     cluster.kill("g1")
     shutil.rmtree(cluster.data("g1"))
     cluster.start("g1")
@@ -154,7 +156,7 @@ def test_reload_and_a_gateway_without_its_disk(cluster: LocalCluster) -> None:
 def test_partitions_make_a_gateway_not_ready(cluster: LocalCluster) -> None:
     for name, awaited in (("s1", "a storage node"), ("n1", "the members")):
         cluster.partition([name], one_way=True)
-        until(lambda: awaited in status(cluster, "g1").waiting_for)  # noqa: B023 - called at once
+        until(lambda: awaited in status(cluster, "g1").waiting_for)  # noqa: B023 - called immediately
         assert code_of(cluster, "g1", "/ready") == 503
         cluster.heal()
         cluster.wait_until_ready(["n1", "s1", "g1"])
@@ -235,7 +237,18 @@ def test_cluster_start_with_gateways_and_storage_nodes(tmp_path: Path) -> None:
 
 
 @soak
-def test_scale_out_harness_has_several_ranges() -> None:
+def test_a_forking_parent_answers_admin_requests_itself() -> None:
+    with ScaleOut(storage_nodes=1, gateways=0) as nodes:
+        parent = nodes.new_gateway(fork_gateways="true")
+        parent.start()
+        found = msgspec.json.decode(fetch_node_state(parent.data), type=Picture)
+        assert (found.status.kind, found.status.gateways is not None) == ("gateway", True)
+        with pytest.raises(ControlError, match="run this command on a member's host"):
+            send_admin_request(parent.data, LeaderOrder())
+
+
+@soak
+def test_all_roles_stop_cleanly_after_splits() -> None:
     with ScaleOut(range_bytes_max="20000") as nodes, nodes.gateways[0].connect() as connection:
         connection.execute("CREATE TABLE notes AS SELECT n, md5(n::text) FROM generate_series(1, 2000) n")
         until(lambda: connection.execute("SELECT count(*) >= 3 FROM sys.ranges").fetchone() == (True,))
