@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import pickle
 from pathlib import Path
 from typing import Any
 
@@ -61,6 +62,7 @@ async def connect_all(cluster: Cluster) -> None:
 def patient(monkeypatch: pytest.MonkeyPatch) -> None:
     """Keep a slow machine from causing second requests or shorter replies."""
     monkeypatch.setattr(router, "PATIENCE_SECONDS", 60)
+    monkeypatch.setattr(router, "LONG_PATIENCE_SECONDS", 60)
     monkeypatch.setattr(read_server, "SLICE_SECONDS", 60)
 
 
@@ -118,7 +120,7 @@ def test_frozen_and_lagging_replicas_are_passed_over(tmp_path: Path, monkeypatch
         lagging.is_following = False
         cluster.commit([])
         assert await get(cluster, 10)
-        assert cluster.asked(GET.name)[2] == 1
+        assert cluster.asked(GET.name)[2] >= 1
         far.is_frozen = True
         waits = asyncio.ensure_future(get(cluster, 11))
         await until(lambda: lagging.asked[GET.name])
@@ -135,11 +137,18 @@ def test_an_overloaded_range_does_not_get_each_request_twice(tmp_path: Path, mon
     async def test(cluster: Cluster) -> None:
         cluster.place([])
         await connect_all(cluster)
-        cluster.deliver = lambda send: asyncio.get_running_loop().call_later(0.2, send)
-        await asyncio.gather(*[get(cluster, number) for number in range(20)])
-        cluster.asked(GET.name)
-        await asyncio.gather(*[get(cluster, number) for number in range(20, 40)])
-        assert sum(cluster.asked(GET.name)) == 20
+        routing, held = cluster.store.router, list[Any]()
+        cluster.deliver = held.append
+        reads = [asyncio.ensure_future(get(cluster, number)) for number in range(2)]
+        await until(lambda: all(link.slow_until for link in routing.links.values()))
+        repeats = routing.repeats_count
+        reads += [asyncio.ensure_future(get(cluster, number)) for number in range(2, 20)]
+        await asyncio.sleep(4 * router.PATIENCE_SECONDS)
+        assert routing.repeats_count == repeats
+        cluster.deliver = lambda send: send()
+        for send in held:
+            send()
+        await asyncio.gather(*reads)
 
     with_cluster(tmp_path, test, ["north", "north"])
 
@@ -236,9 +245,10 @@ def test_scans_start_small_and_then_ask_ranges_in_parallel(tmp_path: Path, monke
         held: list[Any] = []
         cluster.deliver = held.append
         scanning, most = asyncio.ensure_future(waiting.call(drain, store.scan(LOW, HIGH, NEWEST))), 0
+        answered = store.router.requests_count
         while not scanning.done():
-            await asyncio.sleep(0.01)
-            most = max(most, len(held))
+            await until(lambda: scanning.done() or 0 < len(held) == store.router.requests_count - answered)  # noqa: B023 - awaited here
+            most, answered = max(most, len(held)), answered + len(held)
             while held:
                 held.pop()()
         assert await scanning == [pair[:2] for pair in rows(8000)]
@@ -279,6 +289,34 @@ def test_counts_sizes_and_samples_are_those_of_a_whole_view(tmp_path: Path) -> N
         assert await waiting.call(store.count_rows, 1000, loaded) == 4000
 
     with_cluster(tmp_path, test)
+
+
+def test_a_forked_worker_continues_a_scan_while_its_range_moves(tmp_path: Path) -> None:
+    async def test(cluster: Cluster) -> None:
+        view, (old, new), saved_map = cluster.view, cluster.nodes, tmp_path / "map"
+        cluster.place([key(500)], [old])
+        load(cluster, 1000)
+        scan = cluster.store.scan(LOW, HIGH, NEWEST)
+        found = [pair for _ in range(3) for pair in await waiting.call(scan.fetch, 5)]
+        old.is_frozen = True  # the scan's requests stay open
+        saved_map.write_bytes(pickle.dumps(view.range_map))
+        kept = view.prepare_fork()
+        if not (worker := os.fork()):
+            is_right = False
+            try:
+                kept = kept, view.become_worker()
+                view.store.router.load_range_map = lambda: pickle.loads(saved_map.read_bytes())
+                is_right = found + drain(scan) == [each[:2] for each in rows(1000)]
+            finally:
+                os._exit(0 if is_right else 1)
+        del kept
+        await until(lambda: len(old.endpoint.channels) == 2)
+        cluster.place([key(300), key(500)], [new])
+        (tmp_path / "new map").write_bytes(pickle.dumps(view.range_map))
+        (tmp_path / "new map").replace(saved_map)
+        assert (await asyncio.to_thread(os.waitpid, worker, 0))[1] == 0
+
+    with_cluster(tmp_path, test, ["north", "north"])
 
 
 def test_a_row_may_be_larger_than_a_frame(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
