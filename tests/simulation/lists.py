@@ -12,7 +12,7 @@ from typing import Any
 
 from tests.checker.anomalies import check
 from tests.checker.history import Append, Isolation, Operation, Outcome, ReadList, Transaction
-from tests.simulation.sql import SCHEMA, Connection, Gone, Refused, SqlClient
+from tests.simulation.sql import ACCOUNTS, SCHEMA, START, Connection, Gone, Refused, SqlClient
 
 LISTS = 16
 
@@ -32,7 +32,8 @@ class ListClient(SqlClient):
         super().__init__(*arguments)
         self._transactions = transactions
         self._session = 0
-        self._works |= {self._use_lists: 25, self._audit: 2, self._remove: 1, self._count_rows: 2}
+        self._positions: list[int] = []  # some that the journal has had since the schema was complete
+        self._works |= {self._use_lists: 25, self._audit: 2, self._remove: 1, self._count_rows: 2, self._read_past: 2}
 
     def _leave(self) -> None:
         super()._leave()
@@ -53,7 +54,7 @@ class ListClient(SqlClient):
             (f"{read} IN ({low}, {high})", None),
             (f"{read} BETWEEN {low} AND {high} ORDER BY id {chance.choice(('ASC', 'DESC'))}", None),
         ]
-        return chance.choices(steps, (12, 0.7, 10, 3, 4))[0]
+        return chance.choices(steps, (12, 0.7, 12, 5, 3))[0]
 
     async def _use_lists(self, connection: Connection) -> None:
         steps = [self._step() for _ in range(self._chance.choice((1, 1, 2, 4)))]
@@ -119,6 +120,16 @@ class ListClient(SqlClient):
         )
         if len(set(rows[0])) > 1 or (table == "list" and rows[0][0] != str(LISTS)):
             self._history.violation(f"{self._name} at {connection.node}: the counts of {table} are {rows[0]}")
+
+    async def _read_past(self, connection: Connection) -> None:
+        """Read the accounts at a position of the last seconds. The read must be complete, or fail as too old."""
+        self._positions += [node.replica.frontier.position for node in [self._cluster.leader] if node and node.replica]
+        if self._positions:
+            position = self._chance.choice(self._positions[-3:])
+            rows = await connection.query(f"SELECT count(*), sum(balance) FROM account AS OF POSITION {position}")
+            self._cluster.count("reads of the past")
+            if rows != [[str(ACCOUNTS), str(ACCOUNTS * START)]]:
+                self._history.violation(f"{self._name} at {connection.node}: at {position}, accounts hold {rows}")
 
     async def judge(self) -> None:
         """Also read every list once more, so that a lost append is found, and check the history."""

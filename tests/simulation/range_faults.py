@@ -40,6 +40,7 @@ class RangeFaults:
             "crash_storage_nodes": (2, self._crash_storage_nodes),
             "long_outage": (2, self._long_outage),
             "lose_disk": (3, self._lose_disk),
+            "hold_back": (8, self._hold_back),
             "drain": (3, self._drain),
         }
         self._nemesis = Nemesis(self._cluster, pause_seconds, faults, known)
@@ -135,6 +136,18 @@ class RangeFaults:
         self._crash(node, nemesis.seconds())
         shutil.rmtree(self._scale_out.disks.path(node.name, node.incarnation + 1))
         cluster.trace(node.name, "has an empty disk")
+        return True
+
+    def _hold_back(self, nemesis: Nemesis, cluster: Cluster) -> bool:
+        """Delay one node's feed, or the replies of the storage nodes to a gateway, while its other links work."""
+        gateway = self._chance.choice(self._scale_out.gateways)
+        node = self._chance.choice((gateway, *self._scale_out.storage_nodes))
+        channel = None if node.part is None else node.part.client.channel
+        if channel is None or self._chance.random() < 0.3:
+            ways = [(each.name, gateway.name) for each in self._scale_out.storage_nodes]
+        else:
+            ways = [(channel.name, node.name)]
+        nemesis.block(cluster, ways, f"{' '.join(source for source, _ in ways)} → {ways[0][1]} held back")
         return True
 
     def _drain(self, nemesis: Nemesis, cluster: Cluster) -> bool:

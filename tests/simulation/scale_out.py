@@ -15,6 +15,7 @@ from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager
 from dataclasses import replace
 from functools import partial
+from itertools import product
 from pathlib import Path
 from random import Random
 from types import SimpleNamespace
@@ -230,6 +231,8 @@ class ScaleOut:
         self.storage_nodes[-1].absent = True
         cluster.clients += [*self.gateways, *self.storage_nodes]
         cluster.lay_links()
+        for one, other in product(cluster.machines, cluster.clients):  # so that feeds and replies overtake each other
+            cluster.network.link(one.name, other.name).jitter += chance.choice((0, 0, 0, 0.001, 0.008))
         cluster.on_crashed = self._on_crashed
         self.members: dict[str, Member] = {}
         self.range_map = RangeMap()

@@ -36,7 +36,7 @@ from tests.simulation.run import SCALE_OUT
 Function = Callable[..., Any]
 
 BRIEF = replace(SCALE_OUT, seconds=2.5)
-LAGGING = replace(SCALE_OUT, seconds=4.0, fault_pause_seconds=0.15, faults=("slow_link", "cut", "pause"))
+LAGGING = replace(SCALE_OUT, seconds=3.0, clients=2, fault_pause_seconds=0.3, faults=("hold_back",))
 STORAGE_CRASHES = replace(SCALE_OUT, fault_pause_seconds=1.5, faults=("crash_storage_nodes",))
 GATEWAY_CRASHES = replace(SCALE_OUT, seconds=4.0, fault_pause_seconds=0.6, faults=("crash_gateway",))
 
@@ -166,7 +166,7 @@ SCALE_OUT_MUTANTS: dict[str, Mutant] = {
     "2_outside_range": _mutant("a view answers for keys outside its range", StorageNode, "replica_for", _any_view),
     "2_above_frontier": _mutant("a replica that is behind answers", ReadServer, "_admit", _answer_ahead, LAGGING),
     "2_below_horizon": _mutant(
-        "a replica answers after it has collected the versions", ReadServer, "_admit", _answer_below_horizon, LAGGING
+        "a replica answers after it has collected the versions", ReadServer, "_admit", _answer_below_horizon, SCALE_OUT
     ),
     "3_frontier_stands": _mutant("the frontier stays at the last event with rows", StorageView, "skip_to", _nothing),
     "3_frontier_flushed_alone": _mutant(
