@@ -228,7 +228,7 @@ class Rollout:
         else:
             self._change_each(plan for plan in members if not plan.drops_tables)
         self._change_storage([plan for plan in plans if plan.name in inventory.of_kind("storage node")])
-        if any(plan.drops_tables or plan.name in inventory.of_kind("gateway") for plan in plans):
+        if any(plan.drops_tables or plan.name in inventory.of_kind("gateway", "storage node") for plan in plans):
             self._wait_until_served()
         self._change_each(plan for plan in plans if self._nodes.is_gateway(plan.name))
         self._change_each(plan for plan in members if plan.drops_tables)
@@ -322,7 +322,7 @@ class Rollout:
         self._nodes.each(lambda remote: self._apply(by_name[remote.name]), by_name)
         self._nodes.each(lambda remote: remote.run("systemctl enable --quiet --now --no-block boreal"), by_name)
         self._nodes.each(self._wait, by_name)
-        self._say(f"{', '.join(by_name)} are ready after {time.monotonic() - began:.1f} s")
+        self._say(f"{', '.join(by_name)} {'are' if len(plans) > 1 else 'is'} ready after {time.monotonic() - began:.1f} s")
 
     def _change(self, plan: Plan) -> None:
         remote, facts = self._nodes.remotes[plan.name], self.facts[plan.name]
