@@ -59,8 +59,11 @@ class ListClient(SqlClient):
     async def _use_lists(self, connection: Connection) -> None:
         steps = [self._step() for _ in range(self._chance.choice((1, 1, 2, 4)))]
         await self._record(connection, steps, self._chance.choice((*_LEVELS, Isolation.SNAPSHOT)))
-        if self._chance.random() < 0.05:
+        appended = [each.key for _, appends in steps for each in appends or ()]
+        if appended and self._chance.random() < 0.3:  # at once, and perhaps at the other gateway
             self._leave()
+            read = f"SELECT id, elements FROM list WHERE id = {appended[-1]}"
+            await self._record(await self.connected(), [(read, None)], Isolation.SNAPSHOT)
 
     async def _record(
         self, connection: Connection, steps: list[tuple[str, list[Operation] | None]], isolation: Isolation
@@ -122,10 +125,9 @@ class ListClient(SqlClient):
             self._history.violation(f"{self._name} at {connection.node}: the counts of {table} are {rows[0]}")
 
     async def _read_past(self, connection: Connection) -> None:
-        """Read the accounts at a position of the last seconds. The read must be complete, or fail as too old."""
+        """Read the accounts at ever older positions. Each read must be complete, or fail as too old."""
         self._positions += [node.replica.frontier.position for node in [self._cluster.leader] if node and node.replica]
-        if self._positions:
-            position = self._chance.choice(self._positions[-3:])
+        for position in self._positions[:-7:-1]:
             rows = await connection.query(f"SELECT count(*), sum(balance) FROM account AS OF POSITION {position}")
             self._cluster.count("reads of the past")
             if rows != [[str(ACCOUNTS), str(ACCOUNTS * START)]]:

@@ -9,6 +9,7 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import logging
 from collections import Counter
 from collections.abc import Iterator
@@ -149,6 +150,13 @@ def run_seed(seed: int, plan: Plan | None = None) -> Result:
         plan: The workload and fault settings, or None for the defaults.
     """
     plan = plan or Plan()
+    result = _run_seed(seed, plan)
+    if plan.scale_out:
+        gc.collect()  # unwind the coroutines of dead processes now, and not in the middle of the next run
+    return result
+
+
+def _run_seed(seed: int, plan: Plan) -> Result:
     chance = Random(f"{seed}/run")
     loop = SimulatedLoop(lambda: 0.0005 + chance.random() * 0.002)
     # An iterator may briefly keep a crashed node's database open, and the database may create a file while its

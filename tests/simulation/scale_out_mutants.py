@@ -37,6 +37,8 @@ Function = Callable[..., Any]
 
 BRIEF = replace(SCALE_OUT, seconds=2.5)
 LAGGING = replace(SCALE_OUT, seconds=3.0, clients=2, fault_pause_seconds=0.3, faults=("hold_back",))
+TRANSFERS = replace(LAGGING, fault_pause_seconds=0.15, faults=("transfer", "cut"))
+"""A plan in which gateways change members while their commits are under way."""
 STORAGE_CRASHES = replace(SCALE_OUT, fault_pause_seconds=1.5, faults=("crash_storage_nodes",))
 GATEWAY_CRASHES = replace(SCALE_OUT, seconds=4.0, fault_pause_seconds=0.6, faults=("crash_gateway",))
 
@@ -177,7 +179,7 @@ SCALE_OUT_MUTANTS: dict[str, Mutant] = {
         STORAGE_CRASHES,
     ),
     "4_answer_at_verdict": _mutant(
-        "COMMIT is answered when the member has the event", Commits, "_on_reply", _answer_at_verdict, LAGGING
+        "COMMIT is answered when the member has the event", Commits, "_on_reply", _answer_at_verdict, TRANSFERS
     ),
     "4_no_barrier": _mutant(
         "a strong read takes the gateway's frontier as it is", JournalClient, "barrier", _skip_barrier, LAGGING

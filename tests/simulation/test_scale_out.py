@@ -1,0 +1,94 @@
+"""The simulation of a cluster with stateless gateways, storage nodes and members without tables.
+
+Goal: with kills, pauses and partitions in the middle of splits, copies and moves, no commit is lost, no history has an
+anomaly, every replica equals a replay, the change stream has each transaction once, and the cluster heals.
+
+Method: see DESIGN.md. `python -m tests.simulation --scale-out --seed N` replays one seed.
+"""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+from collections import Counter
+
+import pytest
+
+from tests.simulation.mutants import seeds_needed
+from tests.simulation.run import SCALE_OUT, run_seed
+from tests.simulation.scale_out_mutants import SCALE_OUT_MUTANTS
+from tests.soak import SOAK, soak
+
+SLICE = 50
+SEEDS = int(os.environ.get("BOREAL_SEEDS", "20000")) // 100
+
+QUICK_MUTANTS = ("1_catch_up_gap", "2_outside_range")
+"""Mutants that nearly every seed detects, so that a change of the production code does not make their tests longer."""
+
+COVERED = (
+    "splits",
+    "moves",
+    "fault during a split",
+    "fault during a copy",
+    "fault during a move",
+    "crash_gateway",
+    "crash_storage_nodes",
+    "long_outage",
+    "lose_disk",
+    "drain",
+    "hold_back",
+    "journal truncated",
+    "changes streamed",
+    "reads of the past",
+    "list transactions committed",
+    "list transactions unknown",
+)
+"""What must occur in every slice of seeds."""
+
+
+def _run(seeds: range) -> Counter[str]:
+    counts: Counter[str] = Counter()
+    for seed in seeds:
+        result = run_seed(seed, SCALE_OUT)
+        if result.problems:
+            print(*result.trace, sep="\n")
+            replay = f"python -m tests.simulation --scale-out --seed {seed}"
+            pytest.fail(f"seed {seed}: {result.problems[0]}\nreplay: {replay}", pytrace=False)
+        counts.update(result.counts)
+    return counts
+
+
+@pytest.mark.timeout(600)
+def test_a_few_seeds() -> None:
+    counts = _run(range(1, 3))
+    assert all(counts[what] for what in ("splits", "moves", "changes streamed", "list transactions committed")), counts
+
+
+@soak
+@pytest.mark.timeout(SLICE * 120)
+@pytest.mark.parametrize("first", range(1, SEEDS + 1, SLICE))
+def test_seeds(first: int) -> None:
+    counts = _run(range(first, first + SLICE))
+    assert not [what for what in COVERED if not counts[what]], counts
+
+
+@pytest.mark.timeout(3600)
+@pytest.mark.parametrize("name", SCALE_OUT_MUTANTS if SOAK else QUICK_MUTANTS)
+def test_mutant_is_caught(name: str) -> None:
+    mutant = SCALE_OUT_MUTANTS[name]
+    count, what = seeds_needed(mutant)
+    print(f"{name}: {mutant.what}: caught by seed {mutant.first_seed + count - 1}: {what}")
+    assert count, f"{mutant.what}, and {mutant.seeds_max} seeds did not notice"
+
+
+@soak
+@pytest.mark.timeout(600)
+def test_the_same_seed_gives_the_same_trace_in_any_process() -> None:
+    command = [sys.executable, "-m", "tests.simulation", "--scale-out", "--seed", "1"]
+    first, second = (
+        subprocess.run(command, env={**os.environ, "PYTHONHASHSEED": salt}, capture_output=True, check=True).stdout
+        for salt in "12"
+    )
+    assert first == second
+    assert b"starts a copy" in first
