@@ -325,7 +325,9 @@ class VersionedStore:
         kind = ReverseScan if reverse else Scan
         if snapshot < self.archived_us:
             # More versions may be archived during the scan.
-            archived = kind(PinnedDatabase(database), ARCHIVE_PREFIX + low, ARCHIVE_PREFIX + (high or SENTINEL), snapshot)
+            archived = kind(
+                PinnedDatabase(database), ARCHIVE_PREFIX + low, ARCHIVE_PREFIX + (high or SENTINEL), snapshot
+            )
             # If both have a visible version of a key, the one in the main range is newer.
             current = kind(PinnedDatabase(database), low, high, snapshot)
             return MergedScan(ArchiveScan(archived), current, reverse=reverse)

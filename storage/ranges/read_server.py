@@ -16,7 +16,7 @@ from bisect import bisect_left
 from collections import deque
 from collections.abc import Callable, Generator, Iterable
 from functools import partial
-from typing import Any, NamedTuple, Protocol
+from typing import Any, NamedTuple, Protocol, cast
 from zlib import crc32
 
 import msgspec
@@ -301,7 +301,7 @@ class ReadServer:
             reply = self._read_pairs(scan, request)
         else:
             scan = scan or store.scan_columns(low, high, snapshot, projection.places, unpack(projection.added))
-            reply = self._read_pages(scan, request)
+            reply = self._read_pages(cast("ColumnScan | RowScan", scan), request)
         if scan.done:
             reply.resume = low if request.is_reverse else high
         elif reply.resume == (request.high if request.is_reverse else request.low):

@@ -25,6 +25,7 @@ from storage.encoding import keys
 from storage.encoding.rows import decode_stored, encode_row
 from storage.mvcc import logical_sizes, scans, staged_writes
 from storage.mvcc import store as mvcc
+from storage.store import Scan
 from storage.view import StorageView
 from tests.soak import SOAK
 from tests.storage.cache.test_read_cache import Versions, seen
@@ -182,7 +183,7 @@ def _event(position: int, writes: list[Write], part: int = 0) -> Event:
     return Event(position, position * 10, position, (0, "", ""), [], [], part, False, [], False, writes)
 
 
-def _rest(scan: mvcc.StoredScan) -> list[bytes]:
+def _rest(scan: Scan) -> list[bytes]:
     found = []
     while not scan.done:
         found += [key for key, _ in scan.fetch(100)]
