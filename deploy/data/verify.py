@@ -228,6 +228,8 @@ def _verify(directory: Path) -> Report:
         fresh = Path(temporary) / "view"
         restore(directory / BASE_NAME, fresh)
         replayed = StorageView(fresh, bounds=view.bounds)
+        for _ in replayed.trim(*view.bounds):  # the member may have been killed while it gave up its tables
+            pass
         base = replayed.frontier.position
         if base < log.first_position - 1:
             raise CorruptData(
