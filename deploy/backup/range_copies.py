@@ -1,4 +1,4 @@
-"""Copies ranges from the storage nodes, for a process that runs beside a member.
+"""Copies ranges from the storage nodes, for a process that runs on a member's host.
 
 The member says where the replicas are, and which files hold its certificate. The process then opens channels of its own
 under the member's name, so the copies do not pass through the member's event loop.

@@ -3,7 +3,7 @@
     for each range:   a copy of every serving replica ──┐
                       the journal or a backup ──────────┴─▶ all advanced to one position ──▶ compared version by version
 
-The work is done beside a member, on copies, so the storage nodes only lend checkpoints and the result can name the row.
+The work is done on copies on a member's host, so storage nodes only lend checkpoints and the result can name the row.
 An index and its table may be in different ranges. To check one against the other, the copies are merged.
 """
 

@@ -140,7 +140,7 @@ def history(tmp_path_factory: pytest.TempPathFactory) -> History:
     edges = [FIRST_KEY, rows[20], keys.prefix(item.storage, 1), keys.prefix(item.storage + 1, 0), END_KEY]
     ranges = [Bounds(*pair) for pair in pairwise(edges)]
     oldest = positions[OLDEST]
-    # The second range has moved away from both nodes for a moment, and one replica of the third lags.
+    # The second range has moved away from both nodes briefly, and one replica of the third lags.
     copies = [positions[NEWEST], 0, 0, oldest, oldest - 1, positions[NEWEST - 1], positions[NEWEST - 3]]
     with pytest.MonkeyPatch.context() as patch:
         Cluster(server.data, ranges, oldest, copies, directory).install(patch)
