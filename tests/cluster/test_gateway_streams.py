@@ -50,7 +50,7 @@ def transactions(node: Server, query: str) -> list[Any]:
 def storage_requests(gateway: Server) -> float:
     with urllib.request.urlopen(f"http://127.0.0.1:{gateway.http_port}/metrics") as answer:
         samples = answer.read().decode().splitlines()
-    return sum(float(line.split()[-1]) for line in samples if line.startswith("boreal_storage_requests_total"))
+    return sum(float(line.split()[-1]) for line in samples if line.startswith("boreal_remote_reads_total"))
 
 
 def test_gateway_delivers_what_a_full_node_delivers() -> None:
@@ -78,7 +78,9 @@ def test_gateway_delivers_what_a_full_node_delivers() -> None:
         assert rows_of(gateway, f"SELECT * FROM {PEEK.format('s')}") == rows_of(full, f"SELECT * FROM {PEEK.format('s')}")
         before = storage_requests(gateway)
         assert len(transactions(gateway, f"from={begin}")) == 1000
-        assert 0 < storage_requests(gateway) - before < 100  # the before-images come in batches
+        requests = storage_requests(gateway) - before
+        assert 0 < requests < 100, "the before-images must come in batches"
+        print(f"{requests:g} requests for 1,000 before-images")
 
 
 def test_slots_are_honored_and_invalidated_without_a_gateway() -> None:
@@ -121,7 +123,8 @@ def test_gateway_knows_the_timeline_of_a_restored_cluster(tmp_path: Path) -> Non
         cursors, target = cursors_through(original.http_port, "beginning", 5), back_up(original, tmp_path / "backup")
     cluster = ScaleOut(tmp_path / "cluster", member_roles=FULL, storage_nodes=1)
     member, gateway = cluster.members[0], cluster.gateways[0]
-    settings = config.Config(data_directory=str(member.data), members=member.settings["members"], node_name="n1")
+    environment = {f"BOREAL_{name.upper()}": value for name, value in member.settings.items()}
+    settings = config.load(None, environment, {"data_directory": str(member.data)})
     restore(target, settings, RestorePoint(position=position), is_recent=False, progress=lambda *_: None)
     with cluster, gateway.connect() as connection:
         insert(connection, range(101, 103))
