@@ -19,8 +19,19 @@ LISTS = 16
 LIST_SCHEMA = (
     *SCHEMA,
     "CREATE TABLE list (id int PRIMARY KEY, elements text NOT NULL, padding text)",
-    f"INSERT INTO list SELECT n, '', repeat('x', 120) FROM generate_series(1, {LISTS}) n",
+    f"INSERT INTO list SELECT n, '', repeat('x', 200) FROM generate_series(1, {LISTS}) n",
 )
+
+CHURN = (
+    "DELETE FROM stub WHERE id % 3 = {} % 3",
+    "TRUNCATE stub",
+    "UPDATE stub SET client = client || '{}'",
+    "UPDATE list SET padding = repeat('y', CASE WHEN length(padding) > 1000 THEN 200 ELSE 3000 END) WHERE id = {} % 2 + 7",
+    "ALTER TABLE list ALTER COLUMN padding TYPE text USING padding || ''",
+    "CREATE INDEX IF NOT EXISTS by_client ON stub (client)",
+    "DROP INDEX IF EXISTS by_client",
+)
+"""Statements that change nothing that a client checks: deletes, values longer than a fragment, and new storage ids."""
 
 _LEVELS = {Isolation.SNAPSHOT: "REPEATABLE READ", Isolation.SERIALIZABLE: "SERIALIZABLE"}
 
@@ -33,7 +44,7 @@ class ListClient(SqlClient):
         self._transactions = transactions
         self._session = 0
         self._positions: list[int] = []  # some that the journal has had since the schema was complete
-        self._works |= {self._use_lists: 25, self._audit: 2, self._remove: 1, self._count_rows: 2, self._read_past: 2}
+        self._works |= {self._use_lists: 25, self._audit: 2, self._churn: 3, self._count_rows: 2, self._read_past: 2}
 
     def _leave(self) -> None:
         super()._leave()
@@ -111,9 +122,8 @@ class ListClient(SqlClient):
     def _now_us(self) -> int:
         return round(self._cluster.loop.time() * 1e6)
 
-    async def _remove(self, connection: Connection) -> None:
-        remainder = self._chance.randrange(4)
-        await connection.query(f"DELETE FROM stub WHERE id % 3 = {remainder}" if remainder < 3 else "TRUNCATE stub")
+    async def _churn(self, connection: Connection) -> None:
+        await connection.query(self._chance.choice(CHURN).format(self._chance.randrange(1, LISTS + 1)))
 
     async def _count_rows(self, connection: Connection) -> None:
         """Compare the sum of the ranges' row counts with a scan, and check that no scan loses or repeats a row."""

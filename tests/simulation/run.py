@@ -87,7 +87,7 @@ class Plan:
 
 SQL = Plan(seconds=2.0, nodes_count=3, clients=1, pause_seconds=0.03, fault_pause_seconds=0.4, sql=True)
 ONE_REGION = replace(SQL, clients=2, region="north")
-SCALE_OUT = Plan(seconds=6.0, nodes_count=3, clients=1, pause_seconds=0.04, fault_pause_seconds=0.7, scale_out=True)
+SCALE_OUT = Plan(seconds=6.0, nodes_count=3, clients=2, pause_seconds=0.09, fault_pause_seconds=0.5, scale_out=True)
 
 
 @dataclass
@@ -185,7 +185,7 @@ class _Run:
         self._floods = 0
         shape = draw(seed, plan.nodes_count)
         # Every read of a gateway crosses the network, so little happens in a few seconds if all links are long.
-        geographies = (*GEOGRAPHIES[:2], *GEOGRAPHIES[:2], *GEOGRAPHIES) if plan.scale_out else GEOGRAPHIES
+        geographies = (*GEOGRAPHIES[:1] * 3, *GEOGRAPHIES[:2], *GEOGRAPHIES) if plan.scale_out else GEOGRAPHIES
         self._cluster = Cluster(
             seed, loop, self._trace, self._problems.append, shape, geographies=geographies, on_started=self._on_started, flood=self._flood
         )

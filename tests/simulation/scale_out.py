@@ -216,7 +216,7 @@ class ScaleOut:
         )
         has_two_regions = chance.random() < 0.25
         self._settings: dict[str, Any] = {
-            "range_bytes_max": chance.choice((6, 10, 16)) << 10,
+            "range_bytes_max": chance.choice((5, 8, 12)) << 10,
             "range_replicas": 1 if has_two_regions or chance.random() < 0.15 else 2,
             "replica_lost_seconds": 2.0,
             "retention_hours": chance.choice((0.2, 1.0)) / 3600,
@@ -232,7 +232,7 @@ class ScaleOut:
         cluster.clients += [*self.gateways, *self.storage_nodes]
         cluster.lay_links()
         for one, other in product(cluster.machines, cluster.clients):  # so that feeds and replies overtake each other
-            cluster.network.link(one.name, other.name).jitter += chance.choice((0, 0, 0, 0.001, 0.008))
+            cluster.network.link(one.name, other.name).jitter += chance.choice((0, 0, 0, 0, 0, 0.001, 0.001, 0.006))
         cluster.on_crashed = self._on_crashed
         self.members: dict[str, Member] = {}
         self.range_map = RangeMap()

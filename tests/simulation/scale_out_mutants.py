@@ -36,7 +36,7 @@ from tests.simulation.run import SCALE_OUT
 Function = Callable[..., Any]
 
 BRIEF = replace(SCALE_OUT, seconds=2.5)
-LAGGING = replace(SCALE_OUT, seconds=3.0, clients=2, fault_pause_seconds=0.3, faults=("hold_back",))
+LAGGING = replace(SCALE_OUT, seconds=3.0, pause_seconds=0.04, fault_pause_seconds=0.3, faults=("hold_back",))
 TRANSFERS = replace(LAGGING, fault_pause_seconds=0.15, faults=("transfer", "cut"))
 """A plan in which gateways change members while their commits are under way."""
 STORAGE_CRASHES = replace(SCALE_OUT, fault_pause_seconds=1.5, faults=("crash_storage_nodes",))
