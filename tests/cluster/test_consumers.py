@@ -32,7 +32,7 @@ from loadtest.replication import ReplicationClient, ReplicationError
 from loadtest.target import Target
 from tests.frontend.http.webhook_receiver import Receiver
 from tests.oracle import client
-from tests.soak import soak
+from tests.soak import SCALE_OUT, soak
 from tests.stopwatch import stopwatch
 
 SOAK = bool(os.environ.get("BOREAL_SOAK"))
@@ -44,7 +44,7 @@ pytestmark = [pytest.mark.xdist_group("consumers"), pytest.mark.timeout(900)]
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
-    made = LocalCluster.make(tmp_path_factory.mktemp("consumers"))
+    made = LocalCluster.make(tmp_path_factory.mktemp("consumers"), gateways=int(SCALE_OUT), storage_nodes=int(SCALE_OUT))
     try:
         for node in made.nodes:
             made.start(node.name)
@@ -55,7 +55,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
 
 
 def full_nodes(cluster: LocalCluster) -> list[NodePlace]:
-    return [node for node in cluster.nodes if not node.witness]
+    return [node for node in cluster.nodes if node.runs_sql]
 
 
 def pgbench(node: NodePlace, *arguments: str) -> subprocess.Popen[bytes]:
