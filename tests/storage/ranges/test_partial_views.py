@@ -164,11 +164,14 @@ class Ranges:
                 view.flush()
 
 
-def test_ranges_equal_the_model_through_splits_and_crashes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("first_seed", range(0, 60 if SOAK else 3, 3))
+def test_ranges_equal_the_model_through_splits_and_crashes(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, first_seed: int
+) -> None:
     monkeypatch.setattr(trimming, "KEYS_PER_STEP", 12)
     monkeypatch.setattr(staged_writes, "ROWS_PER_STEP", 8)
     met: Counter[str] = Counter()
-    for seed in range(60 if SOAK else 3):
+    for seed in range(first_seed, first_seed + 3):
         (tmp_path / str(seed)).mkdir()
         ranges = Ranges(seed, tmp_path / str(seed))
         for _ in range(70):
@@ -184,7 +187,7 @@ def test_ranges_equal_the_model_through_splits_and_crashes(tmp_path: Path, monke
             view.close()
         met += ranges.met
         shutil.rmtree(ranges.path)
-    assert met.keys() == {"with layers", "with staged rows", "crash before", "crash after"}
+    assert first_seed or met.keys() == {"with layers", "with staged rows", "crash before", "crash after"}
 
 
 def test_a_partial_view_is_never_taken_for_a_whole_one(tmp_path: Path) -> None:
