@@ -95,13 +95,15 @@ class GatewayView(SystemView):
         return self._router.range_map
 
     async def start(self, oldest_snapshot: Callable[[], int]) -> None:
-        """Start polling the storage nodes, and wait a moment for the row counts. Call this after subscribing.
+        """Start polling the storage nodes, and wait briefly for the row counts. Call this after subscribing.
 
         Args:
             oldest_snapshot: Returns the oldest snapshot that the gateway still reads.
         """
         counted = asyncio.get_running_loop().create_future()
         self._tasks = [asyncio.create_task(each) for each in (self._poll(oldest_snapshot), self._recount(counted))]
+        for task in self._tasks:
+            task.add_done_callback(_raise_failure)
         await asyncio.wait([counted], timeout=START_SECONDS_MAX)
 
     def close(self) -> None:
@@ -246,8 +248,8 @@ class GatewayView(SystemView):
             link.round_trip_seconds += (seconds - link.round_trip_seconds) / 4
 
     def _review_statuses(self) -> None:
-        """Derive the horizon and the writers' delay from the nodes that have answered since the last poll."""
-        statuses, self._statuses = self._statuses, {}
+        """Derive the horizon and the writers' delay from the last answers of the nodes that are connected."""
+        statuses = self._statuses = {link: views for link, views in self._statuses.items() if link.channel is not None}
         horizon = lag_polls = 0
         for key_range in self.range_map.ranges:
             found = []
@@ -274,3 +276,9 @@ class GatewayView(SystemView):
         self.write_delay_seconds = 0.0
         waiting.block_with(self._router.block)
         return super().become_worker(), inherited
+
+
+def _raise_failure(task: asyncio.Task[None]) -> None:
+    """Pass a task's error to the event loop's exception handler now, instead of when the task is freed."""
+    if not task.cancelled():
+        task.result()
