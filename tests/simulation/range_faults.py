@@ -87,12 +87,16 @@ class RangeFaults:
 
         def strike() -> None:
             others = [cluster.leader or cluster.nodes[0], chance.choice(self._scale_out.gateways)]
-            target = chance.choice([*(node for name in names for node in cluster.clients if node.name == name), *others])
+            target = chance.choice(
+                [*(node for name in names for node in cluster.clients if node.name == name), *others]
+            )
             if is_under_way() and self._nemesis.inject(chance.choice(AIMED), target):
                 cluster.count(f"fault during a {kind}")
 
         if chance.random() < AIMED_SHARE:
-            cluster.loop.call_later(chance.random() * chance.choice((0.03, 0.15)), strike, context=cluster.context.copy())
+            cluster.loop.call_later(
+                chance.random() * chance.choice((0.03, 0.15)), strike, context=cluster.context.copy()
+            )
 
     # ---- faults -----------------------------------------------------------------------------------------------------
 

@@ -187,7 +187,14 @@ class _Run:
         # Every read of a gateway crosses the network, so little happens in a few seconds if all links are long.
         geographies = (*GEOGRAPHIES[:1] * 3, *GEOGRAPHIES[:2], *GEOGRAPHIES) if plan.scale_out else GEOGRAPHIES
         self._cluster = Cluster(
-            seed, loop, self._trace, self._problems.append, shape, geographies=geographies, on_started=self._on_started, flood=self._flood
+            seed,
+            loop,
+            self._trace,
+            self._problems.append,
+            shape,
+            geographies=geographies,
+            on_started=self._on_started,
+            flood=self._flood,
         )
         self._cluster.settings = replace(self._cluster.settings, region=plan.region)
         self._observer = RaftObserver(self._cluster, self._history.violation, self._trace)

@@ -219,7 +219,6 @@ class ScaleOut:
             "range_bytes_max": chance.choice((5, 8, 12)) << 10,
             "range_replicas": 1 if has_two_regions or chance.random() < 0.15 else 2,
             "replica_lost_seconds": 2.0,
-            "retention_hours": chance.choice((0.2, 1.0)) / 3600,
             "storage_timeout_seconds": 2.0,
             "join_seconds": 1.0,
             "cache_bytes": 1 << 20,
@@ -274,6 +273,7 @@ class ScaleOut:
             peer_host=node.name,
             peer_port=1,
             fast_commit=self.cluster.shape.fast_commit,
+            retention_hours=self._chance.choice((0.2, 0.2, 1.0, 10.0)) / 3600,  # nodes need not agree on it
             **self._settings,
         )
         return NodeContext(config, environment, fail, 0)

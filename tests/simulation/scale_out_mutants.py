@@ -22,6 +22,7 @@ from journal.remote.client import JournalClient
 from journal.remote.commits import Commits
 from journal.remote.follower import Follower
 from storage.before_images import RemoteBeforeImages
+from storage.encoding.bounds import SYSTEM_KEYS
 from storage.encoding.messages import RANGES_STORAGE_ID
 from storage.ranges import system_view
 from storage.ranges.read_server import ReadServer
@@ -36,6 +37,7 @@ from tests.simulation.run import SCALE_OUT
 Function = Callable[..., Any]
 
 BRIEF = replace(SCALE_OUT, seconds=2.5)
+CALM = replace(SCALE_OUT, faults=("cut",))
 LAGGING = replace(SCALE_OUT, seconds=3.0, pause_seconds=0.04, fault_pause_seconds=0.3, faults=("hold_back",))
 TRANSFERS = replace(LAGGING, fault_pause_seconds=0.15, faults=("transfer", "cut"))
 """A plan in which gateways change members while their commits are under way."""
@@ -75,8 +77,8 @@ def _answer_below_horizon(original: Function) -> Function:
     return lambda self, view, snapshot: original(self, view, max(snapshot, view.horizon if view else 0))
 
 
-def _nothing(original: Function) -> Function:
-    return lambda *arguments: None
+def _skip_in_system_view(original: Function) -> Function:
+    return lambda self, frontier: original(self, frontier) if self.bounds == SYSTEM_KEYS else None
 
 
 def _flush_frontier_only(original: Function) -> Function:
@@ -103,7 +105,9 @@ def _skip_barrier(original: Function) -> Function:
 def _read_newest(original: Function) -> Function:
     def get(self: Any, request: Any) -> Any:
         view = self._replicas.replica_for(request.keys[0])
-        return original(self, msgspec.structs.replace(request, snapshot=max(request.snapshot, view.snapshot if view else 0)))
+        return original(
+            self, msgspec.structs.replace(request, snapshot=max(request.snapshot, view.snapshot if view else 0))
+        )
 
     return get
 
@@ -163,14 +167,20 @@ SCALE_OUT_MUTANTS: dict[str, Mutant] = {
     ),
     "1_catch_up_gap": _mutant("a replica that catches up misses an event", Follower, "events", _catch_up_one_late),
     "1_cache_late_reply": _mutant(
-        "a reply is cached as current although an event has overtaken it", RemoteStore, "_keep", _keep_late_reply, LAGGING
+        "a reply is cached as current although an event has overtaken it",
+        RemoteStore,
+        "_keep",
+        _keep_late_reply,
+        LAGGING,
     ),
     "2_outside_range": _mutant("a view answers for keys outside its range", StorageNode, "replica_for", _any_view),
     "2_above_frontier": _mutant("a replica that is behind answers", ReadServer, "_admit", _answer_ahead, LAGGING),
     "2_below_horizon": _mutant(
-        "a replica answers after it has collected the versions", ReadServer, "_admit", _answer_below_horizon, SCALE_OUT
+        "a replica answers after it has collected the versions", ReadServer, "_admit", _answer_below_horizon, CALM
     ),
-    "3_frontier_stands": _mutant("the frontier stays at the last event with rows", StorageView, "skip_to", _nothing),
+    "3_frontier_stands": _mutant(
+        "the frontier stays at the last event with rows", StorageView, "skip_to", _skip_in_system_view
+    ),
     "3_frontier_flushed_alone": _mutant(
         "a flush stores the frontier without the buffered rows",
         StorageNode,
@@ -184,18 +194,22 @@ SCALE_OUT_MUTANTS: dict[str, Mutant] = {
     "4_no_barrier": _mutant(
         "a strong read takes the gateway's frontier as it is", JournalClient, "barrier", _skip_barrier, LAGGING
     ),
-    "4_read_newest": _mutant("a storage node reads at its own frontier", ReadServer, "_get", _read_newest),
+    "4_read_newest": _mutant("a storage node reads at its own frontier", ReadServer, "_get", _read_newest, LAGGING),
     "5_no_hold": _mutant("retention ignores the storage nodes", retention, "storage_holds", _no_holds, STORAGE_CRASHES),
     "5_applied_is_durable": _mutant(
         "a replica reports what it has applied as durable", StorageNode, "report", _applied_is_durable, STORAGE_CRASHES
     ),
     "6_sequences_forgotten": _mutant(
-        "a restarted gateway fetches only the catalog and the map", Client, "_fetch_system_keys", _catalog_only, GATEWAY_CRASHES
+        "a restarted gateway fetches only the catalog and the map",
+        Client,
+        "_fetch_system_keys",
+        _catalog_only,
+        GATEWAY_CRASHES,
     ),
     "6_history_forgotten": _mutant(
         "a restarted gateway has only the newest catalog", Client, "_fetch_system_keys", _newest_only, GATEWAY_CRASHES
     ),
     "cdc_image_after": _mutant("a before-image is read after its event", RemoteBeforeImages, "get", _image_after),
-    "cdc_slots_ignored": _mutant("storage nodes collect what a slot needs", Client, "needed_us", _ignore_slots),
+    "cdc_slots_ignored": _mutant("storage nodes collect what a slot needs", Client, "needed_us", _ignore_slots, CALM),
     "cdc_resume_late": _mutant("a stream resumes one event late", RemoteEventLog, "find", _find_next),
 }
