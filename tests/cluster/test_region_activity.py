@@ -22,7 +22,8 @@ from psycopg import errors
 
 from frontend.offload.offloadable import TEXT_HERE_MAX
 from frontend.session.system.activity import TEXT_CHARACTERS_MAX
-from tests.region import region
+from frontend.wire.cancellation import NODE_SHIFT
+from tests.region import gateway_region, region
 from tests.server import Server
 from tests.soak import soak
 
@@ -34,9 +35,9 @@ IN_WORKER = " " * TEXT_HERE_MAX
 """A prefix that makes a statement run in a forked worker."""
 
 
-@pytest.fixture(scope="module")
-def nodes() -> Iterator[list[Server]]:
-    with region() as started:
+@pytest.fixture(scope="module", params=[region, pytest.param(gateway_region, marks=soak)], ids=["members", "gateways"])
+def nodes(request: pytest.FixtureRequest) -> Iterator[list[Server]]:
+    with request.param() as started:
         with started[0].connect() as connection:
             connection.execute(
                 "CREATE ROLE alice LOGIN; CREATE ROLE bob LOGIN; CREATE ROLE few LOGIN CONNECTION LIMIT 3;"
@@ -94,7 +95,9 @@ def test_every_kind_of_statement_sees_the_sessions_of_other_nodes(nodes: list[Se
         there.execute(f"SELECT '{'x' * 5000}'".encode())
         assert len(rows(here, query)[0][2]) == TEXT_CHARACTERS_MAX
         where = f"SELECT node, node_name, ssl FROM sys.sessions JOIN pg_stat_ssl USING (pid) WHERE pid = {pid}"
-        assert rows(here, where) == [(int(nodes[1].settings["node_id"]), nodes[1].settings["node_name"], False)]
+        assert rows(here, where) == [
+            (int(nodes[1].settings.get("node_id", pid >> NODE_SHIFT)), nodes[1].settings["node_name"], False)
+        ]
         assert not warnings
 
 
