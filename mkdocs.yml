@@ -27,6 +27,7 @@ nav:
   - Guides:
       - docs/guides/install.md
       - docs/guides/deploy.md
+      - docs/guides/scale-out.md
       - docs/guides/serve.md
       - docs/guides/secure.md
       - docs/guides/iam.md
@@ -59,7 +60,6 @@ nav:
       - docs/reference/sys.md
       - docs/reference/benchmarks.md
       - docs/reference/optimizations.md
-      - docs/reference/optimization-gains.md
       - docs/reference/optimization-gains.md
   - Internals:
       - docs/internals/architecture.md
