@@ -21,9 +21,11 @@ from urllib.request import urlopen
 import msgspec
 import psycopg
 import pytest
+from click.testing import CliRunner
 from prometheus_client.parser import text_string_to_metric_families
 
-from deploy.admin.api import ControlError, LeaderOrder, fetch_node_state, send_admin_request
+from deploy.admin.api import ControlError, DrainOrder, LeaderOrder, fetch_node_state, send_admin_request
+from deploy.cli.main import main
 from deploy.config import load
 from deploy.data_directory import DirectoryOfOtherRole, refuse_other_role, wait_until_free
 from deploy.debug.node_state import Picture
@@ -119,6 +121,36 @@ def test_status_and_metrics(cluster: LocalCluster) -> None:
         assert each["process_cpu_seconds_total"] > 0
         assert "boreal_disk_synchronization_seconds" not in each
     assert "boreal_sessions" not in of_member | of_storage
+
+
+def test_ranges_are_shown_to_monitors(cluster: LocalCluster) -> None:
+    shown = "SELECT string_agg(concat_ws(' ', range_name, node_name, state), ',') FROM sys.ranges"
+    assert ask(cluster, "g1", shown) == "1000-00000000 s1 serving"
+    assert ask(cluster, "g1", f"{shown} /* {'a text this long runs in a forked worker ' * 2000} */") is not None
+    with psycopg.connect(cluster.node("g1").dsn, autocommit=True) as connection:
+        connection.execute("CREATE ROLE outsider; SET ROLE outsider")
+        assert connection.execute("SELECT count(*) FROM sys.ranges").fetchone() == (0,)
+    printed = CliRunner().invoke(main, ["status", "--data", str(cluster.data("g1"))]).output
+    assert "1000-00000000" in printed
+    assert "1 of 1 ranges have only one serving replica" in printed
+
+
+@pytest.mark.parametrize(("name", "reason"), [("s1", "the last storage node"), ("s7", "the storage nodes are: s1")])
+def test_a_drain_that_cannot_work_is_refused(cluster: LocalCluster, name: str, reason: str) -> None:
+    with pytest.raises(ControlError, match=reason):
+        send_admin_request(cluster.data("n1"), DrainOrder(name))
+
+
+@soak
+def test_a_drained_node_can_be_stopped() -> None:
+    with ScaleOut(range_bytes_max="20000", range_replicas="1") as nodes, nodes.gateways[0].connect() as connection:
+        connection.execute("CREATE TABLE notes AS SELECT n, md5(n::text) FROM generate_series(1, 2000) n")
+        holders = "SELECT count(DISTINCT node_name) FROM sys.ranges WHERE state = 'serving'"
+        until(lambda: connection.execute(holders).fetchone() == (2,))
+        drained = CliRunner().invoke(main, ["storage", "drain", "s1", "--data", str(nodes.members[0].data)])
+        assert drained.output.endswith("s1 has no replicas and can be stopped\n")
+        nodes.storage_nodes[0].kill()
+        assert connection.execute("SELECT sum(n) FROM notes").fetchone() == (2001000,)
 
 
 def test_requests_for_another_role_say_where_to_go(cluster: LocalCluster) -> None:
