@@ -78,13 +78,13 @@ def make(
         sentences.append(f"write {CONFIGURATION}" + (f": {', '.join(changed)}" if present and changed else ""))
         if not present or any(each.split(" ")[0] not in SETTINGS_WITHOUT_RESTART for each in changed):
             effect = Effect.RESTART
-    kind = kind_in(configuration)
+    wanted = kind_in(configuration)
     # A gateway has data only if it was a follower, and perhaps an earlier run was interrupted.
-    drops_tables = facts.has_data and (kind == "gateway" or (kind_in(present), kind) in CONVERSIONS)
+    drops_tables = facts.has_data and (wanted == "gateway" or (kind_in(present), wanted) in CONVERSIONS)
     if drops_tables:
         sentences.append("delete its tables once the storage nodes serve them")
         effect = Effect.RESTART
-        if kind != "gateway":
+        if wanted != "gateway":
             sentences.append("STOP SERVING SQL, so its clients must be able to reach a gateway")
     for path, text in texts.items():
         if path != CONFIGURATION and facts.files.get(path, "") != text:

@@ -322,7 +322,8 @@ class Rollout:
         self._nodes.each(lambda remote: self._apply(by_name[remote.name]), by_name)
         self._nodes.each(lambda remote: remote.run("systemctl enable --quiet --now --no-block boreal"), by_name)
         self._nodes.each(self._wait, by_name)
-        self._say(f"{', '.join(by_name)} {'are' if len(plans) > 1 else 'is'} ready after {time.monotonic() - began:.1f} s")
+        verb = "are" if len(plans) > 1 else "is"
+        self._say(f"{', '.join(by_name)} {verb} ready after {time.monotonic() - began:.1f} s")
 
     def _change(self, plan: Plan) -> None:
         remote, facts = self._nodes.remotes[plan.name], self.facts[plan.name]
