@@ -80,7 +80,9 @@ def _ranges(context: Context) -> Iterator[Row]:
         overview = context.system.ranges()
         regions = {node.name: node.region for node in overview.nodes}
         for each in overview.ranges:
-            replicas = [(one.node, regions.get(one.node), one.state, one.events_behind) for one in each.replicas]
+            replicas: list[Row] = [
+                (one.node, regions.get(one.node), one.state, one.events_behind) for one in each.replicas
+            ]
             for replica in replicas or [(None, None, None, None)]:
                 yield (each.name, each.begins_in or None, each.size_bytes, *replica)
 
