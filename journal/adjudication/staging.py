@@ -33,6 +33,7 @@ class StagedTransaction:
 
     Attributes:
         keys: All keys that the transaction writes or locks, or None if they are not kept in memory.
+        replay_from: See `Staging.replay_index`.
         summaries, summaries_bytes: (encoded writes, locks) of the first fragments as `journal.remote.feed_server` has
             reduced them, and their size.
     """
@@ -47,6 +48,7 @@ class StagedTransaction:
         "keys",
         "keys_count",
         "relations",
+        "replay_from",
         "sent_at",
         "snapshot",
         "summaries",
@@ -59,6 +61,7 @@ class StagedTransaction:
         self.snapshot = snapshot
         self.sent_at = 0
         self.indices: list[int] = []
+        self.replay_from = 0
         self.keys_count = 0
         self.bytes_count = 0
         self.relations: dict[bytes, int] = {}
@@ -88,6 +91,8 @@ class StagedTransaction:
         self._touches.append(touches)
         self._locks.append(fragment.locks if keeps_keys else None)
         self._keep(touches, fragment.locks)
+        if not self.indices:
+            self.replay_from = index
         self.indices.append(index)
         self.sent_at = max(self.sent_at, fragment.sent_at)
         self.keys_count += fragment.keys_count
@@ -192,6 +197,21 @@ class Staging:
             self.bytes_count -= staged.bytes_count
             if self.ahead is not None:
                 self.ahead.drop(txid)
+
+    def note_commit(self, txid: int, fragments_count: int) -> None:
+        """Record that a transaction has committed, or may have, while the others are undecided. Call before `drop`."""
+        staged = self._transactions.get(txid)
+        index = staged.replay_from if staged is not None and staged.fragments_count == fragments_count else 0
+        for other in self._transactions.values():
+            other.replay_from = min(other.replay_from, index)
+
+    def replay_index(self) -> int | None:
+        """Return the Raft index from which a member without any fragments must apply the log. None if any will do.
+
+        The member needs the fragments of every undecided transaction. It then also meets the proposals of those that
+        have committed since, so it needs their fragments too, and so on. The result is 0 if some of those are gone.
+        """
+        return min((staged.replay_from for staged in self._transactions.values() if staged.indices), default=None)
 
     def expire(self, horizon: int) -> None:
         """Drop every transaction whose last fragment is older than `horizon` (µs, log time)."""

@@ -137,6 +137,7 @@ class StateMachine:
         if self.adjudicator.position == before or staged is None:
             self.staging.drop(proposal.txid)
             return verdict, None
+        self.staging.note_commit(proposal.txid, proposal.fragments)
         self.is_publishing = True
         return verdict, self._parts(index, proposal, staged, verdict)
 

@@ -129,7 +129,7 @@ class LogCompactor:
                 self._events.write_some()
                 await asyncio.sleep(OTHERS_SHARE * (self._loop.time() - began))
             self._events.write_behind()
-            staged_from = self._machine.staging.oldest_index()
+            staged_from = self._staged_from()
             state = self.snapshot()
             applier = self._applier
             may_compact = not applier.is_publishing_large and not applier.is_suspended
@@ -197,6 +197,17 @@ class LogCompactor:
         self._log.prepare()
         if state is not None:
             save_snapshot(self._disk, self._settings.directory, state)
+
+    def _staged_from(self) -> int | None:
+        """Return the first Raft index that is kept for large transactions, or None if none is undecided.
+
+        Large transactions may overlap without end, so what only a member that catches up needs is kept within a limit.
+        """
+        staging = self._machine.staging
+        replay_from = staging.replay_index() or 0
+        if replay_from > self._log.first_index and self._log.bytes_kept < self._settings.staged_bytes_max:
+            return replay_from
+        return staging.oldest_index()
 
     def _compaction_index(self, applied: int, staged_from: int | None) -> int:
         """Return the index below which Raft entries may be deleted.

@@ -137,13 +137,15 @@ class Feeds:
         """Return the Raft entry after which a member that has this node's events can resume Raft replication.
 
         Raises:
-            NotReady: This member is still catching up.
+            NotReady: This member is still catching up, or has no such entry until some large transactions have ended.
         """
         applied = self._applier.index
         if self._applier.is_suspended or not applied:
             raise NotReady("this member is still catching up")
-        staged_from = self._machine.staging.oldest_index()
-        index = applied if staged_from is None else min(applied, staged_from - 1)
+        replay_from = self._machine.staging.replay_index()
+        if replay_from is not None and replay_from <= self._log.first_index:
+            raise NotReady("large transactions are in progress, and the Raft log no longer has their beginning")
+        index = applied if replay_from is None else min(applied, replay_from - 1)
         configuration = self._membership.at(index)
         # An entry of the current leader's term comes after everything committed in earlier terms.
         knows = (

@@ -106,6 +106,9 @@ def restage(machine: StateMachine, log: RaftLog, applied: int) -> None:
         if isinstance(decoded, Fragment):
             machine.stage(index, decoded)
         elif isinstance(decoded, Block):
+            for proposal in decoded.proposals:
+                if proposal.fragments:
+                    machine.staging.note_commit(proposal.txid, proposal.fragments)
             machine.abandon([*decoded.abandoned, *(proposal.txid for proposal in decoded.proposals)])
     machine.expire()
 

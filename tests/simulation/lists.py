@@ -26,7 +26,7 @@ CHURN = (
     "DELETE FROM stub WHERE id % 3 = {} % 3",
     "TRUNCATE stub",
     "UPDATE stub SET client = client || '{}'",
-    "UPDATE list SET padding = repeat('y', CASE WHEN length(padding) > 1000 THEN 200 ELSE 3000 END) WHERE id = {} % 2 + 7",
+    "UPDATE list SET padding = repeat('y', 3200 - length(padding)) WHERE id = {} % 2 + 7",
     "ALTER TABLE list ALTER COLUMN padding TYPE text USING padding || ''",
     "CREATE INDEX IF NOT EXISTS by_client ON stub (client)",
     "DROP INDEX IF EXISTS by_client",

@@ -65,7 +65,7 @@ class Mutant:
 
     Attributes:
         what: A description of the defect.
-        owner, method: The class or module, and the name of the method to replace. For a property, the getter is replaced.
+        owner, method: The class or module, and the name of the function to replace. For a property, that is the getter.
         replacement: Builds the defective method from the original.
         seeds_max: The number of seeds within which the defect must be detected.
         plan: A plan likely to expose the defect. By default, the run is derived from the seed as usual.

@@ -119,7 +119,10 @@ class RangeFaults:
 
     def _crash_storage_nodes(self, nemesis: Nemesis, cluster: Cluster) -> bool:
         """Kill all storage nodes, so that only the journal has what none of them has flushed."""
-        return any([self._crash(node, nemesis.seconds()) for node in self._running()])
+        running = self._running()
+        for node in running:
+            self._crash(node, nemesis.seconds())
+        return bool(running)
 
     def _long_outage(self, nemesis: Nemesis, cluster: Cluster) -> bool:
         """Keep a storage node down for so long that its replicas are replaced."""

@@ -226,6 +226,35 @@ def test_staged_fragments_are_not_lost_at_the_feed_cut() -> None:
     three(work, entry_bytes_max=64 << 10)
 
 
+@pytest.mark.parametrize("restarts", [False, True])
+def test_the_feed_cut_does_not_divide_a_large_transaction_that_has_committed(restarts: bool) -> None:
+    """Two large transactions overlap, and only the first has committed when a member catches up."""
+
+    async def work(cluster: Cluster) -> None:
+        number, other = map(cluster.number_of, await cluster.followers())
+        await cluster.crash(number, Loss.NOTHING)
+        await fill(cluster, 1, 40)
+        leader = await cluster.leader()
+        first, second = leader.begin_large(500, 0), leader.begin_large(501, 0)
+        for large, letter in ((first, b"A"), (second, b"B")):
+            await large.add([(PREFIX + letter + b"%05d" % each, b"y" * 100, 0) for each in range(2000)])
+        assert (await first.commit(Proposal(500, leader.frontier.commit_ts))).committed
+        await fill(cluster, 50, 5)
+        await cluster.replicas[other].applier.reached(46)
+        for replica in cluster.replicas.values():
+            await replica.keeper.make_durable(replica.applier.index, replica.membership.configuration)
+            replica.log.compact((replica.keeper._staged_from() or 0) - 1)
+        assert leader.log.first_index > 5
+        if restarts:  # the member that will serve the feed has to find the overlap in its Raft log
+            await cluster.crash(other, Loss.NOTHING)
+            await (await cluster.start(other)).applier.reached((await cluster.commit(900)).position)
+        again = await cluster.start(number)
+        await cluster.agree((await cluster.commit(1000)).position)
+        assert [event.txid for event in again.events.read(41) if not event.more][0] == 500
+
+    three(work, entry_bytes_max=64 << 10)
+
+
 # ---- membership ----
 
 
