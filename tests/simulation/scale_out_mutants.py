@@ -31,8 +31,8 @@ from storage.ranges.remote_store import RemoteStore
 from storage.ranges.storage_node import StorageNode
 from storage.store import NEWEST
 from storage.view import StorageView
-from tests.simulation.mutants import Mutant
-from tests.simulation.run import SCALE_OUT
+from tests.simulation.mutants import Mutant, Replacement
+from tests.simulation.run import SCALE_OUT, Plan
 
 Function = Callable[..., Any]
 
@@ -42,6 +42,8 @@ LAGGING = replace(SCALE_OUT, seconds=3.0, pause_seconds=0.04, fault_pause_second
 TRANSFERS = replace(LAGGING, fault_pause_seconds=0.15, faults=("transfer", "cut"))
 """A plan in which gateways change members while their commits are under way."""
 STORAGE_CRASHES = replace(SCALE_OUT, fault_pause_seconds=1.5, faults=("crash_storage_nodes",))
+SELDOM_FLUSHED = replace(STORAGE_CRASHES, seconds=9.0, pause_seconds=0.3, fault_pause_seconds=4.0)
+"""A plan with few splits, each of which would flush its replicas."""
 GATEWAY_CRASHES = replace(SCALE_OUT, seconds=4.0, fault_pause_seconds=0.6, faults=("crash_gateway",))
 
 
@@ -157,15 +159,19 @@ def _ignore_slots(original: Function) -> Function:
     return needed_us
 
 
-def _mutant(what: str, owner: object, method: str, replacement: Any, plan: Any = BRIEF, seed: int = 1) -> Mutant:
-    return Mutant(what, owner, method, replacement, 40, plan, seed)
+def _mutant(
+    what: str, owner: object, method: str, replacement: Replacement, plan: Plan = BRIEF, seed: int = 1
+) -> Mutant:
+    return Mutant(what, owner, method, replacement, plan=plan, first_seed=seed)
 
 
 SCALE_OUT_MUTANTS: dict[str, Mutant] = {
     "1_trust_row_locks": _mutant(
         "a gateway's locks stand in for the conflict check", Commits, "propose", _trust_row_locks
     ),
-    "1_catch_up_gap": _mutant("a replica that catches up misses an event", Follower, "events", _catch_up_one_late),
+    "1_catch_up_gap": _mutant(
+        "a replica that catches up misses an event", Follower, "events", _catch_up_one_late, seed=2
+    ),
     "1_cache_late_reply": _mutant(
         "a reply is cached as current although an event has overtaken it",
         RemoteStore,
@@ -176,7 +182,12 @@ SCALE_OUT_MUTANTS: dict[str, Mutant] = {
     "2_outside_range": _mutant("a view answers for keys outside its range", StorageNode, "replica_for", _any_view),
     "2_above_frontier": _mutant("a replica that is behind answers", ReadServer, "_admit", _answer_ahead, LAGGING),
     "2_below_horizon": _mutant(
-        "a replica answers after it has collected the versions", ReadServer, "_admit", _answer_below_horizon, CALM
+        "a replica answers after it has collected the versions",
+        ReadServer,
+        "_admit",
+        _answer_below_horizon,
+        CALM,
+        seed=7,
     ),
     "3_frontier_stands": _mutant(
         "the frontier stays at the last event with rows", StorageView, "skip_to", _skip_in_system_view
@@ -192,12 +203,14 @@ SCALE_OUT_MUTANTS: dict[str, Mutant] = {
         "COMMIT is answered when the member has the event", Commits, "_on_reply", _answer_at_verdict, TRANSFERS
     ),
     "4_no_barrier": _mutant(
-        "a strong read takes the gateway's frontier as it is", JournalClient, "barrier", _skip_barrier, LAGGING
+        "a strong read takes the gateway's frontier as it is", JournalClient, "barrier", _skip_barrier, LAGGING, seed=3
     ),
     "4_read_newest": _mutant("a storage node reads at its own frontier", ReadServer, "_get", _read_newest, LAGGING),
-    "5_no_hold": _mutant("retention ignores the storage nodes", retention, "storage_holds", _no_holds, STORAGE_CRASHES),
+    "5_no_hold": _mutant(
+        "retention ignores the storage nodes", retention, "storage_holds", _no_holds, STORAGE_CRASHES, seed=2
+    ),
     "5_applied_is_durable": _mutant(
-        "a replica reports what it has applied as durable", StorageNode, "report", _applied_is_durable, STORAGE_CRASHES
+        "a replica reports what it has applied as durable", StorageNode, "report", _applied_is_durable, SELDOM_FLUSHED
     ),
     "6_sequences_forgotten": _mutant(
         "a restarted gateway fetches only the catalog and the map",
@@ -207,9 +220,16 @@ SCALE_OUT_MUTANTS: dict[str, Mutant] = {
         GATEWAY_CRASHES,
     ),
     "6_history_forgotten": _mutant(
-        "a restarted gateway has only the newest catalog", Client, "_fetch_system_keys", _newest_only, GATEWAY_CRASHES
+        "a restarted gateway has only the newest catalog",
+        Client,
+        "_fetch_system_keys",
+        _newest_only,
+        GATEWAY_CRASHES,
+        seed=2,
     ),
     "cdc_image_after": _mutant("a before-image is read after its event", RemoteBeforeImages, "get", _image_after),
-    "cdc_slots_ignored": _mutant("storage nodes collect what a slot needs", Client, "needed_us", _ignore_slots, CALM),
+    "cdc_slots_ignored": _mutant(
+        "storage nodes collect what a slot needs", Client, "needed_us", _ignore_slots, CALM, seed=2
+    ),
     "cdc_resume_late": _mutant("a stream resumes one event late", RemoteEventLog, "find", _find_next),
 }

@@ -242,6 +242,7 @@ def test_the_feed_cut_does_not_divide_a_large_transaction_that_has_committed(res
         await fill(cluster, 50, 5)
         await cluster.replicas[other].applier.reached(46)
         for replica in cluster.replicas.values():
+            replica.events.write_behind()
             await replica.keeper.make_durable(replica.applier.index, replica.membership.configuration)
             replica.log.compact((replica.keeper._staged_from() or 0) - 1)
         assert leader.log.first_index > 5
