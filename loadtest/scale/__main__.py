@@ -1,8 +1,11 @@
 """Benchmarks of a cluster with separate members, storage nodes and gateways, on one machine.
 
-    python -m loadtest.scale elastic     under Locust, a host's gateways go from none to three and back (1 min)
+    python -m loadtest.scale elastic      under Locust, a host's gateways go from none to three and back (1 min)
+    python -m loadtest.scale storage      more data than one storage node's file system holds; then a new node (1 min)
+    python -m loadtest.scale throughput   pgbench on 1, 2 and 4 gateways, each process with a CPU quota (4 min, root)
+    python -m loadtest.scale copy         the CPU time of a COPY through a gateway and at a full node (1 min)
 
-Each command prints its results, and exits with status 1 if a request has failed.
+Each command prints its results, and exits with status 1 if a request has failed or a result is wrong.
 """
 
 from __future__ import annotations
@@ -10,7 +13,7 @@ from __future__ import annotations
 import argparse
 import sys
 
-from loadtest.scale import elastic
+from loadtest.scale import bulk, elastic, storage, throughput
 
 
 def main() -> None:
@@ -28,6 +31,21 @@ def main() -> None:
     command.set_defaults(
         run=lambda given: elastic.run(given.gateways, given.users, given.seconds, given.rows, given.starts)
     )
+    command = commands.add_parser("storage", help="the data outgrows each storage node's file system")
+    command.add_argument("--nodes", type=int, default=5, help="storage nodes during the load")
+    command.add_argument("--disk-mb", type=int, default=64, help="size of each one's file system")
+    command.add_argument("--data-mb", type=int, default=80)
+    command.add_argument("--range-mb", type=int, default=4, help="range_bytes_max")
+    command.set_defaults(run=lambda given: storage.run(given.nodes, given.disk_mb, given.data_mb, given.range_mb))
+    command = commands.add_parser("throughput", help="throughput grows with the number of hosts")
+    command.add_argument("--gateways", type=int, nargs="+", default=[1, 2, 4], help="in ascending order")
+    command.add_argument("--quota", type=float, default=0.125, help="the share of a core that stands for a host")
+    command.add_argument("--clients", type=int, default=32, help="per gateway")
+    command.add_argument("--seconds", type=int, default=15, help="duration of each measurement")
+    command.set_defaults(run=lambda given: throughput.run(given.gateways, given.quota, given.clients, given.seconds))
+    command = commands.add_parser("copy", help="the cost of a bulk load, by process")
+    command.add_argument("--rows", type=int, default=1_000_000)
+    command.set_defaults(run=lambda given: bulk.run(given.rows))
     given = parser.parse_args()
     sys.exit(0 if given.run(given) else 1)
 

@@ -6,8 +6,9 @@ import json
 import subprocess
 import sys
 import tempfile
+import time
 import urllib.request
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
@@ -17,17 +18,19 @@ from loadtest.target import foreign_environment, free_port
 
 HOST = "127.0.0.1"
 STOP_SECONDS_MAX = 60.0
+SETTLE_SECONDS_MAX = 180.0
 _PROGRAM = [sys.executable, "-m", "deploy.cli"]
 
 
 @dataclass(frozen=True)
 class Node:
-    """A running node. `log` is the file of its standard error."""
+    """A running node. `log` is the file of its standard error, and `data` its data directory as it sees it."""
 
     process: subprocess.Popen[bytes]
     pg_port: int
     http_port: int
     log: Path
+    data: Path
 
     @property
     def url(self) -> str:
@@ -40,46 +43,94 @@ class Node:
             return json.load(response)
 
 
-@contextmanager
-def cluster(nodes: Mapping[str, Mapping[str, str]]) -> Iterator[dict[str, Node]]:
-    """Start nodes, given as settings by name with the members first, and yield them once all are ready.
+class Cluster(dict[str, Node]):
+    """The running nodes, by name. `cluster` creates one."""
 
-    Raises:
-        SystemExit: A node did not start.
-    """
-    with tempfile.TemporaryDirectory(prefix="boreal-scale-") as temporary, ExitStack() as stack:
-        directory, certificates = Path(temporary), Path(temporary, "certificates")
-        for arguments in (["ca"], *(["node", name, "--host", HOST, "--ca", str(certificates)] for name in nodes)):
-            subprocess.run([*_PROGRAM, "cert", *arguments, "--out", certificates], check=True, capture_output=True)
-        ports = {name: free_port() for name, settings in nodes.items() if "journal" in settings["roles"]}
-        started = {}
-        for number, (name, settings) in enumerate(nodes.items(), 1):
+    def __init__(self, directory: Path, members: Sequence[str], stack: ExitStack) -> None:
+        self._directory = directory
+        self._certificates = directory / "certificates"
+        self._ports = {name: free_port() for name in members}
+        self._stack = stack
+        self._certify("ca")
+
+    def _certify(self, *arguments: str) -> None:
+        subprocess.run([*_PROGRAM, "cert", *arguments, "--out", self._certificates], check=True, capture_output=True)
+
+    def add(self, nodes: Mapping[str, Mapping[str, str]], disk_bytes: int = 0) -> None:
+        """Start nodes, given as settings by name, and return once all are ready.
+
+        Args:
+            disk_bytes: If not 0, each node's data directory is a tmpfs of this size. It is mounted in a namespace of
+                the node's own, and so disappears with the node.
+
+        Raises:
+            SystemExit: A node did not start.
+        """
+        for name, settings in nodes.items():
+            self._certify("node", name, "--host", HOST, "--ca", str(self._certificates))
             common = {
-                "members": ",".join(f"{member}={HOST}:{port}" for member, port in ports.items()),
+                "members": ",".join(f"{member}={HOST}:{port}" for member, port in self._ports.items()),
                 "node_name": name,
-                "node_id": str(number),
-                "peer_port": "0" if settings["roles"] == "frontend" or name in ports else str(free_port()),
-                "peer_ca_file": str(certificates / "ca.pem"),
-                "peer_certificate_file": str(certificates / f"{name}.pem"),
-                "peer_key_file": str(certificates / f"{name}.key"),
+                "node_id": str(len(self) + 1),
+                "peer_port": "0" if settings["roles"] == "frontend" or name in self._ports else str(free_port()),
+                "peer_ca_file": str(self._certificates / "ca.pem"),
+                "peer_certificate_file": str(self._certificates / f"{name}.pem"),
+                "peer_key_file": str(self._certificates / f"{name}.key"),
                 "join_seconds": "60",
             }
-            started[name] = _start(directory / name, {**common, **settings})
-            stack.callback(_stop, started[name].process)
-        for name, node in started.items():
-            assert node.process.stdout is not None
-            if b"is ready" not in node.process.stdout.readline():
-                raise SystemExit(f"{name} did not start:\n{node.log.read_text()}")
+            self[name] = _start(self._directory / name, {**common, **settings}, disk_bytes)
+            self._stack.callback(_stop, self[name].process)
+        for name in nodes:
+            output = self[name].process.stdout
+            if output is None or b"is ready" not in output.readline():
+                raise SystemExit(f"{name} did not start:\n{self[name].log.read_text()}")
+
+    def check(self) -> None:
+        """Raise SystemExit, with the end of its log, if a node has stopped."""
+        for name, node in self.items():
+            if node.process.poll() is not None:
+                raise SystemExit(f"{name} has stopped:\n{node.log.read_text()[-3000:]}")
+
+    def settled(self, quiet_seconds: float = 3.0) -> Any:
+        """Wait until all replicas serve and none has been added for a while. Return the `storage` part of the status.
+
+        Raises:
+            SystemExit: A node has stopped, or placement has not come to rest within `SETTLE_SECONDS_MAX`.
+        """
+        began = changed_at = time.monotonic()
+        before = None
+        while time.monotonic() - began < SETTLE_SECONDS_MAX:
+            self.check()
+            storage = self[next(iter(self._ports))].get("/status")["storage"]
+            replicas = [[(one["node"], one["state"]) for one in each["replicas"]] for each in storage["ranges"]]
+            if replicas != before or any(state != "serving" for each in replicas for _, state in each):
+                before, changed_at = replicas, time.monotonic()
+            elif time.monotonic() - changed_at > quiet_seconds:
+                return storage
+            time.sleep(0.5)
+        raise SystemExit(f"the ranges are still being placed after {SETTLE_SECONDS_MAX:g} s: {before}")
+
+
+@contextmanager
+def cluster(nodes: Mapping[str, Mapping[str, str]]) -> Iterator[Cluster]:
+    """Start nodes with `Cluster.add`, which must include all members, and stop all nodes at the end."""
+    with tempfile.TemporaryDirectory(prefix="boreal-scale-") as temporary, ExitStack() as stack:
+        started = Cluster(Path(temporary), [name for name in nodes if "journal" in nodes[name]["roles"]], stack)
+        started.add(nodes)
         yield started
 
 
-def _start(data: Path, settings: Mapping[str, str]) -> Node:
+def _start(data: Path, settings: Mapping[str, str], disk_bytes: int) -> Node:
     pg_port, http_port, log = free_port(), free_port(), data.with_suffix(".log")
     environment = foreign_environment() | {f"BOREAL_{name.upper()}": value for name, value in settings.items()}
     command = [*_PROGRAM, "start", "--data", str(data), "--pg-port", str(pg_port), "--http-port", str(http_port)]
+    if disk_bytes:
+        data.mkdir()
+        script = f'mount -t tmpfs -o size={disk_bytes},mode=700 tmpfs "$0" && exec "$@"'
+        command = ["unshare", "--map-root-user", "--mount", "sh", "-c", script, str(data), *command]
     with log.open("wb") as errors:
         process = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=errors, env=environment)
-    return Node(process, pg_port, http_port, log)
+    return Node(process, pg_port, http_port, log, Path(f"/proc/{process.pid}/root{data}"))
 
 
 def _stop(process: subprocess.Popen[bytes]) -> None:

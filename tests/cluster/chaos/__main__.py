@@ -29,6 +29,8 @@ def main(arguments: list[str] | None = None) -> int:
     parser.add_argument("--wan", default="", metavar="T,T,T", help="round-trip times of the pairs 1-2, 1-3, 2-3 …")
     parser.add_argument("--regions", type=int, default=3)
     parser.add_argument("--no-witness", action="store_true", help="the last region is a full one, too")
+    parser.add_argument("--gateways", type=int, default=0, help="stateless gateways in each region")
+    parser.add_argument("--storage-nodes", type=int, default=0, help="in each region; the members then have no tables")
     parser.add_argument("--read-path", choices=("local", "index", "clock"), default="local")
     parser.add_argument("--set", action="append", default=[], metavar="KEY=VALUE", help="a setting for every node")
     parser.add_argument("--faults", default="", metavar="NAME,NAME", help="only these")
@@ -41,6 +43,8 @@ def main(arguments: list[str] | None = None) -> int:
         kinds=tuple(name.strip() for name in options.faults.split(",") if name.strip()),
         regions=options.regions,
         witness=not options.no_witness,
+        gateways=options.gateways,
+        storage_nodes=options.storage_nodes,
         read_path=options.read_path,
         settings=dict(pair.split("=", 1) for pair in options.set),
         directory=options.keep,

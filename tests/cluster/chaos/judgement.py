@@ -35,7 +35,7 @@ from tests.cluster.chaos import clients, tpcb
 from tests.cluster.chaos.recorder import Attempt, Recorder
 
 CONVERGE_SECONDS_MAX = 15.0
-_PREFIXES = {"list": "l", "register": "r", "account": "a"}
+PREFIXES = {"list": "l", "register": "r", "account": "a"}
 _decode_row = msgspec.msgpack.decode
 
 
@@ -55,9 +55,9 @@ class Decoder:
         rows = connection.execute("SELECT DISTINCT table_name, storage_id FROM sys.storage").fetchall()
         return cls(
             {
-                int(str(storage)).to_bytes(4, "big") + b"\0\0": _PREFIXES[str(name)]
+                int(str(storage)).to_bytes(4, "big") + b"\0\0": PREFIXES[str(name)]
                 for name, storage in rows
-                if name in _PREFIXES
+                if name in PREFIXES
             }
         )
 
@@ -71,12 +71,12 @@ class Decoder:
 
 
 def converge(cluster: LocalCluster) -> list[str]:
-    """Wait until every member has every event. Return a list of problems, which is empty on success."""
+    """Wait until every node has every event. Return a list of problems, which is empty on success."""
     deadline = time.monotonic() + CONVERGE_SECONDS_MAX
     while True:
         statuses = [cluster.status(node.name, CONVERGE_SECONDS_MAX) for node in cluster.nodes]
         found = [
-            {status.journal_position, status.position if "storage" in status.roles else status.journal_position}
+            {status.journal_position, status.journal_position if status.kind == "witness" else status.position}
             for status in statuses
             if status is not None
         ]
@@ -98,7 +98,7 @@ def ask_gateways(
     acknowledged = sum(each.acknowledged for each in pgbench)
     lost = sum(each.lost for each in pgbench)
     for node in cluster.nodes:
-        if node.witness:
+        if not node.runs_sql:
             continue
         with psycopg.connect(node.dsn, autocommit=True, connect_timeout=5) as connection:
             rows = connection.execute("SELECT count(*), sum(balance) FROM account").fetchone()
@@ -136,7 +136,7 @@ def _read_all(
 
 def position(cluster: LocalCluster) -> int:
     """Return the lowest journal position of any member."""
-    statuses = [cluster.status(node.name, CONVERGE_SECONDS_MAX) for node in cluster.nodes]
+    statuses = [cluster.status(node.name, CONVERGE_SECONDS_MAX) for node in cluster.nodes if node.is_member]
     return min(status.journal_position for status in statuses if status is not None)
 
 
@@ -154,8 +154,10 @@ def compare_logs(cluster: LocalCluster, asked: int) -> tuple[list[Event], list[s
     for node in cluster.nodes:
         directory = cluster.data(node.name)
         try:
-            if not node.witness and not (report := verify_directory(directory)).ok:
+            if node.kind not in ("witness", "gateway") and not (report := verify_directory(directory)).ok:
                 problems.append(f"{node.name}: {report.to_text()}")
+            if not node.is_member:
+                continue
             log = EventLog(real_environment().disk, str(directory / "journal" / "events"))
             try:
                 if not reference:

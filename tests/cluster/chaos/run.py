@@ -18,7 +18,8 @@ from deploy.sandbox.local_cluster import LocalCluster, NodePlace, parse_wan
 from tests.checker import allocations
 from tests.checker.history import Outcome
 from tests.checker.report import Report
-from tests.cluster.chaos import clients, drawing, gaps, judgement, tpcb
+from tests.cluster.chaos import clients, drawing, gaps, judgement, ranges, tpcb
+from tests.cluster.chaos.consumer import Consumer
 from tests.cluster.chaos.nemesis import Nemesis, faults
 from tests.cluster.chaos.recorder import Recorder, now_us
 from tests.cluster.chaos.sessions import AsyncpgSession, PsycopgSession
@@ -29,6 +30,8 @@ PULSE_PAUSE_SECONDS = 0.005
 LAST_SECONDS = 2.0
 """How long the clients keep running against the recovered cluster after the last fault."""
 CLOCK_ERROR_US = 10_000
+RANGE_SETTINGS = {"range_bytes_max": str(256 << 10), "range_replicas": "1", "replica_lost_seconds": "6"}
+"""With one replica in each region, two storage nodes per region are enough for ranges to move."""
 
 
 @dataclass(frozen=True)
@@ -40,7 +43,8 @@ class Plan:
         wan: Round-trip times, in the format of `boreal cluster start --wan`.
         kinds: Names of the faults to inject. Empty means all.
         regions: Number of regions.
-        witness: Whether one node is a witness. All other nodes are full nodes.
+        witness: Whether one node is a witness.
+        gateways, storage_nodes: How many of each a region has. With storage nodes, the members have no tables.
         read_path: `local`, `index` or `clock`. With `clock`, injected skew stays within the configured clock error,
             because the recency of reads depends on that bound.
         settings: Additional settings for every node.
@@ -56,6 +60,8 @@ class Plan:
     kinds: tuple[str, ...] = ()
     regions: int = 3
     witness: bool = True
+    gateways: int = 0
+    storage_nodes: int = 0
     read_path: str = "local"
     settings: dict[str, str] = field(default_factory=dict)
     pause_seconds: float = 0.03
@@ -75,6 +81,7 @@ class Result:
         text: The report.
         directory: Where the run's files are, or None if they were removed.
         drawn_count: Number of sequence values that the clients received.
+        placement: How often ranges were split and moved.
     """
 
     problems: list[str]
@@ -82,6 +89,7 @@ class Result:
     text: str
     directory: Path | None
     drawn_count: int
+    placement: ranges.Placement
 
 
 def run(plan: Plan, say: Callable[[str], None] = print) -> Result:
@@ -120,10 +128,16 @@ class _Run:
             "read_path": plan.read_path,
             "journal_segment_bytes": str(64 << 10),
             **({"clock_error_us": str(CLOCK_ERROR_US)} if plan.read_path == "clock" else {}),
+            **(RANGE_SETTINGS if plan.storage_nodes else {}),
             **plan.settings,
         }
         cluster = LocalCluster.make(
-            self._directory / "cluster", regions=plan.regions, witness=plan.witness, settings=settings
+            self._directory / "cluster",
+            regions=plan.regions,
+            gateways=plan.gateways,
+            storage_nodes=plan.storage_nodes,
+            witness=plan.witness,
+            settings=settings,
         )
         try:
             if plan.wan:
@@ -135,7 +149,9 @@ class _Run:
             asyncio.run(self._storm(cluster))
             self._problems += judgement.converge(cluster)
             self._problems += judgement.ask_gateways(cluster, self._recorder, self._keys.newest, self._pgbench)
-            asyncio.run(drawing.judge([node for node in cluster.nodes if not node.witness], self._allocations))
+            asyncio.run(drawing.judge([node for node in cluster.nodes if node.runs_sql], self._allocations))
+            if plan.storage_nodes:
+                self._problems += ranges.verify(cluster)
             self._problems += judgement.converge(cluster)  # again: the check allocated values, which added events
             asked = judgement.position(cluster)
         finally:
@@ -149,14 +165,16 @@ class _Run:
             self._recorder, events, decode, self._keys.generations, inversions=plan.read_path != "clock"
         )
         self._problems += [f"{name}: {report}" for name, report in verdicts if not report.ok]
+        self._problems += self._consumer.compare(events, decode)
+        self._placement = ranges.count_changes(events)
         found = gaps.measure(self._recorder.commits, self._nemesis.strikes, self._end_us)
         text = self._report(verdicts, found, len(events), judgement.unknown_fates(self._recorder, journal), began)
         if self._problems or plan.directory is not None:
             judgement.save(self._directory, self._recorder, journal, f"chaos, seed {plan.seed}")
-        return Result(self._problems, found, text, self._directory, self._allocations.drawn_count)
+        return Result(self._problems, found, text, self._directory, self._allocations.drawn_count, self._placement)
 
     def _create_schema(self, cluster: LocalCluster) -> judgement.Decoder:
-        node = next(node for node in cluster.nodes if not node.witness)
+        node = next(node for node in cluster.nodes if node.runs_sql)
         with psycopg.connect(node.dsn, autocommit=True, connect_timeout=5) as connection:
             for statement in (*clients.SCHEMA, *tpcb.SCHEMA, *allocations.SCHEMA):
                 connection.execute(statement)
@@ -165,7 +183,7 @@ class _Run:
     async def _storm(self, cluster: LocalCluster) -> None:
         """Run the clients and the nemesis until the time is up and the cluster has recovered."""
         plan, loop = self._plan, asyncio.get_running_loop()
-        gateways = [node for node in cluster.nodes if not node.witness]
+        gateways = [node for node in cluster.nodes if node.runs_sql]
         self._keys = clients.Keys(plan.generation_seconds, time.monotonic)
         self._pgbench = [
             tpcb.Pgbench(node, self._directory, plan.pgbench_rate, self._is_going) for node in gateways[:2]
@@ -184,10 +202,12 @@ class _Run:
         self._nemesis = Nemesis(cluster, self._kinds, Random(f"{plan.seed}/nemesis"), self._say, lambda: self._striking)
         tasks = [loop.create_task(each.run()) for each in (*self._clients(gateways), *self._pgbench, *drawing_clients)]
         nemesis = loop.create_task(asyncio.to_thread(self._nemesis.run))
+        self._consumer = Consumer(gateways)
+        consumer = loop.create_task(asyncio.to_thread(self._consumer.run))
         deadline = loop.time() + plan.seconds
         try:
             while loop.time() < deadline:
-                ended = next((task for task in (*tasks, nemesis) if task.done()), None)
+                ended = next((task for task in (*tasks, nemesis, consumer) if task.done()), None)
                 if ended is not None:
                     ended.result()
                     raise RuntimeError("a client has ended by itself")
@@ -202,8 +222,12 @@ class _Run:
                 self._problems.append(f"nothing was committed in {LAST_SECONDS:g} s after the faults")
         finally:
             self._striking = self._going = False
-            await asyncio.gather(*tasks)
-            await nemesis
+            try:
+                await asyncio.gather(*tasks)
+                await nemesis
+            finally:
+                self._consumer.finish()
+                await consumer
         self._problems += self._nemesis.problems
         self._problems += [problem for each in self._pgbench for problem in each.problems]
         self._problems += [problem for each in drawing_clients for problem in each.problems]
@@ -239,13 +263,13 @@ class _Run:
         Exceptions that a node logs after it has stopped itself are ignored.
         """
         problems = []
-        for node in cluster.nodes:
+        for log in sorted(cluster.directory.glob("*/log")):  # also of the nodes that have been replaced
             stopped = False
-            for line in cluster.log(node.name).read_text("utf-8", "replace").splitlines():
+            for line in log.read_text("utf-8", "replace").splitlines():
                 if " boreal: the node stopped" in line or " deploy.sandbox.faults: " in line:
                     stopped = "the node stopped" in line  # a starting node first logs its injected faults
                 elif " ERROR asyncio: " in line and not stopped:
-                    problems.append(f"{node.name}: uncaught exception in {cluster.log(node.name)}: {line}")
+                    problems.append(f"uncaught exception in {log}: {line}")
         return problems
 
     def _report(
@@ -261,6 +285,7 @@ class _Run:
         acknowledged = sum(each.acknowledged for each in self._pgbench)
         refusals = ", ".join(f"{state} × {count}" for state, count in sorted(recorder.refusals.items()))
         outcomes = recorder.outcomes
+        has_ranges, during_builds = self._plan.storage_nodes > 0, sum(each.is_during_build for each in strikes)
         lines = [
             f"seed {self._plan.seed}: {len(strikes)} faults in {seconds:.0f} s, one in "
             f"{seconds / max(1, len(strikes)):.1f} s; "
@@ -276,6 +301,8 @@ class _Run:
             ),
             f"refusals: {refusals or 'none'}; connections lost: {recorder.gone}",
             f"events: {events}, the same on every member" if events else "no events",
+            f"change stream: {len(self._consumer.changes)} changes over {self._consumer.connections_count} connections",
+            *([f"ranges: {self._placement}; {during_builds} faults began during a build"] if has_ranges else []),
             "",
             "longest time without a commit:",
             *gaps.table(found),

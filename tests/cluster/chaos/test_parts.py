@@ -17,6 +17,7 @@ from journal.event import Event, WriteKind
 from tests.checker.history import Append, Outcome, ReadList, Transaction
 from tests.cluster.chaos import gaps, judgement
 from tests.cluster.chaos.clients import Keys
+from tests.cluster.chaos.consumer import Change, Consumer
 from tests.cluster.chaos.nemesis import Fault, Nemesis, Strike, faults
 from tests.cluster.chaos.recorder import Attempt, Recorder
 from tests.cluster.chaos.run import Plan, run
@@ -64,7 +65,7 @@ def schedule(cluster: LocalCluster, seed: int, kinds: tuple[Fault, ...]) -> list
 
 
 def test_seed_determines_the_fault_schedule(tmp_path: Path) -> None:
-    cluster = LocalCluster.make(tmp_path / "with", witness=True)
+    cluster = LocalCluster.make(tmp_path / "with", witness=True, gateways=1, storage_nodes=1)
     found = schedule(cluster, 7, faults())
     assert found == schedule(cluster, 7, faults())
     assert found != schedule(cluster, 8, faults())
@@ -74,7 +75,7 @@ def test_seed_determines_the_fault_schedule(tmp_path: Path) -> None:
         assert sorted(deck) == sorted(fault.name for fault in faults())
     assert all(0.8 <= seconds <= 3.0 for _, seconds, *_ in found)
     without = LocalCluster.make(tmp_path / "without", witness=False)
-    assert "kill witness" not in {name for name, *_ in schedule(without, 7, faults())}
+    assert not {"kill witness", "kill gateway", "kill builder"} & {name for name, *_ in schedule(without, 7, faults())}
 
 
 def test_victims(tmp_path: Path) -> None:
@@ -147,6 +148,23 @@ def test_an_acknowledged_transaction_that_is_missing_is_found(lost: bool) -> Non
     assert found["proof"] == ({"acknowledged but missing"} if lost else frozenset())
     assert not found["bank"]
     assert not found["isolation of generation 1"]
+
+
+@pytest.mark.parametrize(
+    ("received", "is_right"),
+    [
+        ([(1, "l1", None, (5,)), (2, "l1", (5,), (5, 6))], True),
+        ([(1, "l1", None, (5,))], False),
+        ([(1, "l1", None, (5,)), (1, "l1", None, (5,)), (2, "l1", (5,), (5, 6))], False),
+        ([(1, "l1", None, (5,)), (2, "l1", (), (5, 6))], False),
+    ],
+    ids=["right", "lost", "repeated", "wrong before-image"],
+)
+def test_the_change_stream_is_compared_with_the_journal(received: list[Change], is_right: bool) -> None:
+    consumer = Consumer([])
+    consumer.changes = received
+    decode = judgement.Decoder({(7).to_bytes(4, "big") + b"\0\0": "l"})
+    assert (not consumer.compare([event(1, 1, 5), event(2, 2, 5, 6)], decode)) == is_right
 
 
 def test_unexpected_errors_and_unknown_outcomes_are_recorded() -> None:

@@ -1,0 +1,64 @@
+"""CPU quotas that let one process stand for one slow host. They need root, and cgroups of version 1 or 2."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator, Mapping
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+
+PERIOD_US = 10_000
+"""Short, because a process that has used its quota stands still for the rest of the period."""
+
+_ROOT = Path("/sys/fs/cgroup")
+
+
+@contextmanager
+def limited(cores: Mapping[int, float | None]) -> Iterator[None]:
+    """Put each process, given by id, into a cgroup with this share of a core. None means no limit.
+
+    The cgroups take precedence over all other work on the machine. Afterwards the processes return to their former
+    cgroups, and the new ones are removed.
+
+    Raises:
+        SystemExit: This user cannot create cgroups.
+    """
+    is_v2 = (_ROOT / "cgroup.controllers").exists()
+    root = _ROOT if is_v2 else _ROOT / "cpu"
+    parent = root / f"boreal-scale-{os.getpid()}"
+    with ExitStack() as stack:
+        try:
+            parent.mkdir()
+        except OSError as error:
+            raise SystemExit(f"cannot create a cgroup ({error}); run this benchmark as root") from None
+        stack.callback(parent.rmdir)
+        if is_v2:
+            _write(root, {"cgroup.subtree_control": "+cpu"})
+        _write(parent, {"cgroup.subtree_control": "+cpu", "cpu.weight": 10_000} if is_v2 else {"cpu.shares": 102_400})
+        for process, share in cores.items():
+            group = parent / str(process)
+            group.mkdir()
+            stack.callback(_dissolve, group, root / _cgroup_of(process, is_v2=is_v2))
+            if share is not None:
+                quota_us = round(share * PERIOD_US)
+                v1 = {"cpu.cfs_period_us": PERIOD_US, "cpu.cfs_quota_us": quota_us}
+                _write(group, {"cpu.max": f"{quota_us} {PERIOD_US}"} if is_v2 else v1)
+            _write(group, {"cgroup.procs": process})
+        yield
+
+
+def _write(group: Path, values: Mapping[str, object]) -> None:
+    for name, value in values.items():
+        (group / name).write_text(str(value))
+
+
+def _cgroup_of(process: int, *, is_v2: bool) -> str:
+    """Return the process's cgroup in the hierarchy of the CPU controller, as a relative path."""
+    lines = (line.split(":", 2) for line in Path(f"/proc/{process}/cgroup").read_text().splitlines())
+    return next(path for _, controllers, path in lines if ("" if is_v2 else "cpu") in controllers.split(","))[1:]
+
+
+def _dissolve(group: Path, former: Path) -> None:
+    for process in (group / "cgroup.procs").read_text().split():
+        _write(former, {"cgroup.procs": process})
+    group.rmdir()
