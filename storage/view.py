@@ -47,6 +47,7 @@ from storage.catalog.catalog import Catalog
 from storage.catalog.databases import Catalogs, CurrentCatalog, first_catalogs
 from storage.catalog.history import CatalogHistory
 from storage.catalog.objects import CATALOG_STORAGE_ID, CatalogObject, Index, Table, decode_object
+from storage.disk_room import DiskRoom
 from storage.encoding import keys
 from storage.encoding.bounds import ALL_KEYS, NO_KEYS, Bounds
 from storage.encoding.versions import (
@@ -187,6 +188,9 @@ class StorageView:
 
     write_delay_seconds = 0.0
     """How long to hold back the reply to each commit, because storage nodes lag. Only a gateway's view sets it."""
+
+    disk_room: DiskRoom | None = None
+    """The free space of the storage nodes. Only a gateway's view has it."""
 
     def __init__(
         self,

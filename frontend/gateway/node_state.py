@@ -59,6 +59,7 @@ from frontend.sql.planner.statistics import Statistics
 from frontend.sql.system_catalog import registry as system_registry
 from frontend.stream.slots import Slots
 from frontend.stream.tail import JournalTailer
+from frontend.transaction.commit_errors import NO_ROOM_FOR_RANGE
 from frontend.transaction.conflict_log import ConflictLog
 from frontend.transaction.locks import LockTable
 from frontend.transaction.proposer import Proposer
@@ -67,7 +68,7 @@ from frontend.transaction.write_only_buffer import merge_if_small
 from frontend.types import oids
 from frontend.types.registry import is_known_type, type_by_oid
 from frontend.wire.auth.hba import AccessRule, FaultyLine, NameMapping
-from journal.event import Proposal, Provenance, Verdict
+from journal.event import FIRST_TABLE, Outcome, Proposal, Provenance, Verdict
 from journal.histogram import Histogram
 from journal.log.timelines import Timelines
 from journal.proposals.large_transaction import Chunk
@@ -671,8 +672,12 @@ class Gateway:
         """
         transaction.proposed = True
         merge_if_small(transaction)
-        if self.view.write_delay_seconds:
-            callback = partial(_delayed, self.view.write_delay_seconds, callback)
+        if (room := self.view.disk_room) is not None:
+            if transaction.bytes > room.transaction_bytes_max and _writes_tables(transaction):
+                _delayed(0, callback, Verdict(Outcome.DISK_FULL, reason=NO_ROOM_FOR_RANGE))
+                return
+            if seconds := max(self.view.write_delay_seconds, room.delay_seconds(transaction.bytes)):
+                callback = partial(_delayed, seconds, callback)
         if (
             transaction.write_only is None
             and transaction.bytes <= LARGE_TRANSACTION_BYTES
@@ -686,8 +691,13 @@ class Gateway:
 
 
 def _delayed(seconds: float, callback: Callable[[Verdict], None], verdict: Verdict) -> None:
-    """Pass on a verdict later, so that its session writes less while the storage nodes lag."""
+    """Pass on a verdict later, so that its session writes less while the storage nodes lag or are nearly full."""
     asyncio.get_running_loop().call_later(seconds, callback, verdict)
+
+
+def _writes_tables(transaction: Transaction) -> bool:
+    """Check whether a transaction writes any keys that the storage nodes have. DROP TABLE, for one, does not."""
+    return transaction.write_only is not None or any(key >= FIRST_TABLE for key in transaction.writes)
 
 
 def _require_no_effects(bound: BoundStatement, *, is_rollback_only: bool) -> None:

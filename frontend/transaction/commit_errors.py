@@ -92,6 +92,9 @@ def verdict_error(
     return refusal(verdict)
 
 
+NO_ROOM_FOR_RANGE = "too little space is left on the storage nodes of a range"
+
+
 def refusal(verdict: Verdict) -> SqlError:
     """Return the error for a proposal that did not commit, for outcomes that need no transaction or row details."""
     outcome = verdict.outcome
@@ -106,6 +109,12 @@ def refusal(verdict: Verdict) -> SqlError:
         return SqlError("54000", "transaction size limit exceeded", detail=verdict.reason or None)
     if outcome == Outcome.OVERLOADED:
         return SqlError("53400", "too many transactions are waiting to commit", detail=verdict.reason or None)
+    if outcome == Outcome.DISK_FULL and verdict.reason == NO_ROOM_FOR_RANGE:
+        return SqlError(
+            "53100",
+            f"could not commit the transaction: {NO_ROOM_FOR_RANGE}",
+            hint="Add a storage node, or write less in one transaction. `boreal status` shows each node's free space.",
+        )
     if outcome == Outcome.DISK_FULL:
         return SqlError("53100", "could not commit the transaction: no space left on the journal's disk")
     if outcome == Outcome.NOT_LEADER:

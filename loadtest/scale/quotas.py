@@ -5,17 +5,19 @@ from __future__ import annotations
 import os
 from collections.abc import Iterator, Mapping
 from contextlib import ExitStack, contextmanager
+from itertools import count
 from pathlib import Path
 
 PERIOD_US = 10_000
 """Short, because a process that has used its quota stands still for the rest of the period."""
 
 _ROOT = Path("/sys/fs/cgroup")
+_numbers = count()
 
 
 @contextmanager
 def limited(cores: Mapping[int, float | None]) -> Iterator[None]:
-    """Put each process, given by id, into a cgroup with this share of a core. None means no limit.
+    """Put each process id into a cgroup with this share of a core (None: no limit), which its children inherit.
 
     The cgroups take precedence over all other work on the machine. Afterwards the processes return to their former
     cgroups, and the new ones are removed.
@@ -25,7 +27,7 @@ def limited(cores: Mapping[int, float | None]) -> Iterator[None]:
     """
     is_v2 = (_ROOT / "cgroup.controllers").exists()
     root = _ROOT if is_v2 else _ROOT / "cpu"
-    parent = root / f"boreal-scale-{os.getpid()}"
+    parent = root / f"boreal-scale-{os.getpid()}-{next(_numbers)}"
     with ExitStack() as stack:
         try:
             parent.mkdir()

@@ -52,7 +52,8 @@ def run(sizes: Sequence[int], quota: float, clients: int, seconds: int) -> bool:
     print("by role: µs of CPU time per transaction (and how much of its quota the role's busiest process used)")
     print(f"{'':6} {'hosts':>5} {'tps':>6} {'ratio':>5}", *(f"{role:>13}" for role in ROLES))
     first: dict[str, float] = {}
-    with cluster({f"n{number}": {"roles": "journal", **_COMMON} for number in (1, 2, 3)}) as nodes:
+    members = {f"n{number}": {"roles": "journal", **_COMMON} for number in (1, 2, 3)}
+    with limited({os.getpid(): None}), cluster(members) as nodes:
         for size in sizes:
             numbers = [number for number in range(1, size + 1) if f"g{number}" not in nodes]
             nodes.add({f"s{number}": {"roles": "storage", **_COMMON} for number in numbers})
@@ -77,7 +78,7 @@ def measure(nodes: Cluster, script: str, quota: float, clients: int, seconds: in
     options = ["-n", "-b", script, "-M", "prepared", "-c", str(clients), "-T", str(WARM_UP_SECONDS + seconds + 1)]
     command = [client("pgbench"), *options, "-P", "1", "--progress-timestamp"]
     with ExitStack() as stack:
-        stack.enter_context(limited({os.getpid(): None, **{node.process.pid: quota for node in nodes.values()}}))
+        stack.enter_context(limited({node.process.pid: quota for node in nodes.values()}))
         runs = [
             stack.enter_context(
                 subprocess.Popen([*command, node.url], stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)

@@ -4,7 +4,8 @@
 the storage nodes had counted before. It asks them at its start, and again for tables that have changed.
 
 **Every second** the gateway tells each storage node its oldest snapshot, and learns the node's horizons and frontiers.
-From those it derives its own `horizon`, and the delay for its writers while all replicas of a range lag.
+From those it derives its own `horizon`, and the delay for its writers while all replicas of a range lag. It
+also learns how much room the node's disk has (`storage.disk_room`).
 """
 
 from __future__ import annotations
@@ -22,6 +23,7 @@ from journal.event import Event, Write
 from journal.remote.channel import Endpoint
 from storage import waiting
 from storage.catalog.catalog import Catalog
+from storage.disk_room import DiskRoom
 from storage.mvcc.logical_sizes import Sizes
 from storage.mvcc.row_counts import RowCount, RowWrites, tally_of_summary
 from storage.ranges.range_map import FIRST_KEY, RangeMap, changes_map
@@ -58,6 +60,7 @@ class GatewayView(SystemView):
     """
 
     store: RemoteStore
+    disk_room: DiskRoom
 
     def __init__(
         self,
@@ -70,6 +73,7 @@ class GatewayView(SystemView):
         later: Callable[[Callable[[], None]], object] | None = None,
     ) -> None:
         self._router = Router(endpoint, timeout_seconds)
+        self.disk_room = DiskRoom(self._router.loop.time)
         self._row_cache_bytes = cache_bytes
         self._uncounted: list[Event] = []
         self._large_tally: Counter[bytes] = Counter()
@@ -251,6 +255,7 @@ class GatewayView(SystemView):
         """Derive the horizon and the writers' delay from the last answers of the nodes that are connected."""
         statuses = self._statuses = {link: views for link, views in self._statuses.items() if link.channel is not None}
         horizon = lag_polls = 0
+        rooms = []
         for key_range in self.range_map.ranges:
             found = []
             for link in self._router.replicas(key_range):
@@ -262,10 +267,12 @@ class GatewayView(SystemView):
                         link.slow_until = self._router.loop.time() + 2 * POLL_SECONDS
             if found:  # commits do not wait for storage nodes that are gone
                 horizon = max(horizon, min(each.horizon for each in found))
+                rooms.append([each.room_bytes for each in found])
                 reached = max(each.snapshot for each in found)
                 lag_polls = max(lag_polls, sum(frontier > reached for frontier in self._frontiers))
         self._storage_horizon = max(self._storage_horizon, horizon)
         self.write_delay_seconds = WRITE_DELAYS_SECONDS[lag_polls]
+        self.disk_room.update(rooms)
 
     # ── forked workers ─────────────────────────────────────────────────────────────────────────────────────────────
 

@@ -7,7 +7,8 @@ Each call takes one step for every range:
 3. A leaving replica is removed when its replacement serves. The last confirmed copy of a range is never removed.
 4. A range above the size limit is split. Its replicas already have both halves, so these serve immediately.
 
-Then ranges move from each region's fullest disks to its emptiest. A move is a leaving replica and a replacement.
+Then ranges move from each region's fullest disks to its emptiest, and off any disk that is nearly full, whatever has
+filled it. A move is a leaving replica and a replacement.
 """
 
 from __future__ import annotations
@@ -103,10 +104,11 @@ class _Step:
                 self._usable[node.region].append(node.name)
         self.ranges = [self._confirmed(each) for each in current.ranges or [KeyRange(FIRST_KEY, END_KEY, ())]]
         self._bytes: Counter[str] = Counter()
+        self._leaving_bytes: Counter[str] = Counter()
         self._building: Counter[str] = Counter()
         for each in self.ranges:
             for replica in each.replicas:
-                self._bytes[replica.node] += 0 if replica.is_leaving else self._weight(each)
+                (self._leaving_bytes if replica.is_leaving else self._bytes)[replica.node] += self._weight(each)
                 self._building[replica.node] += replica.state == "building"
 
     def _weight(self, key_range: KeyRange) -> int:
@@ -164,6 +166,7 @@ class _Step:
 
     def _with_leaving(self, key_range: KeyRange, node: str, *, is_leaving: bool) -> KeyRange:
         self._bytes[node] += -self._weight(key_range) if is_leaving else self._weight(key_range)
+        self._leaving_bytes[node] += self._weight(key_range) if is_leaving else -self._weight(key_range)
         replicas = (replace(each, is_leaving=is_leaving) if each.node == node else each for each in key_range.replicas)
         return replace(key_range, replicas=tuple(replicas))
 
@@ -201,7 +204,10 @@ class _Step:
                     if RangeReplica(source, "serving") not in each.replicas or not self._is_movable(each, usable):
                         continue
                     target = self._target(each, region)
-                    if target and self._fill(target, _MOVE_MARGIN * self._weight(each)) < self._fill(source):
+                    if target and (
+                        self._fill(target, _MOVE_MARGIN * self._weight(each)) < self._fill(source)
+                        or not self._has_room(source, -self._leaving_bytes[source])
+                    ):
                         ranges[place] = self._with_replica(self._with_leaving(each, source, is_leaving=True), target)
         return ranges
 

@@ -115,12 +115,13 @@ class Totals(msgspec.Struct, array_like=True):
 
 
 class ViewStatus(msgspec.Struct, array_like=True):
-    """The bounds of a storage view, and the snapshots that it can read: from `horizon` to `snapshot`."""
+    """The bounds of a storage view, the snapshots that it can read (`horizon` to `snapshot`), and its disk's room."""
 
     low: bytes
     high: bytes
     horizon: int
     snapshot: int
+    room_bytes: int
 
 
 GET = Kind("get", GetRequest, list[bytes | None] | str | int)

@@ -88,6 +88,10 @@ class Replicas(Protocol):
     def views(self) -> Iterable[StorageView]:
         """Return the storage views that may be read."""
 
+    @property
+    def room_bytes(self) -> int:
+        """Return how much more the node's disk can take."""
+
     def replica_for(self, key: bytes) -> StorageView | None:
         """Return a storage view that has `key`, or None."""
 
@@ -376,7 +380,8 @@ class ReadServer:
         if self._release not in channel.on_closed:
             channel.on_closed.append(self._release)
         self._replicas.hold_snapshot(channel, snapshot)
-        reply([ViewStatus(*view.bounds, view.horizon, view.snapshot) for view in self._replicas.views])
+        room = self._replicas.room_bytes
+        reply([ViewStatus(*view.bounds, view.horizon, view.snapshot, room) for view in self._replicas.views])
 
     def _release(self, channel: Channel) -> None:
         self._replicas.hold_snapshot(channel, None)

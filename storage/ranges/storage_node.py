@@ -40,7 +40,7 @@ from storage.ranges.range_map import END_KEY, FIRST_KEY, NODE_PREFIX, RangeMap, 
 from storage.ranges.replica_builder import BEHIND_PAUSE_SECONDS, obtain_files, trim_copy
 from storage.ranges.replica_files import ReplicaFiles, State, delete_files
 from storage.ranges.reports import REPORT, ReplicaReport, StorageReport
-from storage.ranges.transfer import RangeLender, RangeUnavailable, background_turn, require_room
+from storage.ranges.transfer import RangeLender, RangeUnavailable, background_turn, require_room, room_bytes
 from storage.view import StorageView, new_block_cache
 
 TICK_SECONDS = 0.5
@@ -195,6 +195,11 @@ class StorageNode:
     def report_damage(self, view: StorageView, error: CorruptData) -> None:
         """Close a view in which a read has found damage, and replace it."""
         self._on_error(view, error)
+
+    @property
+    def room_bytes(self) -> int:
+        """Return how much more the disk can take before its reserve, once the memtables have been written."""
+        return max(room_bytes(self._files.folder) - sum(view.memtable_bytes for view in self._replicas), 0)
 
     def report(self) -> StorageReport:
         """Describe the node's copies, and start searching for the middle key of any that is too large."""
@@ -498,11 +503,13 @@ class StorageNode:
     def _delete_unneeded(self, wanted: list[Bounds]) -> None:
         current = {view.bounds: view for view, replica in self._replicas.items() if replica.is_current}
 
-        def is_safe(low: bytes, high: bytes) -> bool:
-            """Check whether every range with some of these keys is served without the view in question."""
-            ranges = self.range_map.overlapping(low, high)
+        def is_safe(bounds: Bounds) -> bool:
+            """Check whether every range with some of these keys is served without a view that has these bounds."""
+            ranges = self.range_map.overlapping(*bounds)
+            # A range that keeps growing is split again before its view is built, so the view of its parent must do.
+            narrower = [each for each in current if bounds.covers(each) and each != bounds]
             return bool(ranges) and all(
-                (each.low, each.high) in current
+                (each.low, each.high) in current or any(one.covers(Bounds(each.low, each.high)) for one in narrower)
                 if (each.low, each.high) in wanted
                 else any(replica.state == "serving" for replica in each.replicas)
                 for each in ranges
@@ -511,15 +518,15 @@ class StorageNode:
         for view, replica in [*self._replicas.items()]:
             is_in_use = view.bounds in wanted and current.get(view.bounds, view) is view
             is_newer_than_map = view.frontier.position > self._system_view.frontier.position
-            if is_in_use or is_newer_than_map or not (is_safe(*view.bounds) or replica.is_expendable):
+            if is_in_use or is_newer_than_map or not ((is_served := is_safe(view.bounds)) or replica.is_expendable):
                 replica.unwanted_ticks = 0
                 continue
             replica.unwanted_ticks = replica.unwanted_ticks or 1
-            is_replaced = all((each.low, each.high) in current for each in self.range_map.overlapping(*view.bounds))
+            is_replaced = is_served and any(map(view.bounds.overlaps, wanted))  # it would store their writes twice
             if is_replaced or replica.unwanted_ticks * TICK_SECONDS > UNWANTED_SECONDS:
                 logger.info("deleting the view of range %s", view.bounds)
                 self._discard(replica, ".old")
-        while self._damaged and is_safe(FIRST_KEY, END_KEY):  # their bounds may be unreadable
+        while self._damaged and is_safe(Bounds(FIRST_KEY, END_KEY)):  # their bounds may be unreadable
             if (path := self._damaged.pop()).exists():
                 self._set_aside(path, ".old")
 

@@ -167,11 +167,16 @@ async def background_turn(lifetime: Lifetime) -> None:
     await turn.wait()
 
 
+def room_bytes(folder: Path) -> int:
+    """Return the free space on the disk of `folder` beyond its reserve. It is negative if the reserve is in use."""
+    total, _, free = shutil.disk_usage(folder)
+    return free - min(int(RESERVED_SHARE * total), 1 << 30)
+
+
 def require_room(folder: Path, size_bytes: int = 0) -> None:
     """Raise OSError (ENOSPC) unless the disk of `folder` has room for this many bytes beyond its reserve."""
-    total, _, free = shutil.disk_usage(folder)
-    reserve = min(RESERVED_SHARE * total, 1 << 30)
-    if free - size_bytes < reserve:
+    if room_bytes(folder) < size_bytes:
+        _, _, free = shutil.disk_usage(folder)
         raise OSError(errno.ENOSPC, f"{folder} has {free >> 20} MB free, too little for a copy of a range")
 
 

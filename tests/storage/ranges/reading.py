@@ -48,6 +48,7 @@ class Node:
         self.on_closing: list[Callable[[StorageView], None]] = []
         self.holds: dict[object, int | None] = {}
         self.is_following, self.is_frozen = True, False
+        self.room_bytes = 1 << 40
         self.asked: Counter[str] = Counter()
         self.bodies: list[Any] = []
         self.endpoint = Endpoint(real_environment(), "shop", name, region)

@@ -25,6 +25,7 @@ class Model:
         self.rows: list[bytes] = []
         self.copies: dict[str, set[Bounds]] = {}
         self.disk_bytes: dict[str, int] = {}
+        self.other_bytes = Counter[str]()
         self.silent: set[str] = set()
         self.lost: set[str] = set()
         self.position = 0
@@ -61,7 +62,7 @@ class Model:
             rows = [row for row in self.rows if low <= row < high]
             middle = rows[len(rows) // 2] if rows else b""
             replicas.append(ReplicaReport(low, high, self.position, self.position, True, len(rows), middle))
-        free = self.disk_bytes[name] - sum(each.size_bytes for each in replicas)
+        free = self.disk_bytes[name] - self.other_bytes[name] - sum(each.size_bytes for each in replicas)
         return StorageReport(self.position, self.disk_bytes[name], free, tuple(replicas))
 
     def step(self) -> bool:
@@ -125,6 +126,15 @@ def test_a_bulk_load_is_split_and_spread_and_a_new_node_takes_its_share() -> Non
     model.settle()
     assert model.held(new) >= 200
     assert model.copied <= 2 * len(model.copies[new])
+
+
+def test_ranges_leave_a_disk_that_other_files_have_filled() -> None:
+    model = loaded(north=4)
+    held, model.copied = model.held("north0"), 0
+    model.other_bytes["north0"] = 95_000 - held // 2  # the reserve is 5,000
+    model.settle()
+    assert 0 < model.held("north0") <= held // 2
+    assert model.counts() == {(("north", 2),)}
 
 
 def test_a_larger_disk_gets_more() -> None:

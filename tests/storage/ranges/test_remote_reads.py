@@ -216,6 +216,26 @@ def test_a_snapshot_is_too_old_only_if_all_replicas_say_so(tmp_path: Path, monke
     with_cluster(tmp_path, test, ["north", "north"])
 
 
+def test_writers_are_paced_by_the_fullest_disk_and_refused_by_the_emptiest(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(gateway_view, "POLL_SECONDS", 0.01)
+
+    async def test(cluster: Cluster) -> None:
+        room, (first, second) = cluster.view.disk_room, cluster.nodes
+        cluster.place([])
+        await cluster.view.start(lambda: cluster.view.snapshot)
+        assert room.delay_seconds(1 << 20) == 0
+        first.room_bytes, second.room_bytes = 0, 1 << 39
+        await until(lambda: room.transaction_bytes_max == 1 << 39)
+        assert room.delay_seconds(1 << 20) == 0
+        first.room_bytes, second.room_bytes = 20 << 20, 50 << 20
+        await until(lambda: room.transaction_bytes_max == 50 << 20 and room.delay_seconds(1 << 20) >= 1)
+        assert room.delay_seconds(1 << 20) > 1, "the delays of concurrent writers add up"
+
+    with_cluster(tmp_path, test, ["north", "north"])
+
+
 def test_writers_are_slowed_while_all_replicas_lag(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(gateway_view, "POLL_SECONDS", 0.01)
 

@@ -243,6 +243,30 @@ def test_replicas_equal_the_model_through_splits_moves_and_kills(tmp_path: Path,
     with_storage(tmp_path, work, seed=seed)
 
 
+def test_a_divided_view_is_deleted_although_its_last_range_keeps_splitting(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """During a bulk load, the view would otherwise receive every new row until the disk is full."""
+    monkeypatch.setattr(storage_node, "UNWANTED_SECONDS", 1e9)
+
+    async def work(storage: Storage) -> None:
+        await storage.serve("a", TABLES)
+        node, middle, build = storage.nodes["a"], row_key(1001, 20), StorageNode._build
+        parts = Bounds(UPPER.low, middle), Bounds(middle, UPPER.high)
+
+        async def build_only_upper(self: StorageNode, bounds: Bounds) -> None:
+            await (build(self, bounds) if bounds == UPPER else asyncio.Event().wait())
+
+        monkeypatch.setattr(StorageNode, "_build", build_only_upper)
+        await storage.place(dict.fromkeys((LOWER, UPPER), {"a": "serving"}))
+        await storage.until(lambda: node._covering(UPPER) is not node._covering(LOWER))
+        await storage.place(dict.fromkeys(parts, {"a": "serving"}))
+        await storage.place({LOWER: {"b": "serving"}})
+        await storage.until(lambda: [view.bounds for view in node.views] == [UPPER])
+
+    with_storage(tmp_path, work)
+
+
 def test_a_view_that_joins_during_a_large_transaction_gets_its_earlier_rows(tmp_path: Path) -> None:
     async def work(storage: Storage) -> None:
         await storage.serve("a", TABLES)

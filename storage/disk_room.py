@@ -1,0 +1,44 @@
+"""Keeps a gateway's writers from filling the disks of the storage nodes.
+
+A load with ascending keys lands in one range, and so on the same few disks until the placer has split the range and
+moved its parts. Writers are therefore paced so that the room on the fullest disk would last `ROOM_SECONDS`, which no
+writer notices on a disk with some gigabytes free. A transaction that fits on no replica of some range is refused,
+because all of them would stop, and would stop again when they replay it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+
+ROOM_SECONDS = 20.0
+BYTES_PER_SECOND_MIN = 256 << 10
+DELAY_SECONDS_MIN = 0.01
+"""Shorter delays are added to those of later commits."""
+DELAY_SECONDS_MAX = 10.0
+
+
+class DiskRoom:
+    """What a gateway knows of the free space of the storage nodes.
+
+    Attributes:
+        transaction_bytes_max: The size of the largest transaction for which every range has room on some replica.
+    """
+
+    def __init__(self, monotonic: Callable[[], float]) -> None:
+        self._monotonic = monotonic
+        self._busy_until = 0.0
+        self._bytes_per_second = self.transaction_bytes_max = float("inf")
+
+    def update(self, rooms: Sequence[Sequence[int]]) -> None:
+        """Take the room in bytes at each reachable replica of each range that has one."""
+        self.transaction_bytes_max = min(map(max, rooms), default=float("inf"))
+        # A replica without any room must not hold up writes that the others can take. It stops, and is replaced.
+        least = min((room for replicas in rooms for room in replicas if room), default=float("inf"))
+        self._bytes_per_second = max(least / ROOM_SECONDS, BYTES_PER_SECOND_MIN)
+
+    def delay_seconds(self, size_bytes: int) -> float:
+        """Count a commit of this size, and return how long to hold back its reply."""
+        now = self._monotonic()
+        delay = min(max(self._busy_until - now, 0) + size_bytes / self._bytes_per_second, DELAY_SECONDS_MAX)
+        self._busy_until = now + delay
+        return delay if delay >= DELAY_SECONDS_MIN else 0.0
