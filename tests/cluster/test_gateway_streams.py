@@ -8,7 +8,9 @@ Method: clusters of processes. In a mixed cluster, the full member is the refere
 
 from __future__ import annotations
 
+import json
 import time
+import urllib.error
 import urllib.request
 from pathlib import Path
 from typing import Any
@@ -111,6 +113,34 @@ def test_slots_are_honored_and_invalidated_without_a_gateway() -> None:
         wait_until(is_collected)
         updates = rows_of(gateway, f"SELECT data FROM {PEEK.format('kept')} WHERE get_byte(data, 0) = ascii('U')")
         assert [b"first" in data and b"second" in data for (data,) in updates] == [True]
+
+
+def test_removed_events_give_the_errors_of_a_full_node() -> None:
+    limits = {"retention_hours": "0.0001", "journal_retention_hours": "0.0001", "journal_segment_bytes": "65536"}
+    with ScaleOut(member_roles=FULL, storage_nodes=1, **limits) as cluster:  # type: ignore[arg-type]
+        full, gateway = cluster.members[0], cluster.gateways[0]
+        with gateway.connect() as connection:
+            connection.execute("CREATE TABLE t (v text)")
+            lsn = value_of(gateway, "SELECT pg_current_wal_lsn()")
+            position = value_of(gateway, "SELECT max(position) FROM sys.journal") or 1
+
+            def is_removed() -> bool:
+                connection.execute("INSERT INTO t VALUES (repeat('x', 20000))")
+                with urllib.request.urlopen(f"http://127.0.0.1:{full.http_port}/status") as status:
+                    return bool(json.load(status)["journal_begins"] > position + 20)
+
+            wait_until(is_removed)
+        for node in full, gateway:
+            for begin in lsn, position:
+                with pytest.raises(urllib.error.HTTPError) as refused:
+                    next(lines(node, f"from={begin}"))
+                with refused.value as response:
+                    error = json.load(response)["error"]
+                assert (refused.value.code, error["code"]) == (410, "72000")
+                assert error["oldest_position"] > position + 20
+            with pytest.raises(psycopg.errors.SnapshotTooOld, match=f"no longer retains position {position}"):
+                rows_of(node, f"SELECT 1 AS OF POSITION {position}")
+            assert rows_of(node, f"SELECT count(*) FROM sys.journal WHERE position <= {position + 20}") == [(0,)]
 
 
 def test_gateway_knows_the_timeline_of_a_restored_cluster(tmp_path: Path) -> None:
