@@ -75,14 +75,11 @@ def test_gateway_delivers_what_a_full_node_delivers() -> None:
         changes = (line for line in live if "heartbeat" not in line and line["changes"])
         assert [next(changes) for _ in expected] == expected
         assert transactions(gateway, "from=beginning") == expected
-        for query in ("SELECT * FROM sys.journal", "SELECT * FROM sys.journal ORDER BY position DESC LIMIT 1500"):
-            assert rows_of(gateway, query) == rows_of(full, query)
-        assert rows_of(gateway, f"SELECT * FROM {PEEK.format('s')}") == rows_of(full, f"SELECT * FROM {PEEK.format('s')}")
+        for source in ("sys.journal", "sys.journal ORDER BY position DESC LIMIT 1500", PEEK.format("s")):
+            assert rows_of(gateway, f"SELECT * FROM {source}") == rows_of(full, f"SELECT * FROM {source}")
         before = storage_requests(gateway)
         assert len(transactions(gateway, f"from={begin}")) == 1000
-        requests = storage_requests(gateway) - before
-        assert 0 < requests < 100, "the before-images must come in batches"
-        print(f"{requests:g} requests for 1,000 before-images")
+        assert 0 < storage_requests(gateway) - before < 100  # the before-images come in batches
 
 
 def test_slots_are_honored_and_invalidated_without_a_gateway() -> None:
@@ -117,7 +114,8 @@ def test_slots_are_honored_and_invalidated_without_a_gateway() -> None:
 
 def test_removed_events_give_the_errors_of_a_full_node() -> None:
     limits = {"retention_hours": "0.0001", "journal_retention_hours": "0.0001", "journal_segment_bytes": "65536"}
-    with ScaleOut(member_roles=FULL, storage_nodes=1, **limits) as cluster:  # type: ignore[arg-type]
+    limits["conflict_window_seconds"] = "2"
+    with ScaleOut(directory=None, member_roles=FULL, storage_nodes=1, **limits) as cluster:
         full, gateway = cluster.members[0], cluster.gateways[0]
         with gateway.connect() as connection:
             connection.execute("CREATE TABLE t (v text)")
