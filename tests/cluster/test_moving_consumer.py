@@ -23,6 +23,7 @@ import psycopg
 import pytest
 from psycopg import pq
 
+from frontend.stream.cursors import format_lsn
 from tests.server import ScaleOut, Server
 from tests.soak import soak
 from tests.stopwatch import stopwatch
@@ -124,7 +125,7 @@ def test_each_change_arrives_once_while_ranges_split_and_a_member_dies(cluster: 
     first, second = cluster.gateways
     with first.connect() as connection:
         connection.execute("CREATE TABLE moved (id int PRIMARY KEY, n int, pad text)")
-        connection.execute(f"INSERT INTO moved SELECT g, 0, repeat('x', 200) FROM generate_series(1, {ROWS}) g".encode())
+        connection.execute("INSERT INTO moved SELECT g, 0, repeat('x', 200) FROM generate_series(1, %s::int) g", (ROWS,))
     begin = value_of(first, "SELECT pg_current_wal_lsn()")
     ranges = "SELECT count(DISTINCT range_name) FROM sys.ranges"
     ranges_before, copy, writer = value_of(first, ranges), Copy(), Writer(first)
@@ -180,7 +181,7 @@ def test_slot_continues_at_another_gateway(cluster: ScaleOut) -> None:
             connection.execute("INSERT INTO slotted VALUES (%s)", (2 * turn,))  # read from the member
             client = pq.PGconn.connect(f"{gateway.dsn} replication=database".encode())
             options = "(proto_version '1', publication_names 'slotted')"
-            client.exec_(f"START_REPLICATION SLOT slotted LOGICAL {lsn >> 32:X}/{lsn & 0xFFFFFFFF:X} {options}".encode())
+            client.exec_(f"START_REPLICATION SLOT slotted LOGICAL {format_lsn(lsn)} {options}".encode())
             connection.execute("INSERT INTO slotted VALUES (%s)", (2 * turn + 1,))
             for _ in range(2):
                 while (message := client.get_copy_data(0)[1].tobytes())[25:26] != b"C":
