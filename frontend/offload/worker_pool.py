@@ -394,6 +394,7 @@ class Worker:
                     continue
                 if not packet:
                     yield from self._explain_end()
+                self._silent_count = 0  # A worker that waits for storage nodes sleeps, but asks for the range map.
                 kind = packet[0]
                 if kind == ipc.ALIVE:  # A late reply to the startup check
                     continue
