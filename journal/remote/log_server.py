@@ -94,7 +94,7 @@ class LogServer:
         replica = self._replica
         lifetime, log = replica.lifetime, replica.events
         answer: Answer[EventPlace | list[SentRecord]] | None = None
-        # Any read would write a queued large event out at once, and commits would wait for that.
+        # Any read would write a queued large event out in one step, and commits would wait for that.
         if replica.frontier.position >= request.through and not log.large_behind:
             log.write_behind()
             found = _find(log, request) if isinstance(request, Find) else _records(log, request)

@@ -116,7 +116,7 @@ class Writer(threading.Thread):
                 try:
                     connection.execute(statement.encode())
                     self.commits_count += 1
-                except psycopg.OperationalError:  # there is no leader for a moment
+                except psycopg.OperationalError:  # an election is under way
                     time.sleep(0.05)
                 time.sleep(0.005)
 
@@ -125,7 +125,9 @@ def test_each_change_arrives_once_while_ranges_split_and_a_member_dies(cluster: 
     first, second = cluster.gateways
     with first.connect() as connection:
         connection.execute("CREATE TABLE moved (id int PRIMARY KEY, n int, pad text)")
-        connection.execute("INSERT INTO moved SELECT g, 0, repeat('x', 200) FROM generate_series(1, %s::int) g", (ROWS,))
+        connection.execute(
+            "INSERT INTO moved SELECT g, 0, repeat('x', 200) FROM generate_series(1, %s::int) g", (ROWS,)
+        )
     begin = value_of(first, "SELECT pg_current_wal_lsn()")
     ranges = "SELECT count(DISTINCT range_name) FROM sys.ranges"
     ranges_before, copy, writer = value_of(first, ranges), Copy(), Writer(first)

@@ -225,7 +225,7 @@ class SessionInformation:
         return some_records(self._written_log(), position, place)
 
     def _written_log(self) -> ReadableLog:
-        """Return the event log, first waiting for any large event, which a read would have to write out at once."""
+        """Return the event log, first waiting for any large event, which a read would have to write out in one step."""
         log = self._client.slots.tail.log
         while log.large_behind:
             self._client.tasks.wait_for_wake(STATUS_WAIT_SECONDS)
