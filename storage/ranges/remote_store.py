@@ -74,6 +74,8 @@ _UNKNOWN: Any = object()
 class RemoteStore(SystemStore):
     """A `storage.store.Store` over the storage nodes. Its reads of system keys never wait.
 
+    The keys from `END_KEY` on are absent. The transaction that creates a session's first temporary table reads them.
+
     Args:
         commit_ts: That of the frontier.
         cache_bytes: The size of the row cache.
@@ -131,6 +133,8 @@ class RemoteStore(SystemStore):
         version = written.young.get(key) or written.older.get(key)
         if version is not None and version[0] <= snapshot:
             return version[1] or None
+        if key >= END_KEY:
+            return None
         self.misses_count += 1
         return _UNKNOWN  # type: ignore[no-any-return]
 
@@ -249,6 +253,8 @@ class RemoteStore(SystemStore):
         for key, snapshot in wanted:
             if key < FIRST_KEY:
                 found[key, snapshot] = super().get_version(key, snapshot)
+            elif key >= END_KEY:
+                found[key, snapshot] = None
             elif (version := self._written.find(key)) is not None and version[0] <= snapshot <= self._frontier_ts:
                 found[key, snapshot] = version
         if missing := [each for each in wanted if each not in found]:
@@ -329,7 +335,7 @@ class RemoteStore(SystemStore):
         spans: dict[bytes, tuple[TotalsRequest, bytes]] = {}
         for storage in totals:
             low = encoding.prefix(storage, 0)
-            for start, end in self._divide(low, encoding.successor(low)):
+            for start, end in self._divide(low, encoding.successor(low)) if low < END_KEY else ():
                 range_low = self.router.range_map.find(start).low if self.router.range_map.ranges else FIRST_KEY
                 request = spans[range_low][0] if range_low in spans else TotalsRequest(snapshot, start)
                 request.storages.append(storage)

@@ -22,7 +22,6 @@ from typing import Any
 
 import msgspec
 
-from journal.errors import BorealError
 from journal.remote.channel import Channel, Endpoint, Reply
 from storage.cache.pages import AFTER_VERSIONS
 from storage.catalog.objects import CATALOG_STORAGE_ID, STATISTICS_STORAGE_ID
@@ -33,6 +32,7 @@ from storage.encoding.versions import VERSION_LENGTH, inverted, key_of
 from storage.mvcc.store import StoredScan, VersionedStore
 from storage.store import Scan
 from storage.view import Seed, StorageView
+from storage.waiting import ReadFailed
 
 SYSTEM_PIECE = "system keys"
 PIECE_VERSIONS = 1000
@@ -49,10 +49,8 @@ Call = Callable[[str, Any, Any], Awaitable[Any]]
 """`Channel.call` or `JournalClient.call`."""
 
 
-class SystemHistoryMissing(BorealError):
+class SystemHistoryMissing(ReadFailed):
     """A system key was read at a snapshot from before this node started."""
-
-    sqlstate = "72000"
 
 
 class PieceRequest(msgspec.Struct, array_like=True, frozen=True):
@@ -178,8 +176,9 @@ class SystemStore(VersionedStore):
     def _require_history(self, key: bytes, snapshot: int) -> None:
         if snapshot < self._fetched_at and not key.startswith(_WITH_HISTORY):
             raise SystemHistoryMissing(
-                "this gateway does not have the state of sequences and other system data from before it started; "
-                "read it at a later snapshot"
+                "this gateway does not have the state of sequences and other system data from before it started",
+                sqlstate="72000",
+                hint="Read it at a later snapshot.",
             )
 
     def get(self, key: bytes, snapshot: int) -> bytes | None:

@@ -14,13 +14,14 @@ from typing import TYPE_CHECKING, Any
 
 from frontend.errors import SqlError, unsupported
 from frontend.gateway.plan_cache import NO_ARGUMENTS, PLANNABLE, PlannedStatement
-from frontend.offload.tasks import Signal
+from frontend.offload.tasks import Interrupted, Signal, read_error
 from frontend.session.state.retry import is_region_conflict
 from frontend.session.state.transaction_block import INTERNAL_SAVEPOINT
 from frontend.sql.deparse.stored_text import walk
 from frontend.sql.functions.text_output import output_text
 from frontend.sql.parser import ast, plpgsql
 from frontend.types import oids
+from storage.waiting import ReadFailed
 
 if TYPE_CHECKING:
     from frontend.session.state.client import Client
@@ -92,7 +93,7 @@ class _Execution:
     def statements(self, statements: Sequence[plpgsql.Statement]) -> Steps:
         for statement in statements:
             try:
-                yield from self._statement(statement)
+                yield from _raising_sql_errors(self._statement(statement))
             except SqlError as error:
                 if error is not self._located:
                     self._located = error
@@ -249,6 +250,16 @@ def _text(value: str) -> ast.Expression:
 def _put_back(prepared: dict[str, PreparedStatement], before: dict[str, PreparedStatement]) -> None:
     prepared.clear()
     prepared.update(before)
+
+
+def _raising_sql_errors(steps: Steps) -> Steps:
+    """Run `steps`, and raise a read that failed or was canceled as a SqlError, which exception handlers can catch."""
+    try:
+        yield from steps
+    except Interrupted as end:
+        raise end.error from None
+    except ReadFailed as failure:
+        raise read_error(failure) from None
 
 
 def _handler(block: plpgsql.Block, error: SqlError) -> plpgsql.Handler | None:

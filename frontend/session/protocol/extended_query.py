@@ -8,7 +8,7 @@ from functools import partial
 from frontend.errors import SqlError
 from frontend.gateway.plan_cache import Arguments, PlannedStatement
 from frontend.offload.interruptible import Work
-from frontend.offload.tasks import Signal
+from frontend.offload.tasks import Interrupted, Signal
 from frontend.session.commands import copy, dispatch
 from frontend.session.commands.results import stream
 from frontend.session.protocol import simple_query
@@ -111,7 +111,7 @@ def _run_whole(client: Client, portal: Portal) -> Generator[Signal, None, bytes]
 
     try:
         reply: bytes = yield from client.runner.execute(attempt, "worker" if is_large else "anywhere")
-    except Exception:
+    except (Exception, Interrupted):
         portal.failed = True
         raise
     return reply

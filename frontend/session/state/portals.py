@@ -13,7 +13,7 @@ from sys import getsizeof
 from typing import TYPE_CHECKING, Any
 
 from frontend.errors import SqlError
-from frontend.offload.tasks import TICK, Signal
+from frontend.offload.tasks import TICK, Interrupted, Signal
 from frontend.sql.executor.spilling import SpilledRows, count_of, spill_rows
 from frontend.sql.executor.state import size_of
 
@@ -154,7 +154,7 @@ class Portal:
         assert self.iterator is not None
         try:
             batch = next(self.iterator, None)
-        except Exception:
+        except (Exception, Interrupted):  # either has ended the generator
             self.failed = True
             raise
         if batch is None:

@@ -193,8 +193,9 @@ def produce_insert(pipe: Pipeline, node: logical.Insert, scope: Scope, needed: N
         else None
     )
     new_rows = None
-    if module.is_remote and len(writer.checked_keys()) > (1 if isinstance(node.source, logical.OneRow) else 0):
-        expressions = node.values, node.target.policies
+    expressions = node.values, node.target.policies
+    is_ahead = pipe.may_compute_ahead((node.source, expressions), (conflict, node.returning, node.target.checks))
+    if is_ahead and len(writer.checked_keys()) > (1 if isinstance(node.source, logical.OneRow) else 0):
         new_rows = _new_rows(pipe, writer, expressions, lambda ahead, inner: built(inner, ahead), with_rows=updates)
     if many and (gatherer is not None or not has_later_checks):
         _insert_in_batches(pipe, node, scope, used, built, gathers, gatherer)
@@ -380,7 +381,8 @@ def produce_update(pipe: Pipeline, node: logical.Update, scope: Scope, needed: N
             _returned(pipe, node, inner, new, consume)
 
     used = frozenset({node.key_id, node.row_id, *references((node.assignments, node.returning))})
-    if module.is_remote and function.kind != "plain" and writer.checked_keys(changed):
+    is_ahead = pipe.may_compute_ahead((node.source, node.assignments), (node.returning, node.target))
+    if is_ahead and function.kind != "plain" and writer.checked_keys(changed):
 
         def assign_ahead(ahead: Pipeline, inner: Scope) -> str:
             ahead.function.line(f"{new} = None")
@@ -471,7 +473,7 @@ def produce_merge(pipe: Pipeline, node: logical.Merge, scope: Scope, needed: Nee
     used |= {node.key_id, node.row_id}
     writer = row_writer(node.target)
     insert = next((action for action in node.actions if action.kind == "insert"), None)
-    if pipe.module.is_remote and writer.checked_keys() and insert is not None:
+    if pipe.may_compute_ahead(node.source, node.actions) and writer.checked_keys() and insert is not None:
         values = tuple([value if is_repeatable(value) else None for value in insert.values])
 
         def guess(ahead: Pipeline, inner: Scope) -> str:

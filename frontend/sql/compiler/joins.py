@@ -422,7 +422,7 @@ def produce_nested_loop(pipe: Pipeline, node: NestedLoop, scope: Scope, needed: 
                 consume(row)
 
     pipe.row_goal = goal
-    prefetches = module.is_remote and node.lateral and function.kind != "plain"
+    prefetches = pipe.may_compute_ahead() and node.lateral and function.kind != "plain"
     if prefetches and (lookup := lookup_of_join(pipe, node.right, produced_columns(node.left))) is not None:
         pipe.produce_prefetching(node.left, scope, left_needed, lookup, lambda row, _: each(row))
     else:

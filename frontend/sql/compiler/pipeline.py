@@ -229,6 +229,17 @@ class Pipeline:
         name, arguments = self.sub_function(hint, "rows", nodes, scope, write)
         return f"{name}({', '.join(['state', *arguments])})"
 
+    def may_compute_ahead(self, early: object = (), late: object = ()) -> bool:
+        """Check whether the store is remote, and no result shows that `produce_prefetching` changes the order of calls.
+
+        Args:
+            early: The trees that would be evaluated for a batch of rows, such as a default with nextval.
+            late: The trees that are evaluated for each row afterward, such as RETURNING with currval.
+        """
+        if not self.module.is_remote or self.plans.changes_settings:
+            return False
+        return not (walk.is_volatile(early) and walk.is_volatile(late))
+
     def produce_prefetching(
         self,
         node: logical.Plan,
