@@ -72,7 +72,7 @@ class Store(Protocol):
     def prefetch(self, keys: Sequence[bytes], snapshot: int) -> None:
         """Fetch up to a few thousand keys of any tables in one round trip, so that reading them next does not wait.
 
-        Absent keys are remembered too. A local store does nothing.
+        Absent keys are remembered too, and long rows may be left out. A local store does nothing.
         """
 
     def prefetch_scans(

@@ -56,6 +56,7 @@ class ScanRequest(msgspec.Struct, array_like=True, frozen=True, gc=False):
     Attributes:
         limit: The number of rows to read at most. A scan with a projection rounds it up to whole pages.
         sample_every: Return only a random one in this many of the rows that are read.
+        bytes_max: If not 0, a reply with more bytes of rows than this is replaced by one that makes no progress.
     """
 
     snapshot: int
@@ -65,6 +66,7 @@ class ScanRequest(msgspec.Struct, array_like=True, frozen=True, gc=False):
     is_reverse: bool = False
     projection: Projection | None = None
     sample_every: int = 1
+    bytes_max: int = 0
 
 
 class ScanReply(msgspec.Struct, array_like=True, gc=False):

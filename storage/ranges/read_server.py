@@ -302,6 +302,8 @@ class ReadServer:
         else:
             scan = scan or store.scan_columns(low, high, snapshot, projection.places, unpack(projection.added))
             reply = self._read_pages(cast("ColumnScan | RowScan", scan), request)
+        if 0 < request.bytes_max < reply.bytes_read:
+            return ScanReply(request.high if request.is_reverse else request.low)
         if scan.done:
             reply.resume = low if request.is_reverse else high
         elif reply.resume == (request.high if request.is_reverse else request.low):

@@ -16,6 +16,7 @@ from bisect import bisect_left
 from collections import OrderedDict, deque
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
+from math import inf
 from typing import Any
 from weakref import WeakSet
 
@@ -58,6 +59,9 @@ VALUE_BYTES_MAX = 64 << 10
 KEYS_PER_REQUEST = 256
 REQUESTS_MAX = 16
 """The number of requests that one read of many keys has open at a time."""
+
+PREFETCH_REPEATS_MAX = 8
+"""How often a prefetch asks again after a full reply. Long rows would otherwise cost memory without any limit."""
 
 PREFETCHED_ROWS = 16
 PREFETCHED_BYTES_MAX = 8 << 20
@@ -212,10 +216,12 @@ class RemoteStore(SystemStore):
         return [found[key] if value is _UNKNOWN else value for key, value in zip(keys, values, strict=True)]
 
     def prefetch(self, keys: Sequence[bytes], snapshot: int) -> None:
-        """Read keys of any tables into the row cache, if that is switched on."""
+        """Read keys of any tables into the row cache, if that is switched on. Of long rows, read only a few."""
         if ENABLED.row_cache:
-            rows = self._rows
-            self.get_each([key for key in keys if key >= FIRST_KEY and rows.get(key) is not _TOO_LARGE], snapshot)
+            snapshot, rows = min(snapshot, self._frontier_ts), self._rows
+            wanted = [key for key in keys if key >= FIRST_KEY and rows.get(key) is not _TOO_LARGE]
+            if missing := {key for key in wanted if self._cached(key, snapshot) is _UNKNOWN}:
+                self._read_many(GET, missing, partial(GetRequest, snapshot), self._keep_reply, PREFETCH_REPEATS_MAX)
 
     def get_version(self, key: bytes, snapshot: int) -> Version | None:
         """Return (commit timestamp, value) of the newest version of `key` at `snapshot`, or None."""
@@ -228,7 +234,7 @@ class RemoteStore(SystemStore):
 
         A snapshot may be later than this gateway's frontier.
         """
-        found = self._find_versions(wanted, is_partial=True)
+        found = self._find_versions(wanted, repeats_max=0)
         if wanted[0] not in found:
             found |= self._find_versions(wanted[:1])
         return {each: version[1] or None if version else None for each, version in found.items()}
@@ -247,7 +253,7 @@ class RemoteStore(SystemStore):
         return [found[each] for each in wanted]
 
     def _find_versions(
-        self, wanted: Sequence[tuple[bytes, int]], *, is_partial: bool = False
+        self, wanted: Sequence[tuple[bytes, int]], *, repeats_max: float = inf
     ) -> dict[tuple[bytes, int], Version | None]:
         found: dict[tuple[bytes, int], Version | None] = {}
         for key, snapshot in wanted:
@@ -259,7 +265,7 @@ class RemoteStore(SystemStore):
                 found[key, snapshot] = version
         if missing := [each for each in wanted if each not in found]:
             waiting.require_waiting()
-            found |= self._read_many(VERSIONS, set(missing), VersionsRequest, None, is_partial=is_partial)
+            found |= self._read_many(VERSIONS, set(missing), VersionsRequest, None, repeats_max)
         return found
 
     def _read_many(
@@ -268,12 +274,11 @@ class RemoteStore(SystemStore):
         items: set[Any],
         body_of: Callable[[Any], object],
         keep: Callable[[Request], None] | None,
-        *,
-        is_partial: bool = False,
+        repeats_max: float = inf,
     ) -> dict[Any, Any]:
         self._turn += 1
         batch = _Batch(self.router, kind, sorted(items), body_of, keep, self._turn)
-        batch.is_partial = is_partial
+        batch.repeats_left = repeats_max
         waiting.wait(batch)
         return batch.found
 
@@ -291,14 +296,15 @@ class RemoteStore(SystemStore):
     def prefetch_scans(
         self, ranges: Sequence[tuple[bytes, bytes]], snapshot: int, *, reverse: bool = False
     ) -> list[Pair]:
-        """Read the first `PREFETCHED_ROWS` pairs of each range, and keep them for scans at that snapshot."""
+        """Read the first `PREFETCHED_ROWS` pairs of each range, unless they are long, for scans at that snapshot."""
         waiting.require_waiting()
         snapshot, begun = min(snapshot, self._frontier_ts), self._begun
         self._turn += 1
         requests: dict[_ScanKey, Request] = {}
         for low, high in ranges:
             if FIRST_KEY <= low < high <= END_KEY:
-                key, body = (low, high, snapshot, reverse), ScanRequest(snapshot, low, high, PREFETCHED_ROWS, reverse)
+                key = low, high, snapshot, reverse
+                body = ScanRequest(snapshot, low, high, PREFETCHED_ROWS, reverse, bytes_max=VALUE_BYTES_MAX)
                 request = Request(SCAN, body, high if reverse else low, self._turn, is_below=reverse)
                 requests[key] = begun.get(key) or self.router.send(request)
         for key, request in reversed(requests.items()):  # the last reply mostly follows all others
@@ -403,10 +409,10 @@ class _Batch(waiting.Pending):
         keep: Called with each request that has ended.
 
     Attributes:
-        is_partial: Whether to leave out the items that did not fit into their reply, instead of asking again.
+        repeats_left: How often to ask again for items that did not fit into their reply. Further ones are left out.
     """
 
-    is_partial = False
+    repeats_left = inf
 
     def __init__(
         self,
@@ -447,7 +453,8 @@ class _Batch(waiting.Pending):
             self.finish(request.error)
             return
         self.found.update(zip(items, request.result, strict=False))
-        if len(request.result) < len(items) and not self.is_partial:
+        if len(request.result) < len(items) and self.repeats_left:
+            self.repeats_left -= 1
             self._unasked.append(items[len(request.result) :])
         self._ask()
         if not self._open:

@@ -52,6 +52,8 @@ Call = Callable[[str, Any, Any], Awaitable[Any]]
 class SystemHistoryMissing(ReadFailed):
     """A system key was read at a snapshot from before this node started."""
 
+    sqlstate = "72000"
+
 
 class PieceRequest(msgspec.Struct, array_like=True, frozen=True):
     """A request for the versions from the stored key `start` on. A `commit_ts` of -1 means the member's frontier."""
@@ -177,7 +179,7 @@ class SystemStore(VersionedStore):
         if snapshot < self._fetched_at and not key.startswith(_WITH_HISTORY):
             raise SystemHistoryMissing(
                 "this gateway does not have the state of sequences and other system data from before it started",
-                sqlstate="72000",
+                sqlstate=SystemHistoryMissing.sqlstate,
                 hint="Read it at a later snapshot.",
             )
 

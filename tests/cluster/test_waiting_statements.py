@@ -155,6 +155,28 @@ def test_a_wait_can_be_interrupted(cluster: ScaleOut, connect: Callable[[], Conn
     assert value(a, sql.format(next(_unread))) == 0
 
 
+def test_a_cursor_whose_wait_was_canceled_does_not_end_early(
+    cluster: ScaleOut, connect: Callable[[], Connection]
+) -> None:
+    a = connect()
+    for sql in ("BEGIN", "DECLARE c CURSOR FOR SELECT id FROM parent", "FETCH 1 FROM c", "SAVEPOINT s"):
+        a.execute(sql)
+    with waiting(cluster, connect(), a, "MOVE ALL IN c") as future:
+        a.cancel()
+        assert isinstance(future.exception(), psycopg.errors.QueryCanceled)
+    a.execute("ROLLBACK TO s")
+    with pytest.raises(psycopg.errors.ObjectNotInPrerequisiteState):
+        a.execute("MOVE ALL IN c")
+
+
+def test_a_handler_catches_a_canceled_wait(cluster: ScaleOut, connect: Callable[[], Connection]) -> None:
+    a = connect()
+    block = "DO 'BEGIN PERFORM sum(n) / 0 FROM parent; EXCEPTION WHEN query_canceled THEN NULL; END'"
+    with waiting(cluster, connect(), a, block) as future:
+        a.cancel()
+        assert future.exception() is None
+
+
 def test_a_session_that_ends_while_waiting_frees_its_locks(
     cluster: ScaleOut, connect: Callable[[], Connection]
 ) -> None:
@@ -202,6 +224,48 @@ def test_a_miss_repeats_no_side_effect(connect: Callable[[], Connection]) -> Non
     for _ in range(3):
         assert value(a, lock, next(_unread))
     assert [value(a, "SELECT pg_advisory_unlock(1)") for _ in range(4)] == [True, True, True, False]
+
+
+IN_ORDER = [
+    "INSERT INTO o (u) SELECT generate_series(1, 3) RETURNING id, currval('o_id_seq')",
+    "INSERT INTO o (u) VALUES (4), (5) RETURNING id, lastval()",
+    "INSERT INTO o (u) VALUES (1), (2), (6) ON CONFLICT (u) DO UPDATE SET w = nextval('o_id_seq') RETURNING id, w",
+    "UPDATE o SET u = nextval('o_id_seq') WHERE id < 4 RETURNING u - currval('o_id_seq')",
+    "INSERT INTO o (u) SELECT set_config('a.b', i::text, true)::int FROM generate_series(-3, -1) i "
+    "RETURNING u, current_setting('a.b')",
+    "MERGE INTO o USING (SELECT nextval('o_id_seq') n FROM generate_series(1, 3)) s ON id = n "
+    "WHEN NOT MATCHED THEN INSERT (id, w) VALUES (n, currval('o_id_seq'))",
+    "SELECT id, w FROM o WHERE u IS NULL ORDER BY id",
+    "SELECT set_config('a.b', i::text, true) FROM generate_series(1, 5) i, "
+    "LATERAL (SELECT FROM o WHERE id = i LIMIT 1) o WHERE current_setting('a.b')::int * i < 6",
+]
+
+
+def test_prefetching_keeps_the_order_of_volatile_calls(connect: Callable[[], Connection]) -> None:
+    a = connect()
+    a.execute("BEGIN")
+    a.execute("CREATE TABLE o (id serial PRIMARY KEY, u int UNIQUE, w int)")
+    assert [cursor.fetchall() for sql in IN_ORDER if (cursor := a.execute(sql)).description] == [
+        [(1, 1), (2, 2), (3, 3)],
+        [(4, 4), (5, 5)],
+        [(1, 7), (2, 9), (10, None)],
+        [(0,), (0,), (0,)],
+        [(-3, "-3"), (-2, "-2"), (-1, "-1")],
+        [(17, 17), (18, 18), (19, 19)],
+        [("1",), ("2",)],
+    ]
+
+
+def test_the_first_temporary_table_needs_no_storage_node(connect: Callable[[], Connection]) -> None:
+    a = connect()
+    a.execute("BEGIN")
+    a.execute("SET LOCAL statement_timeout = '60s'")
+    a.execute("CREATE TEMPORARY TABLE first (id int PRIMARY KEY, code int UNIQUE)")
+    a.execute("ANALYZE first")
+    assert value(a, "SELECT count(*) FROM first") == 0
+    assert value(a, "SELECT xmin FROM first WHERE id = 1") is None
+    a.execute("INSERT INTO first VALUES (1, 1)")
+    assert a.execute("INSERT INTO first SELECT i, i FROM generate_series(1, 9) i ON CONFLICT DO NOTHING").rowcount == 8
 
 
 def test_a_miss_undoes_the_writes_of_its_attempt(connect: Callable[[], Connection]) -> None:

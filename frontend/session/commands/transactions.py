@@ -9,12 +9,13 @@ from collections.abc import Generator
 from typing import TYPE_CHECKING
 
 from frontend.errors import SqlError, unsupported
-from frontend.offload.tasks import TICK, Signal
+from frontend.offload.tasks import TICK, Interrupted, Signal
 from frontend.session.state import as_of
 from frontend.sql.compiler.foreign_keys import NO_ACTION
 from frontend.sql.parser import ast
 from frontend.wire.codec import messages
 from storage.catalog.objects import Table
+from storage.waiting import ReadFailed
 
 if TYPE_CHECKING:
     from frontend.session.state.client import Client
@@ -134,7 +135,7 @@ def _begin(client: Client, node: ast.Transaction) -> Generator[Signal, None, str
         client.block.begin(mode_settings(node.modes))
         try:
             yield from apply_as_of(client, node.modes)
-        except SqlError:
+        except (SqlError, ReadFailed, Interrupted):
             client.block.rollback()  # the block has not begun
             raise
     return tag

@@ -24,6 +24,7 @@ BATCH_ITEMS = 256
 """The number of rows or list values whose lookups are fetched together."""
 
 _ROWS = prefix(0, 0)[-2:]
+_TABLE_END = PREFIX_LENGTH - len(_ROWS)
 
 
 def prefetching(items: Iterable[Item], prefetch: Callable[[list[Item]], Any]) -> Iterator[Item]:
@@ -46,8 +47,8 @@ def prefetch_keys(reader: Reader, keys: Iterable[bytes | None], *, with_rows: bo
     if len(wanted) < 2:
         return
     reader.store.prefetch(wanted, reader.snapshot)
-    if with_rows:
-        _prefetch_rows(reader, zip(wanted, reader.store.get_each(wanted, reader.snapshot), strict=True))
+    if with_rows and (entries := [key for key in wanted if not key.startswith(_ROWS, _TABLE_END)]):
+        _prefetch_rows(reader, zip(entries, reader.store.get_each(entries, reader.snapshot), strict=True))
 
 
 def prefetch_ranges(
@@ -67,12 +68,11 @@ def prefetch_ranges(
 
 
 def _prefetch_rows(reader: Reader, entries: Iterable[tuple[bytes, bytes | None]]) -> None:
-    table_end = PREFIX_LENGTH - len(_ROWS)
     prefetch_keys(
         reader,
         [
-            key[:table_end] + _ROWS + suffix
+            key[:_TABLE_END] + _ROWS + suffix
             for key, suffix in entries
-            if suffix and not key.startswith(_ROWS, table_end)
+            if suffix and not key.startswith(_ROWS, _TABLE_END)
         ],
     )

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 import pickle
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -16,7 +17,7 @@ from storage.encoding import keys
 from storage.encoding.rows import encode_row
 from storage.encoding.versions import DamagedView
 from storage.mvcc.logical_sizes import finish
-from storage.ranges import gateway_view, read_server, remote_scans, router
+from storage.ranges import gateway_view, read_server, remote_scans, remote_store, router
 from storage.ranges.range_map import END_KEY, FIRST_KEY
 from storage.ranges.read_requests import GET, SCAN, VERSIONS
 from storage.store import NEWEST, Scan
@@ -64,6 +65,24 @@ def patient(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(router, "PATIENCE_SECONDS", 60)
     monkeypatch.setattr(router, "LONG_PATIENCE_SECONDS", 60)
     monkeypatch.setattr(read_server, "SLICE_SECONDS", 60)
+
+
+@pytest.mark.usefixtures("patient")
+def test_a_prefetch_leaves_out_long_rows(tmp_path: Path) -> None:
+    async def test(cluster: Cluster) -> None:
+        cluster.place([])
+        written = rows(40, text="x" * read_server.REPLY_BYTES)
+        cluster.commit(written, more=True)
+        cluster.commit([], part=1)
+        store, pairs = cluster.store, [write[:2] for write in written]
+        await waiting.call(store.prefetch, [key(number) for number in range(40)], NEWEST)
+        assert cluster.asked(GET.name) == [1 + remote_store.PREFETCH_REPEATS_MAX]
+        for reverse, expected in ((False, pairs[:2]), (True, pairs[1::-1])):
+            ranges = [(key(0), key(2)), (key(2), key(3))]
+            assert await waiting.call(partial(store.prefetch_scans, ranges, NEWEST, reverse=reverse)) == []
+            assert await waiting.call(drain, store.scan(*ranges[0], NEWEST, reverse=reverse)) == expected
+
+    with_cluster(tmp_path, test)
 
 
 @pytest.mark.usefixtures("patient")

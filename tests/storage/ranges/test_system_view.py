@@ -18,6 +18,7 @@ from storage.encoding.messages import notification_key
 from storage.ranges import system_view
 from storage.ranges.system_view import SystemHistoryMissing, SystemView, fetch_system_keys, serve_system_keys
 from storage.view import Seed, StorageView
+from storage.waiting import ReadFailed
 from tests.storage.ranges.test_partial_views import ddl
 from tests.storage.ranges.workload import SEQUENCE, crash_image, fetch_all, row_key, table_write
 from tests.storage.test_view import event
@@ -83,8 +84,10 @@ def test_the_view_has_the_catalogs_history_and_refuses_what_it_cannot_know(membe
         lambda: store.scan(SLOTS, keys.successor(SLOTS), 20),
     ]
     for read in reads:
-        with pytest.raises(SystemHistoryMissing):
+        with pytest.raises(SystemHistoryMissing) as raised:
             read()
+        assert isinstance(raised.value, ReadFailed)  # which a statement reports with its SQLSTATE
+        assert raised.value.sqlstate == "72000"
 
     view.apply([event(21, [(SEQUENCE, b"21", UPDATE), (row_key(1001, 1), b"row", 0)])])
     assert [store.get(SEQUENCE, 200), store.get(SEQUENCE, 210), view.row_count(1001).rows] == [b"20", b"21", 0]
