@@ -87,6 +87,8 @@ class Hello(msgspec.Struct, array_like=True):
         added: When the sender was added to the cluster, according to its own log (`journal.raft.identity`).
         host, port, witness: The sender's address and role, for peers that do not know it yet.
         region: The sender's region label; empty for feeds and from earlier releases.
+        takes_region_messages: Always False now. If it were True, some earlier releases would send side messages that
+            this one cannot decode.
         has_gateway: Whether the sender serves SQL and accepts channels. False from earlier releases.
     """
 
@@ -100,6 +102,7 @@ class Hello(msgspec.Struct, array_like=True):
     port: int = 0
     witness: bool = False
     region: str = ""
+    takes_region_messages: bool = False
     has_gateway: bool = False
 
 

@@ -142,6 +142,11 @@ class JournalClient:
         """Return the leader's name, or None if no leader is known."""
         return self.status.leader if self.has_quorum else None
 
+    @property
+    def has_all_events(self) -> bool:
+        """Check whether the event log of some ready member begins at position 1."""
+        return self._links.best(1) is not None
+
     def is_multi_region(self) -> bool:
         """Check whether any member is known to be in another region than this node."""
         return any(region not in ("", self.endpoint.region) for _, region in self.status.members)

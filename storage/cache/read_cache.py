@@ -152,8 +152,8 @@ class ReadCache:
         self._count(len(key) + len(value) + ITEM_BYTES)
 
     def keep_range(self, low: bytes, found: CachedRange, *, reverse: bool) -> None:
-        """Cache the newest state of the range of all keys that start with `low`."""
-        if not ENABLED.range_cache:
+        """Cache the newest state of the range of all keys that start with `low`, if they are all in one index."""
+        if not ENABLED.range_cache or len(low) < keys.PREFIX_LENGTH:
             return
         table_cache = self.of(low)
         if len(low) not in table_cache.lengths:

@@ -28,6 +28,7 @@ from storage.cache.pages import AFTER_VERSIONS
 from storage.cache.read_cache import CachedRange, ReadCache
 from storage.cache.recent_writes import RecentVersions
 from storage.cache.tombstone_skip import FirstLiveKeys
+from storage.catalog.objects import FIRST_USER_STORAGE_ID
 from storage.encoding import keys
 from storage.encoding.versions import ARCHIVE_PREFIX, SENTINEL, check, inverted, newest_version
 from storage.mvcc.scans import (
@@ -54,6 +55,7 @@ _MAXIMUM = 0xFFFFFFFFFFFFFFFF
 
 _ROWS = keys.prefix(0, 0)[-2:]
 """Last two bytes of the key prefix of a table's rows. Any other value denotes an index."""
+_TABLES = keys.prefix(FIRST_USER_STORAGE_ID, 0)
 
 
 class VersionedStore:
@@ -373,7 +375,9 @@ class SharedIteratorScan:
             assert self._after is not None
             low, high = (self._low, self._after) if self._reverse else (self._after, self._high)
             place = low[: keys.PREFIX_LENGTH]
-            if place.endswith(_ROWS) or not ENABLED.index_pages:
+            # Pages belong to one index, and are searched by bisection, which fails if a key is a prefix of another.
+            is_one_index = len(place) == keys.PREFIX_LENGTH and place >= _TABLES and high <= keys.successor(place)
+            if place.endswith(_ROWS) or not is_one_index or not ENABLED.index_pages:
                 self._rest = self._store.dedicated_scan(low, high, self._snapshot, reverse=self._reverse)
             else:
                 self._rest = EntryScan(self._store, place, low, high, self._snapshot, reverse=self._reverse)

@@ -2,8 +2,10 @@
 
 Each call takes one step for every range:
 
-1. A replica is `serving` once its node reports that it has caught up, and `building` if the node does not have it.
-2. A replica on a lost or draining node is marked as leaving, and a replacement is built on the emptiest node.
+1. A replica is `serving` once its node reports that it has caught up, and `building` if the node does not have it. If
+   all replicas are gone, any other node that still has a copy becomes one.
+2. A replica on a lost or draining node is marked as leaving. Its replacement is on a node that still has a copy, or
+   else is built on the emptiest node.
 3. A leaving replica is removed when its replacement serves. The last confirmed copy of a range is never removed.
 4. A range above the size limit is split. Its replicas already have both halves, so these serve immediately.
 
@@ -101,7 +103,8 @@ class _Step:
         for node in current.nodes.values():
             if node.name in self._live and not node.is_draining:
                 self._usable[node.region].append(node.name)
-        self.ranges = [self._confirmed(each) for each in current.ranges or [KeyRange(FIRST_KEY, END_KEY, ())]]
+        ranges = current.ranges or [KeyRange(FIRST_KEY, END_KEY, ())]
+        self.ranges = [self._confirmed(self._rescued(each)) for each in ranges]
         self._bytes: Counter[str] = Counter()
         self._building: Counter[str] = Counter()
         for each in self.ranges:
@@ -125,6 +128,19 @@ class _Step:
         """Check whether the node has just confirmed a current copy that can follow the journal after a crash."""
         copy = self._copies.covering(replica.node, key_range)
         return copy is not None and copy.is_current and copy.durable_position >= self._map.durable_position
+
+    def _unnamed_holders(self, key_range: KeyRange, nodes: Collection[str]) -> list[str]:
+        """Return those of the nodes that have a copy of the range, although the map does not name them."""
+        named = {replica.node for replica in key_range.replicas}
+        return [name for name in nodes if name not in named and self._copies.covering(name, key_range) is not None]
+
+    def _rescued(self, key_range: KeyRange) -> KeyRange:
+        """Return the range, with a replica for every other copy if its own are all lost or known to be missing."""
+        for name in (replica.node for replica in key_range.replicas):
+            if name in self._live and (name not in self._reports or self._copies.covering(name, key_range)):
+                return key_range
+        found = (RangeReplica(name, "building") for name in self._unnamed_holders(key_range, self._map.nodes))
+        return replace(key_range, replicas=(*key_range.replicas, *found))
 
     def _confirmed(self, key_range: KeyRange) -> KeyRange:
         """Return the range with the states that the reports show, and without replicas that cannot be built."""
@@ -175,7 +191,10 @@ class _Step:
             for replica in key_range.replicas:  # a move whose target has failed is canceled
                 if replica.is_leaving and replica.node in usable and len(_staying(key_range, usable)) < wanted:
                     key_range = self._with_leaving(key_range, replica.node, is_leaving=False)
-            while len(_staying(key_range, usable)) < wanted and (name := self._target(key_range, region)):
+            while len(_staying(key_range, usable)) < wanted:
+                holders = self._unnamed_holders(key_range, usable)  # nodes that were lost, and are back
+                if (name := holders[0] if holders else self._target(key_range, region)) is None:
+                    break
                 key_range = self._with_replica(key_range, name)
             staying = _staying(key_range, usable)
             if len(staying) >= wanted and all(self._is_sound(each, key_range) for each in staying):

@@ -79,6 +79,8 @@ class Placer:
         self._reports: dict[str, StorageReport] = {}
         self._fresh: dict[str, StorageReport] = {}
         self._silent_seconds: dict[str, float] = {}
+        self._absent_seconds: dict[str, float] = {}  # silent, or without a feed
+        self._leading_seconds = 0.0
         endpoint.serve(OVERVIEW, int, lambda channel, _, reply: reply(self.overview()))
 
     async def run(self) -> None:
@@ -92,6 +94,8 @@ class Placer:
                 # A pause of this process must not count as the other nodes' silence.
                 elapsed, last_at = min(self._monotonic() - last_at, SILENT_SECONDS), self._monotonic()
                 self._silent_seconds = {name: self._silent_seconds.get(name, 0) + elapsed for name in current.nodes}
+                self._absent_seconds = {name: self._absent_seconds.get(name, 0) + elapsed for name in current.nodes}
+                self._leading_seconds = self._leading_seconds + elapsed if self._leads() else 0
                 await self._collect(current)
                 # A node that has not seen the last change may be about to delete a copy that it has reported.
                 reports = {name: each for name, each in self._fresh.items() if each.map_position >= changed_position}
@@ -177,12 +181,16 @@ class Placer:
             if channel is None or channel.is_closed:
                 channel = self._channels[node] = await self._endpoint.connect(Peer(node.name, node.host, node.port))
             report = await channel.call(REPORT, 0, StorageReport)
-            self._fresh[node.name] = self._reports[node.name] = report
-            self._silent_seconds[node.name] = 0
+            self._reports[node.name], self._silent_seconds[node.name] = report, 0
+            if report.has_feed:
+                self._fresh[node.name], self._absent_seconds[node.name] = report, 0
 
     async def _step(self, current: RangeMap, snapshot: int, reports: dict[str, StorageReport]) -> bool:
         """Commit the map that follows `current`, which was read at this snapshot. Return whether more is to be done."""
-        lost = [name for name, seconds in self._silent_seconds.items() if seconds > self._limits.replica_lost_seconds]
+        lost_seconds = self._limits.replica_lost_seconds
+        lost = [name for name, seconds in self._absent_seconds.items() if seconds > lost_seconds]
+        if lost and self._leading_seconds < min(SILENT_SECONDS, lost_seconds):
+            return False  # this member may have been the one that was cut off, or the journal may have had no quorum
         wanted = next_map(current, reports, lost, self._limits)
         writes = _difference(current, wanted)
         if wanted.durable_position >= current.durable_position + DURABLE_EVENTS_MIN:

@@ -71,8 +71,8 @@ async def obtain_files(client: JournalClient, range_map: RangeMap, bounds: Bound
             channel.close()
     if is_busy:
         raise RangeUnavailable("; ".join(reasons))
-    if client.status.first_position > 1:
-        raise RangeUnavailable("; ".join([*reasons, "the journal has removed its first events"]))
+    if not client.has_all_events:
+        raise RangeUnavailable("; ".join([*reasons, "no reachable member has the journal's first events"]))
     return "the journal"
 
 

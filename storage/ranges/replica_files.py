@@ -4,7 +4,7 @@
     ranges/8.new        being built, and renamed when it is durable
     ranges/5.old        being deleted
     ranges/4.damaged    kept until every range has a replica again
-    ranges/3.foreign    from another history of the cluster; only an operator deletes it
+    ranges/3.foreign    from another history of the cluster; each start checks it again, and only an operator deletes it
     ranges/lent.links   checkpoints that are being sent
 
 Every change of state is one rename, so a crash at any point leaves only complete views under plain names.

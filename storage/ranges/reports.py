@@ -13,7 +13,7 @@ class ReplicaReport(msgspec.Struct, array_like=True, frozen=True):
 
     Attributes:
         position: The last event applied.
-        durable_position: The last event that would survive a crash.
+        durable_position: The last event that would survive a crash, or 0 until it is known to be the journal's.
         is_current: Whether the replica has caught up and receives new events as they commit.
         size_bytes: The approximate size of the range's keys and values, including old versions.
         middle_key: A key that divides the range into halves of similar size. It is empty until the range is larger than
@@ -35,12 +35,14 @@ class StorageReport(msgspec.Struct, array_like=True, frozen=True):
     Attributes:
         map_position: The position of the last event that the node has applied to its range map.
         replicas: Its copies. While a range is being split, this may include the whole range instead of its halves.
+        has_feed: Whether it is in contact with a member that has a quorum. Otherwise its copies are falling behind.
     """
 
     map_position: int
     disk_total_bytes: int
     disk_free_bytes: int
     replicas: tuple[ReplicaReport, ...]
+    has_feed: bool = True
 
 
 class ReplicaOverview(msgspec.Struct):

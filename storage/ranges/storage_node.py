@@ -2,13 +2,17 @@
 
     the map names this node ──build──▶ on disk ──history check──▶ readable ──catch up──▶ current (in the live feed)
     found on disk at start ───────────────┘                                                  │
-    deleted ◀── replaced by its halves, or the map has not named it for some seconds ◀───────┘
+    deleted ◀── replaced by its halves, or other nodes have confirmed that they serve it ◀───┘
 
 A view's bounds never change. A split builds two new views from hard links (`storage.ranges.replica_builder`) while the
 old one keeps serving, so splits, moves and repairs are one procedure, and none has a state to recover after a crash.
 
 A view that is damaged, or whose next events no member has, is replaced like a missing one, and the node's other ranges
 do not notice. It stays on disk until its replacement is current.
+
+The map alone never justifies a deletion: it calls a replica serving for some time after its node has died, and forever
+if it was the last. The node therefore asks the others (`SERVED`). They answer only for ranges that their own map gives
+them, so two nodes cannot each rely on the other's copy.
 """
 
 from __future__ import annotations
@@ -19,13 +23,14 @@ import logging
 import os
 import shutil
 from bisect import bisect_right
-from collections.abc import Awaitable, Callable, Coroutine, Hashable, Sequence
-from contextlib import suppress
+from collections.abc import Awaitable, Callable, Collection, Coroutine, Hashable, Sequence
+from contextlib import closing, suppress
 from pathlib import Path
 from typing import Any, NamedTuple
 
 import msgspec
 
+from journal.configuration import Peer
 from journal.errors import CorruptData, NodeFatal
 from journal.event import Event, Proposal, Verdict, WriteKind
 from journal.proposals.transaction_ids import TRANSACTION_ID
@@ -36,17 +41,31 @@ from storage.encoding.bounds import NO_KEYS, Bounds
 from storage.maintenance import COLLECT_SECONDS, maintain
 from storage.ranges import range_sizes
 from storage.ranges.dealer import Dealer
-from storage.ranges.range_map import END_KEY, FIRST_KEY, NODE_PREFIX, RangeMap, StorageNodeRecord, changes_map
+from storage.ranges.range_map import (
+    END_KEY,
+    FIRST_KEY,
+    NODE_PREFIX,
+    KeyRange,
+    RangeMap,
+    StorageNodeRecord,
+    changes_map,
+)
 from storage.ranges.replica_builder import BEHIND_PAUSE_SECONDS, obtain_files, trim_copy
 from storage.ranges.replica_files import ReplicaFiles, State, delete_files
 from storage.ranges.reports import REPORT, ReplicaReport, StorageReport
 from storage.ranges.transfer import RangeLender, RangeUnavailable, background_turn, require_room
 from storage.view import StorageView, new_block_cache
 
+SERVED = "served ranges"
+"""The kind of request (with the body 0) for a storage node's record and the bounds of the ranges that it serves."""
+
 TICK_SECONDS = 0.5
 FLUSH_SECONDS = 30.0
 UNWANTED_SECONDS = 5.0
-"""How long a view is kept after the map has stopped naming it, for the reads of gateways that have an older map."""
+"""How long a view is kept after the map has stopped naming it, for the reads of gateways that have an older map, and so
+that the placer can reuse the copies of a node that has come back."""
+SHORT_SHARE = 0.25
+"""With less of its disk free, the node does not wait for `UNWANTED_SECONDS`."""
 RETRY_SECONDS = 0.25
 RETRY_SECONDS_MAX = 10.0
 BUILDS_MAX = 2
@@ -133,6 +152,7 @@ class StorageNode:
         self._live = _LiveDealer(self._on_error, self._progressed)
         self._replicas: dict[StorageView, _Replica] = {}
         self._builds: dict[Bounds, asyncio.Task[None]] = {}
+        self._inquiry: asyncio.Task[None] | None = None
         self._copies = asyncio.Semaphore(BUILDS_MAX)
         self._splits = asyncio.Semaphore(BUILDS_MAX)
         self._tasks: dict[asyncio.Task[None], None] = {}
@@ -153,6 +173,8 @@ class StorageNode:
             NodeFatal: A view cannot be opened for lack of disk space, memory or file descriptors.
         """
         system_view = self._system_view
+        for path in self._files.find(".foreign"):  # the last start may have been with the wrong cluster
+            self._files.rename(path, "")
         for path in self._files.find(""):
             self._adopt(path)
             await asyncio.sleep(0)
@@ -162,6 +184,7 @@ class StorageNode:
             self._live.apply, system_view.frontier.position, self._live, commit_ts=system_view.snapshot
         )
         self._endpoint.serve(REPORT, int, lambda channel, _, reply: reply(self.report()))
+        self._endpoint.serve(SERVED, int, lambda channel, _, reply: reply((self._record, self._served())))
         self._spawn(self._catch_up([*self._replicas.values()]))
         self._spawn(self._reconcile())
         self._spawn(self._register())
@@ -213,11 +236,17 @@ class StorageNode:
                 replica.middle_size_bytes = size
                 replica.middle_search = self._spawn_for(replica, self._find_middle(replica))
             position, middle = view.frontier.position, replica.middle_key if is_large else b""
-            reports.append(
-                ReplicaReport(*view.bounds, position, replica.durable_position, replica.is_current, size, middle)
-            )
+            durable = replica.durable_position if replica.is_checked else 0
+            reports.append(ReplicaReport(*view.bounds, position, durable, replica.is_current, size, middle))
         total, _, free = shutil.disk_usage(self._files.folder)
-        return StorageReport(self._system_view.frontier.position, total, free, tuple(reports))
+        return StorageReport(self._system_view.frontier.position, total, free, tuple(reports), self._client.has_quorum)
+
+    def _served(self) -> list[Bounds]:
+        """Return the ranges that the map gives to this node, and that a current view covers."""
+        found = ((bounds, self.replica_for(bounds.low)) for bounds in self._wanted())
+        return [
+            bounds for bounds, view in found if view and view.bounds.covers(bounds) and self._replicas[view].is_current
+        ]
 
     async def _find_middle(self, replica: _Replica) -> None:
         view, began_at = replica.view, replica.view.snapshot
@@ -406,7 +435,8 @@ class StorageNode:
         else:
             logger.error(
                 "the view of range %s has an event at position %d that the journal does not have, so the cluster has "
-                "been restored or replaced; moved it to %s, which you can delete",
+                "been restored or replaced, or this is the wrong cluster; moved it to %s, which the next start checks "
+                "again, and which you can delete once the data is safe elsewhere",
                 view.bounds,
                 position,
                 self._discard(replica, ".foreign"),
@@ -457,12 +487,17 @@ class StorageNode:
             self._changed.set()
 
     async def _register(self) -> None:
-        """Keep this node's record in the map."""
+        """Keep this node's record in the map. Raises NodeFatal if another node of the same name has it."""
         client, name = self._client, self._record.name
         while True:
             stored, snapshot = self.range_map.nodes.get(name), self._system_view.snapshot
             record = msgspec.structs.replace(self._record, is_draining=stored is not None and stored.is_draining)
             if record != stored:
+                if stored is not None and (await self._ask_served(stored))[0] not in (None, self._record):
+                    raise NodeFatal(
+                        f"another storage node named {name} is running at {stored.host}:{stored.port}; stop it, or "
+                        "give this one another node_name"
+                    )
                 write = NODE_PREFIX + name.encode(), msgspec.msgpack.encode(record), int(WriteKind.UPDATE)
                 try:
                     verdict = await client.submit(
@@ -475,16 +510,27 @@ class StorageNode:
                     logger.warning("could not register this storage node yet: %s", problem)
             await asyncio.sleep(TICK_SECONDS)
 
+    async def _ask_served(self, node: StorageNodeRecord) -> tuple[StorageNodeRecord | None, list[Bounds]]:
+        """Return a storage node's reply to `SERVED`, or (None, []) if there is none."""
+        try:
+            with closing(await self._endpoint.connect(Peer(node.name, node.host, node.port))) as channel:
+                return await channel.call(SERVED, 0, tuple[StorageNodeRecord, list[Bounds]])
+        except OSError:
+            return None, []
+
+    def _wanted(self) -> list[Bounds]:
+        return [
+            Bounds(each.low, each.high)
+            for each in self.range_map.ranges
+            if any(replica.node == self._record.name for replica in each.replicas)
+        ]
+
     async def _reconcile(self) -> None:
         """Build the views that the map asks for, and delete those that are no longer needed."""
         self._lifetime.later(TICK_SECONDS, self._tick)
         while True:
             self._changed.clear()
-            wanted = [
-                Bounds(each.low, each.high)
-                for each in self.range_map.ranges
-                if any(replica.node == self._record.name for replica in each.replicas)
-            ]
+            wanted = self._wanted()
             for bounds, build in [*self._builds.items()]:
                 if build.done() or bounds not in wanted:
                     self._builds.pop(bounds).cancel()
@@ -492,36 +538,67 @@ class StorageNode:
             for bounds in wanted:
                 if bounds not in present and bounds not in self._builds:
                     self._builds[bounds] = self._spawn(self._build(bounds))
-            self._delete_unneeded(wanted)
+            unconfirmed = self._delete_unneeded(set(wanted), ())
+            if unconfirmed and (self._inquiry is None or self._inquiry.done()):
+                self._inquiry = self._spawn(self._delete_confirmed(unconfirmed))
             await self._changed.wait()
 
-    def _delete_unneeded(self, wanted: list[Bounds]) -> None:
-        current = {view.bounds: view for view, replica in self._replicas.items() if replica.is_current}
+    async def _delete_confirmed(self, ranges: list[KeyRange]) -> None:
+        """Ask the replicas of other nodes' ranges whether they serve them, and delete the views that this frees."""
+        names = dict.fromkeys(replica.node for each in ranges for replica in each.replicas)
+        nodes = [self.range_map.nodes[name] for name in names if name in self.range_map.nodes]
+        served = {bounds for _, found in await asyncio.gather(*map(self._ask_served, nodes)) for bounds in found}
+        if self._delete_unneeded(set(self._wanted()), {each for each in ranges if (each.low, each.high) in served}):
+            await asyncio.sleep(TICK_SECONDS)
+        self._changed.set()
 
-        def is_safe(low: bytes, high: bytes) -> bool:
-            """Check whether every range with some of these keys is served without the view in question."""
+    def _delete_unneeded(self, wanted: set[Bounds], confirmed: Collection[KeyRange]) -> list[KeyRange]:
+        """Delete the views whose ranges are all served without them, here or (`confirmed`) by other nodes.
+
+        Returns:
+            The ranges that other nodes must confirm before more views can be deleted.
+        """
+        current = {
+            view.bounds: view for view, each in self._replicas.items() if each.is_current and view.bounds in wanted
+        }
+        unconfirmed: dict[KeyRange, None] = {}
+
+        def elsewhere(low: bytes, high: bytes) -> list[KeyRange] | None:
+            """Return the other nodes' ranges with some of these keys, or None if one has no replacement yet."""
             ranges = self.range_map.overlapping(low, high)
-            return bool(ranges) and all(
-                (each.low, each.high) in current
-                if (each.low, each.high) in wanted
-                else any(replica.state == "serving" for replica in each.replicas)
-                for each in ranges
+            others = [each for each in ranges if (each.low, each.high) not in current]
+            is_served = all(
+                (each.low, each.high) not in wanted and any(replica.state == "serving" for replica in each.replicas)
+                for each in others
             )
+            return others if ranges and is_served else None
 
+        def is_confirmed(ranges: list[KeyRange]) -> bool:
+            lacking = dict.fromkeys(each for each in ranges if each not in confirmed)
+            unconfirmed.update(lacking)
+            return not lacking
+
+        total, _, free = shutil.disk_usage(self._files.folder)
         for view, replica in [*self._replicas.items()]:
             is_in_use = view.bounds in wanted and current.get(view.bounds, view) is view
             is_newer_than_map = view.frontier.position > self._system_view.frontier.position
-            if is_in_use or is_newer_than_map or not (is_safe(*view.bounds) or replica.is_expendable):
+            others = (
+                None if is_in_use or is_newer_than_map else [] if replica.is_expendable else elsewhere(*view.bounds)
+            )
+            if others is None:
                 replica.unwanted_ticks = 0
                 continue
             replica.unwanted_ticks = replica.unwanted_ticks or 1
-            is_replaced = all((each.low, each.high) in current for each in self.range_map.overlapping(*view.bounds))
-            if is_replaced or replica.unwanted_ticks * TICK_SECONDS > UNWANTED_SECONDS:
+            is_due = replica.unwanted_ticks * TICK_SECONDS > UNWANTED_SECONDS or free < SHORT_SHARE * total
+            if not others or (is_due and is_confirmed(others)):
                 logger.info("deleting the view of range %s", view.bounds)
                 self._discard(replica, ".old")
-        while self._damaged and is_safe(FIRST_KEY, END_KEY):  # their bounds may be unreadable
-            if (path := self._damaged.pop()).exists():
-                self._set_aside(path, ".old")
+        # Their bounds may be unreadable.
+        if self._damaged and (others := elsewhere(FIRST_KEY, END_KEY)) is not None and is_confirmed(others):
+            while self._damaged:
+                if (path := self._damaged.pop()).exists():
+                    self._set_aside(path, ".old")
+        return [*unconfirmed]
 
     async def _build(self, bounds: Bounds) -> None:
         """Build a replica of a range and catch it up, trying again until it is current."""

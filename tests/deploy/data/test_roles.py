@@ -81,8 +81,8 @@ class Member:
         assert verdict.committed, verdict
         return verdict.position
 
-    async def put_range(self, state: str) -> None:
-        key_range = KeyRange(FIRST_KEY, END_KEY, (RangeReplica("s1", state),))  # type: ignore[arg-type]
+    async def put_range(self, state: str, *, is_leaving: bool = False) -> None:
+        key_range = KeyRange(FIRST_KEY, END_KEY, (RangeReplica("s1", state, is_leaving),))  # type: ignore[arg-type]
         await self.put(RANGE_PREFIX + FIRST_KEY, msgspec.msgpack.encode(key_range))
 
     async def write_until(self, condition: Callable[[], bool]) -> None:
@@ -138,6 +138,9 @@ def test_a_full_member_gives_up_its_tables_only_to_serving_replicas(tmp_path: Pa
         await member.refuses(WITHOUT_TABLES, "it had no ranges")
         async with member.running(FULL):
             await member.put_range("building")
+        await member.refuses(WITHOUT_TABLES, "no storage node served the range")
+        async with member.running(FULL):
+            await member.put_range("serving", is_leaving=True)  # on a node that has been lost
         await member.refuses(WITHOUT_TABLES, "no storage node served the range")
         assert member.stored("view") == member.stored("base") == whole
 

@@ -164,7 +164,11 @@ async def test_nodes_that_connect_to_each_other_concurrently_keep_their_links(ne
 
 
 def test_an_older_version_reads_the_hello_and_announces_no_gateway() -> None:
-    older = msgspec.defstruct("Older", Hello.__struct_fields__[:-1], array_like=True)
+    """It also must not take the new node for one that reads its side messages, or their Raft connection would fail."""
+    older = msgspec.defstruct("Older", Hello.__struct_fields__[:11], array_like=True)  # the last was its `has_gateway`
     sent = msgspec.msgpack.encode(Hello(4, "cluster", "n1", region="north", has_gateway=True))
     returned = msgspec.msgpack.encode(msgspec.msgpack.decode(sent, type=older))
     assert msgspec.msgpack.decode(returned, type=Hello) == Hello(4, "cluster", "n1", region="north", has_gateway=False)
+    *shared, has_older_gateway = msgspec.msgpack.decode(returned)
+    assert not has_older_gateway
+    assert not msgspec.convert([*shared, True], Hello).has_gateway

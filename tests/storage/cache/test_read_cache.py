@@ -204,3 +204,23 @@ def test_scan_continued_after_a_write_does_not_cache_stale_rows(
     for direction in (False, True):
         read_all(view.store, [("range", PLACES[1], None, direction, 40)], expected | written, 20)
     view.close()
+
+
+@pytest.mark.parametrize("low", [PLACES[0], PLACES[0][:4]])
+@pytest.mark.parametrize("entries_count", [2, 100])
+@pytest.mark.parametrize("reverse", [False, True])
+def test_a_scan_across_indexes_sees_a_write_to_any_of_them(
+    tmp_path: Path, low: bytes, entries_count: int, reverse: bool
+) -> None:
+    """CREATE DATABASE copies a table with its indexes in one scan, but the caches are invalidated by index."""
+    view = StorageView(tmp_path / "view")
+    rows = {keys.prefix(1000, index) + bytes([number]): b"old" for index in (1, 2) for number in range(entries_count)}
+    for position, changed in enumerate([dict(rows), {max(rows): b"new"}, {min(rows): b"new"}], 1):
+        writes = [(key, value, int(WriteKind.ENTRY_PUT)) for key, value in changed.items()]
+        view.apply([Event(position, position, position, (0, "", ""), [], [], 0, False, [], False, writes)])
+        rows |= changed
+        scan, found = view.store.scan(low, keys.successor(low[:4]), position, reverse=reverse), []
+        while not scan.done:
+            found += scan.fetch(1000)
+        assert found == sorted(rows.items(), reverse=reverse)
+    view.close()

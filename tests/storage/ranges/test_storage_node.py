@@ -364,6 +364,9 @@ def test_a_view_is_deleted_only_when_another_node_serves_its_range(tmp_path: Pat
         await asyncio.sleep(0.3)
         assert len(storage.nodes["a"].views) == 1
         await storage.place({TABLES: {"b": "serving"}})
+        await asyncio.sleep(0.3)
+        assert len(storage.nodes["a"].views) == 1  # the map is wrong
+        await storage.start("b")
         await storage.until(lambda: not storage.folders("a"))
 
     with_storage(tmp_path, work)
