@@ -44,7 +44,8 @@ pytestmark = [pytest.mark.xdist_group("consumers"), pytest.mark.timeout(900)]
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
-    made = LocalCluster.make(tmp_path_factory.mktemp("consumers"), gateways=int(SCALE_OUT), storage_nodes=int(SCALE_OUT))
+    count = int(SCALE_OUT)
+    made = LocalCluster.make(tmp_path_factory.mktemp("consumers"), gateways=count, storage_nodes=count)
     try:
         for node in made.nodes:
             made.start(node.name)

@@ -251,11 +251,12 @@ def test_a_divided_view_is_deleted_although_its_last_range_keeps_splitting(
 
     async def work(storage: Storage) -> None:
         await storage.serve("a", TABLES)
+        await storage.start("b")
         node, middle, build = storage.nodes["a"], row_key(1001, 20), StorageNode._build
         parts = Bounds(UPPER.low, middle), Bounds(middle, UPPER.high)
 
         async def build_only_upper(self: StorageNode, bounds: Bounds) -> None:
-            await (build(self, bounds) if bounds == UPPER else asyncio.Event().wait())
+            await (build(self, bounds) if bounds == UPPER or self is not node else asyncio.Event().wait())
 
         monkeypatch.setattr(StorageNode, "_build", build_only_upper)
         await storage.place(dict.fromkeys((LOWER, UPPER), {"a": "serving"}))
@@ -388,6 +389,9 @@ def test_a_view_is_deleted_only_when_another_node_serves_its_range(tmp_path: Pat
         await asyncio.sleep(0.3)
         assert len(storage.nodes["a"].views) == 1
         await storage.place({TABLES: {"b": "serving"}})
+        await asyncio.sleep(0.3)
+        assert len(storage.nodes["a"].views) == 1  # the map is wrong
+        await storage.start("b")
         await storage.until(lambda: not storage.folders("a"))
 
     with_storage(tmp_path, work)
