@@ -8,7 +8,9 @@ Method: clusters of processes. In a mixed cluster, the full member is the refere
 
 from __future__ import annotations
 
+import json
 import time
+import urllib.error
 import urllib.request
 from pathlib import Path
 from typing import Any
@@ -73,14 +75,11 @@ def test_gateway_delivers_what_a_full_node_delivers() -> None:
         changes = (line for line in live if "heartbeat" not in line and line["changes"])
         assert [next(changes) for _ in expected] == expected
         assert transactions(gateway, "from=beginning") == expected
-        for query in ("SELECT * FROM sys.journal", "SELECT * FROM sys.journal ORDER BY position DESC LIMIT 1500"):
-            assert rows_of(gateway, query) == rows_of(full, query)
-        assert rows_of(gateway, f"SELECT * FROM {PEEK.format('s')}") == rows_of(full, f"SELECT * FROM {PEEK.format('s')}")
+        for source in ("sys.journal", "sys.journal ORDER BY position DESC LIMIT 1500", PEEK.format("s")):
+            assert rows_of(gateway, f"SELECT * FROM {source}") == rows_of(full, f"SELECT * FROM {source}")
         before = storage_requests(gateway)
         assert len(transactions(gateway, f"from={begin}")) == 1000
-        requests = storage_requests(gateway) - before
-        assert 0 < requests < 100, "the before-images must come in batches"
-        print(f"{requests:g} requests for 1,000 before-images")
+        assert 0 < storage_requests(gateway) - before < 100  # the before-images come in batches
 
 
 def test_slots_are_honored_and_invalidated_without_a_gateway() -> None:
@@ -111,6 +110,35 @@ def test_slots_are_honored_and_invalidated_without_a_gateway() -> None:
         wait_until(is_collected)
         updates = rows_of(gateway, f"SELECT data FROM {PEEK.format('kept')} WHERE get_byte(data, 0) = ascii('U')")
         assert [b"first" in data and b"second" in data for (data,) in updates] == [True]
+
+
+def test_removed_events_give_the_errors_of_a_full_node() -> None:
+    limits = {"retention_hours": "0.0001", "journal_retention_hours": "0.0001", "journal_segment_bytes": "65536"}
+    limits["conflict_window_seconds"] = "2"
+    with ScaleOut(directory=None, member_roles=FULL, storage_nodes=1, **limits) as cluster:
+        full, gateway = cluster.members[0], cluster.gateways[0]
+        with gateway.connect() as connection:
+            connection.execute("CREATE TABLE t (v text)")
+            lsn = value_of(gateway, "SELECT pg_current_wal_lsn()")
+            position = value_of(gateway, "SELECT max(position) FROM sys.journal") or 1
+
+            def is_removed() -> bool:
+                connection.execute("INSERT INTO t VALUES (repeat('x', 20000))")
+                with urllib.request.urlopen(f"http://127.0.0.1:{full.http_port}/status") as status:
+                    return bool(json.load(status)["journal_begins"] > position + 20)
+
+            wait_until(is_removed)
+        for node in full, gateway:
+            for begin in lsn, position:
+                with pytest.raises(urllib.error.HTTPError) as refused:
+                    next(lines(node, f"from={begin}"))
+                with refused.value as response:
+                    error = json.load(response)["error"]
+                assert (refused.value.code, error["code"]) == (410, "72000")
+                assert error["oldest_position"] > position + 20
+            with pytest.raises(psycopg.errors.SnapshotTooOld, match=f"no longer retains position {position}"):
+                rows_of(node, f"SELECT 1 AS OF POSITION {position}")
+            assert rows_of(node, f"SELECT count(*) FROM sys.journal WHERE position <= {position + 20}") == [(0,)]
 
 
 def test_gateway_knows_the_timeline_of_a_restored_cluster(tmp_path: Path) -> None:
