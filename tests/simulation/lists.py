@@ -71,7 +71,7 @@ class ListClient(SqlClient):
         steps = [self._step() for _ in range(self._chance.choice((1, 1, 2, 4)))]
         await self._record(connection, steps, self._chance.choice((*_LEVELS, Isolation.SNAPSHOT)))
         appended = [each.key for _, appends in steps for each in appends or ()]
-        if appended and self._chance.random() < 0.3:  # at once, and perhaps at the other gateway
+        if appended and self._chance.random() < 0.3:  # immediately, and perhaps at the other gateway
             self._leave()
             read = f"SELECT id, elements FROM list WHERE id = {appended[-1]}"
             await self._record(await self.connected(), [(read, None)], Isolation.SNAPSHOT)

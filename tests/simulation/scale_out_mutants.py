@@ -5,7 +5,7 @@
 3. A replica's frontier moves over events that have nothing for it, and only together with its rows.
 4. COMMIT is answered when the gateway has the event, and reads name their snapshot.
 5. The journal removes only events that every range has on disk.
-6. A gateway can be killed at any moment, and needs nothing from its disk.
+6. A gateway can be killed at any time, and needs nothing from its disk.
 """
 
 from __future__ import annotations
@@ -173,7 +173,7 @@ SCALE_OUT_MUTANTS: dict[str, Mutant] = {
         "a replica that catches up misses an event", Follower, "events", _catch_up_one_late, seed=2
     ),
     "1_cache_late_reply": _mutant(
-        "a reply is cached as current although an event has overtaken it",
+        "a reply is cached as current although its row has changed since",
         RemoteStore,
         "_keep",
         _keep_late_reply,

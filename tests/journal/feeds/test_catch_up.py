@@ -253,7 +253,8 @@ def test_the_feed_cut_does_not_divide_a_large_transaction_that_has_committed(res
         await cluster.agree((await cluster.commit(1000)).position)
         assert [event.txid for event in again.events.read(41) if not event.more][0] == 500
 
-    three(work, entry_bytes_max=64 << 10)
+    # An election on a slow machine would end both transactions.
+    three(work, entry_bytes_max=64 << 10, election_seconds_min=3.0, election_seconds_max=4.0)
 
 
 # ---- membership ----
