@@ -42,8 +42,6 @@ LAGGING = replace(SCALE_OUT, seconds=3.0, pause_seconds=0.04, fault_pause_second
 TRANSFERS = replace(LAGGING, fault_pause_seconds=0.15, faults=("transfer", "cut"))
 """A plan in which gateways change members while their commits are under way."""
 STORAGE_CRASHES = replace(SCALE_OUT, fault_pause_seconds=1.5, faults=("crash_storage_nodes",))
-SELDOM_FLUSHED = replace(STORAGE_CRASHES, seconds=9.0, pause_seconds=0.3, fault_pause_seconds=4.0)
-"""A plan with few splits, each of which would flush its replicas."""
 GATEWAY_CRASHES = replace(SCALE_OUT, seconds=4.0, fault_pause_seconds=0.6, faults=("crash_gateway",))
 
 
@@ -119,12 +117,10 @@ def _no_holds(original: Function) -> Function:
 
 
 def _applied_is_durable(original: Function) -> Function:
-    def report(self: Any) -> Any:
-        made = original(self)
-        replicas = tuple(msgspec.structs.replace(each, durable_position=each.position) for each in made.replicas)
-        return msgspec.structs.replace(made, replicas=replicas)
+    async def flush(self: Any, replica: Any) -> None:
+        replica.durable_position = replica.view.frontier.position
 
-    return report
+    return flush
 
 
 def _newest_only(original: Function) -> Function:
@@ -210,7 +206,12 @@ SCALE_OUT_MUTANTS: dict[str, Mutant] = {
         "retention ignores the storage nodes", retention, "storage_holds", _no_holds, STORAGE_CRASHES, seed=2
     ),
     "5_applied_is_durable": _mutant(
-        "a replica reports what it has applied as durable", StorageNode, "report", _applied_is_durable, SELDOM_FLUSHED
+        "a replica reports what it has applied as durable",
+        StorageNode,
+        "_flush",
+        _applied_is_durable,
+        STORAGE_CRASHES,
+        seed=2,
     ),
     "6_sequences_forgotten": _mutant(
         "a restarted gateway fetches only the catalog and the map",
