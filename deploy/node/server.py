@@ -324,6 +324,8 @@ class Node:
     async def _close_http(self, sockets: list[socket.socket]) -> None:
         if self.http is not None:
             await self.http.stop()
+        # Let the canceled `_serve_http` unregister the sockets, or the next user of their descriptors gets no events.
+        await asyncio.sleep(0)
         for each in sockets:
             each.close()
 
