@@ -6,7 +6,7 @@
 The oldest segment is removed first. It is kept while any of its events is still needed, by the journal for transactions
 of the last few minutes, by a replication slot, or by a storage node that does not have it on disk yet.
 `RetainedEvents.held_by` names the holder. A member without tables has no rows in its base snapshot, so it removes only
-what the storage nodes have, and nothing while there are none.
+what the storage nodes have, and nothing while there are none or some range has no serving replica.
 
 If updating the base snapshot fails, no events are removed. The update is retried later, and `boreal status` shows the
 error.
@@ -120,6 +120,9 @@ def choose(
 def storage_holds(view: StorageView) -> list[RetentionHold]:
     """Return what the storage nodes need of the journal, according to a member's storage view."""
     ranges = RangeMap.read(view.store, view.snapshot)
+    for each in ranges.ranges:
+        if not each.is_served:  # a copy that is being built may be abandoned, and the next may have to start earlier
+            return [RetentionHold(f"the range {each.name}, which no storage node serves (see sys.ranges)", position=0)]
     if ranges.ranges:
         who = f"the storage nodes, of which one has only position {ranges.durable_position} on disk (see sys.ranges)"
         return [RetentionHold(who, position=ranges.durable_position)]

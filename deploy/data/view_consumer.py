@@ -104,12 +104,7 @@ def _remove_tables_from(base: Path) -> None:
 def _require_replicas(view: StorageView) -> None:
     """Raise RolesRefused unless, according to this storage view, storage nodes serve all its tables."""
     ranges = RangeMap.read(view.store, view.snapshot).ranges
-    lacking = [
-        each
-        for each in ranges
-        if not any(replica.state == "serving" for replica in each.replicas)
-        or all(replica.is_leaving for replica in each.replicas)  # the last replica stays in the map when it is lost
-    ]
+    lacking = [each for each in ranges if not each.is_served]
     if lacking or not ranges:
         why = f"no storage node served the range {lacking[0].name}" if lacking else "it had no ranges"
         raise RolesRefused(

@@ -61,6 +61,12 @@ class KeyRange(msgspec.Struct, array_like=True, frozen=True):
         """Return the range's name for logs and messages, which must not show its bounds: these are users' data."""
         return range_name(self.low)
 
+    @property
+    def is_served(self) -> bool:
+        """Check whether a replica serves. A lost one that remains only because it is the last does not count."""
+        replicas = self.replicas
+        return any(each.state == "serving" for each in replicas) and not all(each.is_leaving for each in replicas)
+
 
 class StorageNodeRecord(msgspec.Struct, array_like=True, frozen=True):
     """A storage node's registration, with the address of its peer port.

@@ -81,9 +81,9 @@ class Member:
         assert verdict.committed, verdict
         return verdict.position
 
-    async def put_range(self, state: str, *, is_leaving: bool = False) -> None:
+    async def put_range(self, state: str, *, is_leaving: bool = False) -> int:
         key_range = KeyRange(FIRST_KEY, END_KEY, (RangeReplica("s1", state, is_leaving),))  # type: ignore[arg-type]
-        await self.put(RANGE_PREFIX + FIRST_KEY, msgspec.msgpack.encode(key_range))
+        return await self.put(RANGE_PREFIX + FIRST_KEY, msgspec.msgpack.encode(key_range))
 
     async def write_until(self, condition: Callable[[], bool]) -> None:
         async with asyncio.timeout(120):
@@ -117,6 +117,9 @@ def test_a_member_without_tables_or_storage_nodes_keeps_all_events_and_can_repla
         async with member.running(WITHOUT_TABLES):
             await member.put(ROW, b"kept")
             await member.write_until(lambda: "the lack of storage nodes" in member.held_by)
+            # The first storage node has replayed part of the journal, but may still run out of space and give up.
+            await member.put(DURABLE_KEY, (await member.put_range("building")).to_bytes(8))
+            await member.write_until(lambda: "no storage node serves" in member.held_by or member.begins > 1)
             assert member.begins == 1
         assert member.stored("view") == (SYSTEM_KEYS, None)
         async with member.running(FULL):
