@@ -66,7 +66,11 @@ def _keep_late_reply(original: Function) -> Function:
 
 
 def _any_view(original: Function) -> Function:
-    return lambda self, key: next(iter(self.views), None)
+    def get(self: Any, request: Any) -> Any:
+        view = self._admit(next(iter(self._replicas.views), None), request.snapshot)
+        return view if isinstance(view, str) else [view.store.get(key, request.snapshot) for key in request.keys]
+
+    return get
 
 
 def _answer_ahead(original: Function) -> Function:
@@ -175,7 +179,7 @@ SCALE_OUT_MUTANTS: dict[str, Mutant] = {
         _keep_late_reply,
         LAGGING,
     ),
-    "2_outside_range": _mutant("a view answers for keys outside its range", StorageNode, "replica_for", _any_view),
+    "2_outside_range": _mutant("a view answers for keys outside its range", ReadServer, "_get", _any_view),
     "2_above_frontier": _mutant("a replica that is behind answers", ReadServer, "_admit", _answer_ahead, LAGGING),
     "2_below_horizon": _mutant(
         "a replica answers after it has collected the versions",
@@ -211,7 +215,7 @@ SCALE_OUT_MUTANTS: dict[str, Mutant] = {
         "_flush",
         _applied_is_durable,
         STORAGE_CRASHES,
-        seed=2,
+        seed=5,
     ),
     "6_sequences_forgotten": _mutant(
         "a restarted gateway fetches only the catalog and the map",
