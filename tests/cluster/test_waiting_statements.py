@@ -208,6 +208,7 @@ def test_a_deferred_check_sees_a_delete_made_while_it_waited(
 ) -> None:
     a, b, key, other = connect(), connect(), next(_unread), next(_unread)
     b.execute("BEGIN")
+    b.execute("SET CONSTRAINTS ALL IMMEDIATE")  # so that its COMMIT reads nothing
     b.execute("DELETE FROM parent WHERE id = %s", [key])
     a.execute("BEGIN")
     a.execute("INSERT INTO late VALUES (%s), (%s)", [other, key])
