@@ -30,6 +30,7 @@ from frontend.transaction.remote_locks import (
     PROBE,
     QUEUES,
     RELEASE,
+    REQUESTS_MAX,
     STRENGTH_MASK,
     TAKE,
     WRITTEN,
@@ -55,6 +56,8 @@ RELEASED_MAX = 10_000
 """How many locks of an ended transaction are released in one event loop iteration."""
 
 _HURRY_SECONDS = 0.5
+_MESSAGE_WORK = 2
+"""Handling a message costs as much as this many of its keys."""
 _WRITE = (b"", int(WriteKind.UPDATE))
 
 
@@ -201,13 +204,29 @@ class RegionLocks:
     def _start_first(self, peer: _Peer) -> None:
         if peer.queue:
             message, _, since = peer.queue[0]
-            snapshot = message.snapshot if isinstance(message, Release) else 0
-            self.frontier.when_applied(snapshot, partial(self._handle_first, peer), since)
+            self.frontier.when_applied(_awaited_snapshot(message), partial(self._handle_first, peer), since)
 
     def _handle_first(self, peer: _Peer) -> None:
-        if not peer.queue:
-            return  # the link was lost
-        message, reply, _ = peer.queue.popleft()
+        """Handle the first message, and the next ones that need not wait, for about two milliseconds.
+
+        One message in each event loop iteration would starve the other nodes while this one serves many sessions.
+        """
+        queue, work = peer.queue, 0
+        while queue:  # it is empty if the link was lost
+            message, reply, _ = queue.popleft()
+            work += _MESSAGE_WORK + self._keys_in(peer, message)
+            self._handle(peer, message, reply)
+            if queue and (work >= REQUESTS_MAX or _awaited_snapshot(queue[0][0]) > self.frontier.snapshot):
+                asyncio.get_running_loop().call_soon(self._start_first, peer)
+                return
+
+    def _keys_in(self, peer: _Peer, message: Take | Release) -> int:
+        if isinstance(message, Take):
+            return len(message.requests)
+        owner = peer.owners.get(message.owner)
+        return 0 if owner is None else len(owner.locked_keys) - message.kept_count + len(message.weakened)
+
+    def _handle(self, peer: _Peer, message: Take | Release, reply: Reply) -> None:
         owner = peer.owners.get(message.owner)
         if isinstance(message, Take):
             owner = peer.owners[message.owner] = owner or RemoteOwner(message.process_id, message.database)
@@ -220,8 +239,6 @@ class RegionLocks:
         elif owner is not None:
             self._release(owner, message)
         _forget_if_unused(peer, message.owner)
-        if peer.queue:
-            asyncio.get_running_loop().call_soon(self._start_first, peer)
 
     def _take(self, peer: _Peer, owner: RemoteOwner, message: Take, reply: Reply) -> None:
         table = self._table
@@ -298,7 +315,7 @@ class RegionLocks:
 
     def _on_closed(self, link: Channel) -> None:
         peer = self._peers[link]
-        snapshot = max([message.snapshot for message, _, _ in peer.queue if isinstance(message, Release)], default=0)
+        snapshot = max([_awaited_snapshot(message) for message, _, _ in peer.queue], default=0)
         peer.queue.clear()
         for owner in list(peer.owners.values()):
             self._stop_waiting(owner)
@@ -317,6 +334,10 @@ class RegionLocks:
             asyncio.get_running_loop().call_soon(self._release_all, owner)
         else:
             self._table.ended.discard(owner)
+
+
+def _awaited_snapshot(message: Take | Release) -> int:
+    return message.snapshot if isinstance(message, Release) else 0
 
 
 def _forget_if_unused(peer: _Peer, number: int) -> None:
