@@ -246,7 +246,10 @@ class Stream:
                 self._note("refused", refusal.message)
                 return HttpError.of(refusal).response()
             self._note("stream")
-            await writer.open(request)
+            try:
+                await writer.open(request)
+            except ConnectionResetError:  # the client gave up while this node was paused or busy
+                return writer.response
             self._work = work = asyncio.create_task(self._send_all())
             request.app[CONNECTIONS].mark_authenticated(request, work.cancel)
             if isinstance(writer, WebSocketWriter):
