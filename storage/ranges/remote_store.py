@@ -217,7 +217,7 @@ class RemoteStore(SystemStore):
 
     def prefetch(self, keys: Sequence[bytes], snapshot: int) -> None:
         """Read keys of any tables into the row cache, if that is switched on. Of long rows, read only a few."""
-        if ENABLED.row_cache:
+        if ENABLED.row_cache and ENABLED.batched_reads:
             snapshot, rows = min(snapshot, self._frontier_ts), self._rows
             wanted = [key for key in keys if key >= FIRST_KEY and rows.get(key) is not _TOO_LARGE]
             if missing := {key for key in wanted if self._cached(key, snapshot) is _UNKNOWN}:
@@ -297,6 +297,8 @@ class RemoteStore(SystemStore):
         self, ranges: Sequence[tuple[bytes, bytes]], snapshot: int, *, reverse: bool = False
     ) -> list[Pair]:
         """Read the first `PREFETCHED_ROWS` pairs of each range, unless they are long, for scans at that snapshot."""
+        if not ENABLED.batched_reads:
+            return []
         waiting.require_waiting()
         snapshot, begun = min(snapshot, self._frontier_ts), self._begun
         self._turn += 1

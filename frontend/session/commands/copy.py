@@ -330,7 +330,7 @@ class _Inserter:
                 self._references = gatherer()
         self.writes_columns = self._writer is not None
         self._prefetching: tuple[Callable[[ExecutionState], list[Any]], AffectedConstraints] | None = None
-        if client.view.store.is_remote and isinstance(insert, Insert):
+        if client.view.store.is_remote and ENABLED.batched_reads and isinstance(insert, Insert):
             links = AffectedConstraints(insert.target, row_writer(insert.target), None)
             self._prefetching = compile_new_row(insert), links
         # keyed by the indexes of the non-DEFAULT fields

@@ -27,6 +27,7 @@ from frontend.sql.compiler.expressions import Expressions, is_atom
 from frontend.sql.executor import operators, prefetching, spilling
 from frontend.sql.plan import logical, walk
 from frontend.sql.plan.walk import produced_columns, references
+from storage.optimizations import ENABLED
 
 if TYPE_CHECKING:
     from frontend.sql.compiler.plan import PlanCompiler
@@ -236,7 +237,7 @@ class Pipeline:
             early: The trees that would be evaluated for a batch of rows, such as a default with nextval.
             late: The trees that are evaluated for each row afterward, such as RETURNING with currval.
         """
-        if not self.module.is_remote or self.plans.changes_settings:
+        if not (self.module.is_remote and ENABLED.batched_reads) or self.plans.changes_settings:
             return False
         return not (walk.is_volatile(early) and walk.is_volatile(late))
 
