@@ -15,7 +15,7 @@ filled it. A move is a leaving replica and a replacement.
 
 from __future__ import annotations
 
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Collection, Iterator, Mapping
 from typing import NamedTuple
 
@@ -216,17 +216,23 @@ class _Step:
 
     def balanced(self, ranges: list[KeyRange]) -> list[KeyRange]:
         """Start moving ranges that are at rest from their fullest node to a clearly emptier one, in each region."""
+        places: defaultdict[str, list[int]] = defaultdict(list)
+        for place, each in enumerate(ranges):
+            for replica in each.replicas:
+                places[replica.node].append(place)
         for region, usable in self._usable.items():
             reporting = [name for name in usable if name in self._reports]
+            largest_bytes = max((self._reports[name].disk_total_bytes for name in reporting), default=0)
             for source in sorted(reporting, key=self._fill, reverse=True):
-                for place, each in enumerate(ranges):
-                    if RangeReplica(source, "serving") not in each.replicas or not self._is_movable(each, usable):
-                        continue
-                    target = self._target(each, region)
-                    if target and (
-                        self._fill(target, _MOVE_MARGIN * self._weight(each)) < self._fill(source)
-                        or not self._has_room(source, -self._leaving_bytes[source])
-                    ):
+                least_fill = min(map(self._fill, reporting))
+                for place in places[source]:
+                    each = ranges[place]
+                    size = _MOVE_MARGIN * self._weight(each)
+                    is_full = not self._has_room(source, -self._leaving_bytes[source])
+                    # This runs on the leader's event loop, so a balanced region must not need a search for targets.
+                    may_gain = is_full or size < (self._fill(source) - least_fill) * largest_bytes
+                    target = may_gain and self._is_movable(each, usable) and self._target(each, region)
+                    if target and (is_full or self._fill(target, size) < self._fill(source)):
                         ranges[place] = self._with_replica(self._with_leaving(each, source, is_leaving=True), target)
         return ranges
 

@@ -9,7 +9,7 @@ from pathlib import Path
 import msgspec
 import psycopg
 
-from deploy.data.verify import verify_directory
+from deploy.data.verify import verify_directory, verify_storage_node
 from deploy.sandbox.local_cluster import LocalCluster
 from journal.errors import BorealError
 from journal.event import Event
@@ -153,8 +153,9 @@ def compare_logs(cluster: LocalCluster, asked: int) -> tuple[list[Event], list[s
     reference: list[Event] = []
     for node in cluster.nodes:
         directory = cluster.data(node.name)
+        verify = verify_directory if node.is_member else verify_storage_node
         try:
-            if node.kind not in ("witness", "gateway") and not (report := verify_directory(directory)).ok:
+            if node.kind not in ("witness", "gateway") and not (report := verify(directory)).ok:
                 problems.append(f"{node.name}: {report.to_text()}")
             if not node.is_member:
                 continue
