@@ -435,10 +435,10 @@ class PostgresConnection(asyncio.Protocol):
         """Handle EOF from the client and return whether to keep the transport open.
 
         Buffered messages are still processed, within a time limit, because the client may have pipelined a COMMIT
-        before disconnecting.
+        before disconnecting. So is a statement that waits for a storage node, which a full node would have finished.
         """
         self._ended = True
-        if self._blocked & STOPS and self._buffered:
+        if self._blocked & STOPS and (self._buffered or (self.session and self.session.is_waiting_for_read)):
             self._schedule_abort()
             return True
         self._close()

@@ -172,6 +172,10 @@ class Session(Protocol):
     @property
     def transaction_status(self) -> TransactionStatus: ...
 
+    @property
+    def is_waiting_for_read(self) -> bool:
+        """Check whether the current statement is waiting for a storage node."""
+
     reads: StrongReads
     """Provides the read barrier that the connection awaits, if required, before a message that `wants_snapshot`."""
 

@@ -127,6 +127,11 @@ class Session(Client):
         """Return the transaction status that ReadyForQuery reports."""
         return self.block.status
 
+    @property
+    def is_waiting_for_read(self) -> bool:
+        """Check whether the current statement is waiting for a storage node."""
+        return self.tasks.is_waiting_for_read
+
     # ── settings ───────────────────────────────────────────────────────────────────────────────────────────────────
 
     def _on_change(self, lowered: str, reported: bool) -> None:

@@ -535,7 +535,7 @@ def test_disconnect_with_commit_in_flight(node: Server, open_connection: Callabl
     """The transaction commits although its client is gone, and the node keeps running."""
     for number in range(20):
         client = RawClient.to(("127.0.0.1", node.port))
-        client.start(search_path=SCHEMA)
+        client.start(search_path=SCHEMA, client_connection_check_interval="0")  # however long a gateway needs
         client.send(query(f"insert into u values ({number})"))
         client.close()
     other = open_connection()

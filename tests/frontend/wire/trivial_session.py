@@ -49,6 +49,7 @@ class TrivialSession:
             raise SqlError("28000", 'role "absent" does not exist', severity="FATAL")
         self.connection = connection
         self.transaction_status: TransactionStatus = "I"
+        self.is_waiting_for_read = False
         self.transaction: object | None = None
         self.reads: StrongReads = LocalReads()
         self.statements: dict[str, str] = {}
