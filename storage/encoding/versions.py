@@ -62,7 +62,7 @@ def damage(database: Any, stored: bytes) -> DamagedView:
     if iterator.valid():
         iterator.next()
     check(iterator, database)
-    return DamagedView(f"view {database.path()}: a scan ended after key {stored.hex()}, before the end of the view")
+    return DamagedView(f"view {database.path()}: a scan ended in {stored[:6].hex()}, before the end of the view")
 
 
 def check(iterator: Any, database: Any) -> None:
