@@ -25,6 +25,7 @@ import pytest
 from psycopg import errors
 
 from tests.server import Server
+from tests.soak import needs_full_node
 
 Connection = psycopg.Connection[Any]
 
@@ -332,6 +333,7 @@ def test_visibility_applications_and_metrics(server: Server) -> None:
     assert float(metrics['boreal_dpus_total{kind="write"}']) == pytest.approx(dpus)
 
 
+@needs_full_node("a gateway saves its usage and its lease in the journal, so a restart moves the LSN")
 def test_restart_and_command(server: Server, tmp_path: Path) -> None:
     with server.connect(application_name="[billed]") as connection:
         connection.execute(f"UPDATE t SET v = {V} WHERE id < 10")
