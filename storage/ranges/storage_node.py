@@ -248,10 +248,8 @@ class StorageNode:
 
     def _served(self) -> list[Bounds]:
         """Return the ranges that the map gives to this node, and that a current view covers."""
-        found = ((bounds, self.replica_for(bounds.low)) for bounds in self._wanted())
-        return [
-            bounds for bounds, view in found if view and view.bounds.covers(bounds) and self._replicas[view].is_current
-        ]
+        current = {view.bounds for view, replica in self._replicas.items() if replica.is_current}
+        return [bounds for bounds in self._wanted() if bounds in current or self._covering(bounds) is not None]
 
     async def _find_middle(self, replica: _Replica) -> None:
         view, began_at = replica.view, replica.view.snapshot
