@@ -70,6 +70,7 @@ nav:
       - docs/internals/optimizations.md
       - docs/internals/failure-scenarios.md
       - docs/internals/experiments.md
+      - docs/internals/capacity.md
   - Project:
       - CHANGELOG.md
       - CONTRIBUTING.md

@@ -129,7 +129,9 @@ def _start(data: Path, settings: Mapping[str, str], disk_bytes: int) -> Node:
         script = f'mount -t tmpfs -o size={disk_bytes},mode=700 tmpfs "$0" && exec "$@"'
         command = ["unshare", "--map-root-user", "--mount", "sh", "-c", script, str(data), *command]
     with log.open("wb") as errors:
-        process = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=errors, env=environment)
+        process = subprocess.Popen(  # Linux shares CPU time by session, and each node stands for a host
+            command, stdout=subprocess.PIPE, stderr=errors, env=environment, start_new_session=True
+        )
     return Node(process, pg_port, http_port, log, Path(f"/proc/{process.pid}/root{data}"))
 
 

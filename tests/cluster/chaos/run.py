@@ -144,7 +144,8 @@ class _Run:
                 cluster.set_wan(parse_wan(plan.wan, plan.regions))
             for node in cluster.nodes:
                 cluster.start(node.name)
-            cluster.wait_until_ready([node.name for node in cluster.nodes])
+            for node in cluster.nodes:  # each has the full time, because its first HTTP request loads the server's code
+                cluster.wait_until_ready([node.name])
             decode = self._create_schema(cluster)
             asyncio.run(self._storm(cluster))
             self._problems += judgement.converge(cluster)
