@@ -82,6 +82,8 @@ class HttpConnections:
     @web.middleware
     async def track_request(self, request: web.Request, handler: Handler) -> web.StreamResponse:
         """Reset the connection's idle timeout on each request (aiohttp middleware)."""
+        if request.transport is None:  # the client gave up while this node was paused or busy
+            return web.Response(status=408)
         connection = self.present.get(request.protocol)
         if connection is not None:
             connection.advance()

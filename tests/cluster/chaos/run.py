@@ -269,7 +269,7 @@ class _Run:
             for line in log.read_text("utf-8", "replace").splitlines():
                 if " boreal: the node stopped" in line or " deploy.sandbox.faults: " in line:
                     stopped = "the node stopped" in line  # a starting node first logs its injected faults
-                elif " ERROR asyncio: " in line and not stopped:
+                elif (" ERROR asyncio: " in line or "Error handling request" in line) and not stopped:
                     problems.append(f"uncaught exception in {log}: {line}")
         return problems
 
