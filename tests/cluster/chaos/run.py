@@ -144,7 +144,8 @@ class _Run:
                 cluster.set_wan(parse_wan(plan.wan, plan.regions))
             for node in cluster.nodes:
                 cluster.start(node.name)
-            cluster.wait_until_ready([node.name for node in cluster.nodes])
+            for node in cluster.nodes:  # each has the full time, because its first HTTP request loads the server's code
+                cluster.wait_until_ready([node.name])
             decode = self._create_schema(cluster)
             asyncio.run(self._storm(cluster))
             self._problems += judgement.converge(cluster)
@@ -268,7 +269,7 @@ class _Run:
             for line in log.read_text("utf-8", "replace").splitlines():
                 if " boreal: the node stopped" in line or " deploy.sandbox.faults: " in line:
                     stopped = "the node stopped" in line  # a starting node first logs its injected faults
-                elif " ERROR asyncio: " in line and not stopped:
+                elif (" ERROR asyncio: " in line or "Error handling request" in line) and not stopped:
                     problems.append(f"uncaught exception in {log}: {line}")
         return problems
 
