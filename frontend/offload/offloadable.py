@@ -21,11 +21,13 @@ more than a transaction keeps in memory (`WritesTooMuch`). The statement then ru
 
 from __future__ import annotations
 
+from time import thread_time
 from typing import TYPE_CHECKING, Protocol
 
 from frontend.offload.interfaces import OffloadSessionState
 from frontend.offload.interruptible import OffloadableTask, Work, WorkerHandle, offloaded_to
 from frontend.sql.executor.state import Sleep
+from storage import waiting
 
 if TYPE_CHECKING:
     from frontend.offload.worker_pool import WorkerPool
@@ -65,11 +67,11 @@ def run_offloadable(session: OffloadableSession, work: Work, *, immediately: boo
         yield from workers.admission(session.tasks, session.context.login_role_oid)
         worker = workers.fork(session)
         workers.run_if_worker(work, may_return=not immediately)
-    meter = session.tasks.meter  # Unlike the CPU clock, it stops while a step waits for a storage node.
+    meter = session.tasks.meter
     worked = 0.0
     thrown: BaseException | None = None
     while worker is None:
-        began = meter.reading()[0]
+        began, metered, waits_count = thread_time(), meter.seconds, waiting.waits_count
         try:
             signal = task.step(work, thrown)
         except BaseException as end:
@@ -83,8 +85,10 @@ def run_offloadable(session: OffloadableSession, work: Work, *, immediately: boo
         workers.run_if_worker(work, signal)
         if task.builds_shared_cache:
             task.builds_shared_cache = False
-        else:
-            worked += meter.reading()[0] - began
+        elif waiting.waits_count == waits_count:
+            worked += thread_time() - began
+        else:  # The CPU clock has counted other sessions while the step waited for a storage node.
+            worked += meter.reading()[0] - metered
         thrown = None
         try:
             yield signal
