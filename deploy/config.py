@@ -204,8 +204,9 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
             `idle_exit_seconds` then applies to the last one. Limits such as `connections_max` and `cache_bytes` apply
             to each. If `peer_port` is set, they use that port and the following ones.
         gateways_max: With `fork_gateways`, the maximum number of gateway processes. 0 means the number of cores.
-        monitor_port: With `fork_gateways`, a further port on `http_host` for health checks and metrics over HTTPS,
-            which on `http_port` would start a gateway. 0 means none.
+        monitor_port: With `fork_gateways`, a further port on `http_host` for health checks and metrics, which never
+            starts a gateway, as HTTPS on `http_port` does. It serves HTTPS if the node has a certificate, and plain
+            HTTP otherwise. 0 means none.
         log_level: Minimum level of the messages that the node logs to standard error.
         log_format: `text`, or `json` for one object per line. When logging to journald, each line is also prefixed with
             its priority.

@@ -9,9 +9,10 @@ from __future__ import annotations
 import fcntl
 import os
 import shlex
+import shutil
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from journal.errors import BorealError
@@ -23,6 +24,11 @@ ATTEMPTS_MAX = 5
 
 RESTORING_NAME = "restoring"
 """Marker file that exists while a backup is being restored into the directory."""
+
+SCRATCH_PREFIX = "range-copies-"
+"""Begins the name of a subdirectory in which a backup or a verification keeps copies, and which it locks."""
+_UNLOCKED_SECONDS = 5.0
+"""A scratch directory that is newer than this may not have been locked yet."""
 
 
 class DataDirectoryInUse(BorealError):
@@ -105,6 +111,14 @@ def holder(directory: Path) -> int | None:
             return None
     except FileNotFoundError:
         return None
+
+
+def remove_abandoned_scratch(directory: Path) -> None:
+    """Delete the scratch directories whose processes have been killed."""
+    for left in directory.glob(f"{SCRATCH_PREFIX}*"):
+        with suppress(OSError):  # its process has just deleted it, or it belongs to another user
+            if time.time() - left.stat().st_mtime > _UNLOCKED_SECONDS and holder(left) is None:
+                shutil.rmtree(left)
 
 
 def wait_until_free(directory: Path, seconds_max: float) -> bool:

@@ -50,6 +50,11 @@ class ControlError(BorealError):
     """An admin request was rejected, or no node is running to accept it. The message gives the reason."""
 
     sqlstate = "55000"
+
+
+class NodeStateError(ControlError):
+    """A node does not answer admin requests, or cannot change the membership or the leader at present."""
+
     next_step = "Check the state of the node and the name of its leader with `boreal status`."
 
 
@@ -325,7 +330,7 @@ def read_control_file(directory: Path) -> ControlFile:
             f"no node is running in {directory}; run `boreal start`, or name the node's data directory with --data"
         ) from None
     except (OSError, msgspec.MsgspecError) as error:
-        raise ControlError(f"could not read {directory / FILE}: {error}") from error
+        raise NodeStateError(f"could not read {directory / FILE}: {error}") from error
 
 
 @contextmanager
@@ -349,11 +354,11 @@ def _post(
             connection.request("POST", f"/control/{path}", msgspec.json.encode(order), headers)
             response = stack.enter_context(connection.getresponse())
         except (OSError, ValueError, HTTPException) as error:
-            raise ControlError(f"the node in {directory} does not respond: {error}") from error
+            raise NodeStateError(f"the node in {directory} does not respond: {error}") from error
         if response.status != 200:
             try:
                 reason = msgspec.json.decode(response.read(), type=ControlAnswer).error
             except msgspec.MsgspecError:
                 reason = f"{response.status} {response.reason}"
-            raise ControlError(reason)
+            raise (NodeStateError if isinstance(order, MemberOrder | LeaderOrder) else ControlError)(reason)
         yield response

@@ -67,7 +67,10 @@ class JournalReader:
         self._disk = SystemDisk()
         self._directory = str(directory / "journal" / "events")
         if not self._disk.names(self._directory):
-            raise BackupError(f"{directory} holds no journal; name the node's data directory with --data")
+            raise BackupError(
+                f"{directory} holds no journal; name the node's data directory with --data. Gateways and storage nodes "
+                "have no journal, so in a cluster run the command on a member"
+            )
 
     def timelines(self) -> Timelines:
         """Read the history of restores that led to this journal. Raise CorruptData if it is damaged."""

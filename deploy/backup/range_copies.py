@@ -18,7 +18,7 @@ from pathlib import Path
 from deploy.admin.api import RangeLocation, RangeLocations, fetch_range_locations
 from deploy.backup.target import BackupError
 from deploy.certificates import peer_contexts
-from deploy.data_directory import holder, lock
+from deploy.data_directory import SCRATCH_PREFIX, lock, remove_abandoned_scratch
 from journal.configuration import Peer
 from journal.errors import BorealError
 from journal.remote.channel import Endpoint
@@ -35,18 +35,13 @@ logger = logging.getLogger(__name__)
 COPY_SECONDS_MAX = 120.0
 """How long to go on trying the replicas of a range after the first round has failed."""
 RETRY_SECONDS = 0.5
-_SCRATCH_PREFIX = "range-copies-"
-_UNLOCKED_SECONDS = 5.0
-"""A scratch directory that is newer than this may not have been locked yet."""
 
 
 @contextmanager
 def scratch_directory(directory: Path) -> Iterator[Path]:
     """Yield a temporary directory for copies within a member's data directory, and delete any that a kill has left."""
-    for left in directory.glob(f"{_SCRATCH_PREFIX}*"):
-        if time.time() - left.stat().st_mtime > _UNLOCKED_SECONDS and holder(left) is None:
-            shutil.rmtree(left, ignore_errors=True)
-    with tempfile.TemporaryDirectory(prefix=_SCRATCH_PREFIX, dir=directory) as made, lock(Path(made)):
+    remove_abandoned_scratch(directory)
+    with tempfile.TemporaryDirectory(prefix=SCRATCH_PREFIX, dir=directory) as made, lock(Path(made)):
         yield Path(made)
 
 

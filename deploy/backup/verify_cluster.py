@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import shutil
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing
 from pathlib import Path
 
@@ -41,19 +41,26 @@ SILENT_SECONDS_MAX = 15.0
 """How long to go on trying a serving replica before it is reported as not checked."""
 
 
-def verify_cluster(directory: Path, target: EncryptingTarget | None, *, checks_tables: bool) -> RangesReport:
+def verify_cluster(
+    directory: Path,
+    target: EncryptingTarget | None,
+    *,
+    checks_tables: bool,
+    progress: Callable[[str], None] = lambda line: None,
+) -> RangesReport:
     """Verify the ranges of the cluster whose member is running in `directory`. It removes no events in the meantime.
 
     Args:
         target: A backup to replay from. Without one, the journal is replayed if it is complete.
         checks_tables: Also check indexes and constraints, which needs room for all tables in `directory`.
+        progress: Receives a line of text before each step.
 
     Raises:
         BorealError, OSError: No member is running there, there are no ranges, or the journal or the backup is unusable.
     """
     locate(directory, FIRST_KEY)
     with borrow_checkpoint(directory, oldest=True), scratch_directory(directory) as scratch:
-        check = _ClusterCheck(directory, target, scratch)
+        check = _ClusterCheck(directory, target, scratch, progress)
         with closing(check):
             if not checks_tables:
                 for _ in check.ranges(0):
@@ -65,14 +72,18 @@ def verify_cluster(directory: Path, target: EncryptingTarget | None, *, checks_t
                 if check.report.ok:
                     raise
                 return check.report  # it names the range that could not be copied
+        progress("checking indexes and constraints")
         with closing(StorageView(scratch / "tables")) as view:
             check.report.integrity = check_integrity(view, scratch / "keys")
         return check.report
 
 
 class _ClusterCheck:
-    def __init__(self, directory: Path, target: EncryptingTarget | None, scratch: Path) -> None:
+    def __init__(
+        self, directory: Path, target: EncryptingTarget | None, scratch: Path, progress: Callable[[str], None]
+    ) -> None:
         self.report = RangesReport()
+        self._progress = progress
         self._directory = directory
         self._target = target
         self._scratch = scratch
@@ -112,6 +123,9 @@ class _ClusterCheck:
         """Check each range, and yield a copy of it that is at `position` or later."""
         key = FIRST_KEY
         while key < END_KEY:
+            locations, found = locate(self._directory, key)
+            number = locations.ranges.index(found) + 1
+            self._progress(f"checking range {range_name(key)} ({number} of {len(locations.ranges)})")
             with ExitStack() as stack:
                 bounds, copies = self._copy_replicas(key, stack)
                 if copies:

@@ -18,7 +18,7 @@ import click
 from deploy import logs
 from deploy.admin.api import keep_awake
 from deploy.backup.status_file import DAY_SECONDS, WRITTEN_SECONDS_MIN, write_record
-from deploy.cli.errors import NumberRange, explain
+from deploy.cli.errors import NumberRange, exit_on_sigterm, explain
 
 if TYPE_CHECKING:
     from deploy.backup.create import BackupWriter
@@ -139,7 +139,7 @@ def take(
     from deploy.backup.listing import exact_time
 
     logs.configure()
-    with keep_awake(Path(data_directory)):  # --follow only reads files, so it lets a cluster sleep
+    with exit_on_sigterm(), keep_awake(Path(data_directory)):  # --follow only reads files, so it lets a cluster sleep
         taker = BackupWriter(open_backup(address, recipients), Path(data_directory))
         count = taker.advance_to_now()
         if wants_base or taker.base_is_due:

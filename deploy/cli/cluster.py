@@ -19,7 +19,15 @@ import click
 from click.core import ParameterSource
 
 from deploy.cli.access_keys import key_from_environment
-from deploy.cli.discovery import CLUSTER_DIRECTORY, data_option, program, sql_command
+from deploy.cli.discovery import (
+    CLUSTER_DIRECTORY,
+    NODE_DIRECTORY,
+    admin_directory,
+    data_option,
+    program,
+    running_directory,
+    sql_command,
+)
 from deploy.cli.errors import CommandError, NumberRange
 
 if TYPE_CHECKING:
@@ -28,6 +36,7 @@ if TYPE_CHECKING:
     from deploy.admin.api import LeaderOrder, MemberOrder
     from deploy.monitoring.status import NodeStatus
     from deploy.sandbox.local_cluster import LocalCluster
+    from storage.ranges.reports import Overview
 
 BASE_PORT_DEFAULT = 5440
 DAYS_MAX = 36_500
@@ -298,12 +307,13 @@ def storage() -> None:
 @click.option(
     "--data",
     type=click.Path(path_type=Path),
-    default="./boreal-data",
-    show_default=True,
     metavar="DIR",
-    help="Data directory of a member on this host that is not a witness.",
+    help=(
+        "Directory of a local cluster, or of a member on this host that is not a witness [default: ./boreal-data or "
+        "./boreal-cluster, whichever is running]."
+    ),
 )
-def storage_drain(name: str, cancel: bool, wait: bool, data: Path) -> None:
+def storage_drain(name: str, cancel: bool, wait: bool, data: Path | None) -> None:
     """Move all replicas off storage node NAME.
 
     The node can then be stopped for good, and is removed from the list `replica_lost_seconds` later. Draining continues
@@ -315,18 +325,37 @@ def storage_drain(name: str, cancel: bool, wait: bool, data: Path) -> None:
     from deploy.admin.api import DrainOrder, fetch_node_state, send_admin_request
     from deploy.debug.node_state import Picture
 
-    send_admin_request(data, DrainOrder(name, not cancel))
+    directory = admin_directory(data or running_directory() or NODE_DIRECTORY)
+
+    def fetch_overview() -> Overview | None:
+        return msgspec.json.decode(fetch_node_state(directory), type=Picture).status.storage
+
+    send_admin_request(directory, DrainOrder(name, not cancel))
+    if not cancel and (overview := fetch_overview()) is not None and (warning := drain_warning(overview, name)):
+        click.echo(f"warning: {warning}. Add a storage node there, or undo the drain with --cancel.", err=True)
     if cancel or not wait:
         click.echo(f"{name} is {'no longer ' if cancel else ''}being drained")
         return
     shown = None
     while shown != 0:
-        overview = msgspec.json.decode(fetch_node_state(data), type=Picture).status.storage
+        overview = fetch_overview()
         left = sum(node.replicas for node in overview.nodes if node.name == name) if overview is not None else 0
         if left != shown:
             click.echo(f"replicas left on {name}: {left}" if left else f"{name} has no replicas and can be stopped")
         shown = left
         time.sleep(0.5 if left else 0)
+
+
+def drain_warning(overview: Overview, name: str) -> str:
+    """Return what the region of a storage node lacks without that node, or "" if it has enough others."""
+    region = next((node.region for node in overview.nodes if node.name == name), "")
+    others = [node for node in overview.nodes if node.region == region and node.name != name]
+    count = sum(node.is_reachable and not node.is_draining for node in others)
+    if not count:
+        return f"{name} is the only usable storage node in region {region}, whose gateways will read from other regions"
+    if count < overview.range_replicas:
+        return f"each range will have only {count} of {overview.range_replicas} replicas in region {region}"
+    return ""
 
 
 # ── local cluster ──────────────────────────────────────────────────────────────────────────────────────
@@ -451,10 +480,15 @@ def cluster_start(
                 "witness": founders[-1].witness,
             }
             asked = click.get_current_context().params
-            if settings or any(_is_given(name) and asked[name] != value for name, value in present.items()):
+            compared = [
+                *((f"--{key.replace('_', '-')}", has, asked[key]) for key, has in present.items() if _is_given(key)),
+                *((key, found.settings.get(key, "unset"), text) for key, _, text in pairs),
+            ]
+            if differing := [f"{key} is {has}, not {wanted}" for key, has, wanted in compared if has != wanted]:
                 raise CommandError(
-                    f"{data} holds a cluster made with other options",
-                    "Omit the options to start that cluster, or choose another directory with --data.",
+                    f"{data} holds a cluster made with other options: {'; '.join(differing)}",
+                    "Omit these options to start that cluster, and add nodes with `boreal cluster join`. For a new "
+                    "cluster, choose another directory with --data.",
                 )
             regions = len(founders)
         else:

@@ -90,13 +90,29 @@ def local(node: str | None = None) -> Target:
         return in_directory(CLUSTER_DIRECTORY, node)
     with contextlib.suppress(CommandError):  # no node is installed on this host
         return at_socket(INSTALLED_SOCKETS)
+    directory = running_directory()
+    return Target(is_guess=True) if directory is None else in_directory(directory)
+
+
+def running_directory() -> Path | None:
+    """Return ./boreal-data or ./boreal-cluster if it is in use. Raise CommandError if both are."""
     running = [directory for directory in (NODE_DIRECTORY, CLUSTER_DIRECTORY) if is_running(directory)]
     if len(running) > 1:
         raise CommandError(
             "both a single node and a local cluster are running here",
             f"Choose one with --data {NODE_DIRECTORY} or --data {CLUSTER_DIRECTORY}.",
         )
-    return in_directory(running[0]) if running else Target(is_guess=True)
+    return running[0] if running else None
+
+
+def admin_directory(directory: Path) -> Path:
+    """Return `directory` or, if it holds a local cluster, the data directory of a member for admin requests."""
+    if not (directory / "cluster.json").exists():
+        return directory
+    from deploy.sandbox.local_cluster import LocalCluster
+
+    cluster = LocalCluster.open(directory)
+    return cluster.data(cluster.member_for_admin())
 
 
 def is_running(directory: Path) -> bool:

@@ -15,19 +15,22 @@ import errno
 import math
 import os
 import re
+import signal
 import socket
 import sys
 import tempfile
+import threading
 import tomllib
 import traceback
 from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import IO, Any
 
 import click
 import msgspec
 
 from deploy import VERSION
-from journal.errors import BorealError, CorruptData
+from journal.errors import BorealError, CorruptData, NodeFatal
 
 _RUNNING_HINT = (
     "Check the address and that the node is running. `boreal start` starts a node; for a local cluster, run "
@@ -157,6 +160,11 @@ def describe(error: BaseException) -> str:
 
 def hint(error: BaseException) -> str:
     """Return advice on what the user should do about an error, or "" if its message already says so."""
+    advice = _specific_hint(error)
+    return f"Check the arguments. `{_command_path()} --help` describes them." if advice is None else advice
+
+
+def _specific_hint(error: BaseException) -> str | None:
     import ssl
 
     if own := vars(error).get("next_step"):  # advice for this very error, and not just for its class
@@ -178,7 +186,7 @@ def hint(error: BaseException) -> str:
             return next_step
     if "; " in str(error):  # by convention, advice follows a semicolon
         return ""
-    return f"Check the arguments. `{_command_path()} --help` describes them."
+    return 'See "The node exits" in docs/guides/troubleshoot.md.' if isinstance(error, NodeFatal) else None
 
 
 def _command_path() -> str:
@@ -192,7 +200,20 @@ def _command_path() -> str:
 
 def explain(error: BaseException) -> str:
     """Return an error's message and the advice on what to do about it on one line, for the log."""
-    return f"{describe(error).rstrip('.')}. {hint(error)}".rstrip()
+    return f"{describe(error).rstrip('.')}. {_specific_hint(error) or ''}".rstrip()
+
+
+@contextmanager
+def exit_on_sigterm() -> Iterator[None]:
+    """Make SIGTERM raise SystemExit within the context, so that a command deletes its temporary files."""
+    if threading.current_thread() is not threading.main_thread():  # only that one can handle signals
+        yield
+        return
+    former = signal.signal(signal.SIGTERM, lambda number, _: sys.exit(128 + number))
+    try:
+        yield
+    finally:
+        signal.signal(signal.SIGTERM, former)
 
 
 class _Failure(click.ClickException):

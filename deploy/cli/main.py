@@ -11,6 +11,7 @@ import re
 import signal
 import sys
 from collections.abc import Awaitable, Callable, Iterator
+from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import TYPE_CHECKING, Any, NoReturn
@@ -26,8 +27,17 @@ from deploy.cli.access_keys import access_key
 from deploy.cli.backup import backup, open_backup, restore
 from deploy.cli.cluster import cert, cluster, member, storage, token
 from deploy.cli.debug import debug
-from deploy.cli.discovery import NODE_DIRECTORY, is_running
-from deploy.cli.errors import CommandError, NumberRange, describe, explain, hint, print_error, report_errors
+from deploy.cli.discovery import admin_directory, running_directory
+from deploy.cli.errors import (
+    CommandError,
+    NumberRange,
+    describe,
+    exit_on_sigterm,
+    explain,
+    hint,
+    print_error,
+    report_errors,
+)
 from deploy.cli.hosts import hosts
 from deploy.cli.mcp import mcp
 from deploy.cli.serve import serve
@@ -290,7 +300,9 @@ def verify(
         if cluster:
             from deploy.backup.verify_cluster import verify_cluster
 
-            report = verify_cluster(directory, open_backup(address, key=key) if address else None, checks_tables=tables)
+            target = open_backup(address, key=key) if address else None
+            with exit_on_sigterm():
+                report = verify_cluster(directory, target, checks_tables=tables, progress=partial(click.echo, err=True))
         elif is_storage_node(directory):
             report = verify_storage_node(directory)
         else:
@@ -311,13 +323,17 @@ def verify(
     "--ca", metavar="FILE", help="CA certificate for verifying the node, if this machine does not already trust its CA."
 )
 @click.option(
-    "--data", type=click.Path(path_type=Path), metavar="DIR", help="Data directory of a local node, instead of --url."
+    "--data",
+    type=click.Path(path_type=Path),
+    metavar="DIR",
+    help="Directory of a local node or cluster, instead of --url.",
 )
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
 def status(url: str, ca: str | None, data: Path | None, as_json: bool) -> None:
     """Show the status of a running node.
 
-    Without --url or --data, the command uses the node that runs in ./boreal-data, if there is one.
+    Without --url or --data, the command uses the node in ./boreal-data or the cluster in ./boreal-cluster, if one is
+    running.
 
     Exit status: 0 if the node is ready; 1 if it is not ready or cannot be reached.
     """
@@ -326,9 +342,9 @@ def status(url: str, ca: str | None, data: Path | None, as_json: bool) -> None:
 
     has_url = click.get_current_context().get_parameter_source("url") is not ParameterSource.DEFAULT
     with _errors_as_json(as_json, {"ready": False}):
-        if data is None and not has_url and is_running(NODE_DIRECTORY):
-            data = NODE_DIRECTORY
-        report = _fetch_status(url, ca) if data is None else _local_status(data)
+        if data is None and not has_url:
+            data = running_directory()
+        report = _fetch_status(url, ca) if data is None else _local_status(admin_directory(data))
     if as_json:
         click.echo(msgspec.json.encode(report))
     else:

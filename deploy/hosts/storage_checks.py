@@ -40,7 +40,7 @@ def check_storage(
         replicas: The setting `range_replicas`.
     """
     regions = _by_region(inventory)
-    held = {node.name: node.size_bytes for node in overview.nodes}
+    held = {node.name: node.size_bytes or 0 for node in overview.nodes}
     table_bytes = sum(each.size_bytes or 0 for each in overview.ranges) or max(f.table_bytes for f in facts.values())
     for region, names in regions.items():
         copies = min(replicas, len(names))

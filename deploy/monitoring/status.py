@@ -297,6 +297,9 @@ def _storage_tables(storage: Overview) -> list[RenderableType]:
 
     from deploy.text_tables import table
 
+    def size(size_bytes: int | None) -> str:
+        return "unknown" if size_bytes is None else decimal(size_bytes)
+
     nodes = table("name", "region", "address", "state", "replicas", "size", "disk free", title="storage nodes")
     for node in storage.nodes:
         state = "unreachable" if not node.is_reachable else "draining" if node.is_draining else "up"
@@ -306,16 +309,16 @@ def _storage_tables(storage: Overview) -> list[RenderableType]:
             node.address,
             Text(state, style="" if node.is_reachable else "bold red"),
             str(node.replicas),
-            decimal(node.size_bytes),
-            "–" if node.disk_free_bytes is None else decimal(node.disk_free_bytes),
+            size(node.size_bytes),
+            size(node.disk_free_bytes),
         )
     shown = sorted(storage.ranges, key=lambda each: all(one.state == "serving" for one in each.replicas))[:RANGES_SHOWN]
     more = f", {len(shown)} of {len(storage.ranges)} (sys.ranges has all)" if len(shown) < len(storage.ranges) else ""
     ranges = table("name", "begins in", "size", "replicas", title=f"ranges{more}")
     for each in shown:
         replicas = (one.node if one.state == "serving" else f"{one.node} ({one.state})" for one in each.replicas)
-        size = "–" if each.size_bytes is None else decimal(each.size_bytes)
-        ranges.add_row(each.name, Text(each.begins_in or "–"), size, ", ".join(replicas))
+        begins_in = each.begins_in or ("(first range)" if each is storage.ranges[0] else "(dropped table)")
+        ranges.add_row(each.name, Text(begins_in), size(each.size_bytes), ", ".join(replicas))
     return ["", nodes, "", ranges]
 
 

@@ -49,7 +49,14 @@ from deploy.config import Config, ConfigError
 from deploy.data.checkpoints import Checkpoints
 from deploy.data.retention import Retention
 from deploy.data.view_consumer import mark_damaged
-from deploy.data_directory import lock, make_private, refuse_other_role, refuse_unfinished
+from deploy.data_directory import (
+    SCRATCH_PREFIX,
+    lock,
+    make_private,
+    refuse_other_role,
+    refuse_unfinished,
+    remove_abandoned_scratch,
+)
 from deploy.debug.node_state import Picture, capture_node_state
 from deploy.monitoring.diagnostics import NO_STORAGE_NODE, problems_of, storage_problems
 from deploy.monitoring.loop_lag import LoopLagMonitor
@@ -207,6 +214,8 @@ class Node:
             journal.range_locations if isinstance(journal, Member) else None,
         )
         control.placer = journal.placer
+        if journal.placer is not None:
+            context.spawn(_sweep_scratch_directories(directory))
         url = await (self._listen_admin_only if context.hosted_as else self._listen_http)(control)
         control.open(url)
         self._closing.callback(control.close)
@@ -353,6 +362,10 @@ class Node:
         assert self.sql is not None
         return self.sql.work_due_seconds(idle_since)
 
+    async def check_ready(self) -> bool:
+        """Return `is_ready`, for the HTTP server."""
+        return self.is_ready
+
     async def full_status(self) -> NodeStatus:
         """Return the status reported by `GET /status` and `boreal status`, for which a member may have to be asked."""
         storage, status = await self.journal.fetch_ranges(), self.status()
@@ -471,6 +484,14 @@ def _environment(config: Config, faults: Faults | None) -> Environment:
 
 def _peer_files(config: Config) -> tuple[str, str, str]:
     return config.peer_ca_file, config.peer_certificate_file, config.peer_key_file
+
+
+async def _sweep_scratch_directories(directory: Path) -> None:
+    """Delete the copies of ranges that a killed `boreal backup` or `boreal verify` has left, once a minute."""
+    while True:
+        if any(directory.glob(f"{SCRATCH_PREFIX}*")):
+            await asyncio.to_thread(remove_abandoned_scratch, directory)
+        await asyncio.sleep(60)
 
 
 def _peer_tls(config: Config) -> tuple[ssl.SSLContext, ssl.SSLContext] | tuple[None, None]:

@@ -148,12 +148,13 @@ class LocalCluster:
 
     Attributes:
         nodes: The nodes, ordered by node ID.
+        settings: The additional settings of every node.
     """
 
     def __init__(self, directory: Path, state: ClusterState) -> None:
         self.directory = directory.resolve()
         self.nodes = state.nodes
-        self._settings = state.settings
+        self.settings = state.settings
         self._children: dict[str, subprocess.Popen[bytes]] = {}
 
     @classmethod
@@ -249,7 +250,7 @@ class LocalCluster:
             except ConfigError:
                 file.unlink()  # otherwise the next attempt would reuse the invalid file
                 raise
-        (self.directory / _STATE).write_bytes(msgspec.json.encode(ClusterState(self.nodes, self._settings)))
+        (self.directory / _STATE).write_bytes(msgspec.json.encode(ClusterState(self.nodes, self.settings)))
         if added_ports := {node.name: node.peer_port for node in self.nodes if not node.founder}:
             for node in self.nodes:
                 self._change_faults(node.name, added_ports=added_ports)
@@ -273,7 +274,7 @@ class LocalCluster:
         }
         if node.kind == "member without tables" and not node.founder:
             values["without_tables"] = "true"
-        values.update((key, _toml(value)) for key, value in self._settings.items())
+        values.update((key, _toml(value)) for key, value in self.settings.items())
         lines = [f"{key} = {value}" for key, value in values.items()]
         for member in (each for each in self.nodes if each.founder):
             lines += ["", "[[members]]", f"name = {_quoted(member.name)}", f"host = {_quoted(HOST)}"]
@@ -316,6 +317,16 @@ class LocalCluster:
         if self.process(node.name) is None:
             raise _not_running(node.name)
         return node
+
+    def member_for_admin(self) -> str:
+        """Return a running member other than a witness, if possible the leader. Raise ClusterError if there is none."""
+        running = [each.name for each in self.nodes if each.is_member and not each.witness and self.process(each.name)]
+        if not running:
+            raise ClusterError(
+                f"the cluster in {self.directory} is not running; run `boreal cluster start` or `boreal cluster revive`"
+            )
+        leader = self.leader()
+        return leader if leader in running else running[0]
 
     def _elected(self) -> str:
         """Wait until a node other than a witness is the leader and return its name. Raise ClusterError on timeout."""

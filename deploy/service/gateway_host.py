@@ -5,9 +5,9 @@
                       └─ monitoring and admin requests ────────────────▶ the parent (`deploy.service.gateway_monitor`)
     monitor_port ─────────────────────────────────────────────────────▶
 
-The parent has no connection to the cluster and no state. A gateway starts only for a client that has sent something, so
-a health check that merely connects starts none. If systemd holds the PostgreSQL socket, the parent ends with its last
-gateway, and the next client waits in the socket's backlog.
+The parent has no state, and connects to the members only to ask for their status (`deploy.service.gateway_probe`). A
+gateway starts only for a client that has sent something, so a health check that merely connects starts none. If systemd
+holds the PostgreSQL socket, the parent ends with its last gateway, and the next client waits in the socket's backlog.
 """
 
 from __future__ import annotations
@@ -39,6 +39,7 @@ from deploy.node.process import keep_watchdog, tune_garbage_collection
 from deploy.node.socket_activation import passed_socket, unix_socket_path
 from deploy.service.fork_server import ForkServer
 from deploy.service.gateway_pool import GatewayPool
+from deploy.service.gateway_probe import FRESH_SECONDS
 from frontend.http.lazy_listener import listen, wait_until_readable
 from frontend.wire.listener import BACKLOG
 from journal.errors import BorealError
@@ -62,7 +63,7 @@ def run_gateway_host(config: Config, announce: Callable[[int, int], None]) -> No
     """Run the parent in this process until SIGTERM or SIGINT, and then drain its gateways.
 
     Args:
-        announce: Receives the PostgreSQL port and the HTTP port once clients can connect.
+        announce: Receives the PostgreSQL port and the HTTP port once a member with a quorum has answered.
 
     Raises:
         BorealError, OSError: The parent cannot start; for example, its directory or a port is in use.
@@ -120,14 +121,21 @@ class _Parent:
             else:
                 pool.on_idle = self._end_if_idle
                 loop.call_later(config.idle_exit_seconds, self._end_if_idle)
-            for work in (keep_watchdog(notifier), self._renew_certificates()):
+            for work in (keep_watchdog(notifier), self._renew_certificates(), self._announce(announce)):
                 self._closing.callback(loop.create_task(work).cancel)
             notifier.notify("READY=1")
-            announce(self._config.pg_port, self._config.http_port)
             await self._stop.wait()
             notifier.notify("STOPPING=1")
             self._stop_accepting()
             await pool.close()
+
+    async def _announce(self, announce: Callable[[int, int], None]) -> None:
+        logged = ""
+        while problem := await self._pool.probe.check():
+            if problem != logged:
+                logger.warning("waiting for the members: %s", logged := problem)
+            await asyncio.sleep(FRESH_SECONDS)
+        announce(self._config.pg_port, self._config.http_port)
 
     async def _open_ports(self) -> list[socket.socket]:
         """Open all ports and write the control file. Return the sockets of the HTTP port."""
@@ -254,7 +262,7 @@ class _Parent:
 
     async def _diagnostic_state(self) -> Picture:
         assert self._monitor is not None
-        return capture_node_state(self._monitor.status(), self._config, self._monitor)
+        return capture_node_state(await self._monitor.full_status(), self._config, self._monitor)
 
     async def _monitor_client(self, client: socket.socket) -> None:
         try:

@@ -64,15 +64,23 @@ class GatewayMonitor(Collector):
 
     @property
     def is_ready(self) -> bool:
-        """Check whether a gateway is ready. A host without one is, unless the last one has failed."""
+        """Check whether a gateway is ready. A host without one is, unless the last one or the probe has failed."""
         pool = self._pool
         serving = pool.in_phase("serving")
         if serving and not pool.is_closed:
             return any(each.load.is_ready for each in serving)
-        return not (pool.is_closed or pool.failures or any(each.is_late for each in pool.in_phase("starting")))
+        is_late = any(each.is_late for each in pool.in_phase("starting"))
+        return not (pool.is_closed or pool.failures or pool.probe.problem or is_late)
+
+    async def check_ready(self) -> bool:
+        """Return `is_ready`, after asking the members if no gateway is in contact with them."""
+        if not (self._pool.is_closed or self._pool.in_phase("serving")):
+            await self._pool.probe.check()
+        return self.is_ready
 
     async def full_status(self) -> NodeStatus:
-        """Return `status`. The parent has no connection to a member, which it could ask about the ranges."""
+        """Return `status` with the current readiness. The parent does not know the ranges."""
+        await self.check_ready()
         return self.status()
 
     def status(self) -> NodeStatus:
@@ -103,7 +111,8 @@ class GatewayMonitor(Collector):
             status.member, status.leader_name = reports[0].member, reports[0].leader_name
             status.waiting_for = reports[0].waiting_for
         elif not status.ready and not pool.is_closed:
-            status.waiting_for = "a gateway to start; the log has the reason"
+            problem = pool.probe.problem
+            status.waiting_for = f"the members: {problem}" if problem else "a gateway to start; the log has the reason"
         if pool.load > BUSY_SHARES[1]:
             status.problems.append(f"The gateways of this host are {pool.load:.0%} busy. Add a gateway host.")
         return status

@@ -26,6 +26,7 @@ from typing import Literal, NamedTuple
 
 from deploy.config import Config
 from deploy.service.channel import Accepted, Channel, Forked, Load, Reload, Report, Start, Stopped, Stopping
+from deploy.service.gateway_probe import MemberProbe
 from deploy.service.supervisor import HEALTHY_SECONDS, SILENT_SECONDS_MAX
 from frontend.errors import SqlError
 from frontend.wire.codec import messages
@@ -44,6 +45,8 @@ LINGER_SECONDS = 10.0
 """A gateway whose work is due within this time does not stop."""
 WAIT_SECONDS_MAX = 30.0
 """How long a client waits for a gateway."""
+PROBE_AFTER_SECONDS = 0.3
+"""How long clients wait before the parent checks whether a gateway can start at all."""
 PAUSE_SECONDS = (0.1, 5.0)
 """The (first, longest) pause after a gateway has failed. Each failure in a row doubles it."""
 LATE_SECONDS = 2.0
@@ -107,6 +110,7 @@ class GatewayPool:
 
     Attributes:
         gateways: Oldest first.
+        probe: Finds out whether a member with a quorum can be reached.
         failures: How many gateways in a row have failed soon after their start.
         on_idle: Called when there is no gateway, and neither a client nor work needs one.
     """
@@ -121,6 +125,7 @@ class GatewayPool:
         self.gateways: list[GatewayHandle] = []
         self.count_max = config.gateways_max or len(os.sched_getaffinity(0))
         self.failures = 0
+        self.probe = MemberProbe(config)
         self.is_closed = False
         self.on_idle: Callable[[], None] = lambda: None
         self._fork = fork
@@ -131,6 +136,7 @@ class GatewayPool:
         self._waiting: deque[_Client] = deque()
         self._loop = asyncio.get_running_loop()
         self._timer: asyncio.Handle | None = None
+        self._probing: asyncio.Task[None] | None = None
         self._due_at = math.inf
         self._not_before = self._changed_at = self._needed_at = 0.0
 
@@ -157,6 +163,8 @@ class GatewayPool:
             _refuse(waiting, SqlError("53300", "too many clients are waiting for a gateway", hint="Try again later."))
         elif self._waiting or not self._offer(waiting):
             self._waiting.append(waiting)
+            if self._probing is None or self._probing.done():
+                self._probing = self._loop.create_task(self._refuse_without_quorum())
             self._changed()
 
     def wake(self) -> None:
@@ -199,6 +207,15 @@ class GatewayPool:
                 client.socket.close()
                 return True
         return False
+
+    async def _refuse_without_quorum(self) -> None:
+        """While clients wait, refuse them as soon as it is known that no member with a quorum can be reached."""
+        while self._waiting:
+            await asyncio.sleep(PROBE_AFTER_SECONDS)
+            if self._waiting and (problem := await self.probe.check()):
+                hint = "Connect to another host, or check the members with `boreal status`."
+                while self._waiting:
+                    _refuse(self._waiting.popleft(), SqlError("57P03", problem, hint=hint))
 
     def _changed(self) -> None:
         if self._timer is not None:

@@ -51,8 +51,7 @@ _ENDPOINTS = {
 class NodeState(Protocol):
     """The node state that the HTTP endpoints report."""
 
-    @property
-    def is_ready(self) -> bool:
+    async def check_ready(self) -> bool:
         """Check whether the node serves clients and can commit their writes."""
 
     async def full_status(self) -> msgspec.Struct:
@@ -243,7 +242,7 @@ class HttpServer:
         return await self._index(request)
 
     async def _ready(self, request: web.Request) -> web.Response:
-        ready = self._node.is_ready
+        ready = await self._node.check_ready()
         return web.json_response({"ready": ready}, status=200 if ready else 503)
 
     async def _metrics(self, request: web.Request) -> web.Response:

@@ -106,6 +106,14 @@ class Hello(msgspec.Struct, array_like=True):
     has_gateway: bool = False
 
 
+class Welcome(msgspec.Struct, array_like=True):
+    """The accepting node's first frame: its name and region, or the reason for which it refuses the channel."""
+
+    name: str
+    region: str
+    refusal: str = ""
+
+
 class OwnMembership(NamedTuple):
     """A node's own membership record according to its log: when it was added, and its address."""
 
@@ -570,6 +578,8 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
                     refusal = answer.reason
                     write_frame(writer, _encode(answer))
             if refusal:
+                if hello.purpose == CHANNEL:
+                    write_frame(writer, _encode(Welcome(self._own.name, self.region, refusal)))
                 if refusal != self._last_refusal:  # a rejected member keeps reconnecting; log it once
                     logger.warning("refused a peer: %s", refusal)
                     self._last_refusal = refusal

@@ -32,7 +32,7 @@ from journal.configuration import Peer
 from journal.environment import Environment, Listening
 from journal.frames import PeerReader, read_frame, write_frame
 from journal.raft.credentials import certificate_refusal
-from journal.raft.transport import CHANNEL, UNSENT_BYTES_MAX, Hello, dial, hello_refusal, read_hello
+from journal.raft.transport import CHANNEL, UNSENT_BYTES_MAX, Hello, Welcome, dial, hello_refusal, read_hello
 
 SILENT_SECONDS = 5
 """A channel on which nothing has arrived for this long is closed."""
@@ -57,14 +57,6 @@ decode_frame = msgspec.msgpack.Decoder(list[tuple[str, int, msgspec.Raw]]).decod
 def decoder_of(body_type: Any) -> Callable[[msgspec.Raw], Any]:
     """Return a function that decodes a body of this type or nil, and raises `msgspec.MsgspecError` for any other."""
     return msgspec.msgpack.Decoder(body_type | None).decode
-
-
-class Welcome(msgspec.Struct, array_like=True):
-    """The accepting node's first frame: its name and region, or the reason for which it refuses the channel."""
-
-    name: str
-    region: str
-    refusal: str = ""
 
 
 class Channel:

@@ -13,6 +13,7 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections.abc import AsyncIterator, Callable, Sequence
 from functools import partial
 
@@ -42,6 +43,8 @@ _OWN_REGION_SECONDS = 0.5
 
 _POLL_SECONDS = 0.005
 _BEHIND = Verdict(Outcome.NOT_LEADER, reason="this node is catching up with the journal")
+
+logger = logging.getLogger(__name__)
 
 
 class JournalClient:
@@ -114,6 +117,7 @@ class JournalClient:
         self._follower.stop()
 
     def _on_change(self, former: Channel | None, channel: Channel) -> None:
+        logger.info("using the journal member %s", channel.name)
         if former is not None:
             former.send(messages.UNFOLLOW, 0)
         self._follower.resume()

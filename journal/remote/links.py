@@ -11,7 +11,6 @@ receives an event at the same time as the gateway that will ask for its rows.
 from __future__ import annotations
 
 import asyncio
-import logging
 from collections.abc import Callable, Sequence
 from functools import partial
 from itertools import count
@@ -29,8 +28,6 @@ SILENT_TICKS = 6
 
 _STANDBY_TICKS = 5
 _RECONNECT_SECONDS_MAX = 0.5
-
-logger = logging.getLogger(__name__)
 
 
 class Link:
@@ -201,7 +198,6 @@ class Links:
         has_failed = not self.is_ready and not (left and left.status and left.status.is_stopping)
         self.channel, self._current, self.lost_ticks = channel, self.all[channel.name], 0
         self.status = self._current.status
-        logger.info("using the journal member %s", channel.name)
         if former is not None and has_failed:
             former.close()  # its open requests are repeated at the new member
         self.on_change(former, channel)

@@ -146,13 +146,13 @@ class Placer:
                 is_reachable=name in reports,
                 is_draining=node.is_draining,
                 replicas=len(held[name]),
-                size_bytes=sum(held[name]),
+                size_bytes=sum(held[name]) if name in reports else None,
                 disk_free_bytes=reports[name].disk_free_bytes if name in reports else None,
                 disk_total_bytes=reports[name].disk_total_bytes if name in reports else None,
             )
             for name, node in current.nodes.items()
         ]
-        return Overview(ranges, nodes, current.durable_position)
+        return Overview(ranges, nodes, current.durable_position, self._limits.range_replicas)
 
     def _map(self) -> RangeMap:
         return RangeMap.read(self._view.store, self._view.snapshot)

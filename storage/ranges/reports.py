@@ -62,7 +62,8 @@ class RangeOverview(msgspec.Struct):
     """A range, for operators.
 
     Attributes:
-        begins_in: The table or index of its lowest key, as `database.schema.name`. Empty if that has been dropped.
+        begins_in: The table or index of its lowest key, as `database.schema.name`. Empty if that has been dropped,
+            and for the first range.
         size_bytes: None until a replica has reported it.
     """
 
@@ -73,7 +74,7 @@ class RangeOverview(msgspec.Struct):
 
 
 class NodeOverview(msgspec.Struct, kw_only=True):
-    """A storage node, for operators. The size of its disk is None if it is unreachable."""
+    """A storage node, for operators. Its sizes are None if it is unreachable."""
 
     name: str
     region: str
@@ -81,7 +82,7 @@ class NodeOverview(msgspec.Struct, kw_only=True):
     is_reachable: bool
     is_draining: bool
     replicas: int
-    size_bytes: int
+    size_bytes: int | None
     disk_free_bytes: int | None
     disk_total_bytes: int | None
 
@@ -92,3 +93,4 @@ class Overview(msgspec.Struct):
     ranges: list[RangeOverview] = []
     nodes: list[NodeOverview] = []
     durable_position: int = 0
+    range_replicas: int = 0

@@ -127,6 +127,34 @@ def test_monitoring_starts_no_gateway_and_every_client_does(host: Server) -> Non
         assert value(session, "SELECT inet_client_addr()") is None
 
 
+def test_a_host_that_no_member_serves_is_not_ready_and_refuses_clients(cluster: ScaleOut) -> None:
+    stranger = cluster.new_gateway(**HOST_SETTINGS, cluster="other")
+    cluster.gateways.remove(stranger)
+    stranger.launch()
+    try:
+        wait_until(lambda: re.search("waiting for the members.*belongs to cluster other", stranger.log.read_text()))
+        with pytest.raises(psycopg.OperationalError, match="no journal member with a quorum"):
+            stranger.connect()
+        assert "no journal member" in fetch_status(f"http://127.0.0.1:{stranger.http_port}").waiting_for
+    finally:
+        stranger.kill()
+
+
+def test_an_idle_host_is_ready_only_while_a_member_answers(cluster: ScaleOut, host: Server) -> None:
+    member, url = cluster.members[0].process, f"http://127.0.0.1:{host.http_port}"
+    assert member is not None
+    wait_until(lambda: "has ended" in host.log.read_text() and not gateway_count(host))
+    member.send_signal(signal.SIGSTOP)
+    try:
+        wait_until(lambda: not fetch_status(url).ready)
+        with pytest.raises(OSError, match="503"):
+            get(host, "/ready")
+        assert not gateway_count(host)
+    finally:
+        member.send_signal(signal.SIGCONT)
+    wait_until(lambda: fetch_status(url).ready)
+
+
 def test_usage_outlives_gateways(host: Server) -> None:
     for _ in range(2):
         wait_until(lambda: not gateway_count(host))

@@ -20,8 +20,8 @@ from storage.encoding import keys
 def supported_datatypes(context: Context) -> Iterator[tuple[str, bool, bool]]:
     """List Boreal's built-in data types, without arrays, as (`name`, `supported_in_index`, `supported_in_pushdown`).
 
-    The last column is always false, because Boreal has no separate storage nodes to push filters down to. Only its name
-    is known to be the same in Aurora DSQL. Under the profile `dsql-strict`, the list has DSQL's types.
+    The last column is always false, because Boreal does not push filters down to storage nodes. Only its name is known
+    to be the same in Aurora DSQL. Under the profile `dsql-strict`, the list has DSQL's types.
     """
     is_strict = profile_of(context).is_strict
     for oid, row in pg_type_rows().items():

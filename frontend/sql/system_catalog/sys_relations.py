@@ -74,7 +74,8 @@ def _ranges(context: Context) -> Iterator[Row]:
     """The replicas of each key range, in key order. See [Scale out](../guides/scale-out.md).
 
     It has rows only in a cluster with storage nodes, and only for members of pg_read_all_stats. `begins_in` names the
-    table or index of the range's first key. `state` is `building`, `serving`, `leaving` or `unreachable`.
+    table or index of the range's first key, and is null for the first range and if that table has been dropped. `state`
+    is `building`, `serving`, `leaving` or `unreachable`.
     """
     if context.principal.has_privileges_of(READ_ALL_STATS_ROLE_OID):
         overview = context.system.ranges()

@@ -145,7 +145,7 @@ function Member({ member, status }) {
 
 const RANGES_MAX = 100;
 const TONES = { unreachable: "bad", building: "accent", leaving: "accent", draining: "accent" };
-const size = (value) => (value === null ? "–" : bytes(value));
+const size = (value) => (value === null ? "unknown" : bytes(value));
 
 function Storage({ nodes, ranges }) {
   const stateOf = (node) => (!node.is_reachable ? "unreachable" : node.is_draining ? "draining" : "up");
@@ -154,14 +154,14 @@ function Storage({ nodes, ranges }) {
     ["Region", (node) => node.region],
     ["State", (node) => html`<${Badge} tone=${TONES[stateOf(node)]}>${stateOf(node)}<//>`],
     ["Replicas", (node) => number(node.replicas), "number"],
-    ["Size", (node) => bytes(node.size_bytes), "number"],
+    ["Size", (node) => size(node.size_bytes), "number"],
     ["Disk free", (node) => size(node.disk_free_bytes), "number"],
   ];
   const replica = ({ node, state }) => html`
     <${Badge} tone=${TONES[state]}>${state === "serving" ? node : `${node} ${state}`}<//>${" "}`;
   const rangeColumns = [
     ["Range", (range) => range.name],
-    ["Begins in", (range) => range.begins_in || "–"],
+    ["Begins in", (range) => range.begins_in || (range === ranges[0] ? "(first range)" : "(dropped table)")],
     ["Size", (range) => size(range.size_bytes), "number"],
     ["Replicas", (range) => range.replicas.map(replica)],
   ];
