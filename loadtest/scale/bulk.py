@@ -21,7 +21,8 @@ IDLE_CORES = 0.1
 def run(rows: int) -> bool:
     """Print the results. Return whether the table had the right rows."""
     data = "".join(f"{number}\t{number % 1000}\tcustomer number {number}\n" for number in range(rows)).encode()
-    return all([_measure(shape, roles, data, rows) for shape, roles in SHAPES.items()])
+    results = [_measure(shape, roles, data, rows) for shape, roles in SHAPES.items()]  # also after a failure
+    return all(results)
 
 
 def _measure(shape: str, roles: Mapping[str, str], data: bytes, rows: int) -> bool:

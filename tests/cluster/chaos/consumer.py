@@ -69,7 +69,10 @@ class Consumer:
                     before = _content(change["before"]) if "before" in change else None
                     self.changes.append((line["position"], key, before, _content(change["after"])))
                 self._cursor = line["cursor"]
-                if self._last_position is not None and line.get("heartbeat", {}).get("position", 0) >= self._last_position:
+                if (
+                    self._last_position is not None
+                    and line.get("heartbeat", {}).get("position", 0) >= self._last_position
+                ):
                     return True
                 if time.monotonic() > leave_at:
                     break

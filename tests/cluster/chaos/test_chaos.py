@@ -54,7 +54,8 @@ def test_a_hundred_thousand_values_from_three_nodes() -> None:
 def test_separate_roles() -> None:
     """Faults hit members, gateways and storage nodes while ranges are split and moved."""
     result = passes(Plan(seed=7, seconds=240, gateways=2, storage_nodes=2))
-    assert result.placement.splits_count and result.placement.moves_count
+    assert result.placement.splits_count
+    assert result.placement.moves_count
     assert any(gap.strike.is_during_build for gap in result.gaps)
 
 

@@ -76,7 +76,6 @@ member lead --data missing | no node is running | `boreal start`
 member remove n1 --data junk | not in the expected format | `boreal status`
 status --data cluster | is not running | `boreal cluster start`
 storage drain s1 --data cluster | is not running | `boreal cluster start`
-backup new --data junk | holds no journal | on a member
 cluster start --data cluster --gateways 2 --set cache_bytes=5 | --gateways is 0, not 2; cache_bytes is | cluster join
 cluster start --data text | already exists | another path
 cluster start --data new --set color=red | there is no setting color | Correct the setting

@@ -9,7 +9,9 @@ from pathlib import Path
 import pytest
 from rich.console import Console
 
+from deploy.backup.journal_reader import JournalReader
 from deploy.backup.range_copies import scratch_directory
+from deploy.backup.target import BackupError
 from deploy.cli.cluster import drain_warning
 from deploy.cli.errors import exit_on_sigterm, explain
 from deploy.data_directory import SCRATCH_PREFIX, remove_abandoned_scratch
@@ -53,6 +55,11 @@ def test_copies_are_deleted_after_sigterm_and_after_a_kill(tmp_path: Path) -> No
             os.utime(each, (0, 0))
         remove_abandoned_scratch(tmp_path)
         assert list(tmp_path.iterdir()) == [used]
+
+
+def test_a_backup_without_a_journal_points_to_a_member(tmp_path: Path) -> None:
+    with pytest.raises(BackupError, match="run the command on a member"):
+        JournalReader(tmp_path)
 
 
 def test_the_log_does_not_blame_the_arguments() -> None:
