@@ -106,6 +106,7 @@ class _Parent:
             loop.add_signal_handler(number, self._stop.set)
         waiting_max = descriptor_limit() // 4
         pool = self._pool = GatewayPool(self._forks.fork, config, self._config_of, waiting_max)
+        pool.tls = lambda: self._tls
         self._silent = PendingConnections(waiting_max, SILENT_ADDRESS_COUNT_MAX, SILENT_SECONDS_MAX)
         loop.add_signal_handler(signal.SIGHUP, self._reload)
         async with contextlib.AsyncExitStack() as self._closing:

@@ -27,9 +27,11 @@ from typing import Literal, NamedTuple
 from deploy.config import Config
 from deploy.service.channel import Accepted, Channel, Forked, Load, Reload, Report, Start, Stopped, Stopping
 from deploy.service.gateway_probe import MemberProbe
+from deploy.service.router import ClientConnection
 from deploy.service.supervisor import HEALTHY_SECONDS, SILENT_SECONDS_MAX
 from frontend.errors import SqlError
 from frontend.wire.codec import messages
+from frontend.wire.tls import FIRST_BYTE, ServerTls
 
 logger = logging.getLogger(__name__)
 
@@ -54,6 +56,7 @@ LATE_SECONDS = 2.0
 CLIENT_SHARE_MIN = 0.02
 """What a new client is expected to add to a gateway's load at least, so that a burst of clients is spread."""
 _RETRY_SECONDS = 0.02
+_REFUSAL_SECONDS_MAX = 10.0
 
 
 class _Client(NamedTuple):
@@ -112,6 +115,7 @@ class GatewayPool:
         gateways: Oldest first.
         probe: Finds out whether a member with a quorum can be reached.
         failures: How many gateways in a row have failed soon after their start.
+        tls: Returns the configuration with which errors are delivered, if the host has a certificate.
         on_idle: Called when there is no gateway, and neither a client nor work needs one.
     """
 
@@ -128,6 +132,8 @@ class GatewayPool:
         self.probe = MemberProbe(config)
         self.is_closed = False
         self.on_idle: Callable[[], None] = lambda: None
+        self.tls: Callable[[], ServerTls | None] = lambda: None
+        self._refusals: set[asyncio.Task[None]] = set()
         self._fork = fork
         self._config_of = config_of
         self._idle_seconds = config.idle_exit_seconds or math.inf
@@ -215,7 +221,16 @@ class GatewayPool:
             if self._waiting and (problem := await self.probe.check()):
                 hint = "Connect to another host, or check the members with `boreal status`."
                 while self._waiting:
-                    _refuse(self._waiting.popleft(), SqlError("57P03", problem, hint=hint))
+                    self._explain(self._waiting.popleft(), SqlError("57P03", problem, hint=hint))
+
+    def _explain(self, client: _Client, error: SqlError) -> None:
+        """Refuse a client after the TLS negotiation, during which libpq would not show the error."""
+        if len(self._refusals) >= self._waiting_max:
+            _refuse(client, error)
+        else:
+            task = self._loop.create_task(_negotiate_and_refuse(client, error, self.tls()))
+            self._refusals.add(task)
+            task.add_done_callback(self._refusals.discard)
 
     def _changed(self) -> None:
         if self._timer is not None:
@@ -229,7 +244,7 @@ class GatewayPool:
             self._waiting.popleft()
         while self._waiting and self._waiting[0].deadline < now:
             hint = "Check the log of this host, and that it can reach the journal's members."
-            _refuse(self._waiting.popleft(), SqlError("57P03", "no gateway has started in time", hint=hint))
+            self._explain(self._waiting.popleft(), SqlError("57P03", "no gateway has started in time", hint=hint))
         for each in self.gateways:
             # An unread message means that it was the parent that stalled.
             if now > each.kill_at and not each.channel.has_input():
@@ -339,11 +354,34 @@ class GatewayPool:
                 os.kill(gateway.pid, signal.SIGKILL)
 
 
-def _refuse(client: _Client, error: SqlError) -> None:
-    """Send an error in the client's protocol, and close the connection."""
+async def _negotiate_and_refuse(client: _Client, error: SqlError, tls: ServerTls | None) -> None:
+    connection = ClientConnection(client.socket)
+    with client.socket, contextlib.suppress(OSError):  # the client has left, or is too slow
+        async with asyncio.timeout(_REFUSAL_SECONDS_MAX):
+            if (await connection.peek(1))[0] == FIRST_BYTE and tls is not None:
+                await connection.start_tls(tls)
+            await connection.peek(1)
+            while not client.is_http:
+                code = messages.startup_code(await connection.packet())
+                if code not in (messages.SSL_REQUEST, messages.GSSENC_REQUEST):
+                    break
+                if code == messages.SSL_REQUEST and tls is not None and connection.tls is None:
+                    await connection.send(b"S")
+                    await connection.start_tls(tls)
+                else:
+                    await connection.send(b"N")
+            await connection.send(_refusal(client, error))
+
+
+def _refusal(client: _Client, error: SqlError) -> bytes:
     text = f"{error.message}\n".encode()
     head = b"HTTP/1.1 503 Service Unavailable\r\nConnection: close\r\nContent-Length: %d\r\n\r\n" % len(text)
+    return head + text if client.is_http else messages.error_response(error, severity="FATAL")
+
+
+def _refuse(client: _Client, error: SqlError) -> None:
+    """Send an error in the client's protocol without waiting, and close the connection."""
     with client.socket, contextlib.suppress(OSError):  # the client has left
         with contextlib.suppress(BlockingIOError):
             client.socket.recv(1 << 16)  # closing with unread input would reset the connection
-        client.socket.send(head + text if client.is_http else messages.error_response(error, severity="FATAL"))
+        client.socket.send(_refusal(client, error))

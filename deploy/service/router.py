@@ -42,7 +42,7 @@ _RECORD_HEADER = struct.Struct("!BHH")
 _CANCEL = struct.Struct("!III")
 
 
-class _Connection:
+class ClientConnection:
     """A client socket and its unread input. Methods raise OSError if the client leaves or exceeds a limit."""
 
     def __init__(self, client: socket.socket) -> None:
@@ -132,12 +132,12 @@ class Router:
                 logger.warning("could not accept a connection: %s", error)
                 await asyncio.sleep(_ACCEPT_PAUSE_SECONDS)
                 continue
-            task = loop.create_task(self._serve(_Connection(client), address[0]))
+            task = loop.create_task(self._serve(ClientConnection(client), address[0]))
             self._tasks.add(task)
             task.add_done_callback(self._tasks.discard)
             await asyncio.sleep(0)  # a full backlog must not starve the connections that were accepted
 
-    async def _serve(self, connection: _Connection, address: str) -> None:
+    async def _serve(self, connection: ClientConnection, address: str) -> None:
         self._pending.enter(connection, address)
         try:
             connection.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
@@ -148,7 +148,7 @@ class Router:
             self._pending.leave(connection)
             connection.socket.close()
 
-    async def _route(self, connection: _Connection, address: str) -> None:
+    async def _route(self, connection: ClientConnection, address: str) -> None:
         is_direct = (await connection.peek(1))[0] == FIRST_BYTE
         if not is_direct:
             packet = await connection.packet()
@@ -175,7 +175,7 @@ class Router:
             await connection.start_tls(self.tls)
             await self._finish(connection, await connection.packet(), error)
 
-    async def _hand_over(self, name: str, connection: _Connection, *, is_direct: bool) -> None:
+    async def _hand_over(self, name: str, connection: ClientConnection, *, is_direct: bool) -> None:
         if not name:
             raise SqlError(
                 "08006",
@@ -195,7 +195,7 @@ class Router:
         finally:
             self._waiting_count -= 1
 
-    async def _finish(self, connection: _Connection, packet: bytes, refusal: SqlError) -> None:
+    async def _finish(self, connection: ClientConnection, packet: bytes, refusal: SqlError) -> None:
         """Answer the last packet of a client that is not handed over: pass on a CancelRequest, and refuse any other."""
         if messages.startup_code(packet) != messages.CANCEL_REQUEST:
             await connection.send(messages.error_response(refusal, severity="FATAL"))

@@ -25,6 +25,7 @@ import psycopg
 import pytest
 from psycopg import errors
 
+from deploy.certificates import make_authority, make_node
 from deploy.data_directory import holder
 from deploy.monitoring.status import fetch_status
 from frontend.wire.cancellation import NODE_SHIFT
@@ -127,15 +128,18 @@ def test_monitoring_starts_no_gateway_and_every_client_does(host: Server) -> Non
         assert value(session, "SELECT inet_client_addr()") is None
 
 
-def test_a_host_that_no_member_serves_is_not_ready_and_refuses_clients(cluster: ScaleOut) -> None:
-    stranger = cluster.new_gateway(**HOST_SETTINGS, cluster="other")
+def test_a_host_that_no_member_serves_is_not_ready_and_refuses_clients(cluster: ScaleOut, tmp_path: Path) -> None:
+    make_authority(tmp_path)
+    make_node("g", ["127.0.0.1"], tmp_path, tmp_path)
+    files = {"tls_certificate_file": str(tmp_path / "g.pem"), "tls_key_file": str(tmp_path / "g.key")}
+    stranger = cluster.new_gateway(**HOST_SETTINGS, **files, cluster="other")
     cluster.gateways.remove(stranger)
     stranger.launch()
     try:
         wait_until(lambda: re.search("waiting for the members.*belongs to cluster other", stranger.log.read_text()))
-        with pytest.raises(psycopg.OperationalError, match="no journal member with a quorum"):
-            stranger.connect()
-        assert "no journal member" in fetch_status(f"http://127.0.0.1:{stranger.http_port}").waiting_for
+        for mode in ("require", "disable"):
+            with pytest.raises(psycopg.OperationalError, match="no journal member with a quorum"):
+                stranger.connect(sslmode=mode)
     finally:
         stranger.kill()
 
@@ -150,6 +154,9 @@ def test_an_idle_host_is_ready_only_while_a_member_answers(cluster: ScaleOut, ho
         with pytest.raises(OSError, match="503"):
             get(host, "/ready")
         assert not gateway_count(host)
+        assert "no journal member" in fetch_status(url).waiting_for
+        with pytest.raises(psycopg.OperationalError, match="no journal member with a quorum"):
+            host.connect()
     finally:
         member.send_signal(signal.SIGCONT)
     wait_until(lambda: fetch_status(url).ready)
