@@ -1,4 +1,4 @@
-"""What members do for SQL nodes besides the journal: first transaction ids, a roster, and the job lease.
+"""What members do for SQL nodes besides the journal: first transaction ids, a roster, and the lease on cluster jobs.
 
 **The job lease.** Index builds, automatic ANALYZE and webhooks run on one SQL node. A leader that serves SQL runs them
 itself. Any other leader grants a lease of `JOB_LEASE_SECONDS` to the first node that asks, and renews it for as long as

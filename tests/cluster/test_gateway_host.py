@@ -132,16 +132,16 @@ def test_a_host_that_no_member_serves_is_not_ready_and_refuses_clients(cluster: 
     make_authority(tmp_path)
     make_node("g", ["127.0.0.1"], tmp_path, tmp_path)
     files = {"tls_certificate_file": str(tmp_path / "g.pem"), "tls_key_file": str(tmp_path / "g.key")}
-    stranger = cluster.new_gateway(**HOST_SETTINGS, **files, cluster="other")
-    cluster.gateways.remove(stranger)
-    stranger.launch()
+    misnamed = cluster.new_gateway(**HOST_SETTINGS, **files, cluster="other")
+    cluster.gateways.remove(misnamed)
+    misnamed.launch()
     try:
-        wait_until(lambda: re.search("waiting for the members.*belongs to cluster other", stranger.log.read_text()))
+        wait_until(lambda: re.search("waiting for the members.*belongs to cluster other", misnamed.log.read_text()))
         for mode in ("require", "disable"):
             with pytest.raises(psycopg.OperationalError, match="no journal member with a quorum"):
-                stranger.connect(sslmode=mode)
+                misnamed.connect(sslmode=mode)
     finally:
-        stranger.kill()
+        misnamed.kill()
 
 
 def test_an_idle_host_is_ready_only_while_a_member_answers(cluster: ScaleOut, host: Server) -> None:
