@@ -118,6 +118,7 @@ class EventSegments:
         return [
             RetentionPoint(header.next_position - 1, header.previous_ts, header.lsn)
             for header in [segment.header for segment in self.all[1:-1] if segment.may_be_first]
+            if header.lsn > self.all[0].header.lsn  # equal if the first segment is empty
         ]
 
     def remove_before(self, beginning: RetentionPoint) -> None:

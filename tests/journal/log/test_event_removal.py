@@ -182,3 +182,14 @@ def test_the_journal_keeps_what_it_needs() -> None:
         await again.stop()
 
     run(work())
+
+
+def test_an_empty_segment_is_not_offered_for_removal_forever() -> None:
+    log = opened(SimulatedDisk())
+    append(log, 1, 1)
+    assert log.reserve(100_000)  # starts a segment, which stays empty because the next reservation is larger
+    assert log.reserve(300_000)
+    append(log, 2, 2)
+    assert log.reserve(900_000)
+    log.remove_before(log.beginnings()[-1])
+    assert (log.first_position, log.beginnings()) == (2, [])
