@@ -65,7 +65,7 @@ class Pending:
 class WouldBlock(Exception):
     """Raised by a read that needs a reply, in code that cannot be suspended.
 
-    It is no BorealError, so no handler of SQL errors catches it. Where nobody expects it, it is an internal error.
+    It is no BorealError, so no handler of SQL errors catches it. If no caller expects it, it is an internal error.
 
     Attributes:
         pending: A read after which a new attempt will find its result in the cache. None means that the work must run
@@ -99,7 +99,7 @@ _call_below = ctypes.CFUNCTYPE(None, _StackPadding)
 
 
 def new_stack(main: Callable[[], None]) -> Stack:
-    """Create a greenlet and run `main` on it until that first switches back, which it must do at once."""
+    """Create a greenlet and run `main` on it until that first switches back, which it must do immediately."""
     stack = Stack(main)
     _call_below(lambda _: stack.switch())(_StackPadding())  # A stack starts where it is first switched to.
     return stack

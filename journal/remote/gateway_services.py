@@ -4,7 +4,7 @@
 itself. Any other leader grants a lease of `JOB_LEASE_SECONDS` to the first node that asks, and renews it for as long as
 that node keeps asking. It does so only while it holds the leader lease, and a new leader first waits until its
 predecessor's grant has ended. The holder counts from when it *sent* its request. No two nodes are therefore in charge
-at once, provided that their monotonic clocks run at the same rate, and nothing is written to the journal.
+simultaneously, provided that their monotonic clocks run at the same rate, and nothing is written to the journal.
 """
 
 from __future__ import annotations
