@@ -22,6 +22,7 @@ import pytest
 
 from deploy.config import Config
 from deploy.node.server import Node
+from deploy.node.sql_part import SqlPart
 from frontend.sql.compiler.codegen import Module
 from frontend.wire.auth import password_cache
 from loadtest.target import free_port
@@ -191,7 +192,7 @@ class TracedNode:
 def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[TracedNode]:
     with pytest.MonkeyPatch.context() as patch:
         # New statistics would change plans between two runs.
-        patch.setattr(Node, "_analyze", lambda *_: asyncio.Event().wait())
+        patch.setattr(SqlPart, "_analyze", lambda *_: asyncio.Event().wait())
         traced = TracedNode(str(tmp_path_factory.mktemp("switches")))
     yield traced
     traced.close()
