@@ -50,6 +50,7 @@ class ControlError(BorealError):
     """An admin request was rejected, or no node is running to accept it. The message gives the reason."""
 
     sqlstate = "55000"
+    next_step = ""
 
 
 class NodeStateError(ControlError):
