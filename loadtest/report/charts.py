@@ -15,7 +15,7 @@ from loadtest.report.results import Measurement, fingerprint, format_ratio
 
 # The background is transparent. These medium tones are readable on both white and near-black pages.
 _TEXT, _BETTER, _WORSE = "#787f87", "#58a6e8", "#f0a04b"
-_STYLE = {
+STYLE = {
     "svg.fonttype": "none",  # text stays text, which keeps the files small
     "svg.hashsalt": "boreal",  # element IDs are otherwise random
     "font.sans-serif": ["DejaVu Sans"],
@@ -36,7 +36,7 @@ def draw(title: str, measurements: list[Measurement], path: Path) -> None:
     left, right = min(0.5, *lows) / 1.15, max(2.0, *highs) * 1.15
     steps = (1, 2, 5) if right / left < 300 else (1,)
     ticks = [tick for power in range(-4, 5) for step in steps if left <= (tick := step * 10.0**power) <= right]
-    with matplotlib.rc_context(_STYLE):
+    with matplotlib.rc_context(STYLE):
         figure = Figure(figsize=(5, _ROW_INCHES * (len(rows) + 0.5)))
         axes = figure.add_axes((0, 0, 1, 1), xscale="log", xlim=(left, right), ylim=(len(rows) - 0.25, -0.75))
         colors = [_BETTER if ratio >= 1 else _WORSE for ratio in ratios]
