@@ -30,6 +30,7 @@ nav:
       - docs/guides/scale-out.md
       - docs/guides/serve.md
       - docs/guides/secure.md
+      - docs/guides/encryption.md
       - docs/guides/iam.md
       - docs/guides/monitor.md
       - docs/guides/usage.md

@@ -153,6 +153,10 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
             `cluster`, the account 000000000000, and `region`, with us-east-1 in place of `local`.
         endpoint: Host name that IAM tokens must be signed for. Empty means `ID.dsql.REGION.` and `endpoint_domain`.
         endpoint_domain: Domain of the default `endpoint`. AWS's connectors find the region only in names below on.aws.
+        kms_key: The key that protects the data directory and its backups (see docs/guides/encryption.md):
+            `arn:aws:kms:REGION:ACCOUNT:key/ID`, `vault:MOUNT/NAME` or `file:/PATH`. Empty means no encryption.
+        kms_check_seconds: Interval at which the node asks whether it may still use `kms_key`. It stops at a refusal.
+        kms_grace_seconds: How long the node keeps running after the last answer of a KMS that cannot be reached.
         retention_hours: How long superseded row versions remain readable. 0 keeps them forever.
         journal_retention_hours: How long the journal keeps events. Must be at least `retention_hours`; 0 keeps them
             forever. Older events are removed one file at a time, unless a replication slot or an open transaction needs
@@ -270,6 +274,9 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     cluster_arn: ClusterArn | Literal[""] = ""
     endpoint: HostName | Literal[""] = ""
     endpoint_domain: HostName = "on.aws"
+    kms_key: str = ""
+    kms_check_seconds: Annotated[float, Meta(ge=0.1, le=86_400)] = 60.0
+    kms_grace_seconds: Duration = 3600.0
     retention_hours: Duration = 24.0
     journal_retention_hours: Duration = 0.0
     journal_bytes_max: Annotated[int, Meta(ge=0)] = 0
@@ -493,6 +500,8 @@ def _check_together(config: Config) -> None:
     """Raise ConfigError if settings conflict or a required companion setting is missing."""
     if bool(config.tls_certificate_file) != bool(config.tls_key_file):
         raise ConfigError("tls_certificate_file and tls_key_file must be set together")
+    if config.kms_key:
+        check_kms_key(config.kms_key)
     if config.hba_file and config.authentication != "trust-loopback":
         raise ConfigError("authentication cannot be combined with hba_file, whose rules replace it")
     for key in ("ident_file", "token_keys_file", "tls_client_ca_file"):
@@ -545,6 +554,16 @@ def _check_together(config: Config) -> None:
     _check_peer_tls(config)
     if config.leader_preferred and config.leader_preferred not in {member.name for member in config.members}:
         raise ConfigError(f"leader_preferred: {config.leader_preferred} is not listed in members")
+
+
+def check_kms_key(uri: str) -> None:
+    """Raise ConfigError unless `uri` has the form of a KMS key."""
+    from deploy.keys.kms import FORMS, EncryptionError, provider_of
+
+    try:
+        provider_of(uri)
+    except EncryptionError:
+        raise ConfigError(f"kms_key: {uri!r} is not one of {FORMS}") from None
 
 
 def _check_alone(config: Config) -> None:

@@ -6,6 +6,7 @@ operators and for `boreal drain`, and is trusted only while the lock is held.
 
 from __future__ import annotations
 
+import errno
 import fcntl
 import os
 import shlex
@@ -103,8 +104,10 @@ def holder(directory: Path) -> int | None:
                 text = file.read().strip()
                 return int(text) if text.isdecimal() else None
             return None
-    except FileNotFoundError:
-        return None
+    except OSError as error:
+        if error.errno in (errno.ENOENT, errno.ENOKEY):  # no node runs in an encrypted directory that is locked
+            return None
+        raise
 
 
 def wait_until_free(directory: Path, seconds_max: float) -> bool:

@@ -47,6 +47,7 @@ from deploy.backup.planning import RestorePoint, plan
 from deploy.backup.range_copies import copy_range, locate, scratch_directory
 from deploy.backup.segments import BYTES_MAX, next_segment, segment_bytes
 from deploy.backup.target import BackupError, Item, OtherHistory, OtherRecipients, Removed, Unreachable
+from deploy.keys.directory import kms_key_of
 from journal.log.timelines import Timelines
 from storage.base_snapshot import CACHE_BYTES
 from storage.comparison import contents
@@ -172,6 +173,8 @@ class BackupWriter:
     def _agree_on_recipients(self, items: Sequence[Item]) -> None:
         """Adopt the encryption keys recorded in the target, or record ours if it has none.
 
+        An encrypted data directory gets no plain backup: without other keys, its KMS key wraps a new one.
+
         Raises:
             OtherRecipients: The given keys differ from the recorded ones, or the target is encrypted and no keys are
                 known.
@@ -190,6 +193,10 @@ class BackupWriter:
             raise OtherRecipients(
                 f"{target} is encrypted, but does not record its keys yet: give them once with --encrypt-to"
             )
+        elif uri := kms_key_of(self._directory):
+            recipients = (target.add_kms_key(uri),)
+            put_json(target, MARK, msgspec.structs.replace(mark, recipients=recipients).with_checksum())
+            target.recipients = recipients
 
     @property
     def newest(self) -> Segment | None:

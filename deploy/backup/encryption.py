@@ -3,6 +3,8 @@
     backup   has only the public key (age1…), so it can write objects but not read them
     restore  needs the secret key (AGE-SECRET-KEY-1…), which need not be on any node until then
 
+For a node that has a KMS key, the secret key is in the target, wrapped by that key: `keys/PUBLIC_KEY.json`.
+
 Each object can also be read with `age --decrypt`. Object names are not encrypted and reveal event positions and
 timestamps. Objects are encrypted and decrypted as streams, so temporary files only ever hold ciphertext.
 """
@@ -20,8 +22,10 @@ from pathlib import Path
 from typing import Any, BinaryIO
 
 from deploy.backup.target import BackupError, Item, Target
+from deploy.keys import kms
 
 SUFFIX = ".age"
+KEYS = "keys"
 
 
 def _age() -> Any:
@@ -154,6 +158,35 @@ class EncryptingTarget:
     def suffix(self) -> str:
         """Return the name suffix for new objects: `SUFFIX` if they are encrypted, otherwise ""."""
         return SUFFIX if self.recipients else ""
+
+    def add_kms_key(self, uri: str) -> str:
+        """Store a new secret key that the KMS key `uri` wraps, and return its public key.
+
+        Each has an object of its own, so members that start a backup together cannot overwrite each other's.
+        """
+        identity = _age().x25519.Identity.generate()
+        self.put(f"{KEYS}/{identity.to_public()}.json", [kms.wrap(uri, str(identity).encode())])
+        return str(identity.to_public())
+
+    def with_kms_keys(self) -> EncryptingTarget:
+        """Return a target that can also decrypt with the stored keys. Raise EncryptionError if the KMS refuses."""
+        secrets = [kms.unwrap(self.read(item.name)).decode() for item in self.items(KEYS)]
+        if secrets:
+            from deploy.keys.directory import forbid_core_dumps
+
+            forbid_core_dumps()
+        identities = [_age().x25519.Identity.from_str(secret) for secret in secrets]
+        return EncryptingTarget(self._target, self.recipients, [*self._identities, *identities])
+
+    def rewrap_keys(self, uri: str = "") -> str:
+        """Wrap the stored keys with the newest version of their KMS key, or with `uri`, and return that key's URI."""
+        if not (items := self.items(KEYS)):
+            raise BackupError(f"{self} is not a backup that a KMS key protects")
+        for item in items:
+            wrapped = self.read(item.name)
+            uri = uri or kms.decode(wrapped).uri
+            self.put(item.name, [kms.wrap(uri, kms.unwrap(wrapped))])
+        return uri
 
     def put(self, name: str, chunks: Iterable[bytes]) -> None:
         """Write an object, encrypting it if its name ends with `SUFFIX`.

@@ -40,6 +40,7 @@ from deploy.config import Config
 from deploy.data.restored_ranges import map_writes
 from deploy.data.view_consumer import BASE_NAME, VIEW_NAME
 from deploy.data_directory import LOCK_NAME, RESTORING_NAME, lock, make_private
+from deploy.keys.directory import unlock
 from journal.configuration import Peer
 from journal.errors import CorruptData
 from journal.event import Event, decode_event_head
@@ -119,6 +120,7 @@ def restore(
     planned = make_plan(read_listing(target.items("")), is_recent=is_recent)
     shares = _shares(target, planned, storage_nodes)
     directory.mkdir(0o700, parents=True, exist_ok=True)
+    unlock(directory, config.kms_key)
     with lock(directory), _unfinished(directory), ExitStack() as stack:
         if not config.is_member:
             return _restore_ranges(target, config, planned, restore_point, shares, progress)
@@ -213,6 +215,7 @@ def restore_base_only(base: Path, source: Path, config: Config) -> None:
     directory, reader = Path(config.data_directory), JournalReader(source)
     start = reader.boundary_before(reader.first_position())
     directory.mkdir(0o700)
+    unlock(directory, config.kms_key)
     with _unfinished(directory):
         for name in (VIEW_NAME, BASE_NAME):
             copy_durably(base, directory / name)

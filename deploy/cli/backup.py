@@ -137,9 +137,11 @@ def take(
     """Write a node's new journal events to TARGET. The node keeps running and is not affected."""
     from deploy.backup.create import BackupWriter
     from deploy.backup.listing import exact_time
+    from deploy.keys.directory import unlock_for_command
 
     logs.configure()
     with keep_awake(Path(data_directory)):  # --follow only reads files, so it lets a cluster sleep
+        unlock_for_command(Path(data_directory))
         taker = BackupWriter(open_backup(address, recipients), Path(data_directory))
         count = taker.advance_to_now()
         if wants_base or taker.base_is_due:
@@ -281,7 +283,7 @@ def verify_backup(address: str, key: Path | None) -> None:
     from deploy.backup.prune import verify
 
     with _progress() as progress:
-        listing = verify(open_backup(address, key=key), progress)
+        listing = verify(open_backup(address, key=key).with_kms_keys(), progress)
     click.echo(f"verified: {len(listing.segments)} journal segments, {len(listing.bases)} base snapshots")
     _show_encryption(listing)
 
@@ -347,6 +349,7 @@ def key(file: Path) -> None:
     metavar="NAME,…",
     help="For members without tables: the new storage nodes that share the ranges. Give the same list on every host.",
 )
+@click.option("--kms-key", metavar="URI", help="Encrypt the new data directory with this key.")
 @_key
 def restore(
     address: str,
@@ -355,6 +358,7 @@ def restore(
     config_file: Path | None,
     recent: bool,
     storage_nodes: str,
+    kms_key: str | None,
     key: Path | None,
 ) -> None:
     """Restore a backup into a new data directory. Start a node on that directory afterward.
@@ -363,17 +367,20 @@ def restore(
     from the one that was backed up (the `cluster` setting).
     """
     from deploy import config as configuration
+    from deploy.backup.encryption import KEYS
     from deploy.backup.listing import exact_time
     from deploy.backup.planning import RestorePoint, parse_restore_point
     from deploy.backup.restore import restore as restore_from
 
     restore_point = parse_restore_point(at) if at else RestorePoint()
-    config = configuration.load(config_file, os.environ, {"data_directory": data_directory})
+    config = configuration.load(config_file, os.environ, {"data_directory": data_directory, "kms_key": kms_key})
     os.umask(0o077)
     with _progress() as progress:
         names = {name.strip() for name in storage_nodes.split(",")} - {""}
-        target = open_backup(address, key=key)
+        target = open_backup(address, key=key).with_kms_keys()
         restored = restore_from(target, config, restore_point, is_recent=recent, progress=progress, storage_nodes=names)
+    if target.items(KEYS) and not config.kms_key:
+        click.echo("warning: a KMS key protects the backup, but the restored node has no kms_key", err=True)
     if not config.is_member:
         if restored.range_count:
             what = f"{restored.range_count} ranges at position {restored.position}, {exact_time(restored.commit_ts)}"

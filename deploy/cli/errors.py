@@ -44,6 +44,7 @@ _ERRNO_HINTS = {
     (errno.ENOSPC, errno.EDQUOT, errno.EFBIG): "Free some disk space, or choose a path on another disk.",
     (errno.EMFILE, errno.ENFILE): "Raise the limit on open files (ulimit -n).",
     (errno.ENOMEM,): "Free some memory and try again.",
+    (errno.ENOKEY,): "The directory is encrypted and locked. Start its node, or run `boreal key unlock --data DIR`.",
     (errno.EIO,): "Check the disk and the kernel log (dmesg).",
     (errno.EADDRINUSE,): (
         "Stop the program that uses the port (`ss -ltnp` names it), or choose other ports with --pg-port and "

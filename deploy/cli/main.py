@@ -10,6 +10,7 @@ import os
 import re
 import signal
 import sys
+import time
 from collections.abc import Awaitable, Callable, Iterator
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -29,20 +30,23 @@ from deploy.cli.debug import debug
 from deploy.cli.discovery import NODE_DIRECTORY, is_running
 from deploy.cli.errors import CommandError, NumberRange, describe, explain, hint, print_error, report_errors
 from deploy.cli.hosts import hosts
+from deploy.cli.key import key as key_commands
 from deploy.cli.mcp import mcp
 from deploy.cli.serve import serve
 from deploy.cli.service import service
 from deploy.cli.sql import sql
 from deploy.cli.undo import undo
 from deploy.cli.usage import usage
+from deploy.keys.fscrypt import EXIT_KEY
 from deploy.node.exit_status import EXIT_AGAIN, EXIT_ERROR, exit_status
-from deploy.node.process import keep_watchdog, prepare_process, tune_garbage_collection
+from deploy.node.process import keep_watchdog, prepare_process, tune_garbage_collection, unlock_data
 from journal.errors import BorealError, NodeFatal
 
 if TYPE_CHECKING:
     from deploy.monitoring.status import NodeStatus
     from deploy.node.server import Node
 
+KEY_RETRY_SECONDS = 10.0
 Prepare = Callable[["Node"], Awaitable[str]]
 """Runs once the node has started, and returns the text to print after the ready line."""
 
@@ -74,6 +78,7 @@ _http_port = click.option(
     type=click.Choice(["postgres", "dsql", "dsql-strict"]),
     help="Behave like PostgreSQL, like Aurora DSQL, or like DSQL with its refusals and limits [default: postgres].",
 )
+@click.option("--kms-key", metavar="URI", help="Encrypt the data directory with this AWS KMS, Vault or file key.")
 @click.option(
     "--config", "config_file", type=click.Path(path_type=Path), metavar="FILE", help="TOML configuration file."
 )
@@ -90,6 +95,7 @@ def start(config_file: Path | None, **flags: Any) -> None:
       2  the journal is damaged or cannot be written
       3  the storage view is damaged; the next start rebuilds it from the journal
       4  another failure; start the node again
+      5  the KMS key is inaccessible; start the node again when it is back
     """
     _serve(configuration.load(config_file, os.environ, flags))
 
@@ -127,6 +133,7 @@ def _serve(config: configuration.Config, prepare: Prepare | None = None) -> NoRe
     """Run a node in this process, and exit with its exit status."""
     prepare_process(config)
     _check_libraries()
+    _unlock(config)
     if config.profile == "postgres" and os.path.exists(left := Path(config.data_directory, "dsql.env")):
         logs.logger.warning(
             "this directory last ran with a dsql profile, but the profile is now postgres, which by default trusts "
@@ -141,6 +148,21 @@ def _serve(config: configuration.Config, prepare: Prepare | None = None) -> NoRe
     import uvloop
 
     sys.exit(uvloop.run(_run(config, prepare)))
+
+
+def _unlock(config: configuration.Config) -> None:
+    """Unlock an encrypted data directory, or exit if its KMS key is inaccessible."""
+    try:
+        unlock_data(config)
+    except BorealError as error:
+        from deploy.keys.kms import KeyInaccessible
+
+        if not isinstance(error, KeyInaccessible):
+            raise
+        print_error(error)
+        if "NOTIFY_SOCKET" in os.environ:
+            time.sleep(KEY_RETRY_SECONDS)  # systemd stops restarting a unit that fails five times in ten seconds
+        sys.exit(EXIT_KEY)
 
 
 def _check_libraries() -> None:
@@ -281,16 +303,19 @@ def verify(
     Exit status: 0 if all checks pass; 1 if a check fails (the output names it).
     """
     from deploy.data.verify import RangesReport, Report, is_storage_node, verify_directory, verify_storage_node
+    from deploy.keys.directory import unlock_for_command
 
     if ((address or tables) and not cluster) or (key and not address):
         raise click.UsageError("--backup and --tables require --cluster, and --key requires --backup")
     directory = Path(data_directory)
     report: Report | RangesReport
     with _errors_as_json(as_json, {"ok": False}):
+        unlock_for_command(directory)
         if cluster:
             from deploy.backup.verify_cluster import verify_cluster
 
-            report = verify_cluster(directory, open_backup(address, key=key) if address else None, checks_tables=tables)
+            target = open_backup(address, key=key).with_kms_keys() if address else None
+            report = verify_cluster(directory, target, checks_tables=tables)
         elif is_storage_node(directory):
             report = verify_storage_node(directory)
         else:
@@ -421,6 +446,7 @@ main.add_command(cert)
 main.add_command(cluster)
 main.add_command(debug)
 main.add_command(hosts)
+main.add_command(key_commands)
 main.add_command(mcp)
 main.add_command(member)
 main.add_command(storage)

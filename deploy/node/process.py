@@ -8,12 +8,14 @@ import gc
 import logging
 import os
 import sys
+from pathlib import Path
 
 import sdnotify
 
 from deploy import logs
-from deploy.config import Config
+from deploy.config import Config, ConfigError
 from deploy.debug import stacks
+from deploy.keys.fscrypt import read_wrapped_key
 from storage import optimizations
 
 
@@ -33,6 +35,33 @@ def prepare_process(config: Config, **process: object) -> None:
     stacks.install_handler()
     # The parser and binder recurse on deeply nested SQL. Beyond this limit a statement fails with 54001.
     sys.setrecursionlimit(10_000)
+
+
+def unlock_data(config: Config) -> None:
+    """Unlock the data directory if the node has a KMS key, and end this process when that key is revoked.
+
+    Raises:
+        EncryptionError, OSError: The directory cannot be encrypted or unlocked.
+        ConfigError: It is encrypted, but the node has no KMS key.
+    """
+    directory = Path(config.data_directory)
+    if config.kms_key:
+        from deploy.keys.watch import unlock_and_watch
+
+        unlock_and_watch(directory, config.kms_key, config.kms_check_seconds, config.kms_grace_seconds)
+    elif read_wrapped_key(directory):
+        from deploy.keys.directory import kms_key_of
+
+        raise ConfigError(f"kms_key: must be set, because {directory} is encrypted with {kms_key_of(directory)}")
+
+
+def encryption_problems(config: Config) -> list[str]:
+    """Return the warnings about the encryption of the node that this process runs."""
+    if not config.kms_key:
+        return []
+    from deploy.keys.watch import key_problems
+
+    return list(key_problems())
 
 
 def tune_garbage_collection() -> None:

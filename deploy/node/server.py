@@ -60,6 +60,7 @@ from deploy.node.context import NodeContext, load_module, naming
 from deploy.node.exit_status import EXIT_AGAIN, EXIT_VIEW, exit_status
 from deploy.node.journal_part import JournalPart
 from deploy.node.member import Member
+from deploy.node.process import encryption_problems
 from deploy.sandbox.faults import Faults, FaultyNetwork, SkewedClock
 from deploy.sandbox.faulty_disk import FaultyDisk, FaultySynchronizer
 from frontend.access.memberships import LoggedIn
@@ -391,7 +392,7 @@ class Node:
             if part is not None:
                 part.describe(status)
         status.waiting_for = status.waiting_for or (self.waiting_for if self.has_joined else "")
-        status.problems = list(problems_of(status, certificate_expiry_times(config), backup))
+        status.problems = [*encryption_problems(config), *problems_of(status, certificate_expiry_times(config), backup)]
         return status
 
     async def _diagnostic_state(self) -> Picture:

@@ -20,6 +20,7 @@ from deploy.config import Config
 from deploy.monitoring.host_metrics import HOST_METRICS
 from deploy.monitoring.status import NodeStatus
 from deploy.node.file_limits import descriptor_limit, http_connections_max
+from deploy.node.process import encryption_problems
 from deploy.service.gateway_pool import BUSY_SHARES, GatewayPool
 from frontend.http.app import HttpServer
 from frontend.http.auth import Login
@@ -99,6 +100,7 @@ class GatewayMonitor(Collector):
             gateway_load=round(pool.load, 2),
             problems=list(dict.fromkeys(problem for each in reports for problem in each.problems)),
         )
+        status.problems += encryption_problems(self._config)
         if reports:
             status.member, status.leader_name = reports[0].member, reports[0].leader_name
             status.waiting_for = reports[0].waiting_for

@@ -1,0 +1,93 @@
+"""The `boreal key` commands, for encryption at rest."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import click
+
+from deploy.cli.backup import open_backup
+from deploy.cli.errors import CommandError
+
+_data = click.option(
+    "--data",
+    type=click.Path(path_type=Path, exists=True, file_okay=False),
+    default="./boreal-data",
+    show_default=True,
+    metavar="DIR",
+    help="Data directory of the node.",
+)
+
+
+@click.group()
+def key() -> None:
+    """Manage the encryption of a data directory (see docs/guides/encryption.md)."""
+
+
+@key.command()
+@_data
+@click.option("--kms-key", required=True, metavar="URI", help="The KMS key.")
+def encrypt(data: Path, kms_key: str) -> None:
+    """Encrypt the data directory of a stopped node.
+
+    The disk needs room for a second copy. If the command is interrupted, run it again.
+    """
+    from deploy.keys.directory import encrypt_existing
+
+    encrypt_existing(data, kms_key)
+    click.echo(f"{data} is encrypted; start its node with this kms_key. Free disk blocks still hold the old data")
+
+
+@key.command()
+@_data
+@click.option("--kms-key", default="", metavar="URI", help="Another KMS key [default: the present one].")
+def rotate(data: Path, kms_key: str) -> None:
+    """Wrap the data key again, with the newest version of its KMS key or with another key.
+
+    The node keeps running. For another key, also change the node's kms_key before its next start.
+    """
+    from deploy.keys.directory import kms_key_of, rewrap
+
+    rewrap(data, kms_key)
+    click.echo(f"{data} is protected by {kms_key_of(data)}")
+
+
+@key.command("rotate-backup")
+@click.argument("address", metavar="TARGET")
+@click.option("--kms-key", default="", metavar="URI", help="Another KMS key [default: the present one].")
+def rotate_backup(address: str, kms_key: str) -> None:
+    """Wrap a backup's key again, as `rotate` does for a data directory."""
+    click.echo(f"the backup is protected by {open_backup(address).rewrap_keys(kms_key)}")
+
+
+@key.command()
+@_data
+def unlock(data: Path) -> None:
+    """Make a stopped node's encrypted directory readable.
+
+    `start`, `verify`, `backup` and `restore` do this themselves.
+    """
+    from deploy.keys import directory
+
+    directory.unlock(_encrypted(data))
+
+
+@key.command()
+@_data
+def lock(data: Path) -> None:
+    """Remove the key of a stopped node's directory from the kernel, as a reboot does."""
+    from deploy.data_directory import DataDirectoryInUse, holder
+    from deploy.keys.fscrypt import remove_key
+
+    if holder(_encrypted(data)) is not None:
+        raise DataDirectoryInUse(data)
+    if not remove_key(data):
+        raise CommandError(f"files in {data} are still in use", "Stop the programs that use them, and try again.")
+
+
+def _encrypted(data: Path) -> Path:
+    from deploy.keys.directory import kms_key_of
+
+    if not kms_key_of(data):
+        raise CommandError(f"{data} is not encrypted", "Check --data, or run `boreal key encrypt`.")
+    return data

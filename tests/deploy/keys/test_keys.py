@@ -1,0 +1,61 @@
+"""Tests of encryption at rest that need no root: key files, the grace period, and the keys of backups."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from deploy.backup.encryption import EncryptingTarget
+from deploy.backup.target import DirectoryTarget
+from deploy.config import ConfigError, load
+from deploy.keys import fscrypt, kms
+from deploy.keys.kms import KeyInaccessible
+from deploy.keys.watch import KeyWatch
+from tests.deploy.keys.places import key_file
+
+
+@pytest.mark.parametrize("uri", ["shop", "file:relative", "vault:shop", "arn:aws:kms:eu-west-1:111122223333:alias/a"])
+def test_malformed_uri_is_refused(uri: str) -> None:
+    with pytest.raises(ConfigError, match="kms_key: .* is not one of"):
+        load(None, {}, {"kms_key": uri})
+
+
+@pytest.mark.parametrize(("content", "message"), [(bytes(32), "different key"), (b"secret\n", "must have 32 bytes")])
+def test_wrong_key_file_is_a_refusal(tmp_path: Path, content: bytes, message: str) -> None:
+    wrapped = kms.wrap(key_file(tmp_path / "key"), b"data key")
+    assert kms.unwrap(wrapped) == b"data key"
+    (tmp_path / "key").write_bytes(content)
+    with pytest.raises(KeyInaccessible, match=f"was refused: .*{message}"):
+        kms.unwrap(wrapped)
+
+
+def test_silence_has_a_grace_period_and_a_refusal_has_none(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    file, saved = tmp_path / "key", tmp_path / "saved"
+    wrapped = kms.wrap(key_file(file), b"data key")
+    monkeypatch.setattr(fscrypt, "read_wrapped_key", lambda _: wrapped)
+    watch = KeyWatch(tmp_path, grace_seconds=100, now=0)
+    assert (watch.check(50), watch.warning) == ("", "")
+    file.rename(saved)
+    assert "was refused" in watch.check(51)
+    file.mkdir()  # an error that is not a refusal
+    assert watch.check(140) == ""
+    assert "stops in 10 s" in watch.warning
+    assert "grace period" in watch.check(150)
+    file.rmdir()
+    saved.rename(file)
+    assert (watch.check(160), watch.warning) == ("", "")
+
+
+def test_backup_is_readable_only_with_its_present_kms_key(tmp_path: Path) -> None:
+    target = EncryptingTarget(DirectoryTarget(tmp_path / "backup"))
+    uri = key_file(tmp_path / "old")
+    for name in ("a.age", "b.age"):  # two members that start together
+        target.recipients = (target.add_kms_key(uri),)
+        target.put(name, [b"row"])
+    target.rewrap_keys(key_file(tmp_path / "new"))
+    (tmp_path / "old").unlink()
+    assert [target.with_kms_keys().read(name) for name in ("a.age", "b.age")] == [b"row", b"row"]
+    (tmp_path / "new").unlink()
+    with pytest.raises(KeyInaccessible):
+        target.with_kms_keys()
