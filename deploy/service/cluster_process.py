@@ -24,7 +24,8 @@ import msgspec
 import uvloop
 
 from deploy.data_directory import lock, wait_until_free
-from deploy.node.process import prepare_process, tune_garbage_collection
+from deploy.keys.fscrypt import remove_key
+from deploy.node.process import prepare_process, tune_garbage_collection, unlock_data
 from deploy.node.server import Node
 from deploy.service.channel import (
     Cancel,
@@ -77,6 +78,7 @@ async def _run(start: Start, channel: Channel) -> NoReturn:
         write_wake_time(data.parent, 0.0)
         data.mkdir(exist_ok=True)
         await asyncio.to_thread(wait_until_free, data, LOCK_SECONDS_MAX)
+        unlock_data(start.config)
         # A socket's path may have 107 bytes, which the data directory's own path often exceeds.
         os.chdir(data)
         config = msgspec.structs.replace(start.config, pg_socket_directory=f"/proc/{os.getpid()}/cwd")
@@ -89,6 +91,9 @@ async def _run(start: Start, channel: Channel) -> NoReturn:
         with lock(data):
             for log in ("raft", "events"):
                 release_unused_space(SystemDisk(), str(data / "journal" / log))
+        if config.kms_key:  # nothing watches the key of a sleeping cluster, and the kernel holds only 200 per user
+            os.chdir("/")
+            remove_key(data)
         write_wake_time(data.parent, wake_at)
     except Exception as error:
         logger.critical("the cluster has failed: %s", error, exc_info=not isinstance(error, BorealError | OSError))

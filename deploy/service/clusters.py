@@ -57,13 +57,14 @@ class Failure(msgspec.Struct, frozen=True):
 
 
 class CopyOrder(msgspec.Struct, frozen=True):
-    """The input of `deploy.service.copy_process`. The last two fields are settings of the new cluster."""
+    """The input of `deploy.service.copy_process`. The last three fields are settings of the new cluster."""
 
     source_directory: str
     timestamp_us: int
     scratch_directory: str
     data_directory: str
     journal_segment_bytes: int
+    kms_key: str = ""
 
 
 class Receipt(msgspec.Struct, frozen=True):
@@ -81,6 +82,7 @@ class Cluster(msgspec.Struct, frozen=True, kw_only=True):
         recovery_days: How far back the cluster can be copied. 0 disables copies.
         recoverable_since: No earlier time can be copied, however long the recovery period is now.
         policy, policy_version: The policy document or "", and the number of documents that the cluster has had.
+        kms_key, is_customer_key: The key that encrypts the cluster or "", and whether a caller has named it.
         creation, receipts: The call that created the cluster and the latest calls that changed it, to detect retries.
     """
 
@@ -94,6 +96,8 @@ class Cluster(msgspec.Struct, frozen=True, kw_only=True):
     recoverable_since: float = 0.0
     policy: str = ""
     policy_version: int = 0
+    kms_key: str = ""
+    is_customer_key: bool = False
     source: Source | None = None
     failure: Failure | None = None
     creation: Receipt | None = None
@@ -152,6 +156,7 @@ class ClusterStore:
             data_directory=str(directory / DATA_NAME),
             cluster_policy_file=str(directory / POLICY_NAME),
             cluster_arn=settings.cluster_arn(cluster.account, cluster.identifier),
+            kms_key=cluster.kms_key,
             endpoint=settings.endpoint(cluster.identifier),
             journal_retention_hours=cluster.journal_retention_hours,
         )

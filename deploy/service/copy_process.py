@@ -24,6 +24,8 @@ from deploy.backup.planning import RestorePoint
 from deploy.backup.restore import restore, restore_base_only
 from deploy.backup.target import BeforeFirstEvent, DirectoryTarget, Unreachable
 from deploy.config import Config
+from deploy.keys.directory import unlock_for_command
+from deploy.keys.fscrypt import read_wrapped_key, remove_key
 from deploy.service.clusters import CopyOrder, Failure
 from journal.errors import BorealError
 from storage.base_snapshot import fsync_directory
@@ -39,7 +41,10 @@ def copy(order: CopyOrder) -> None:
     """
     source = Path(order.source_directory)
     target = EncryptingTarget(DirectoryTarget(Path(order.scratch_directory) / "backup"))
-    config = Config(data_directory=order.data_directory, journal_segment_bytes=order.journal_segment_bytes)
+    config = Config(
+        data_directory=order.data_directory, journal_segment_bytes=order.journal_segment_bytes, kms_key=order.kms_key
+    )
+    unlock_for_command(source)
     control = read_control_file(source)
     # A checkpoint of the present tables is of no use for an earlier time, but the source's own base snapshot is.
     with borrow_checkpoint(source, oldest=True) as base:
@@ -55,7 +60,7 @@ def copy(order: CopyOrder) -> None:
         return
     point = RestorePoint(commit_ts=min(order.timestamp_us, writer.newest.commit_ts))
     try:
-        restore(target, config, point, is_recent=False, progress=lambda *_: None)
+        restore(target.with_kms_keys(), config, point, is_recent=False, progress=lambda *_: None)
     except BeforeFirstEvent:
         shutil.rmtree(order.data_directory)
         fsync_directory(Path(order.data_directory).parent)
@@ -74,6 +79,8 @@ def main() -> None:
     tempfile.tempdir = order.scratch_directory  # rows must not leave the service's directory
     try:
         copy(order)
+        if read_wrapped_key(data := Path(order.data_directory)):
+            remove_key(data)  # the copy sleeps until its first client
     except ControlError as error:
         print(error, flush=True)
         os._exit(os.EX_TEMPFAIL)

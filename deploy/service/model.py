@@ -26,6 +26,7 @@ TagKey = Annotated[str, Meta(pattern=_TAG_PATTERN, min_length=1, max_length=128)
 Tags = Annotated[dict[TagKey, Annotated[str, Meta(pattern=_TAG_PATTERN, max_length=256)]], Meta(max_length=TAGS_MAX)]
 PolicyDocument = Annotated[str, Meta(min_length=1, max_length=20_480)]
 PolicyVersion = Annotated[str, Meta(max_length=128)]
+KmsKey = Annotated[str, Meta(pattern=r"^[a-zA-Z0-9:/_-]+\Z", max_length=2048)]
 RecoveryDays = Annotated[int, Meta(ge=0, le=35)]
 _SECONDS = Meta(ge=0, le=253_402_300_799)
 
@@ -102,6 +103,7 @@ class CreateCluster(Shape, frozen=True):
     bypass_policy_lockout_safety_check: bool = False
     recovery_period_in_days: RecoveryDays | None = None
     source: ClusterSource | None = None
+    kms_encryption_key: KmsKey = DEFAULT_KEY
     client_token: ClientToken | None = None
 
 
@@ -128,6 +130,7 @@ class GetCluster(ById, frozen=True):
 
 class UpdateCluster(ById, frozen=True):
     deletion_protection_enabled: bool | None = None
+    kms_encryption_key: KmsKey | None = None
     recovery_period_in_days: RecoveryDays | None = None
     client_token: ClientToken | None = None
 
@@ -207,7 +210,6 @@ class Unsupported(NamedTuple):
 
 UNSUPPORTED_MEMBERS = {
     "multiRegionProperties": Unsupported("each cluster of the service is a single node"),
-    "kmsEncryptionKey": Unsupported("Boreal does not encrypt its files; use an encrypted file system", DEFAULT_KEY),
     "metricGroups": Unsupported("query pg_stat_statements in the cluster instead", []),
     "ephemeral": Unsupported("delete the cluster with DeleteCluster"),
     "earlyAccess": Unsupported("there are no early-access features", []),

@@ -7,20 +7,25 @@ response, and `Operations.call` saves the record.
 
 from __future__ import annotations
 
+import asyncio
 import base64
 import hashlib
 import math
 import secrets
 import time
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime
+from fnmatch import fnmatchcase
 from typing import Any, NamedTuple
 
 import msgspec
 from msgspec.structs import replace
 
+from deploy.keys.directory import check_access
+from deploy.keys.kms import EncryptionError
 from deploy.service import model
-from deploy.service.clusters import Cluster, ClusterStore, Receipt, Source
+from deploy.service.clusters import DATA_NAME, Cluster, ClusterStore, Receipt, Source
 from deploy.service.lifecycle import Lifecycle
 from deploy.service.model import ApiError, invalid
 from deploy.service.settings import ServiceSettings
@@ -29,6 +34,8 @@ from frontend.wire.auth.policies import InvalidPolicy, is_allowed, parse_policy
 
 RECEIPTS_MAX = 16
 """How many of a cluster's latest changes can be retried with their client token."""
+KMS_CALLS_MAX = 4
+KMS_SECONDS_MAX = 15.0
 _RECOVERY_ACTION = "UpdateClusterRecoveryConfiguration"
 _CREATION_LOCK = "/"  # `_identifier` never returns this
 
@@ -62,8 +69,8 @@ class Operations:
         self._settings = settings
         self._store = store
         self._lifecycle = lifecycle
+        self._kms_threads = ThreadPoolExecutor(KMS_CALLS_MAX)  # a silent KMS must not block the threads that save
         self._on_cluster: dict[type[model.Shape], Callable[[Any, Cluster, Caller], Result]] = {
-            model.GetCluster: lambda _, cluster, __: (cluster, self._describe(cluster)),
             model.UpdateCluster: self._update,
             model.DeleteCluster: self._delete,
             model.GetVpcEndpointServiceName: self._vpc_endpoint,
@@ -88,7 +95,10 @@ class Operations:
             # The source's lock keeps it from being deleted before the copy's record exists.
             source = request.source.point_in_time.source_cluster_identifier if request.source else ""
             async with self._store.lock(_CREATION_LOCK), self._store.lock(_identifier(source)):
-                return self._describe(await self._create(request, caller))
+                cluster = await self._create(request, caller)
+            return await self._describe(cluster)
+        if isinstance(request, model.GetCluster):  # without the lock, because it may wait for a KMS
+            return await self._describe(self._find(request.identifier, "GetCluster", caller))
         assert isinstance(request, model.ById | model.ByArn)
         name = request.identifier if isinstance(request, model.ById) else request.resource_arn
         async with self._store.lock(_identifier(name)):
@@ -147,6 +157,7 @@ class Operations:
             # DSQL's default is 0, but the journal keeps one day in any case.
             recovery_days=0 if settings.profile == "dsql-strict" else 1,
             recoverable_since=math.floor(now),
+            kms_key=settings.kms_key,
             creation=receipt,
         )
         if request.source is not None:
@@ -155,6 +166,13 @@ class Operations:
             cluster = replace(cluster, recovery_days=request.recovery_period_in_days)
         if request.policy is not None:
             cluster = self._with_policy(cluster, request.policy, caller, request.bypass_policy_lockout_safety_check)
+        if (key := request.kms_encryption_key) != model.DEFAULT_KEY:
+            patterns = [each.replace("{account}", cluster.account) for each in settings.kms_keys_allowed]
+            if not any(fnmatchcase(key, pattern) for pattern in patterns):
+                raise invalid(f"kmsEncryptionKey {key} is not in the service's setting kms_keys_allowed")
+            cluster = replace(cluster, kms_key=key, is_customer_key=True)
+        if cluster.kms_key and (problem := await self._key_problem(cluster)):
+            raise invalid(problem)
         await self._store.save(cluster)
         self._lifecycle.follow(None, cluster)
         return cluster
@@ -176,6 +194,8 @@ class Operations:
                 f"{_time(seconds)}"
             )
         origin = Source(source.identifier, point.target.timestamp_us)
+        if source.kms_key:
+            cluster = replace(cluster, kms_key=source.kms_key, is_customer_key=source.is_customer_key)
         return replace(cluster, status="CREATING", source=origin, recovery_days=source.recovery_days)
 
     def _list(self, request: model.ListClusters, caller: Caller) -> Response:
@@ -189,6 +209,8 @@ class Operations:
         return {"clusters": clusters} | ({"nextToken": page[-1]} if len(found) > len(page) else {})
 
     def _update(self, request: model.UpdateCluster, cluster: Cluster, caller: Caller) -> Result:
+        if request.kms_encryption_key not in (None, cluster.kms_key if cluster.is_customer_key else model.DEFAULT_KEY):
+            raise invalid("kmsEncryptionKey cannot be changed: create a copy of the cluster with the new key")
         if request.deletion_protection_enabled is not None:
             cluster = replace(cluster, deletion_protection=request.deletion_protection_enabled)
         if request.recovery_period_in_days is not None:
@@ -224,7 +246,29 @@ class Operations:
             "creationTime": cluster.created_at,
         }
 
-    def _describe(self, cluster: Cluster) -> Response:
+    async def _key_problem(self, cluster: Cluster) -> str:
+        """Ask the KMS, and return why the cluster's key cannot be used, or ""."""
+        data = self._store.directory(cluster.identifier) / DATA_NAME
+        checked = asyncio.get_running_loop().run_in_executor(self._kms_threads, check_access, data, cluster.kms_key)
+        try:
+            await asyncio.wait_for(checked, KMS_SECONDS_MAX)
+        except EncryptionError as error:
+            return f"{error}. {error.next_step}"
+        except TimeoutError:
+            return f"the KMS of {cluster.kms_key} did not answer within {KMS_SECONDS_MAX:g} s"
+        return ""
+
+    async def _encryption(self, cluster: Cluster) -> Response:
+        # The model has no value for "not encrypted". Terraform's provider fails without a type, so only the status
+        # is left out.
+        details = {"encryptionType": model.DEFAULT_KEY}
+        if cluster.is_customer_key:
+            details = {"encryptionType": "CUSTOMER_MANAGED_KMS_KEY", "kmsKeyArn": cluster.kms_key}
+        if cluster.kms_key:
+            details["encryptionStatus"] = "KMS_KEY_INACCESSIBLE" if await self._key_problem(cluster) else "ENABLED"
+        return details
+
+    async def _describe(self, cluster: Cluster) -> Response:
         recovery: Response = {"recoveryPeriodInDays": cluster.recovery_days}
         if cluster.recovery_days and cluster.status == "ACTIVE":
             recovery["earliestRecoverableTime"] = cluster.earliest_recoverable(time.time())
@@ -233,8 +277,7 @@ class Operations:
             "endpoint": self._settings.endpoint(cluster.identifier),
             "tags": cluster.tags,
             "recoveryDetails": recovery,
-            # The model has no value for "not encrypted", and Terraform's provider fails without this member.
-            "encryptionDetails": {"encryptionType": model.DEFAULT_KEY, "encryptionStatus": "ENABLED"},
+            "encryptionDetails": await self._encryption(cluster),
         }
         if cluster.source is not None:
             arn = self._settings.cluster_arn(cluster.account, cluster.source.identifier)

@@ -34,6 +34,8 @@ CLUSTER_TUNABLE = (
     "commit_failure_share",
     "conflict_window_seconds",
     "connections_max",
+    "kms_check_seconds",
+    "kms_grace_seconds",
     "log_lock_waits",
     "optimizations_off",
     "slice_ms_max",
@@ -81,6 +83,10 @@ class ServiceSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_
         cluster_settings: Node settings for all clusters, such as `cache_bytes`. Only the TOML file can set them.
         log_level, log_format: As for a node. They also apply to the clusters, whose records name the cluster.
         clusters_max: Maximum number of clusters, of all accounts together.
+        kms_key: The key that encrypts new clusters which name none (see docs/guides/encryption.md). Empty means that
+            they are not encrypted.
+        kms_keys_allowed: The keys that CreateCluster may name, as patterns in which `*` matches anything and
+            `{account}` stands for the caller's account. The service uses them with its own credentials.
         audit_bytes_max: Maximum size of the audit log's files together. The oldest entries are removed first.
     """
 
@@ -101,6 +107,8 @@ class ServiceSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_
     log_level: Literal["debug", "info", "warning", "error"] = "info"
     log_format: LogFormat = "text"
     clusters_max: Positive = 10_000
+    kms_key: str = ""
+    kms_keys_allowed: tuple[str, ...] = ()
     audit_bytes_max: Annotated[int, Meta(ge=1 << 20)] = 256 << 20
 
     @property
@@ -137,6 +145,7 @@ class ServiceSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_
             **CLUSTER_DEFAULTS,
             **self.cluster_settings,
             **{name: getattr(self, name) for name in ("region", "pg_port", "profile", "log_level", "log_format")},
+            "kms_key": self.kms_key,
             "access_keys_file": str(self.access_keys_file),
             "tls_certificate_file": str(tls.certificate_file),
             "tls_key_file": str(tls.key_file),
