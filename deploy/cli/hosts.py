@@ -58,7 +58,8 @@ def _rollout(file: Path, package: Path | None) -> Iterator[Rollout]:
 
     kept = state_directory(file)
     with _nodes(file) as nodes:
-        yield Rollout(nodes, kept, lambda: package or build(kept / "packages"), click.echo)
+        further = nodes.inventory.kms_packages
+        yield Rollout(nodes, kept, lambda: package or build(kept / "packages", further), click.echo)
 
 
 def _check_hosts(rollout: Rollout, *, upgrade: bool = False) -> bool:
@@ -160,7 +161,8 @@ def _run_rollout(inventory: Path, package: Path | None, yes: bool, *, upgrade: b
 
 @hosts.command("package")
 @click.argument("directory", type=click.Path(path_type=Path, file_okay=False))
-def hosts_package(directory: Path) -> None:
+@click.option("--with", "further", multiple=True, metavar="NAME", help="Include a KMS client: boto3 or hvac.")
+def hosts_package(directory: Path, further: tuple[str, ...]) -> None:
     """Build a package from the local sources.
 
     The package runs on hosts with this machine's Python version and CPU architecture, and can also be installed by
@@ -168,7 +170,7 @@ def hosts_package(directory: Path) -> None:
     """
     from deploy.hosts.package import build
 
-    click.echo(build(directory))
+    click.echo(build(directory, further))
 
 
 @hosts.command("status")

@@ -6,12 +6,14 @@
 from __future__ import annotations
 
 import tomllib
+from typing import Literal
 
 import msgspec
 
 from deploy.config import KINDS, Config, NodeKind
 from deploy.hosts.inventory import CONFIGURATION
 from deploy.hosts.package import Package
+from deploy.keys.directory import ENABLE_HINT
 
 MEMORY_BYTES_MIN = 1 << 30
 DISK_BYTES_MIN = 2 << 30
@@ -37,6 +39,10 @@ class Facts(msgspec.Struct, frozen=True):
         taken: For each listen address, the error from binding it, or "" if it is free.
         backup_is_active: Whether the backup unit is running and has caught up at least once.
         table_bytes: Size of the storage view of a member.
+        encryption: Whether the data directory is `empty` or `plain` and could be encrypted; is `encrypted` or also
+            `locked`; or cannot be encrypted, because of its file system, as a mount point, or as it already is by
+            `foreign` means.
+        data_bytes: Disk space that the data directory uses.
     """
 
     python: str
@@ -61,6 +67,8 @@ class Facts(msgspec.Struct, frozen=True):
     backup_is_active: bool = False
     has_ca_certificates: bool = True
     table_bytes: int = 0
+    encryption: Literal["empty", "plain", "encrypted", "locked", "unsupported", "mount point", "foreign"] = "empty"
+    data_bytes: int = 0
 
 
 class Finding(msgspec.Struct, frozen=True):
@@ -86,7 +94,7 @@ def check_host(node: Config, facts: Facts, package: Package | None, clock_ahead_
         package: Package to install, or None if nothing is installed.
         clock_ahead_seconds: How far the host's clock is ahead of the operator's.
     """
-    found = [*(_programs(facts, package) if package else ()), *_names(node, facts)]
+    found = [*(_programs(facts, package) if package else ()), *_names(node, facts), *_encryption(node, facts)]
     found += [Finding(f"cannot listen on {address}: {reason}") for address, reason in facts.taken.items() if reason]
     if facts.disk_free_bytes < DISK_BYTES_MIN:
         found.append(Finding(f"only {facts.disk_free_bytes >> 20} MB are free in {node.data_directory}"))
@@ -130,6 +138,23 @@ def _programs(facts: Facts, package: Package) -> list[Finding]:
     if not facts.has_cpp_library:
         found.append(Finding("the C++ library is missing; on Debian and Ubuntu: apt-get install libstdc++6"))
     return found
+
+
+def _encryption(node: Config, facts: Facts) -> list[Finding]:
+    directory = node.data_directory
+    if facts.encryption == "locked" and node.kind != "gateway":  # it would look like a host that has lost its data
+        return [Finding(f"{directory} is locked: make sure that its KMS key is enabled, and `systemctl start boreal`")]
+    if not node.kms_key:
+        is_encrypted = facts.encryption in ("encrypted", "locked")
+        return [Finding(f"{directory} is encrypted, so the node needs its kms_key")] if is_encrypted else []
+    if facts.encryption == "plain" and facts.disk_free_bytes < facts.data_bytes + DISK_BYTES_MIN:
+        return [Finding(f"encrypting {directory} needs room for a copy of its {facts.data_bytes >> 20} MB")]
+    problem = {
+        "unsupported": f"the file system of {directory} cannot encrypt. {ENABLE_HINT}",
+        "mount point": f"{directory} is a mount point, which cannot be encrypted; mount the disk at its parent",
+        "foreign": f"{directory} is already encrypted by other means; omit kms_key",
+    }.get(facts.encryption)
+    return [Finding(problem)] if problem else []
 
 
 def _names(node: Config, facts: Facts) -> list[Finding]:

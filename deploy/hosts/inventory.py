@@ -55,6 +55,7 @@ from msgspec import Meta
 
 from deploy.backup.encryption import is_public_key
 from deploy.config import KINDS, Config, ConfigError, NodeKind, NodeName, Role, load
+from deploy.keys.kms import provider_of
 from deploy.node.auth_config import load_access
 from frontend.wire.auth.hba import Caller
 
@@ -70,6 +71,10 @@ HOSTS_MAX = 1000
 IDLE_EXIT_SECONDS = 300
 """Default idle time after which a gateway stops, unless its settings override it."""
 SOCKET_UNIT = "/etc/systemd/system/boreal.socket.d/address.conf"
+KMS_FILE = f"{SETTINGS_DIRECTORY}/kms.env"
+"""The operator's own file with the variables for the KMS client. A host that has an instance role needs none."""
+KMS_UNITS = tuple(f"/etc/systemd/system/{unit}.service.d/kms.conf" for unit in ("boreal", "boreal-backup"))
+_KMS_UNIT = f"# Written by `boreal hosts`.\n[Service]\nEnvironmentFile=-{KMS_FILE}\nMemorySwapMax=0\nLimitCORE=0\n"
 ACCESS_DIRECTORY = f"{SETTINGS_DIRECTORY}/access"
 ACCESS_FILES = {
     "hba_file": f"{ACCESS_DIRECTORY}/pg_hba.conf",
@@ -136,8 +141,8 @@ class BackupSetting(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     Attributes:
         target: A bucket URL, such as s3://backups/shop.
-        encrypt_to: age or SSH public keys. Required, so that no backup is unencrypted by accident; [] disables
-            encryption.
+        encrypt_to: age or SSH public keys. Required, so that no backup is unencrypted by accident; [] leaves
+            encryption to `kms_key`, and without one disables it.
         credentials_file: File next to the inventory with lines such as AWS_ACCESS_KEY_ID=…. Empty means that the hosts
             use their own instance roles.
         every_seconds: Interval at which new events are written.
@@ -210,6 +215,12 @@ class Inventory(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     def members(self) -> list[str]:
         """Return the names of the voting members."""
         return [name for name, host in self.hosts.items() if "journal" in host.node_roles]
+
+    @property
+    def kms_packages(self) -> set[str]:
+        """Return the Python packages that the hosts need for their KMS keys."""
+        keys = [self._settings(name).get("kms_key") for name in self.hosts]
+        return {provider_of(key).package for key in keys if key} - {""}
 
     def of_kind(self, *kinds: NodeKind) -> list[str]:
         """Return the names of the hosts whose nodes are of these kinds."""
@@ -297,6 +308,8 @@ class Inventory(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
             files[BACKUP_FILE] = self.backup.environment(directory)
         if self.hosts[name].starts_on_demand:
             files[SOCKET_UNIT] = _socket(self.node(name))
+        if self._settings(name).get("kms_key"):
+            files |= dict.fromkeys(KMS_UNITS, _KMS_UNIT)
         return files
 
     def node(self, name: str) -> Config:

@@ -30,6 +30,7 @@ import subprocess
 import sys
 import tarfile
 import tempfile
+from collections.abc import Collection
 from pathlib import Path
 
 import msgspec
@@ -104,13 +105,16 @@ class Package(msgspec.Struct, frozen=True):
     libc: str
 
 
-def build(directory: Path) -> Path:
+def build(directory: Path, further: Collection[str] = ()) -> Path:
     """Build a package of the running Boreal into `directory`, unless it already exists, and return its path.
+
+    Args:
+        further: Names of other installed Python packages to include, such as the client of a KMS.
 
     Raises:
         PackageError: Boreal or a dependency is not installed, or pip failed. The message includes pip's output.
     """
-    requirements, sources = _requirements(), _sources()
+    requirements, sources = _requirements(further), _sources()
     name = f"{VERSION}-{_digest(sources, requirements)}"
     archive = directory / f"boreal-{name}.tar.gz"
     if archive.exists():
@@ -188,7 +192,7 @@ def describe(archive: Path) -> Package:
     raise PackageError(f"{archive} is not a package built by `boreal hosts package`")
 
 
-def _requirements() -> list[str]:
+def _requirements(further: Collection[str] = ()) -> list[str]:
     """List the dependencies of Boreal and its `backup` extra, pinned to the locally installed versions.
 
     Pinning gives the hosts the versions that were tested. The extra need not be installed locally. In that case pip
@@ -201,6 +205,12 @@ def _requirements() -> list[str]:
         )
     found: dict[str, str] = {}
     looking = [(DISTRIBUTION, "backup")]
+    for name in further:
+        try:
+            found[canonicalize_name(name)] = f"=={importlib.metadata.version(name)}"
+        except importlib.metadata.PackageNotFoundError as error:
+            raise PackageError(f"the hosts need {name}, which is not installed here: pip install {name}") from error
+        looking.append((name, ""))
     while looking:
         name, extra = looking.pop()
         for line in importlib.metadata.requires(name) or ():

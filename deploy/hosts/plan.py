@@ -13,7 +13,7 @@ from typing import Any, Literal
 import msgspec
 
 from deploy.hosts.checks import CONVERSIONS, Facts, kind_in
-from deploy.hosts.inventory import BACKUP_FILE, CONFIGURATION, SETTINGS_DIRECTORY, SOCKET_UNIT
+from deploy.hosts.inventory import BACKUP_FILE, CONFIGURATION, KMS_UNITS, SETTINGS_DIRECTORY, SOCKET_UNIT
 
 SETTINGS_WITHOUT_RESTART = frozenset(("members",))
 """Settings whose change needs no restart. A running node takes the membership from the journal."""
@@ -38,6 +38,7 @@ class Plan(msgspec.Struct, frozen=True):
         sentences: A human-readable description of every change.
         backup: What to do with the backup unit once all nodes are ready.
         drops_tables: Whether the node's new roles leave its tables to the storage nodes.
+        encrypts: Whether the data directory must be replaced with an encrypted copy.
     """
 
     name: str
@@ -49,6 +50,7 @@ class Plan(msgspec.Struct, frozen=True):
     sentences: list[str]
     backup: Literal["", "start", "stop"] = ""
     drops_tables: bool = False
+    encrypts: bool = False
 
     @property
     def is_empty(self) -> bool:
@@ -86,12 +88,16 @@ def make(
         effect = Effect.RESTART
         if wanted != "gateway":
             sentences.append("STOP SERVING SQL, so its clients must be able to reach a gateway")
+    encrypts = facts.encryption == "plain" and bool(tomllib.loads(configuration).get("kms_key"))
+    if encrypts:
+        sentences.append("stop the node while its data is copied into an encrypted directory")
+        effect = Effect.RESTART
     for path, text in texts.items():
         if path != CONFIGURATION and facts.files.get(path, "") != text:
             files[path] = text
             sentences.append(f"write {path}")
             if path != BACKUP_FILE:
-                effect = max(effect, Effect.RESTART if path == SOCKET_UNIT else Effect.RELOAD)
+                effect = max(effect, Effect.RESTART if path in (SOCKET_UNIT, *KMS_UNITS) else Effect.RELOAD)
     for kind, made in credentials.items():
         files |= {f"{SETTINGS_DIRECTORY}/{kind}/{file}": text for file, text in made.items()}
         sentences.append(f"issue a certificate for {kind}")
@@ -103,13 +109,14 @@ def make(
             {Effect.RELOAD: "reload the node", Effect.RESTART: "restart the node"}.get(effect, "start the node")
         )
     backup: Literal["", "start", "stop"] = ""
-    if BACKUP_FILE in texts and (BACKUP_FILE in files or activates or drops_tables or not facts.backup_is_active):
+    is_outdated = activates or drops_tables or encrypts or any(path in files for path in (BACKUP_FILE, *KMS_UNITS))
+    if BACKUP_FILE in texts and (is_outdated or not facts.backup_is_active):
         backup = "start"
         sentences.append("restart the backup" if facts.backup_is_active else "start the backup")
     elif BACKUP_FILE not in texts and facts.files.get(BACKUP_FILE):
         backup = "stop"
         sentences.append("stop the backup")
-    return Plan(name, release, unpacks, activates, files, effect, sentences, backup, drops_tables)
+    return Plan(name, release, unpacks, activates, files, effect, sentences, backup, drops_tables, encrypts)
 
 
 def _changed(before: dict[str, Any], after: dict[str, Any]) -> list[str]:

@@ -10,6 +10,8 @@ from __future__ import annotations
 
 import contextlib
 import ctypes
+import errno
+import fcntl
 import json
 import os
 import platform
@@ -56,6 +58,8 @@ def gather_facts(order: dict[str, Any]) -> dict[str, Any]:
         "is_active": is_active,
         "backup_is_active": _output("systemctl", "is-active", "boreal-backup.service") == "active",
         "has_data": any(os.path.exists(os.path.join(data, name)) for name in ("journal", "ranges")),
+        "encryption": _encryption(data, existing),
+        "data_bytes": int((_output("du", "-sB1", data) or "0").split()[0]),
         "table_bytes": _size_bytes(os.path.join(data, "view")),
         "home_of_user": _home("boreal"),
         "release": os.path.basename(_link(order["current"])),
@@ -133,6 +137,24 @@ def _synchronization_ms(directory: str) -> float:
             os.fdatasync(file.fileno())
             taken.append(time.perf_counter() - began)
     return round(1000 * statistics.median(taken), 2)
+
+
+def _encryption(data: str, existing: str) -> str:
+    """Return the state of the data directory, whose nearest existing ancestor is `existing` (see `Facts`)."""
+    descriptor = os.open(existing, os.O_RDONLY)
+    try:
+        fcntl.ioctl(descriptor, 0xC0096616, bytearray((24).to_bytes(8, sys.byteorder) + bytes(24)))  # get the policy
+    except OSError as error:
+        if error.errno != errno.ENODATA:
+            return "unsupported"
+        if os.path.ismount(data):
+            return "mount point"
+        return "plain" if existing == data and os.listdir(data) else "empty"
+    finally:
+        os.close(descriptor)
+    if existing != data or "user.boreal.key" not in os.listxattr(data):
+        return "foreign"
+    return "locked" if os.listdir(data) and not os.path.exists(os.path.join(data, "lock")) else "encrypted"
 
 
 def _size_bytes(directory: str) -> int:

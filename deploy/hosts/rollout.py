@@ -31,6 +31,8 @@ from deploy.hosts.inventory import (
     BACKUP_FILE,
     CONFIGURATION,
     DATA_DIRECTORY,
+    KMS_FILE,
+    KMS_UNITS,
     SETTINGS_DIRECTORY,
     SOCKET_UNIT,
 )
@@ -53,7 +55,7 @@ BACKUP_SECONDS_MAX = 90
 PASSWORD = "postgres.password"
 GROUP = "boreal"
 _PROOF = "boreal_hosts_proof"
-_TEXTS = (CONFIGURATION, *ACCESS_FILES.values(), SOCKET_UNIT, BACKUP_FILE)
+_TEXTS = (CONFIGURATION, *ACCESS_FILES.values(), SOCKET_UNIT, BACKUP_FILE, *KMS_UNITS)
 """Paths of the managed files on a host, other than certificates."""
 _BACKUP_UNITS = "boreal-backup.service boreal-backup-expire.timer"
 _JOINING = "/run/systemd/system/boreal.service.d/joining.conf"
@@ -65,6 +67,21 @@ class RolloutError(BorealError):
 
     sqlstate = "F0000"
     next_step = "Check `boreal hosts status INVENTORY`, fix the cause, and run the command again."
+
+
+def encryption_script(release: str, kms_key: str) -> str:
+    """Return a script that stops a host's units and encrypts its data. If the data stays plain, they start again."""
+    command = [f"{RELEASES}/{release}/bin/boreal", "key", "encrypt", "--data", DATA_DIRECTORY, "--kms-key", kms_key]
+    return (
+        "active=; for unit in boreal.socket boreal.service boreal-backup.service; do\n"
+        '    if systemctl --quiet is-active $unit; then active="$active $unit"; fi\n'
+        "done\n"
+        '[ -z "$active" ] || systemctl stop $active\n'
+        f"if ! (set -a; [ ! -e {KMS_FILE} ] || . {KMS_FILE}; exec {shlex.join(command)}); then\n"
+        '    [ -z "$active" ] || systemctl start --no-block $active\n'
+        '    echo "if the release lacks this command or the KMS client, run boreal hosts upgrade" >&2; exit 1\n'
+        "fi"
+    )
 
 
 class Rollout:
@@ -335,7 +352,7 @@ class Rollout:
                 self._start(plan)
             self._wait(remote)
         except RemoteError as error:
-            if not facts.release:
+            if not facts.release or plan.encrypts:  # the former settings cannot open an encrypted directory
                 raise
             self._say(f"{error}\nrolling {plan.name} back to {facts.release}")
             texts = {path: facts.files[path] for path in _TEXTS if path in plan.files and facts.files[path]}
@@ -344,6 +361,8 @@ class Rollout:
             self._start(plan)
             self._wait(remote)
             raise RolloutError(f"{plan.name} was rolled back, and the remaining hosts were not changed") from error
+        if plan.encrypts and plan.backup == "start":  # before the next member's backup is stopped too
+            self._change_backup(plan)
         if plan.activates and facts.release:  # keep the previous release for rollback
             kept = f"{plan.release}|{facts.release}"
             remote.run(f'cd {RELEASES}; for each in *; do case "$each" in {kept}) ;; *) rm -rf "$each" ;; esac; done')
@@ -425,7 +444,7 @@ class Rollout:
         """Start or restart the node. A failure to start is reported by `_wait`, with the node's log."""
         if not self._nodes.is_gateway(plan.name):
             script = "systemctl enable --quiet boreal; systemctl restart boreal || true"
-        elif SOCKET_UNIT in plan.files or plan.effect is Effect.START:
+        elif SOCKET_UNIT in plan.files or plan.effect is Effect.START or plan.encrypts:
             script = (
                 "systemctl daemon-reload; systemctl stop boreal.socket boreal.service\n"
                 "systemctl enable --quiet --now boreal.socket; systemctl start boreal || true"
@@ -436,11 +455,15 @@ class Rollout:
 
     def _apply(self, plan: Plan) -> None:
         remote = self._nodes.remotes[plan.name]
+        if plan.encrypts:
+            remote.run(encryption_script(plan.release, self._nodes.configurations[plan.name].kms_key))
         if plan.activates:
             remote.run(f"{RELEASES}/{plan.release}/bin/activate")
         if plan.files:
             remote.run(f"install -d -m 0750 -g {GROUP} {ACCESS_DIRECTORY}")
             remote.write(plan.files, GROUP)
+        if any(path in plan.files for path in KMS_UNITS):
+            remote.run("systemctl daemon-reload")
 
     def _wait(self, remote: Remote) -> None:
         """Wait until the node is ready. Raise RemoteError, with the tail of its log, if it fails or times out."""
