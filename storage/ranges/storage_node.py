@@ -53,7 +53,7 @@ from storage.ranges.range_map import (
 from storage.ranges.replica_builder import BEHIND_PAUSE_SECONDS, obtain_files, trim_copy
 from storage.ranges.replica_files import ReplicaFiles, State, delete_files
 from storage.ranges.reports import REPORT, ReplicaReport, StorageReport
-from storage.ranges.transfer import RangeLender, RangeUnavailable, background_turn, require_room
+from storage.ranges.transfer import RangeLender, RangeUnavailable, background_turn, require_room, room_bytes
 from storage.view import StorageView, new_block_cache
 
 SERVED = "served ranges"
@@ -218,6 +218,11 @@ class StorageNode:
     def report_damage(self, view: StorageView, error: CorruptData) -> None:
         """Close a view in which a read has found damage, and replace it."""
         self._on_error(view, error)
+
+    @property
+    def room_bytes(self) -> int:
+        """Return how much more the disk can take before its reserve, once the memtables have been written."""
+        return max(room_bytes(self._files.folder) - sum(view.memtable_bytes for view in self._replicas), 0)
 
     def report(self) -> StorageReport:
         """Describe the node's copies, and start searching for the middle key of any that is too large."""
@@ -567,6 +572,10 @@ class StorageNode:
             """Return the other nodes' ranges with some of these keys, or None if one has no replacement yet."""
             ranges = self.range_map.overlapping(low, high)
             others = [each for each in ranges if (each.low, each.high) not in current]
+            # A range that keeps growing is split again before its view is built, so the view of its parent must do.
+            for view, replica in self._replicas.items() if others else ():
+                if replica.is_current and view.bounds != (low, high) and Bounds(low, high).covers(view.bounds):
+                    others = [each for each in others if not view.bounds.covers(Bounds(each.low, each.high))]
             is_served = all(
                 (each.low, each.high) not in wanted and any(replica.state == "serving" for replica in each.replicas)
                 for each in others
@@ -590,6 +599,7 @@ class StorageNode:
                 continue
             replica.unwanted_ticks = replica.unwanted_ticks or 1
             is_due = replica.unwanted_ticks * TICK_SECONDS > UNWANTED_SECONDS or free < SHORT_SHARE * total
+            is_due = is_due or any(map(view.bounds.overlaps, wanted))  # their new rows are stored twice meanwhile
             if not others or (is_due and is_confirmed(others)):
                 logger.info("deleting the view of range %s", view.bounds)
                 self._discard(replica, ".old")
