@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import logging
 import os
+import signal
 import sys
 import threading
 import time
@@ -59,6 +60,7 @@ class KeyWatch:
         try:
             logger.critical("the node is stopping: %s", reason)
             os.chdir("/")
+            signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())  # the node's timers outlive its handlers
             # This closes all files. Forked workers and gateways get their parent-death signal.
             os.execv(sys.executable, [sys.executable, "-I", "-S", fscrypt.__file__, str(self._directory)])
         finally:

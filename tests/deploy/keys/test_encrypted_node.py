@@ -136,6 +136,7 @@ def test_life_of_a_key(
         assert node.process is not None
         assert node.process.wait() == fscrypt.EXIT_KEY
         assert _is_locked(node.data)
+        assert "in use" not in node.log.read_text()
         assert "was refused" in boreal("start", "--data", node.data, "--kms-key", uri, status=fscrypt.EXIT_KEY)
         assert "was refused" in boreal("restore", backup, "--data", tmp_path / "restored", status=1)
 
