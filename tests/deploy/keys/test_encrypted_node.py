@@ -15,6 +15,7 @@ from pathlib import Path
 
 import pytest
 
+from deploy.hosts import probe
 from deploy.keys import directory, fscrypt
 from deploy.keys.kms import EncryptionError
 from tests.deploy.keys.places import Disk, Kms, boreal, eventually, key_file, moto, mounted_disk, vault
@@ -191,8 +192,25 @@ def test_owner_can_lock_what_root_has_unlocked(disk: Disk, tmp_path: Path) -> No
     assert _is_locked(data)
 
 
+def test_probe_of_a_host_tells_the_states_apart(disk: Disk, tmp_path: Path) -> None:
+    def state(path: Path) -> str:
+        return probe._encryption(str(path), str(path if path.exists() else path.parent))
+
+    data = disk.path / "data"
+    assert (state(disk.path), state(data)) == ("mount point", "empty")
+    data.mkdir()
+    (data / "lock").touch()
+    assert state(data) == "plain"
+    uri = key_file(tmp_path / "key")
+    directory.encrypt_existing(data, uri)
+    assert (state(data), state(data / "below")) == ("encrypted", "foreign")
+    assert fscrypt.remove_key(data)
+    assert state(data) == "locked"
+
+
 def test_file_system_without_encryption(tmp_path: Path) -> None:
     with mounted_disk(tmp_path, "^encrypt") as disk:
         output = boreal("start", "--data", disk.path / "data", "--kms-key", key_file(tmp_path / "key"), status=1)
         assert "tune2fs -O encrypt" in output
         assert not os.listdir(disk.path / "data")
+        assert probe._encryption(str(disk.path / "data"), str(disk.path)) == "unsupported"
