@@ -18,7 +18,7 @@ import click
 from deploy import logs
 from deploy.admin.api import keep_awake
 from deploy.backup.status_file import DAY_SECONDS, WRITTEN_SECONDS_MIN, write_record
-from deploy.cli.errors import NumberRange, explain
+from deploy.cli.errors import NumberRange, exit_on_sigterm, explain
 
 if TYPE_CHECKING:
     from deploy.backup.create import BackupWriter
@@ -140,7 +140,7 @@ def take(
     from deploy.keys.directory import unlock_for_command
 
     logs.configure()
-    with keep_awake(Path(data_directory)):  # --follow only reads files, so it lets a cluster sleep
+    with exit_on_sigterm(), keep_awake(Path(data_directory)):  # --follow only reads files, so it lets a cluster sleep
         unlock_for_command(Path(data_directory))
         taker = BackupWriter(open_backup(address, recipients), Path(data_directory))
         count = taker.advance_to_now()
