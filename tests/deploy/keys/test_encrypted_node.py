@@ -19,7 +19,7 @@ from deploy.hosts import probe
 from deploy.keys import directory, fscrypt
 from deploy.keys.kms import EncryptionError
 from tests.deploy.keys.places import Disk, Kms, boreal, eventually, key_file, moto, mounted_disk, vault
-from tests.server import Server
+from tests.server import ScaleOut, Server
 from tests.soak import soak
 
 pytestmark = [soak, pytest.mark.timeout(900)]
@@ -151,6 +151,26 @@ def test_life_of_a_key(
             assert node.process.wait() == fscrypt.EXIT_KEY
         assert _is_locked(node.data)
         assert "grace period" in node.log.read_text()
+
+
+def test_revocation_stops_every_role(disk: Disk, tmp_path: Path) -> None:
+    file = tmp_path / "key"
+    settings = {"kms_key": key_file(file), "kms_check_seconds": "0.5", "range_replicas": "1", **SMALL}
+    cluster = ScaleOut(disk.path, storage_nodes=1, gateways=0, **settings)
+    gateway = cluster.new_gateway(fork_gateways="true", peer_port="0")
+    with cluster:
+        _fill(gateway)
+        file.rename(tmp_path / "away")
+        for node in cluster.nodes:
+            assert node.process is not None
+            assert node.process.wait() == fscrypt.EXIT_KEY
+            assert "lock" not in os.listdir(node.data)
+            assert "except for files" not in node.log.read_text()
+        cluster.kill()
+        (tmp_path / "away").rename(file)
+        cluster.start()
+        assert _rows(gateway) == [(KEY, INDEXED, ROW)]
+        assert not disk.readable(MARKS)
 
 
 def test_existing_directory_is_encrypted(node: Server, tmp_path: Path) -> None:
