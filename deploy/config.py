@@ -45,6 +45,7 @@ HostName = Annotated[str, Meta(pattern=r"^[a-z0-9-]{1,63}(\.[a-z0-9-]{1,63})*$",
 ClusterArn = Annotated[str, Meta(pattern=r"^arn:aws:dsql:[a-z0-9-]{1,63}:[0-9]{12}:cluster/[a-z0-9]{1,63}$")]
 Settings = TypeVar("Settings", bound=msgspec.Struct)
 _COMMAND_LINE = "command line"
+_MEMORY_SHARES = {"cache_bytes": 4, "temporary_bytes_max": 4, "transaction_memory_bytes": 16}
 
 
 class ConfigError(BorealError):
@@ -152,6 +153,10 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
             `cluster`, the account 000000000000, and `region`, with us-east-1 in place of `local`.
         endpoint: Host name that IAM tokens must be signed for. Empty means `ID.dsql.REGION.` and `endpoint_domain`.
         endpoint_domain: Domain of the default `endpoint`. AWS's connectors find the region only in names below on.aws.
+        kms_key: The key that protects the data directory and its backups (see docs/guides/encryption.md):
+            `arn:aws:kms:REGION:ACCOUNT:key/ID`, `vault:MOUNT/NAME` or `file:/PATH`. Empty means no encryption.
+        kms_check_seconds: Interval at which the node asks whether it may still use `kms_key`. It stops at a refusal.
+        kms_grace_seconds: How long the node keeps running after the last answer of a KMS that cannot be reached.
         retention_hours: How long superseded row versions remain readable. 0 keeps them forever.
         journal_retention_hours: How long the journal keeps events. Must be at least `retention_hours`; 0 keeps them
             forever. Older events are removed one file at a time, unless a replication slot or an open transaction needs
@@ -178,6 +183,8 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
         superuser_reserved_connections: How many of `connections_max` are reserved for superusers.
         authentication_seconds: Time limit for a client to complete authentication. Corresponds to PostgreSQL's
             authentication_timeout.
+        memory_bytes_max: The node's memory budget. Unless they are set too, `cache_bytes` and `temporary_bytes_max` are
+            a quarter of it each, and `transaction_memory_bytes` a sixteenth. 0 leaves those at their defaults.
         cache_bytes: Memory for caching recently read file blocks, rows and columns.
         copies_max: Maximum number of forked worker processes, each of which runs one long or expensive statement on its
             own core. Further statements wait, or run in time slices in the main process. With 0, all statements run in
@@ -268,6 +275,9 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     cluster_arn: ClusterArn | Literal[""] = ""
     endpoint: HostName | Literal[""] = ""
     endpoint_domain: HostName = "on.aws"
+    kms_key: str = ""
+    kms_check_seconds: Annotated[float, Meta(ge=0.1, le=86_400)] = 60.0
+    kms_grace_seconds: Duration = 3600.0
     retention_hours: Duration = 24.0
     journal_retention_hours: Duration = 0.0
     journal_bytes_max: Annotated[int, Meta(ge=0)] = 0
@@ -283,6 +293,7 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     connections_max: Positive = 1000
     superuser_reserved_connections: Annotated[int, Meta(ge=0)] = 3
     authentication_seconds: Annotated[int, Meta(ge=1, le=600)] = 60
+    memory_bytes_max: Annotated[int, Meta(ge=0, le=1 << 42)] = 0
     cache_bytes: Annotated[int, Meta(ge=1 << 20, le=1 << 40)] = 256 << 20
     copies_max: Annotated[int, Meta(ge=0, le=1000)] = 8
     copy_bytes_max: Annotated[int, Meta(ge=16 << 20)] = 1 << 30
@@ -412,6 +423,13 @@ def load(
         ConfigError: The file is unreadable, a key is unknown, a value is invalid, or settings conflict.
     """
     config = load_settings(Config, file, environment, flags, source)
+    if config.memory_bytes_max:
+        unset = {
+            name: part for name, part in _MEMORY_SHARES.items() if getattr(config, name) == getattr(Config(), name)
+        }
+        config = msgspec.structs.replace(
+            config, **{name: config.memory_bytes_max // part for name, part in unset.items()}
+        )
     _check_together(config)
     return config
 
@@ -462,7 +480,7 @@ def _check(model: type[Settings], values: dict[str, Any], source: str, *, strict
 def _from_text(key: str, text: str, source: str) -> object:
     """Parse an environment variable's value. List settings are comma-separated; others are returned as text."""
     parts = [part.strip() for part in text.split(",") if part.strip()]
-    if key in ("roles", "optimizations_off", "http_allowed_hosts", "http_allowed_origins"):
+    if key in ("roles", "optimizations_off", "http_allowed_hosts", "http_allowed_origins", "kms_keys_allowed"):
         return parts
     if key != "members":
         return text
@@ -483,6 +501,8 @@ def _check_together(config: Config) -> None:
     """Raise ConfigError if settings conflict or a required companion setting is missing."""
     if bool(config.tls_certificate_file) != bool(config.tls_key_file):
         raise ConfigError("tls_certificate_file and tls_key_file must be set together")
+    if config.kms_key:
+        check_kms_key(config.kms_key)
     if config.hba_file and config.authentication != "trust-loopback":
         raise ConfigError("authentication cannot be combined with hba_file, whose rules replace it")
     for key in ("ident_file", "token_keys_file", "tls_client_ca_file"):
@@ -535,6 +555,16 @@ def _check_together(config: Config) -> None:
     _check_peer_tls(config)
     if config.leader_preferred and config.leader_preferred not in {member.name for member in config.members}:
         raise ConfigError(f"leader_preferred: {config.leader_preferred} is not listed in members")
+
+
+def check_kms_key(uri: str) -> None:
+    """Raise ConfigError unless `uri` has the form of a KMS key."""
+    from deploy.keys.kms import FORMS, EncryptionError, provider_of
+
+    try:
+        provider_of(uri)
+    except EncryptionError:
+        raise ConfigError(f"kms_key: {uri!r} is not one of {FORMS}") from None
 
 
 def _check_alone(config: Config) -> None:
