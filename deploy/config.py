@@ -45,7 +45,6 @@ HostName = Annotated[str, Meta(pattern=r"^[a-z0-9-]{1,63}(\.[a-z0-9-]{1,63})*$",
 ClusterArn = Annotated[str, Meta(pattern=r"^arn:aws:dsql:[a-z0-9-]{1,63}:[0-9]{12}:cluster/[a-z0-9]{1,63}$")]
 Settings = TypeVar("Settings", bound=msgspec.Struct)
 _COMMAND_LINE = "command line"
-_MEMORY_SHARES = {"cache_bytes": 4, "temporary_bytes_max": 4, "transaction_memory_bytes": 16}
 
 
 class ConfigError(BorealError):
@@ -183,8 +182,6 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
         superuser_reserved_connections: How many of `connections_max` are reserved for superusers.
         authentication_seconds: Time limit for a client to complete authentication. Corresponds to PostgreSQL's
             authentication_timeout.
-        memory_bytes_max: The node's memory budget. Unless they are set too, `cache_bytes` and `temporary_bytes_max` are
-            a quarter of it each, and `transaction_memory_bytes` a sixteenth. 0 leaves those at their defaults.
         cache_bytes: Memory for caching recently read file blocks, rows and columns.
         copies_max: Maximum number of forked worker processes, each of which runs one long or expensive statement on its
             own core. Further statements wait, or run in time slices in the main process. With 0, all statements run in
@@ -293,7 +290,6 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     connections_max: Positive = 1000
     superuser_reserved_connections: Annotated[int, Meta(ge=0)] = 3
     authentication_seconds: Annotated[int, Meta(ge=1, le=600)] = 60
-    memory_bytes_max: Annotated[int, Meta(ge=0, le=1 << 42)] = 0
     cache_bytes: Annotated[int, Meta(ge=1 << 20, le=1 << 40)] = 256 << 20
     copies_max: Annotated[int, Meta(ge=0, le=1000)] = 8
     copy_bytes_max: Annotated[int, Meta(ge=16 << 20)] = 1 << 30
@@ -423,13 +419,6 @@ def load(
         ConfigError: The file is unreadable, a key is unknown, a value is invalid, or settings conflict.
     """
     config = load_settings(Config, file, environment, flags, source)
-    if config.memory_bytes_max:
-        unset = {
-            name: part for name, part in _MEMORY_SHARES.items() if getattr(config, name) == getattr(Config(), name)
-        }
-        config = msgspec.structs.replace(
-            config, **{name: config.memory_bytes_max // part for name, part in unset.items()}
-        )
     _check_together(config)
     return config
 

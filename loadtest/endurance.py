@@ -1,7 +1,7 @@
 """Runs a steady mixed load for hours, and shows whether a node's memory, file descriptors and latency level off.
 
     python -m loadtest.endurance run --minutes 120 --samples samples.jsonl
-    python -m loadtest.endurance report samples.jsonl --chart docs/guides/endurance.svg
+    python -m loadtest.endurance report samples.jsonl --chart endurance.svg
 
 The load has a fixed rate: short transactions, statements that are never repeated, long queries, DDL, connections that
 come and go, a CDC consumer and a continuous backup. The tables are larger than the caches. Retention is short, so that
@@ -112,7 +112,7 @@ class Load:
 
     def visit(self, _: Connection) -> None:
         """Connect, leave state in the session, and disconnect, sometimes in a transaction and without notice."""
-        connection = self.connect(f"visitor {random.randrange(20)}")
+        connection = self.connect(f"client {random.randrange(20)}")
         connection.execute("SELECT * FROM account WHERE id = %s", (random.randint(1, ROWS),), prepare=True)
         if random.random() < 0.2:
             connection.execute("CREATE TEMPORARY TABLE cart AS SELECT 1 AS item; LISTEN news")
@@ -133,9 +133,9 @@ class Load:
                     return
 
 
-def run(minutes: float, memory_mib: int, samples: Path) -> None:
+def run(minutes: float, cache_mib: int, samples: Path) -> None:
     """Start a node and a backup, run the load, and append one line of JSON to `samples` every minute."""
-    settings = {"MEMORY_BYTES_MAX": memory_mib << 20, "RETENTION_HOURS": 0.25, "JOURNAL_RETENTION_HOURS": 0.33}
+    settings = {"CACHE_BYTES": cache_mib << 20, "RETENTION_HOURS": 0.25, "JOURNAL_RETENTION_HOURS": 0.33}
     environment = {f"BOREAL_{name}": str(value) for name, value in settings.items()}
     with tempfile.TemporaryDirectory(prefix="boreal-endurance-") as directory:
         data = Path(directory) / "data"
@@ -144,7 +144,8 @@ def run(minutes: float, memory_mib: int, samples: Path) -> None:
             with load.connect() as connection:
                 for statement in SCHEMA.split(";"):
                     connection.execute(statement)
-            command = [sys.executable, "-m", "deploy.cli", "backup", f"{directory}/backup", "--follow", "--data", data]
+            command = [sys.executable, "-m", "deploy.cli", "backup", f"{directory}/backup", "--follow"]
+            command += ["--data", str(data)]
             with subprocess.Popen(command, env=foreign_environment(), stdout=subprocess.DEVNULL) as backup:
                 try:
                     _sample(load, target.process, backup.pid, minutes, samples)
@@ -153,6 +154,7 @@ def run(minutes: float, memory_mib: int, samples: Path) -> None:
 
 
 def _sample(load: Load, node: int, backup: int, minutes: float, samples: Path) -> None:
+    clients: list[tuple[Callable[[Connection], None], float]]
     clients = [(load.transaction, 0.1)] * 2 + [(load.take_jobs, 1.0), (load.new_statement, 0.5), (load.report, 60.0)]
     clients += [(load.change_schema, 10.0), (load.visit, 1.0), (load.follow, 0.0)]
     with ThreadPoolExecutor(len(clients)) as threads, samples.open("w") as file:
@@ -218,13 +220,13 @@ def main() -> None:
     commands = parser.add_subparsers(dest="command", required=True)
     running, reporting = commands.add_parser("run"), commands.add_parser("report")
     running.add_argument("--minutes", type=float, default=120)
-    running.add_argument("--memory-mib", type=int, default=512, help="the node's memory_bytes_max")
+    running.add_argument("--cache-mib", type=int, default=128, help="the node's cache_bytes")
     running.add_argument("--samples", type=Path, default=Path("samples.jsonl"))
     reporting.add_argument("samples", type=Path)
     reporting.add_argument("--chart", type=Path)
     options = parser.parse_args()
     if options.command == "run":
-        run(options.minutes, options.memory_mib, options.samples)
+        run(options.minutes, options.cache_mib, options.samples)
     samples = [json.loads(line) for line in options.samples.read_text().splitlines()]
     if len(samples) < 4:
         raise SystemExit("a report needs at least four minutes of samples")
