@@ -154,9 +154,10 @@ def run(minutes: float, cache_mib: int, samples: Path) -> None:
 
 
 def _sample(load: Load, node: int, backup: int, minutes: float, samples: Path) -> None:
-    clients: list[tuple[Callable[[Connection], None], float]]
-    clients = [(load.transaction, 0.1)] * 2 + [(load.take_jobs, 1.0), (load.new_statement, 0.5), (load.report, 60.0)]
-    clients += [(load.change_schema, 10.0), (load.visit, 1.0), (load.follow, 0.0)]
+    clients: list[tuple[Callable[[Connection], None], float]] = [  # (step, seconds between two steps)
+        (load.transaction, 0.1), (load.transaction, 0.1), (load.take_jobs, 1.0), (load.new_statement, 0.5),
+        (load.report, 60.0), (load.change_schema, 10.0), (load.visit, 1.0), (load.follow, 0.0),
+    ]  # fmt: skip
     with ThreadPoolExecutor(len(clients)) as threads, samples.open("w") as file:
         running = [threads.submit(load.repeat, *each) for each in clients]
         began = time.monotonic()
