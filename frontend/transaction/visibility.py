@@ -220,7 +220,7 @@ class StatementView(Reader):
         if buffer is None:
             return scan
         if type(buffer) is SpilledWrites:
-            scan = buffer.over(scan, low, high, self._spilled_count, reverse=reverse)
+            scan = buffer.over(scan, low, high, self._spilled_count, self.written, reverse=reverse)
         if next(self.transaction.written_keys(low, high), None) is None:
             return scan
         return MergedScan(scan, _BufferScan(self, low, high, reverse=reverse), reverse=reverse)

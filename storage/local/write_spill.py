@@ -19,7 +19,7 @@ import os
 import shutil
 import struct
 import weakref
-from collections.abc import Iterable, Iterator, KeysView, Mapping, MutableMapping
+from collections.abc import Callable, Iterable, Iterator, KeysView, Mapping, MutableMapping
 from itertools import count, islice
 from pathlib import Path
 from tempfile import TemporaryFile
@@ -288,9 +288,16 @@ class SpilledWrites(MutableMapping[bytes, Write]):
 
     # ── ordered reads ──────────────────────────────────────────────────────────────────────────────────────────────
 
-    def over(self, stored: Scan, low: bytes, high: bytes, number: int, *, reverse: bool) -> MergedScan:
-        """Overlay the scan `stored` with the spilled writes in its range that are numbered below `number`."""
-        on_disk = _Range(self._database, low, high or _ORDER, number, reverse=reverse)
+    def over(
+        self, stored: Scan, low: bytes, high: bytes, number: int, written: Callable[[bytes], object], *, reverse: bool
+    ) -> MergedScan:
+        """Overlay the scan `stored` with the spilled writes in its range that are numbered below `number`.
+
+        Args:
+            written: Returns the write of a key that the reader sees, or None. A forked worker cannot remove keys from
+                the disk, so this decides about those that it has changed.
+        """
+        on_disk = _Range(self._database, low, high or _ORDER, number, self.memory, written, reverse=reverse)
         return MergedScan(stored, on_disk, reverse=reverse)
 
     # ── forked workers and cleanup ─────────────────────────────────────────────────────────────────────────────────
@@ -333,7 +340,19 @@ class _Keys(KeysView[bytes]):
 class _Range:
     """A batched scan of the spilled writes in a key range, as of the scan's creation."""
 
-    def __init__(self, database: Any, low: bytes, high: bytes, number: int, *, reverse: bool) -> None:
+    def __init__(
+        self,
+        database: Any,
+        low: bytes,
+        high: bytes,
+        number: int,
+        memory: Mapping[bytes, Write],
+        written: Callable[[bytes], object],
+        *,
+        reverse: bool,
+    ) -> None:
+        self._memory = memory
+        self._written = written
         self._number = _NUMBER.pack(number)
         self._items = database.items(backwards=reverse, from_key=high if reverse else low)
         self._low = low
@@ -351,7 +370,7 @@ class _Range:
                 break
             if key < self._low:
                 break
-            if value[1 : _HEAD.size] < self._number:
+            if value[1 : _HEAD.size] < self._number and (key not in self._memory or self._written(key) is not None):
                 found.append((key, value[_HEAD.size :]))
             size += len(value)
             count += 1

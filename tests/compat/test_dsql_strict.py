@@ -429,10 +429,15 @@ def test_an_old_connection_ends_after_its_transaction(strict_node: Server) -> No
         idle.execute("SELECT 1")
         advance_clock(strict_node, 101)
         for connection in (idle, busy):
-            with fails("57P01", "terminating connection because it is older than 60 minutes"):
+            # libpq passes an error that it reads together with the end of a reply to the notice handler.
+            said: list[tuple[str | None, str | None]] = []
+            connection.add_notice_handler(lambda each, said=said: said.append((each.sqlstate, each.message_primary)))  # type: ignore[misc]
+            with pytest.raises(psycopg.OperationalError) as caught:
                 for _ in range(3000):
                     connection.execute("COMMIT" if connection.info.transaction_status else "SELECT 1")
                     time.sleep(0.02)
+            said.append((caught.value.sqlstate, caught.value.diag.message_primary))
+            assert ("57P01", "terminating connection because it is older than 60 minutes") in said
             if connection is idle:
                 busy.execute("SELECT 1")
 

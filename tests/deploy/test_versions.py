@@ -17,7 +17,7 @@ from tests.server import Server
 
 RELEASES = sorted(file.stem for file in DIRECTORY.glob("*.json"))
 
-READ_ONLY: set[str] = set()
+READ_ONLY = {"journal.feeds.base_transfer.BaseWanted: SYSTEM_FILES = 3"}  # sent as FILES and a new field
 """Enum members that this release can read but does not write yet. The next release may write them."""
 
 

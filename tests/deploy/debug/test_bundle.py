@@ -93,7 +93,7 @@ def test_bundle_contains_no_user_data(tmp_path: Path) -> None:
     assert json.loads(found["status.json"])["ready"]
     assert found["problems.txt"] == "none"
     assert "boreal_commit_seconds_bucket" in found["metrics.txt"]
-    assert "_collect_garbage" in found["tasks.txt"]
+    assert "_periodic_cleanup" in found["tasks.txt"]
     assert "deploy/cli/main.py" in found["stacks.txt"]
     assert json.loads(found["settings-in-force.json"])["audit_log"]
     assert "journal/events" in found["files.txt"]

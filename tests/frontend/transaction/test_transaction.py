@@ -18,7 +18,7 @@ from itertools import count
 from pathlib import Path
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import example, given, settings
 from hypothesis import strategies as st
 from rocksdict import Options, Rdict, RdictIter
 
@@ -141,6 +141,10 @@ def test_rollback_removes_rows_inserted_and_deleted_since_the_savepoint(
 
 @settings(max_examples=80, deadline=None)
 @given(before=STEPS, inside=STEPS)
+@example(
+    before=[("delete", b"k00"), *[("put", b"k00", 0)] * 3, ("put", b"k01", 0)],
+    inside=[("delete", b"k01"), ("scan", b"k00", b"k02", False, 1), ("open view",), ("put", b"k01", 1)],
+)
 def test_random_histories_that_continue_in_a_forked_worker(
     store: VersionedStore, directory: Path, before: list[tuple[object, ...]], inside: list[tuple[object, ...]]
 ) -> None:

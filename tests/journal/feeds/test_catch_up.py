@@ -682,7 +682,7 @@ def test_member_reports_its_configuration_as_newest_only_with_a_leader(monkeypat
         await cluster.agree((await cluster.commit(3)).position)
         assert alone.feeds.cut().is_newest
         with monkeypatch.context() as patch:
-            patch.setattr(Staging, "oldest_index", lambda _: opened)
+            patch.setattr(Staging, "replay_index", lambda _: opened)
             cut = alone.feeds.cut()
         assert cut.configuration.member("node-0") is not None
         assert not cut.is_newest
