@@ -203,9 +203,9 @@ class SqlClient:
             self._connection.close()
             self._connection = None
 
-    async def create_schema(self, statements: Sequence[str] = SCHEMA) -> None:
+    async def create_schema(self, statements: Sequence[str] = ()) -> None:
         """Create the schema, retrying each statement on random nodes until it succeeds."""
-        for statement in statements:
+        for statement in statements or SCHEMA:
             while True:
                 try:
                     await (await self.connected()).query(statement)
