@@ -204,7 +204,10 @@ class PostgresConnection(asyncio.Protocol):
     def flush(self) -> None:
         """Write the queued output to the transport."""
         output = self._output
-        if output:
+        if len(output) == 1 and self._channel is None and not self._blocked:  # Hot path: one reply, without TLS
+            self._output_bytes = 0
+            self._transport.write(output.pop())
+        elif output:
             if (
                 self._output_bytes > self._limits.output_bytes_high
                 and self._channel is None
@@ -540,7 +543,7 @@ class PostgresConnection(asyncio.Protocol):
 
     def _dispatch(self) -> None:
         """Handle the complete messages in the buffer until the connection becomes blocked."""
-        session = cast(Session, self.session)
+        session: Session = self.session  # type: ignore[assignment]  # Hot path: `cast` is a call
         data = self._buffer
         position = self._position
         size = len(data)

@@ -71,6 +71,8 @@ if TYPE_CHECKING:
 BATCHES_MAX = 1000
 
 _BIND = ord("B")
+_CONTROL_CHARACTERS_MAX = len("COMMIT;")
+"""A query text this short is nearly always BEGIN or COMMIT, so no plan is looked up for it."""
 
 InlineStatement = tuple[PlannedStatement, tuple[int, ...], bool, bytes, PreparedStatement | None]
 """The data needed to retry an inline statement. Its parameters are in `Runner.state`.
@@ -388,7 +390,7 @@ class Session(Client):
             self.tasks.start(simple_query.run_large(self, sql))
             return
         gateway, meter, began = self.gateway, self.meter, perf_counter()
-        key, literals = fingerprint(sql)
+        key, literals = fingerprint(sql) if len(sql) > _CONTROL_CHARACTERS_MAX else ("", None)
         if literals is not None:
             scope = self.context.scope()
             lifted = gateway.plans.get((key, scope))
@@ -399,7 +401,7 @@ class Session(Client):
                     lifted is not None
                     and lifted.planned.compiled.inline
                     and self.block.status != "E"
-                    and not self.block.must_plan_again
+                    and (self.block.transaction is None or not self.block.must_plan_again)
                     and not (meter.has_budget and self.throttle.is_due())
                 ):
                     try:
@@ -731,6 +733,8 @@ class Session(Client):
         except IndexError:
             return None
         block, replies = self.block, self.replies
+        if batch is not None and batch.node is not None and not replies.held_reply:
+            return self._run_control(batch, described, began)
         transaction = block.transaction
         newest = block.newest.catalog if block.temporary is None else block.newest_catalog
         if (
@@ -742,8 +746,7 @@ class Session(Client):
             or block.draft is not None
             or replies.held_reply
         ):
-            if batch is None or batch.node is None or replies.held_reply:
-                batch = build_batch(self, self._batches, body)
+            batch = build_batch(self, self._batches, body)
             if batch is None:
                 return None
             if batch.node is not None:
