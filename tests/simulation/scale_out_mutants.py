@@ -230,7 +230,7 @@ SCALE_OUT_MUTANTS: dict[str, Mutant] = {
         "_fetch_system_keys",
         _newest_only,
         GATEWAY_CRASHES,
-        seed=2,
+        seed=7,
     ),
     "cdc_image_after": _mutant("a before-image is read after its event", RemoteBeforeImages, "get", _image_after),
     "cdc_slots_ignored": _mutant(
