@@ -123,7 +123,8 @@ class Switches:
             written the table.
         batched_reads: read the rows of several index entries in key order with one iterator. No large transaction is
             being applied, and the snapshot is recent. A stateless gateway also computes a batch of rows ahead and
-            fetches what they need in one round trip, unless a volatile function could show the changed order.
+            fetches what they need in one round trip, unless a volatile function could show the changed order. Its scans
+            read ahead in several ranges, at one snapshot.
         tombstone_skip: a scan starts after a run of deleted keys. Nothing has been written into the run since it was
             seen.
         row_hints: guess the row id for an integer primary key that is a separate index. The row found is checked; not

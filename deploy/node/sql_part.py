@@ -13,16 +13,19 @@ import math
 import shutil
 import threading
 import time
+from abc import ABC, abstractmethod
 from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 from deploy import VERSION
 from deploy.config import Config, ConfigError
 from deploy.monitoring.status import NodeStatus
 from deploy.node.auth_config import read_mappings, read_rules
+from deploy.node.context import load_module, naming
 from deploy.node.file_limits import clients_max, descriptor_limit, pending_connections_max
+from deploy.node.journal_part import JournalPart
 from deploy.node.socket_activation import end_when_idle, passed_socket, unix_socket_path
 from deploy.node.usage_saver import UsageSaver
 from frontend.access.memberships import LoggedIn
@@ -30,7 +33,7 @@ from frontend.evaluation import large_values
 from frontend.evaluation.strong_reads import StrongReads
 from frontend.gateway.auto_analyze import AutoAnalyze, Cluster
 from frontend.gateway.node_leases import LeaseExpiry, has_expired_leases
-from frontend.gateway.node_state import Gateway
+from frontend.gateway.node_state import Gateway, History, Journal
 from frontend.gateway.region import ANSWER_SECONDS_MAX, Region
 from frontend.offload.watchdog import Watchdog
 from frontend.offload.worker_pool import WorkerPool
@@ -53,6 +56,7 @@ from frontend.wire.listener import Listener
 from frontend.wire.session_contract import Startup
 from frontend.wire.tls import ServerTls
 from journal.configuration import Peer
+from journal.proposals.transaction_ids import TransactionIds
 from journal.remote.gateway_services import JOB_LEASE_SECONDS, JobLease
 from storage.local.write_spill import Overflow
 from storage.optimizations import ENABLED
@@ -60,14 +64,6 @@ from storage.view import StorageView
 
 if TYPE_CHECKING:
     from frontend.http.webhook_delivery import WebhookSenders
-
-from abc import ABC, abstractmethod
-from typing import NamedTuple
-
-from deploy.node.context import load_module, naming
-from deploy.node.journal_part import JournalPart
-from frontend.gateway.node_state import History, Journal
-from journal.proposals.transaction_ids import TransactionIds
 
 logger = logging.getLogger(__name__)
 
@@ -225,20 +221,20 @@ class SqlPart(ABC):
         config = self.config
         if threading.current_thread() is not threading.main_thread():
             return WorkerPool()  # in tests only: signals are delivered only to the main thread
-        copies = WorkerPool(
+        workers = WorkerPool(
             config.copies_max if ENABLED.forking else 0,
             config.copy_bytes_max,
             always=not config.slice_ms_max,
             transaction_ids=transaction_ids,
         )
-        if copies.enabled:
-            large_values.enable_size_checks(offload=copies.offload)
+        if workers.enabled:
+            large_values.enable_size_checks(offload=workers.offload)
         self.context.closing.callback(large_values.disable_size_checks)
-        return copies
+        return workers
 
-    def _watch(self, copies: WorkerPool) -> Watchdog:
+    def _watch(self, workers: WorkerPool) -> Watchdog:
         """Start the watchdog that detects long statements and measures how long the event loop is blocked."""
-        watchdog = Watchdog(copies, max(self.config.slice_ms_max, SLICE_MS_MIN) / 1000)
+        watchdog = Watchdog(workers, max(self.config.slice_ms_max, SLICE_MS_MIN) / 1000)
         if threading.current_thread() is threading.main_thread():
             watchdog.start(asyncio.get_running_loop())
             self.context.closing.callback(watchdog.stop)

@@ -20,6 +20,7 @@ import asyncio
 import logging
 import math
 from collections.abc import Awaitable, Callable, Iterator
+from functools import partial
 from typing import TYPE_CHECKING
 
 import msgspec
@@ -28,6 +29,7 @@ from journal.configuration import Peer
 from journal.errors import BorealError
 from journal.event import Outcome, Proposal, Verdict, WriteKind
 from journal.proposals.transaction_ids import LEASED_NODES, TransactionIds
+from journal.remote.channel import resolve_future
 from storage.encoding import keys
 from storage.encoding.messages import RANGES_STORAGE_ID
 
@@ -189,12 +191,7 @@ class NodeLease:
 
     async def _commit(self, txid: int, number: int, row: LeaseRow) -> Verdict:
         decided: asyncio.Future[Verdict] = asyncio.get_running_loop().create_future()
-
-        def done(verdict: Verdict) -> None:
-            if not decided.done():
-                decided.set_result(verdict)
-
-        self._journal.propose(_change(self._view, txid, number, row), done)
+        self._journal.propose(_change(self._view, txid, number, row), partial(resolve_future, decided))
         return await decided
 
     def wall_us(self) -> int:

@@ -18,6 +18,7 @@ import math
 import random
 import time
 from collections.abc import Callable, Sequence
+from functools import partial
 
 import aiohttp
 import msgspec
@@ -46,6 +47,7 @@ from frontend.stream.webhooks import (
 from journal.errors import NodeFatal
 from journal.event import Proposal, Verdict, Write, WriteKind
 from journal.log.lookup import position_at_lsn
+from journal.remote.channel import resolve_future
 from storage import waiting
 from storage.before_images import HistoryRemoved
 
@@ -296,7 +298,7 @@ class WebhookSender:
             return msgspec.structs.replace(before, confirmed_lsn=confirmed, definition=encode_webhook(hook))
 
         decided: asyncio.Future[SqlError | Verdict] = asyncio.get_running_loop().create_future()
-        self._slots.change(self._slot.name, make, lambda result: _resolve_future(decided, result), also=also)
+        self._slots.change(self._slot.name, make, partial(resolve_future, decided), also=also)
         is_written = not isinstance(await decided, SqlError)
         if is_written and moves:
             self._confirmed = max(self._confirmed, reached)
@@ -311,13 +313,8 @@ class WebhookSender:
         gateway = self._gateway
         decided: asyncio.Future[SqlError | Verdict] = asyncio.get_running_loop().create_future()
         proposal = Proposal(gateway.next_transaction_id(), gateway.view.snapshot, [(key, value, int(kind))])
-        gateway.journal.propose(proposal, lambda verdict: _resolve_future(decided, verdict))
+        gateway.journal.propose(proposal, partial(resolve_future, decided))
         await decided
-
-
-def _resolve_future(future: asyncio.Future[SqlError | Verdict], result: SqlError | Verdict) -> None:
-    if not future.done():
-        future.set_result(result)
 
 
 def _end_of(part: Part) -> int:

@@ -59,6 +59,12 @@ def decoder_of(body_type: Any) -> Callable[[msgspec.Raw], Any]:
     return msgspec.msgpack.Decoder(body_type | None).decode
 
 
+def resolve_future(future: asyncio.Future[Body], result: Body) -> None:
+    """Set the result of a future, unless its waiter has been canceled."""
+    if not future.done():
+        future.set_result(result)
+
+
 class Channel:
     """One connection to another node.
 
@@ -113,7 +119,7 @@ class Channel:
             ConnectionError: The channel was closed first, or the other node does not know this kind of request.
         """
         replied: asyncio.Future[Body | None] = self._loop.create_future()
-        number = self.request(kind, body, reply_type, lambda reply: replied.done() or replied.set_result(reply))  # type: ignore[arg-type,func-returns-value]
+        number = self.request(kind, body, reply_type, partial(resolve_future, replied))
         try:
             reply = await replied
         finally:

@@ -27,8 +27,8 @@ from journal.event import Event, Outcome, Proposal, Verdict
 from journal.proposals.transaction_status import TransactionStatus
 from journal.reads.barriers import SPACING_SECONDS, WAITERS_MAX, ReadCallback
 from journal.remote import messages
-from journal.remote.channel import Body, Channel, Endpoint
-from journal.remote.commits import LEADER_SECONDS_MAX, RETRY_SECONDS, Commits, resolve_future
+from journal.remote.channel import Body, Channel, Endpoint, resolve_future
+from journal.remote.commits import LEADER_SECONDS_MAX, RETRY_SECONDS, Commits
 from journal.remote.follower import EventsUnavailable as EventsUnavailable
 from journal.remote.follower import Follower
 from journal.remote.links import TICK_SECONDS, Links

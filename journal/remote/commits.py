@@ -18,7 +18,6 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterable, Callable, Iterable
 from functools import partial
-from typing import TypeVar
 
 import msgspec
 
@@ -32,7 +31,7 @@ from journal.proposals.large_transaction import Chunk, LargeTransaction, renew
 from journal.proposals.pending import Callback
 from journal.raft.forwarding import REFUSALS
 from journal.remote import messages
-from journal.remote.channel import Channel, encode
+from journal.remote.channel import Channel, encode, resolve_future
 from journal.remote.follower import Follower
 from journal.remote.links import TICK_SECONDS, Links
 from journal.remote.messages import Decided, Status
@@ -52,7 +51,6 @@ BYTES_MAX = 32 << 20
 
 FRAGMENTS_PER_REQUEST = 4
 
-Result = TypeVar("Result")
 
 _INCONCLUSIVE = frozenset({Outcome.TOO_OLD, Outcome.MALFORMED})
 _FINAL = frozenset(Outcome) - REFUSALS - {Outcome.UNKNOWN}
@@ -274,9 +272,3 @@ class _FragmentSender:
         if proposal.fragments and (verdict.outcome in REFUSALS or verdict.outcome is Outcome.TOO_LARGE):
             self.abandon(self._txid)
         return verdict
-
-
-def resolve_future(future: asyncio.Future[Result], result: Result) -> None:
-    """Set the result of a future, unless its waiter has been canceled."""
-    if not future.done():
-        future.set_result(result)

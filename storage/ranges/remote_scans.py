@@ -6,6 +6,7 @@
 
 Only the replies say how far they reach, so a stale range map, a split or a move can neither lose nor repeat a row. The
 amount that is read ahead grows with what the caller has taken, so a scan that stops early wastes little.
+Reading ahead is safe because all requests of a scan name the same snapshot. Its switch is `batched_reads`.
 """
 
 from __future__ import annotations
@@ -20,6 +21,7 @@ from msgspec.structs import replace
 
 from storage import waiting
 from storage.cache.pages import PAGE_ROWS, unpack
+from storage.optimizations import ENABLED
 from storage.ranges.read_requests import SCAN, Pair, ScanReply, ScanRequest
 from storage.ranges.router import Request, Router
 
@@ -109,7 +111,7 @@ class Replies:
 
     def _read_ahead(self) -> None:
         """Send requests for the following rows and ranges, as far as there is room for their replies."""
-        if self._count < 2:
+        if self._count < 2 or not ENABLED.batched_reads:
             return
         source, segments = self._source, self._segments
         while segments and len(segments) < min(2 * self._count - 2, SEGMENTS_MAX) and self._divide(segments[-1]):

@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, cast
+from typing import Any, cast
 
 from frontend.builtin import registry
 from frontend.errors import SqlError, unsupported
@@ -41,9 +41,6 @@ from frontend.sql.plan.walk import conjuncts, reference_types
 from frontend.types.registry import hash_key, type_by_oid
 from storage.optimizations import ENABLED
 from storage.waiting import WouldBlock, require_waiting
-
-if TYPE_CHECKING:
-    pass
 
 INLINE_ROWS_MAX = 100
 

@@ -460,6 +460,7 @@ def test_invalid_as_of_statements_are_rejected(
     ):
         assert refusal(lambda sql=sql: connection.execute(sql))[0] == sqlstate, sql
     assert SCALE_OUT or position(node) == here  # a cluster commits leases and its range map at any time
+    assert connection.execute("select count(*) from sys.journal where position > %s", [here]).fetchone() == (0,)
     for sql in ("create table u (a int)", "drop table t", "truncate t", "copy t from stdin", "create index on t (b)"):
         connection.execute(f"begin as of position {first}")
         assert refusal(lambda sql=sql: connection.execute(sql))[0] == "25006", sql

@@ -25,6 +25,7 @@ from frontend.evaluation.context import Context
 from frontend.evaluation.system_information import JournalColumn, JournalRange
 from frontend.stream.journal_table import JournalScan
 from journal.log.lookup import some_records
+from journal.proposals.transaction_ids import LEASED_NODES
 from storage.catalog.catalog import Catalog
 from storage.catalog.objects import BOOTSTRAP_ROLE_OID
 from tests.frontend.stream.test_decoder import Journal
@@ -105,7 +106,7 @@ def test_changes_show_historical_names_and_row_images(connection: Connection) ->
 
 def test_changes_record_user_application_and_metadata(connection: Connection) -> None:
     found = rows(connection, "select distinct username, application, metadata, node, schema from sys.journal")
-    assert found == [("postgres", "bank", {"why": "test"}, 767 if SCALE_OUT else 1, "public")]
+    assert found == [("postgres", "bank", {"why": "test"}, LEASED_NODES[0] if SCALE_OUT else 1, "public")]
     txid = rows(connection, "select txid from sys.journal order by position desc limit 1")[0][0]
     assert rows(connection, "select sys.transaction_status(%s)", txid) == [("committed",)]
 
