@@ -160,6 +160,7 @@ class Transaction(Reader):
         locked_keys, waiter: See `frontend.transaction.locks.LockOwner`.
         table_locks: LOCK TABLE locks by table OID, or None if the transaction has never locked a table.
         results_sent: Whether the client has received rows of the running statement, which prevents a retry.
+        tables_in_use: For each running statement that calls routines, the OIDs of the tables that it reads or writes.
         stays_in_node: Whether the running statement writes too much to be offloaded to a forked worker.
         proposed: Whether the transaction has been submitted to the journal, which now decides its outcome.
         write_only: The buffer for writes that are never read before COMMIT, or None if the transaction may continue
@@ -172,7 +173,7 @@ class Transaction(Reader):
         "_undo", "_unsorted", "_views", "_write_only_mark", "bytes", "bytes_max", "catalog_changes", "dependencies",
         "has_remote_locks", "is_read_committed", "lock_manager", "locked_keys", "locks", "next_row_id", "overflow",
         "proposed", "ranges", "read_only", "reads", "results_sent", "stays_in_node", "table_locks", "takes_locks",
-        "waiter", "write_only", "writes",
+        "tables_in_use", "waiter", "write_only", "writes",
     )  # fmt: skip
 
     is_strict = False
@@ -220,6 +221,7 @@ class Transaction(Reader):
         self.locks: dict[bytes, int] = {}
         self.reads: list[bytes] = []
         self.table_locks: dict[int, TableLock] | None = None
+        self.tables_in_use: tuple[frozenset[int], ...] = ()
         self._ranges_before = 0
         self.ranges: list[tuple[bytes, bytes]] = []
         self.dependencies: dict[int, int] = {}
@@ -362,6 +364,11 @@ class Transaction(Reader):
                 self._forget_removed_keys()
             views.append(ref(view))
         return view
+
+    def stop_using(self, tables: frozenset[int]) -> None:
+        """Remove one entry from `tables_in_use`. Cursors may end in any order."""
+        place = self.tables_in_use.index(tables)
+        self.tables_in_use = self.tables_in_use[:place] + self.tables_in_use[place + 1 :]
 
     def note_read(self, key: bytes) -> None:
         """Add a key to the read set of a serializable transaction."""
@@ -797,9 +804,10 @@ class Transaction(Reader):
         return self._marked
 
     def keep_no_undo(self) -> None:
-        """Discard the undo list, because no savepoint remains to roll back to."""
+        """Note that no savepoint remains. Discard the undo list, unless `undo_statement` may still need it."""
         self._has_marks = False
-        self._undo = None
+        if self._statement_mark == NOTHING:
+            self._undo = None
 
     def begin_statement(self) -> None:
         """Mark the start of a statement, so that `undo_statement` can undo its writes and locks. Hot path."""
@@ -855,8 +863,8 @@ class Transaction(Reader):
         The transaction gets a new ID and keeps its locks in the lock table.
         """
         self.begin_statement()
-        self.keep_no_undo()
         self._statement_mark = NOTHING
+        self.keep_no_undo()
         self._bytes_before = 0
         self.undo_statement()
         self.write_only = None

@@ -8,6 +8,9 @@ regardless of access path, so no plan can see its own writes and the compiler ne
 A cursor keeps its view for as long as it is open. Constraint checks and foreign key actions read the `Transaction`
 directly.
 
+A statement that calls routines always has a view, even if it only reads. The statements of a VOLATILE function open
+views of their own, and those of a STABLE function share their caller's.
+
 Opening a view copies nothing. A view costs one dictionary entry for each key that is written in memory while it is
 open, and nothing if the write buffer was empty. Spilled writes have sequence numbers, and a view ignores those newer
 than itself.
@@ -26,7 +29,7 @@ from frontend.transaction.dpu import ACCESS_BYTES_MIN
 from frontend.transaction.meter import Meter, MeteredColumns, MeteredScan
 from storage.cache.column_pages import RowScan
 from storage.encoding.keys import TEMPORARY_KEYS
-from storage.local.write_spill import SpilledWrites, Write
+from storage.local.write_spill import SpilledWrites, Write, in_memory
 from storage.mvcc.scans import MergedScan
 from storage.optimizations import ENABLED
 from storage.store import Scan, Store
@@ -182,6 +185,16 @@ class StatementView(Reader):
         if key in self._replaced:
             return True
         return key in self.transaction.writes and self.written(key) is None
+
+    def is_outdated(self, key: bytes) -> bool:
+        """Check whether `key` has a newer write than the view sees. Unlike `is_changed`, ignore undone writes.
+
+        A spilled write that is replaced by an identical one is not noticed.
+        """
+        writes = self.transaction.writes
+        now = writes.get(key)
+        seen = self.written(key)
+        return now is not seen and (now != seen or key in in_memory(writes))
 
     def written(self, key: bytes) -> Write | None:
         buffer = self._buffer

@@ -134,4 +134,5 @@ def bind(
         required_privileges=binding.required_privileges(),
         functions=frozenset(binding.functions),
         depends_on_bind_time=binding.literal_context.is_time_dependent,
+        calls_routines=binding.calls_routines,
     )

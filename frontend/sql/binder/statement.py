@@ -166,6 +166,7 @@ class StatementBinding:
         self.relations: dict[int, int] = {}
         self.writes = False
         self.volatile = False
+        self.calls_routines = False
         self.notices: list[str] = []
         self.owners: dict[int, Query] = {}
         self.provenance: dict[int, tuple[Source, int]] = {}

@@ -5,6 +5,9 @@ find. The `StatementView` also reports whether the statement has already written
 another WITH query; as in PostgreSQL, only the first change takes effect. Foreign keys are checked at the end of the
 statement: their work is queued for `finish_statement`.
 
+In a statement that calls routines, nested statements write too. It therefore keeps a set of the rows that it has itself
+written, and raises 27000 for any other row that has changed since it began.
+
 Hot path: `UPDATE t SET a = a + $1 WHERE id = $2` compiles to one plain function: get, decode, copy, encode, put.
 """
 
@@ -22,7 +25,7 @@ from frontend.sql.compiler.pipeline import Consume, Derived, Needed, Pipeline
 from frontend.sql.compiler.row_writer import RowWriter, row_writer
 from frontend.sql.executor import dml_errors, spilling
 from frontend.sql.plan import logical
-from frontend.sql.plan.walk import is_repeatable, produced_columns, references
+from frontend.sql.plan.walk import is_repeatable, produced_columns, references, walk
 from frontend.transaction import locks
 from storage.optimizations import ENABLED
 
@@ -50,6 +53,43 @@ def _queue(pipe: Pipeline) -> str:
 def _count(pipe: Pipeline, node: Any) -> bool:
     """Check whether the node's rows count for the command tag, which those of a WITH query do not."""
     return pipe.function.name == "run"
+
+
+def _own_rows(pipe: Pipeline, node: Any) -> str:
+    """Return the source of the set of keys that a statement which calls routines has written.
+
+    Return "" for an UPDATE or DELETE that cannot meet a row twice, and so needs no such set.
+    """
+    plans = pipe.plans
+    if plans.modifies_once and isinstance(node, logical.Update | logical.Delete):
+        inputs = [item for item in walk(node.source, logical.Expression) if isinstance(item, logical.Plan)]
+        if all(isinstance(item, logical.Scan | logical.Filter | logical.Project) for item in inputs):
+            return ""
+    if plans.written < 0:
+        plans.written = pipe.module.slot("set()")
+    return f"{pipe.function.need('frame')}[{plans.written}]"
+
+
+def _is_written(pipe: Pipeline, node: Any, key: str) -> str:
+    """Return the source of the test whether the statement itself has already changed the row under `key`."""
+    if not pipe.plans.calls_routines:
+        return f"{pipe.reader()}.is_changed({key})"
+    own = _own_rows(pipe, node)
+    return f"({key} in {own})" if own else "False"
+
+
+def _require_current(pipe: Pipeline, key: str, action: str) -> None:
+    """Emit code that raises 27000 if a nested statement has changed the row, whose old values are then stale."""
+    if pipe.plans.calls_routines:
+        error = pipe.module.bind(dml_errors.changed_by_routine, "changed_by_routine")
+        pipe.function.line(f"if {pipe.reader()}.is_outdated({key}): raise {error}({action!r})")
+
+
+def _before_write(pipe: Pipeline, node: Any, key: str, action: str) -> None:
+    """Emit what a statement that calls routines does immediately before it changes the row under `key`."""
+    _require_current(pipe, key, action)
+    if pipe.plans.calls_routines and (own := _own_rows(pipe, node)):
+        pipe.function.line(f"{own}.add({key})")
 
 
 def _by_column(assignments: Sequence[tuple[int, logical.Expression]]) -> list[tuple[int, logical.Expression]]:
@@ -151,7 +191,8 @@ def produce_insert(pipe: Pipeline, node: logical.Insert, scope: Scope, needed: N
     row = module.fresh("row")
     # PostgreSQL evaluates all of VALUES before writing the first row, so an error there precedes a constraint
     # violation.
-    gathers = isinstance(node.source, logical.Values) and node.source.repeated
+    is_row_by_row = pipe.plans.calls_routines  # A routine sees the rows that have been written so far.
+    gathers = isinstance(node.source, logical.Values) and node.source.repeated and not is_row_by_row
     rows = module.fresh("rows")
     conflict = node.on_conflict
     conflict_links = ""
@@ -186,6 +227,7 @@ def produce_insert(pipe: Pipeline, node: logical.Insert, scope: Scope, needed: N
             _returned(pipe, node, {**scope, node.xmax_id: Binding("0", False)}, row, consume)
 
     many = conflict is None and not node.columns and function.kind != "plain" and ENABLED.bulk_inserts
+    many = many and not is_row_by_row
     # Bulk checks assume that the new rows remain, but foreign key actions of another modification could delete them.
     gatherer = (
         bulk_foreign_keys.referenced_keys_factory(node.target)
@@ -296,7 +338,8 @@ def _insert_on_conflict(
         with function.block("else:"):
             old, new = module.fresh("old"), module.fresh("new")
             second_time = module.bind(dml_errors.row_affected_twice, "row_affected_twice")
-            function.line(f"if {pipe.reader()}.is_changed(key): raise {second_time}()")
+            is_outdated = f" or {pipe.reader()}.is_outdated(key)" if pipe.plans.calls_routines else ""
+            function.line(f"if {_is_written(pipe, node, 'key')}{is_outdated}: raise {second_time}()")
             changed = frozenset([number for number, _ in conflict.assignments])
             if conflict.where is not None:  # The row is locked even if the condition is false.
                 strength = locks.UPDATE if changed & writer.referable else locks.NO_KEY_UPDATE
@@ -320,6 +363,7 @@ def _insert_on_conflict(
                     function.line(f"{new}[{number - 1}] = {pipe.code(expression, inner)}")
                 _check_policies(pipe, node.target, conflict.updated_policies, scope, new, node.target.row_ids)
                 update = module.bind(writer.updater(changed), "update")
+                _before_write(pipe, node, "key", "updated")
                 function.line(f"new_key = {update}(transaction, key, {old}, {new}, context)")
                 function.line(f"{written} = {new}")
                 if conflict_links:
@@ -371,6 +415,7 @@ def produce_update(pipe: Pipeline, node: logical.Update, scope: Scope, needed: N
 
     def store(inner: Scope) -> None:
         _check_policies(pipe, node.target, node.target.policies, scope, new, node.target.row_ids)
+        _before_write(pipe, node, key, "updated")
         stored = f"{update}({transaction}, {key}, {old}, {new}, {context})"
         if links:
             function.line(f"{_queue(pipe)}.append(({links}, {stored}, {old}, {new}))")
@@ -421,6 +466,7 @@ def produce_delete(pipe: Pipeline, node: logical.Delete, scope: Scope, needed: N
 
     def each(inner: Scope) -> None:
         with _unless_written(pipe, node, inner, key, old):
+            _before_write(pipe, node, key, "deleted")
             function.line(f"{delete}({transaction}, {key}, {old}, {context})")
             if links:
                 function.line(f"{_queue(pipe)}.append(({links}, {key}, {old}, None))")
@@ -445,7 +491,7 @@ def _unless_written(
     function = pipe.function
     function.line(f"{key} = {row[node.key_id].code}")
     present = f"{key} is not None and " if row[node.key_id].nullable else ""
-    with function.block(f"if {present}not {pipe.reader()}.is_changed({key}):"):
+    with function.block(f"if {present}not {_is_written(pipe, node, key)}:"):
         function.line(f"{old} = {row[node.row_id].code}")
         yield
 
@@ -496,6 +542,7 @@ class _MergeActions:
     def __init__(self, pipe: Pipeline, node: logical.Merge, scope: Scope) -> None:
         self.pipe = pipe
         self.function = pipe.function
+        self.node = node
         self.target = node.target
         self.writer = row_writer(node.target)
         self.scope = scope
@@ -545,7 +592,7 @@ class _MergeActions:
         function, module, pipe = self.function, self.pipe.module, self.pipe
         key, old, new, ids = self.key, self.old, self.new, self.target.row_ids
         again = module.bind(dml_errors.merged_twice, "merged_twice")
-        function.line(f"if {pipe.reader()}.is_changed({key}): raise {again}()")
+        function.line(f"if {_is_written(pipe, self.node, key)}: raise {again}()")
         _check_policies(pipe, self.target, action.existing_policies, self.scope, old, ids, "target row")
         if action.kind == "delete":
             changed = None
@@ -565,6 +612,7 @@ class _MergeActions:
             update = module.bind(self.writer.updater(changed), "update")
             stored = f"new_key = {update}(transaction, {key}, {old}, {new}, context)"
             queued = f"new_key, {old}, {new}"
+        _before_write(pipe, self.node, key, "updated or deleted")
         function.line(stored)
         links = _links(pipe, self.target, self.writer, changed, key)
         if links:

@@ -239,6 +239,8 @@ class Pipeline:
         """
         if not (self.module.is_remote and ENABLED.batched_reads) or self.plans.changes_settings:
             return False
+        if self.plans.calls_routines:
+            return False
         return not (walk.is_volatile(early) and walk.is_volatile(late))
 
     def produce_prefetching(

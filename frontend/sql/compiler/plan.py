@@ -264,6 +264,8 @@ class PlanCompiler:
         self.reads = False
         self.changes_settings = False  # If True, stable functions may change value during the statement.
         self.modifies_once = True  # The statement has at most one INSERT, UPDATE, DELETE or MERGE.
+        self.calls_routines = False  # Other statements may read and write between two rows of this one.
+        self.written = -1  # Frame slot of the set of rows that such a statement has itself written.
         self.queue = -1  # Frame slot of the foreign key work queued for the end of the statement.
         self.gathered = -1  # Frame slot of the bulk foreign key checks.
 
@@ -276,6 +278,7 @@ class PlanCompiler:
         ids = [column.id for column in statement.columns]
         nodes = list(walk.walk(plan))
         self.changes_settings = walk.changes_settings(plan)
+        self.calls_routines = statement.calls_routines
         self.modifies_once = sum([isinstance(item, _MODIFICATIONS) for item in nodes]) <= 1
 
         def consume(scope: Scope) -> None:
@@ -293,12 +296,19 @@ class PlanCompiler:
         pipe.produce(plan, {}, ids, consume)
         if not statement.writes:
             function.defer_errors("state.cursor_view")
-        if self.reads and statement.writes:
+        if self.calls_routines:
+            function.preamble.insert(0, "state.reader = state.cursor_view or state.transaction.view()")
+        elif self.reads and statement.writes:
             function.preamble.insert(0, "state.reader = state.transaction.view()")
             function.line("state.reader = None")
         elif self.reads:
             function.preamble.insert(0, "state.reader = state.cursor_view or state.transaction")
         dml.finish_statement(pipe)
+        if self.calls_routines:
+            used = [item.table.oid for item in nodes if isinstance(item, logical.Scan | logical.WriteTarget)]
+            tables, transaction = module.bind(frozenset(used), "tables"), function.need("transaction")
+            function.preamble.append(f"{transaction}.tables_in_use += ({tables},)")
+            function.finally_run(f"state.reader = None; {transaction}.stop_using({tables})")
         if module.plain and module.is_remote and (self.reads or statement.writes):
             _make_repeatable(function, is_volatile=statement.volatile)
         if self.tables and not module.plain:

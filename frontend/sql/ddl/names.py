@@ -226,7 +226,11 @@ def require_table(environment: DdlEnvironment, name: ast.RelationName) -> Table:
 
 
 def require_no_pending(environment: DdlEnvironment, table: Table, command: str) -> None:
-    """Raise 55006 if the table has pending deferred constraint checks, which DDL on it would lose."""
+    """Raise 55006 if an enclosing statement uses the table, or if it has pending checks, which DDL would lose."""
+    if any(table.oid in tables for tables in environment.transaction.tables_in_use):
+        raise SqlError(
+            "55006", f'cannot {command} "{table.name}" because it is being used by active queries in this session'
+        )
     if environment.has_deferred_checks(table.oid):
         raise SqlError("55006", f'cannot {command} "{table.name}" because it has pending trigger events')
 

@@ -30,6 +30,19 @@ def policy_violation(table: str, policy: str | None, exists: bool, subject: str)
     return SqlError("42501", f'{subject} violates row-level security policy{named}{using} for table "{table}"')
 
 
+def changed_by_routine(action: str) -> SqlError:
+    """Build the 27000 error for a row that a nested statement changed before the outer one was to change it.
+
+    Args:
+        action: "updated", "deleted", or "updated or deleted".
+    """
+    return SqlError(
+        "27000",
+        f"tuple to be {action} was already modified by an operation triggered by the current command",
+        hint="Consider using an AFTER trigger instead of a BEFORE trigger to propagate changes to other rows.",
+    )
+
+
 def merged_twice() -> SqlError:
     """Build the 21000 error for a MERGE in which two source rows change the same target row."""
     return SqlError(

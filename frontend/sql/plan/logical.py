@@ -880,6 +880,7 @@ class BoundStatement:
         cost: The planner's estimate of the execution time, roughly in microseconds.
         depends_on_bind_time: True if a literal such as 'now' was resolved to the time of binding. The plan must then
             not be shared through the plan cache.
+        calls_routines: True if other statements may run inside this one, in functions or triggers.
     """
 
     plan: Plan
@@ -894,3 +895,4 @@ class BoundStatement:
     functions: frozenset[int] = field(default=frozenset())
     cost: float = 0.0
     depends_on_bind_time: bool = False
+    calls_routines: bool = False
