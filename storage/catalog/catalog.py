@@ -10,6 +10,7 @@ catalog with one scan.
       ├─ relations     oid → Relation: Table | View | Sequence | Index
       │                (one OID space and one namespace, like pg_class)
       ├─ types         oid → UserType: EnumType | Domain | CompositeType | UserRange | UserMultirange | ExtensionType
+      ├─ members       oid → SchemaMember: Routine, …
       ├─ roles         oid → Role
       ├─ publications  oid → Publication
       ├─ extensions    name → Extension
@@ -22,7 +23,9 @@ database. `storage.catalog.databases` holds the catalogs of all databases. The r
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+import builtins
+from collections.abc import Iterable, Sequence
+from typing import Any, TypeVar
 
 from storage.catalog import type_oids
 from storage.catalog.objects import (
@@ -37,11 +40,14 @@ from storage.catalog.objects import (
     Relation,
     Role,
     Schema,
+    SchemaMember,
     Table,
     UserType,
     View,
     is_temporary,
 )
+
+Member = TypeVar("Member", bound=SchemaMember)
 
 _OFTEN_CHANGED = Relation | Schema | Database | None
 
@@ -60,7 +66,7 @@ class Catalog:
 
     __slots__ = (
         "_by_name", "_publication_by_name", "_role_by_name", "_row_types", "_schema_by_name", "_type_by_name",
-        "database_oid", "extensions", "objects", "temporary_schema", "version",
+        "_members", "database_oid", "extensions", "objects", "temporary_schema", "version",
     )  # fmt: skip
 
     def __init__(self, objects: dict[int, CatalogObject], version: int, database_oid: int = DATABASE_OID) -> None:
@@ -73,6 +79,7 @@ class Catalog:
         self._publication_by_name: dict[str, Publication] = {}
         self._by_name: dict[tuple[int, str], Relation] = {}
         self._type_by_name: dict[tuple[int, str], UserType] = {}
+        self._members: dict[builtins.type, dict[tuple[int, str], list[Any]]] = {}
         self._row_types: dict[int, Table | View] | None = None
         self.extensions: dict[str, Extension] = {}
         for item in objects.values():
@@ -88,6 +95,8 @@ class Catalog:
                 self._type_by_name[item.schema, item.name] = item
             elif isinstance(item, Extension):
                 self.extensions[item.name] = item
+            elif isinstance(item, SchemaMember):
+                self._members.setdefault(type(item), {}).setdefault((item.schema, item.name), []).append(item)
             elif not isinstance(item, Database):
                 self._by_name[item.schema, item.name] = item
 
@@ -163,6 +172,20 @@ class Catalog:
     def relation(self, schema_oid: int, name: str) -> Relation | None:
         """Return the table, view, index or sequence with this name in the schema, or None."""
         return self._by_name.get((schema_oid, name))
+
+    def members(self, kind: builtins.type[Member], schema_oid: int, name: str) -> Sequence[Member]:
+        """Return the objects of one kind with this name in the schema. Only routines can be more than one."""
+        by_name = self._members.get(kind)
+        return () if by_name is None else by_name.get((schema_oid, name), ())
+
+    def all_members(self, kind: builtins.type[Member]) -> list[Member]:
+        """Return the objects of one kind in all schemas, ordered by OID."""
+        found = [item for items in self._members.get(kind, {}).values() for item in items]
+        return sorted(found, key=lambda item: item.oid)
+
+    def has_members(self, kind: builtins.type[SchemaMember]) -> bool:
+        """Check whether any object of this kind exists."""
+        return kind in self._members
 
     def named(self, name: str) -> list[Relation | UserType]:
         """Return the relations and types with this name in all schemas, ordered by OID."""

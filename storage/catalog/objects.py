@@ -642,8 +642,109 @@ class Extension(Record, frozen=True, kw_only=True, tag="extension"):
     types: tuple[ExtensionType, ...] = ()
 
 
+class SchemaMember(Record, frozen=True, kw_only=True):
+    """An object in a schema that is neither a relation nor a type. Each subclass has a namespace of its own.
+
+    Lookup (`Catalog.members`), unique names, DROP SCHEMA, DROP OWNED and database copies work for every subclass.
+    """
+
+    schema: int
+
+    @property
+    def kind_name(self) -> str:
+        """Return what messages call this kind of object."""
+        return str(self.__struct_config__.tag)
+
+    @property
+    def signature(self) -> tuple[int, ...] | None:
+        """Return the type OIDs that distinguish objects of the same name, or None if the name alone is unique."""
+        return None
+
+
+class Parameter(msgspec.Struct, frozen=True, kw_only=True):
+    """A parameter of a routine.
+
+    Attributes:
+        name: "" if it has none.
+        mode: As in pg_proc.proargmodes: i IN, o OUT, b INOUT, v VARIADIC, t a column of RETURNS TABLE.
+        default: Canonical SQL text.
+    """
+
+    name: str
+    type: int
+    mode: Literal["i", "o", "b", "v", "t"] = "i"
+    default: str | None = None
+
+
+class Routine(SchemaMember, frozen=True, kw_only=True, tag="routine"):
+    """A user-defined function, procedure or aggregate.
+
+    Attributes:
+        kind: As in pg_proc.prokind: f function, p procedure, a aggregate.
+        type: OID of the result type.
+        body: The source text. An aggregate has none.
+        is_standard_body: The body is RETURN or BEGIN ATOMIC, in which all names are schema-qualified.
+        depends_on, column_uses: The objects and the (relation OID, attribute number) pairs that such a body uses.
+        volatility, parallel: As in pg_proc. `parallel`, `cost`, `rows` and `is_leakproof` are kept for display only.
+        settings: The SET clauses, as (name, value).
+        support: An aggregate's functions, as (option, pg_proc OID), such as ("sfunc", 177).
+        state_types: An aggregate's state types, as (option, type OID): "stype", and perhaps "mstype".
+        options: An aggregate's other options, as (option, value), such as ("initcond", "0").
+    """
+
+    kind: Literal["f", "p", "a"] = "f"
+    parameters: tuple[Parameter, ...] = ()
+    type: int
+    returns_set: bool = False
+    language: Literal["sql", "plpgsql", "internal"]
+    body: str = ""
+    is_standard_body: bool = False
+    depends_on: tuple[int, ...] = ()
+    column_uses: tuple[tuple[int, int], ...] = ()
+    volatility: Literal["i", "s", "v"] = "v"
+    is_strict: bool = False
+    is_security_definer: bool = False
+    is_leakproof: bool = False
+    parallel: Literal["s", "r", "u"] = "u"
+    cost: float = 100.0
+    rows: float = 0.0
+    settings: tuple[tuple[str, str], ...] = ()
+    support: tuple[tuple[str, int], ...] = ()
+    state_types: tuple[tuple[str, int], ...] = ()
+    options: tuple[tuple[str, str], ...] = ()
+
+    @property
+    def kind_name(self) -> str:
+        return {"f": "function", "p": "procedure", "a": "aggregate"}[self.kind]
+
+    @property
+    def inputs(self) -> list[Parameter]:
+        """Return the IN, INOUT and VARIADIC parameters."""
+        return [parameter for parameter in self.parameters if parameter.mode in "ibv"]
+
+    @property
+    def outputs(self) -> list[Parameter]:
+        """Return the OUT, INOUT and TABLE parameters."""
+        return [parameter for parameter in self.parameters if parameter.mode in "obt"]
+
+    @property
+    def signature(self) -> tuple[int, ...]:
+        return tuple([parameter.type for parameter in self.inputs])
+
+
 CatalogObject = (
-    Schema | Table | MaterializedView | View | Index | Sequence | Role | Database | Publication | UserType | Extension
+    Schema
+    | Table
+    | MaterializedView
+    | View
+    | Index
+    | Sequence
+    | Role
+    | Database
+    | Publication
+    | UserType
+    | Extension
+    | Routine
 )
 Relation = Table | View | Index | Sequence
 

@@ -30,6 +30,7 @@ from frontend.sql.ddl.sequences import regclass_literal, regclass_literals
 from frontend.sql.ddl.stored_texts import names_type
 from frontend.sql.deparse.stored_text import parse_view, parsed_expression, walk
 from frontend.sql.parser import ast
+from frontend.sql.system_catalog.members import member_name
 from frontend.sql.system_catalog.publications import needed_columns
 from frontend.sql.system_catalog.relations import default_operator_class, operator_class_name
 from storage.catalog.catalog import Catalog
@@ -46,7 +47,9 @@ from storage.catalog.objects import (
     Policy,
     Publication,
     Relation,
+    Routine,
     Schema,
+    SchemaMember,
     Sequence,
     Table,
     UserRange,
@@ -70,7 +73,7 @@ class DropTarget:
     """
 
     # One of: relation, schema, type, attribute, extension, function, operator class, column, constraint, policy,
-    # default, publication entry.
+    # default, publication entry, member (any `SchemaMember`).
     kind: str
     oid: int
     part: int = 0
@@ -222,6 +225,8 @@ class Removal:
                         yield DropTarget("type", other.oid)
                     elif isinstance(other, Extension) and other.schema == item.oid:
                         yield DropTarget("extension", other.oid)
+                    elif isinstance(other, SchemaMember) and other.schema == item.oid:
+                        yield DropTarget("member", other.oid)
             case "type":
                 yield from self._type_users(item.oid)
             case "function":
@@ -380,6 +385,8 @@ class Removal:
             if not isinstance(relation, CompositeType) or item.kind != "attribute":
                 return whole
             return f"column {quote_identifier(relation.attributes[item.part - 1].name)} of composite {whole}"
+        if isinstance(relation, SchemaMember):
+            return describe_relation(self.environment, relation)
         if isinstance(relation, Extension):
             return f"extension {quote_identifier(relation.name)}"
         if isinstance(relation, Publication):
@@ -448,7 +455,7 @@ class Removal:
         for item in self._chosen:
             if item.kind == "column" and not self._covered(item):
                 self._change_column(item, default=False)
-        gone = [item.oid for item in self._chosen if item.kind in ("relation", "schema", "type", "extension")]
+        gone = [item.oid for item in self._chosen if item.kind in ("relation", "schema", "type", "extension", "member")]
         for oid in gone:
             index = draft.catalog.objects.get(oid)
             if isinstance(index, Index) and index.table not in gone:
@@ -587,7 +594,8 @@ def callers(catalog: Catalog) -> dict[tuple[str, str], list[DropTarget]]:
 
 
 def describe_relation(
-    environment: DdlEnvironment, relation: Relation | Schema | Database | Publication | UserType | Extension
+    environment: DdlEnvironment,
+    relation: Relation | Schema | Database | Publication | UserType | Extension | SchemaMember,
 ) -> str:
     """Describe a relation or other catalog object for a message, such as "table t".
 
@@ -596,6 +604,9 @@ def describe_relation(
     if isinstance(relation, Schema | Database | Publication | Extension):
         return f"{type(relation).__name__.lower()} {quote_identifier(relation.name)}"
     catalog = environment.draft.catalog
+    if isinstance(relation, SchemaMember):
+        kind = "function" if isinstance(relation, Routine) else relation.kind_name
+        return f"{kind} {member_name(catalog, relation, environment.context.search_path)}"
     if isinstance(relation, UserType):
         return f"type {Types(catalog).written(relation.oid, environment.context.search_path)}"
     for name in environment.context.search_path:

@@ -17,6 +17,7 @@ OF` need no special handling for DDL. The draft writes these keys, all under the
   (`storage/catalog/type_oids.py`).
 - Index 5: (database OID, kind, name) → OID. Like index 1, for the schemas, publications and extensions of databases
   other than `postgres`.
+- Index 6: (schema OID, kind, name, argument types) → OID. Like index 1, for routines and other `SchemaMember`s.
 
 An object that is only depended on (a schema, a referenced table) is locked FOR KEY SHARE. A concurrent DROP then
 conflicts in either commit order, while two transactions that depend on the object do not conflict. A new schema locks
@@ -72,6 +73,7 @@ from storage.catalog.objects import (
     Publication,
     Role,
     Schema,
+    SchemaMember,
     Table,
     UserType,
     View,
@@ -93,6 +95,7 @@ STORAGE_INDEX = 2
 IDENTIFIER_INDEX = 3
 TYPE_INDEX = 4
 DATABASE_NAME_INDEX = 5
+MEMBER_NAME_INDEX = 6
 
 # Namespaces for the names of objects that are not in a schema.
 SCHEMA_NAMES = 0
@@ -110,6 +113,7 @@ _STORAGE_PREFIX = keys.prefix(CATALOG_STORAGE_ID, STORAGE_INDEX)
 _IDENTIFIER_PREFIX = keys.prefix(CATALOG_STORAGE_ID, IDENTIFIER_INDEX)
 _TYPE_PREFIX = keys.prefix(CATALOG_STORAGE_ID, TYPE_INDEX)
 _DATABASE_NAME_PREFIX = keys.prefix(CATALOG_STORAGE_ID, DATABASE_NAME_INDEX)
+_MEMBER_NAME_PREFIX = keys.prefix(CATALOG_STORAGE_ID, MEMBER_NAME_INDEX)
 _IN_DATABASES = Schema | Publication | Extension
 """The record types that store the OID of their database."""
 _KINDS_IN_DATABASES: dict[type[CatalogObject], bytes] = {Schema: b"s", Publication: b"p", Extension: b"e"}
@@ -123,6 +127,9 @@ def object_key(oid: int) -> bytes:
 def name_key(item: CatalogObject) -> bytes:
     """Return the storage key that reserves the object's name."""
     name = item.name.encode() + b"\x00"
+    if isinstance(item, SchemaMember):
+        kind = f"{item.__struct_config__.tag}\x00".encode()
+        return b"".join([_MEMBER_NAME_PREFIX, _U32.pack(item.schema), kind, name, *map(_U32.pack, item.signature or ())])
     if isinstance(item, _IN_DATABASES) and item.database != DATABASE_OID:
         return _DATABASE_NAME_PREFIX + _U32.pack(item.database) + _KINDS_IN_DATABASES[type(item)] + name
     return _NAME_PREFIX + _U32.pack(_namespace_of(item)) + name

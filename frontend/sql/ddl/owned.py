@@ -22,6 +22,7 @@ from storage.catalog.objects import (
     Publication,
     Role,
     Schema,
+    SchemaMember,
     Sequence,
     Table,
     UserType,
@@ -63,6 +64,8 @@ def drop_owned(environment: DdlEnvironment, node: ast.DropOwned) -> str:
                 removal.add(DropTarget("relation", item.oid))
             elif isinstance(item, UserType):
                 removal.add(DropTarget("type", item.oid))
+            elif isinstance(item, SchemaMember):
+                removal.add(DropTarget("member", item.oid))
             elif isinstance(item, Publication):
                 environment.draft.drop(item.oid)
     removal.run()
