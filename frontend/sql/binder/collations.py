@@ -1,0 +1,191 @@
+"""Collation derivation (PostgreSQL manual, 24.2.1): which collation a comparison, sort or function uses.
+
+An expression does not store its collation. `derive` computes it when a node that depends on it is built, from the
+operands and from `StatementBinding.collations`, which has that of each column. The node keeps the resulting `Collator`,
+so the planner may move expressions freely and drops the `Collate` nodes.
+
+Under a collator that is not exact (`frontend.types.collators`), comparing, sorting and grouping use `as_key` of the
+values. The planner and the compiler then see plain bytea expressions, for which hashing and their rewrites are right.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from dataclasses import replace
+from typing import TYPE_CHECKING, NamedTuple
+
+from frontend.builtin.registry import COLLATION_KEY, collated_signature
+from frontend.errors import SqlError
+from frontend.sql.plan import logical
+from frontend.sql.plan.walk import expressions_of
+from frontend.types import oids
+from frontend.types.collations import DEFAULT_COLLATION, collation_names, locale_of
+from frontend.types.collators import INDETERMINATE, Collator, collator_of, row_collator
+
+if TYPE_CHECKING:
+    from frontend.sql.binder.statement import StatementBinding
+
+CONFLICT = -1
+"""Stands for the OID of the collation of an expression whose operands have different implicit collations."""
+
+_TEXTSEND = 2415  # The pg_proc entry that stands in for COLLATION_KEY: an immutable function from text to bytea.
+
+
+class Derived(NamedTuple):
+    """The collation of an expression.
+
+    Attributes:
+        oid: 0 if the type has no collation.
+        is_explicit: It comes from a COLLATE clause.
+        conflict: If `oid` is `CONFLICT`, the two collations and the text position of the second.
+    """
+
+    oid: int
+    is_explicit: bool = False
+    conflict: tuple[int, int, int] | None = None
+
+
+NONE = Derived(0)
+
+
+def derive(binding: StatementBinding, expression: logical.Expression) -> Derived:
+    """Return the collation of an expression. Raise 42P21 if it combines different explicit collations."""
+    fact = binding.types.fact(expression.type)
+    if not fact.collation:
+        return NONE
+    if expression.collation:
+        return Derived(expression.collation, isinstance(expression, logical.Collate))
+    found: Derived | None
+    match expression:
+        case logical.ColumnRef(id=identifier):
+            found = binding.collations.get(identifier)
+        case logical.Constant() | logical.ParameterRef() | logical.FieldSelect():
+            found = None
+        case logical.ScalarSubquery(plan=plan) | logical.ArraySubquery(plan=plan):
+            found = Derived(collation_of_column(binding, plan.columns[0]))
+        case logical.Cast() if fact.kind == "d" and fact.collation != DEFAULT_COLLATION:
+            found = None
+        case logical.CaseExpression(branches=branches, otherwise=otherwise):
+            found = combine(binding, [*[result for _, result in branches], otherwise])
+        case _:
+            found = combine(binding, expressions_of(expression))
+    return found if found is not None and found.oid else Derived(fact.collation)
+
+
+def combine(binding: StatementBinding, operands: Iterable[logical.Expression]) -> Derived:
+    """Return the collation that several operands have together. Raise 42P21 for different explicit collations."""
+    best = NONE
+    for operand in operands:
+        found = derive(binding, operand)
+        if found.is_explicit and best.is_explicit and found.oid != best.oid:
+            raise _mismatch(binding, "explicit", (best.oid, found.oid, operand.position), None)
+        if best.is_explicit or not found.oid:
+            continue
+        if found.is_explicit or best.oid in (0, DEFAULT_COLLATION) or found.oid == CONFLICT:
+            best = found
+        elif found.oid not in (best.oid, DEFAULT_COLLATION) and best.oid != CONFLICT:
+            best = Derived(CONFLICT, conflict=(best.oid, found.oid, operand.position))
+    return best
+
+
+def _mismatch(binding: StatementBinding, kind: str, conflict: tuple[int, int, int], hint: str | None) -> SqlError:
+    one, other = [collation_names(binding.catalog, oid)[-1] for oid in conflict[:2]]
+    message = f'collation mismatch between {kind} collations "{one}" and "{other}"'
+    return SqlError("42P21", message, hint=hint, position=conflict[2] or None)
+
+
+def require_determinate(binding: StatementBinding, found: Derived) -> None:
+    """Raise 42P21 if the implicit collations of a key for sorting or grouping conflict."""
+    if found.conflict is not None:
+        hint = "You can choose the collation by applying the COLLATE clause to one or both expressions."
+        raise _mismatch(binding, "implicit", found.conflict, hint)
+
+
+def collation_of_column(binding: StatementBinding, column: logical.Column) -> int:
+    """Return the OID of the collation of a plan's column, 0 if its type has none, or `CONFLICT`."""
+    return derive(binding, logical.ColumnRef(type=column.type, id=column.id)).oid
+
+
+def inherit(
+    binding: StatementBinding, column: logical.Column, values: Sequence[logical.Expression], *, is_call: bool = False
+) -> logical.Column:
+    """Give a new column the collation of the `values` that it is computed from, and return the column.
+
+    Args:
+        is_call: The column stands for a call in an expression, such as an aggregate, so an explicit collation stays
+            explicit. The output of a query has an implicit collation.
+    """
+    if binding.types.fact(column.type).collation:
+        found = combine(binding, values)
+        binding.collations[column.id] = found if is_call else Derived(found.oid)
+    return column
+
+
+def standing_for(
+    binding: StatementBinding, placeholder: logical.Expression, value: logical.Expression
+) -> logical.Expression:
+    """Return a placeholder, such as a `CaseValue`, with the collation of the value that it stands for."""
+    found = derive(binding, value)
+    if found.is_explicit:
+        return logical.Collate(type=placeholder.type, typmod=placeholder.typmod, collation=found.oid, operand=placeholder)
+    return placeholder if found.oid in (0, DEFAULT_COLLATION) else replace(placeholder, collation=found.oid)
+
+
+def collator_for(binding: StatementBinding, operands: Sequence[logical.Expression]) -> Collator | None:
+    """Return the collator for an operation on `operands`, the first of which gives the type. None means C."""
+    first = operands[0]
+    shape = binding.types.shape_of(first, binding.shapes)
+    if isinstance(first, logical.RowConstructor) and first.type == oids.RECORD:
+        fields = tuple([collator_for(binding, [field]) for field in first.fields])
+        return row_collator(binding.catalog.database.locale, fields)
+    return _collator(binding, first.type, combine(binding, operands).oid, shape)
+
+
+def _collator(
+    binding: StatementBinding, type_oid: int, collation: int, shape: Sequence[logical.Column] | None = None
+) -> Collator | None:
+    catalog, types = binding.catalog, binding.types
+    if collation:
+        return INDETERMINATE if collation == CONFLICT else collator_of(locale_of(catalog, collation, type_oid))
+    base = types.base(type_oid)[0]
+    member = types.base(types.element(base) or base)[0]
+    if member == oids.JSONB:
+        return collator_of(locale_of(catalog, DEFAULT_COLLATION, member))
+    if member != oids.RECORD and not types.is_row(member):
+        return None
+    fields = [
+        _collator(binding, field.type, field.collation or types.fact(field.type).collation)
+        for field in shape or types.fields(member) or ()
+    ]
+    return row_collator(catalog.database.locale, tuple(fields))
+
+
+def key_collator(binding: StatementBinding, value: logical.Expression) -> Collator | None:
+    """Return the collator by which a value is sorted or grouped. Raise 42P21 if its collations conflict."""
+    require_determinate(binding, derive(binding, value))
+    return collator_for(binding, [value])
+
+
+def as_key(value: logical.Expression, collator: Collator) -> logical.Call:
+    """Return an expression for the value's key under a collator, which compares like a bytea."""
+    return logical.Call(
+        type=oids.BYTEA,
+        proc_oid=_TEXTSEND,
+        signature=collated_signature(COLLATION_KEY, (collator, value.type == oids.VARCHAR or value.type)),
+        arguments=(value,),
+        strict=True,
+        volatile="i",
+        collator=collator,
+    )
+
+
+def grouping_key(binding: StatementBinding, value: logical.Expression) -> logical.Expression:
+    """Return the expression by whose plain equality `value` is grouped: itself, unless its collator is not exact."""
+    collator = key_collator(binding, value)
+    return value if collator is None or collator.is_exact else as_key(value, collator)
+
+
+def inexact_collators(binding: StatementBinding, columns: Sequence[logical.Column]) -> tuple[Collator | None, ...]:
+    """Return the collator of each column if any is not exact, otherwise ()."""
+    found = [collator_for(binding, [logical.ColumnRef(type=column.type, id=column.id)]) for column in columns]
+    return () if all(collator is None or collator.is_exact for collator in found) else tuple(found)
