@@ -357,7 +357,7 @@ EXTENSIONS = {
         ),
         AvailableExtension(
             "pg_trgm", "1.6", "text similarity measurement and index searching based on trigrams", _PG_TRGM,
-            _PG_TRGM_OPERATORS, operator_classes=("gin_trgm_ops",),
+            _PG_TRGM_OPERATORS, operator_classes=("gin_trgm_ops", "gist_trgm_ops"),
         ),
         AvailableExtension(
             "pg_stat_statements", "1.10", "track planning and execution statistics of all SQL statements executed",

@@ -130,7 +130,8 @@ class Column(msgspec.Struct, frozen=True, kw_only=True):
     fields: tuple[Field, ...] = ()
 
 
-IndexMethod = Literal["btree", "hash", "gin"]
+IndexMethod = Literal["btree", "hash", "gin", "gist", "spgist", "brin"]
+IndexStructure = Literal["", "inverted", "none"]
 
 
 class KeyPart(msgspec.Struct, frozen=True, kw_only=True):
@@ -165,7 +166,9 @@ class Index(Record, frozen=True, kw_only=True, tag="index"):
         immediate: False for the index of a deferrable unique constraint. Two rows may have the same key until the
             constraint is checked, so the entries have the format of a non-unique index.
         valid: The index has entries for all rows. False during a concurrent build and after a failed one.
-        method: The access method given with USING. A hash index is a B-tree that is displayed as a hash index.
+        method: The access method given with USING. All but gin are B-trees, unless `structure` says otherwise.
+        structure: "inverted" for an index that is stored like a GIN index although its method is another. "none" for
+            an index without entries, which only exists in the catalog because no structure would speed its queries up.
     """
 
     schema: int
@@ -183,6 +186,17 @@ class Index(Record, frozen=True, kw_only=True, tag="index"):
     options: dict[str, str] = {}
     immediate: bool = True
     method: IndexMethod = "btree"
+    structure: IndexStructure = ""
+
+    @property
+    def is_inverted(self) -> bool:
+        """Check whether the index has one entry per item of a value, such as an array element."""
+        return self.method == "gin" or self.structure == "inverted"
+
+    @property
+    def is_ordered(self) -> bool:
+        """Check whether the index is a B-tree, with one entry per row."""
+        return self.method != "gin" and not self.structure
 
     @property
     def primary(self) -> bool:

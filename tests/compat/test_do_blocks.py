@@ -52,7 +52,7 @@ def test_concurrent_blocks_lose_no_updates(boreal: Server) -> None:
 
 UNSUPPORTED = [
     "CREATE FUNCTION f() RETURNS int RETURN 1",
-    "EXECUTE 'CREATE INDEX ON t USING brin (a)'",
+    "EXECUTE 'CREATE TABLE heir () INHERITS (t)'",
     "PERFORM to_tsvector('english', 'dogs')",
     "PERFORM 'simple'::regdictionary",
     "PERFORM pg_input_is_valid('[0:1]={1,2}', 'int[]')",

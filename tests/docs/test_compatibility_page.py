@@ -93,8 +93,8 @@ REFUSED: dict[str, list[str]] = {
     ],
     "Foreign tables": ["CREATE FOREIGN TABLE x (a int) SERVER s"],
     "Tablespaces": ["CREATE TABLESPACE x LOCATION '/tmp'"],
-    "GiST, SP-GiST and BRIN indexes": [
-        f"CREATE INDEX ON page_t USING {name} (b)" for name in ("gist", "spgist", "brin")
+    "Parameters of operator classes, such as `siglen`": [
+        "CREATE INDEX ON page_t USING brin (a int4_bloom_ops (false_positive_rate = 0.1))"
     ],
     "`ALTER SYSTEM`": ["ALTER SYSTEM SET work_mem = '1MB'"],
     "`LOAD`, and functions that access server files": [

@@ -90,7 +90,9 @@ def bind_write_target(binding: StatementBinding, table: Table, row_ids: tuple[in
             if constraint.kind == "c" and constraint.expression is not None
         ]
         indexes = [
-            _bind_index(query, table, index, ids) for index in binding.catalog.indexes_of(table) if index.is_maintained
+            _bind_index(query, table, index, ids)
+            for index in binding.catalog.indexes_of(table)
+            if index.is_maintained and index.structure != "none"
         ]
     # The row belongs to the statement's query level, not to the temporary level used above.
     binding.owners.update({identifier: owner for identifier, owner in owners.items() if owner is not None})

@@ -696,7 +696,7 @@ def _child_access_path(catalog: Catalog, child: Table, constraint: Constraint) -
             or {part.number for part in parts} != wanted
         ):
             continue
-        if index.method == "gin":
+        if not index.is_ordered:
             continue
         columns = [
             KeyColumn(child.columns[part.number - 1].type, True, part.descending, part.nulls_first) for part in parts

@@ -133,8 +133,8 @@ class RowWriter:
         self.decode = table_decoder(target.table.columns)
         self.primary = next((bound.index for bound in target.indexes if bound.index.holds_rows), None)
         others = [bound for bound in target.indexes if not bound.index.holds_rows]
-        self.secondary = [bound for bound in others if bound.index.method != "gin"]
-        self.inverted = [bound for bound in others if bound.index.method == "gin"]
+        self.secondary = [bound for bound in others if bound.index.is_ordered]
+        self.inverted = [bound for bound in others if bound.index.is_inverted]
         self.referable = frozenset(self.table.row_key).union(
             *[
                 [part.number for part in bound.index.key]

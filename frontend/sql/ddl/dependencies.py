@@ -32,7 +32,7 @@ from frontend.sql.deparse.stored_text import parse_view, parsed_expression, walk
 from frontend.sql.parser import ast
 from frontend.sql.system_catalog.members import member_name
 from frontend.sql.system_catalog.publications import needed_columns
-from frontend.sql.system_catalog.relations import default_operator_class, operator_class_name
+from frontend.sql.system_catalog.relations import needs_btree_class, operator_class_name
 from storage.catalog.catalog import Catalog
 from storage.catalog.objects import (
     AnyView,
@@ -287,9 +287,10 @@ class Removal:
         """Yield (index OID, key type OID) for each index key that needs an operator class of the extension."""
         name = self.catalog.objects[extension].name
         for other in self.catalog.objects.values():
-            for part in other.key if isinstance(other, Index) and other.method == "gin" else ():
-                is_extended = not part.operator_class and not default_operator_class(part.type, "gin")
-                if part.operator_class in EXTENSIONS[name].operator_classes or (name == "btree_gin" and is_extended):
+            for part in other.key if isinstance(other, Index) else ():
+                assert isinstance(other, Index)
+                is_extended = name == f"btree_{other.method}" and needs_btree_class(part.type, other.method)
+                if part.operator_class in EXTENSIONS[name].operator_classes if part.operator_class else is_extended:
                     yield other.oid, part.type
 
     def _publication_entries(self, table: Table, column: int) -> Iterator[DropTarget]:
@@ -371,6 +372,8 @@ class Removal:
             return f"schema {quote_identifier(self.catalog.objects[item.oid].name)}"
         if item.kind == "operator class":
             classes = EXTENSIONS[self.catalog.objects[item.oid].name].operator_classes
+            if self.catalog.objects[item.oid].name == "btree_gist":
+                return f"operator class gist_{operator_class_name(item.part)} for access method gist"
             return f"operator class {classes[0] if classes else operator_class_name(item.part)} for access method gin"
         if item.kind == "function":
             proc = proc_by_oid(item.part)

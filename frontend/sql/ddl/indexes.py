@@ -18,10 +18,15 @@ from frontend.sql.ddl import expressions, index_jobs, names, table_rewrite
 from frontend.sql.ddl.columns import resolve_collation
 from frontend.sql.ddl.options import INDEX_OPTIONS, checked_options
 from frontend.sql.parser import ast
-from frontend.sql.system_catalog.relations import ACCESS_METHODS, default_operator_class
+from frontend.sql.system_catalog.relations import (
+    ACCESS_METHODS,
+    TRIGRAM_CLASSES,
+    default_operator_class,
+    needs_btree_class,
+)
 from frontend.types import oids
 from frontend.types.casts import is_binary_coercible
-from storage.catalog.objects import Index, IndexMethod, KeyPart, Table, is_temporary
+from storage.catalog.objects import Index, IndexMethod, IndexStructure, KeyPart, Table, is_temporary
 from storage.encoding import keys
 
 if TYPE_CHECKING:
@@ -30,7 +35,6 @@ if TYPE_CHECKING:
     from frontend.sql.ddl.environment import DdlEnvironment, Steps, Work
 
 KEY_COLUMNS_MAX = 32
-_REFUSED_METHODS = ("gist", "brin", "spgist")
 
 
 def create_index(environment: DdlEnvironment, node: ast.CreateIndex) -> Steps:
@@ -105,24 +109,21 @@ def rebuild_index(environment: DdlEnvironment, oid: int, *, concurrently: bool) 
 
 
 def check_method(method: str | None, *, unique: bool = False) -> None:
-    """Raise 0A000 for a PostgreSQL access method that Boreal lacks, or 42704 for an unknown one."""
+    """Raise 42704 for an unknown access method, or 0A000 if it cannot enforce uniqueness."""
     if method in (None, "btree"):
         return
-    if method in ACCESS_METHODS or method in _REFUSED_METHODS:
-        if unique:
-            raise SqlError("0A000", f'access method "{method}" does not support unique indexes')
-        if method not in _REFUSED_METHODS:
-            return
-        raise unsupported(f"access method {method}", hint="Use a btree index.")
-    raise SqlError("42704", f'access method "{method}" does not exist')
+    if method not in ACCESS_METHODS:
+        raise SqlError("42704", f'access method "{method}" does not exist')
+    if unique:
+        raise SqlError("0A000", f'access method "{method}" does not support unique indexes')
 
 
 def _check_simple(method: IndexMethod, node: ast.CreateIndex) -> None:
     """Raise 0A000 if the statement uses an index feature that the non-btree access method lacks."""
     refused = None
-    if node.including:
+    if node.including and method not in ("gist", "spgist"):
         refused = "included columns"
-    elif len(node.elements) > 1 and method == "hash":
+    elif len(node.elements) > 1 and method in ("hash", "spgist"):
         refused = "multicolumn indexes"
     elif any(element.descending for element in node.elements):
         refused = "ASC/DESC options"
@@ -185,7 +186,22 @@ def index_record(
         options=options or {},
         immediate=immediate,
         method=method,
+        structure=_structure(method, parts),
     )
+
+
+def _structure(method: IndexMethod, parts: Sequence[KeyPart]) -> IndexStructure:
+    """Choose how to store an index whose access method Boreal does not implement itself.
+
+    A B-tree answers the comparisons that BRIN, and GiST on scalar types, are used for. An inverted index answers
+    pattern searches. Nothing speeds up the search for overlapping ranges or networks, so such an index has no entries.
+    """
+    if method not in ("gist", "spgist"):
+        return ""
+    if all(part.operator_class == "gist_trgm_ops" for part in parts):
+        return "inverted"
+    is_scalar = not parts[0].operator_class and not default_operator_class(parts[0].type, "gist")
+    return "" if is_scalar and all(keys.is_indexable(part.type) for part in parts) else "none"
 
 
 def _predicate_text(environment: DdlEnvironment, table: Table, predicate: ast.Expression) -> str:
@@ -223,7 +239,7 @@ def rebound_index(environment: DdlEnvironment, index: Index, before: Table, afte
     key, predicate = tuple([rebound(part) for part in index.key]), index.predicate
     if predicate is not None and is_affected(predicate):
         predicate = _predicate_text(environment, after, expressions.parse_expression(predicate))
-    return msgspec.structs.replace(index, key=key, predicate=predicate)
+    return msgspec.structs.replace(index, key=key, predicate=predicate, structure=_structure(index.method, key))
 
 
 def choose_index_name(
@@ -293,7 +309,7 @@ def _key_part(environment: DdlEnvironment, table: Table, element: ast.IndexEleme
         own = types.fact(type_oid).collation
     collation = resolve_collation(name or "expr", type_oid, element.collation, types)
     extensions = environment.draft.catalog.extensions
-    has_extended_class = method == "gin" and "btree_gin" in extensions and bool(default_operator_class(type_oid))
+    has_extended_class = f"btree_{method}" in extensions and needs_btree_class(type_oid, method)
     if not element.opclass or not keys.is_indexable(type_oid):
         _check_indexable(types, type_oid, "btree" if has_extended_class else method)
     return KeyPart(
@@ -338,7 +354,9 @@ def _operator_class(
     if not element.opclass:
         return None
     name = element.opclass[-1]
-    if name == "gin_trgm_ops" and method == "gin" and "pg_trgm" in extensions:
+    if element.opclass_options and method in ("gist", "brin"):
+        raise unsupported("parameters of an operator class")
+    if name in TRIGRAM_CLASSES and TRIGRAM_CLASSES[name][0] == method and "pg_trgm" in extensions:
         if not is_binary_coercible(type_oid, oids.TEXT):
             raise SqlError("42804", f'operator class "{name}" does not accept data type {types.name(type_oid)}')
         return name

@@ -351,7 +351,7 @@ class _TableCheck:
             yield from scan.fetch(BATCH_ROWS)
 
     def _key_text(self, index: Index, row: Row) -> str:
-        if index.method == "gin":
+        if not index.is_ordered:
             return self._row_text(row)
         return index_key_text(self._environment, self._table, index, row)
 

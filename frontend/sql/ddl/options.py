@@ -52,6 +52,9 @@ INDEX_OPTIONS: dict[str, dict[str, str | _Range]] = {
     "btree": {"fillfactor": (10, 100), "deduplicate_items": _BOOLEAN},
     "hash": {"fillfactor": (10, 100)},
     "gin": {"fastupdate": _BOOLEAN, "gin_pending_list_limit": (64, 2**31 - 1)},
+    "gist": {"fillfactor": (10, 100), "buffering": "auto"},
+    "spgist": {"fillfactor": (10, 100)},
+    "brin": {"pages_per_range": (1, 131072), "autosummarize": _BOOLEAN},
 }
 """Index options by access method."""
 VIEW_OPTIONS: dict[str, str | _Range] = {

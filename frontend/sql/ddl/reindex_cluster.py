@@ -100,7 +100,7 @@ def cluster(environment: DdlEnvironment, node: ast.Cluster) -> Steps:
         yield from _put_in_order(environment, table)
         return "CLUSTER"
     index = own_index(environment, table, node.index)
-    if index.method != "btree":
+    if index.method not in ("btree", "gist"):
         message = f'cannot cluster on index "{index.name}" because access method does not support clustering'
         raise SqlError("0A000", message)
     if index.predicate is not None:

@@ -82,7 +82,7 @@ class Sampler:
         if catalog is None:
             return
         for index in catalog.indexes_of(table):
-            bound = None if index.method == "gin" else bound_parts(table, index, catalog)
+            bound = bound_parts(table, index, catalog) if index.is_ordered else None
             for part, key in zip(index.key, () if bound is None else bound[0], strict=False):
                 if part.expression is not None:
                     yield IndexedExpression(key.type, part.expression), row_values(table, [key], plain_context(catalog))

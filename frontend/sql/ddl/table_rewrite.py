@@ -181,7 +181,9 @@ def entries_maker(
 ) -> Callable[[Row, bytes], list[tuple[bytes, bytes, bool]]]:
     """Return a function that maps (row, row key) to the row's index entries as (key, value, is_unique)."""
     writer, context = table_writer(environment, table), environment.context
-    if index.method == "gin":
+    if index.structure == "none":
+        return lambda row, key: []
+    if index.is_inverted:
         items_of = writer.items_maker(index.oid)
         return lambda row, key: [(entry, key[keys.PREFIX_LENGTH :], False) for entry in items_of(row, key, context)]
     entry_of = writer.entry_maker(index.oid)

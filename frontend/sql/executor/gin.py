@@ -209,7 +209,7 @@ def _value_class(type_oid: int) -> OperatorClass:
 def operator_class(name: str | None, type_oid: int) -> OperatorClass:
     """Return the operator class `name` for values of type `type_oid`; None selects the type's default."""
     element = element_type(type_oid)
-    if name == "gin_trgm_ops":
+    if name in ("gin_trgm_ops", "gist_trgm_ops"):
         return _TRIGRAMS
     if type_oid == oids.JSONB:
         return _JSONB_PATHS if name == "jsonb_path_ops" else _JSONB

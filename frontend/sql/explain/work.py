@@ -167,7 +167,7 @@ class EstimatedWork:
             if is_unchanged or bound.index.holds_rows:
                 continue
             mean = self._mean_bytes(table, bound.index)
-            entries = max(mean / INVERTED_ENTRY_BYTES, 1.0) if bound.index.method == "gin" else 1.0
+            entries = max(mean / INVERTED_ENTRY_BYTES, 1.0) if bound.index.is_inverted else 1.0
             writes += entries * (puts + deletes)
             size += entries * (puts + deletes) * max(mean / entries, ACCESS_BYTES_MIN)
             lookups += puts and bound.index.unique

@@ -177,7 +177,9 @@ def shapes(scan: logical.Scan, catalog: Catalog | None, *, inverted: bool = Fals
         return found
     for oid in table.indexes:
         index = catalog.objects.get(oid)
-        if not isinstance(index, Index) or index.holds_rows or not index.valid or (index.method == "gin") != inverted:
+        if not isinstance(index, Index) or index.holds_rows or not index.valid:
+            continue
+        if not (index.is_inverted if inverted else index.is_ordered):
             continue
         bound = bound_parts(table, index, catalog)
         if bound is None:

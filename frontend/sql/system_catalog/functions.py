@@ -417,8 +417,8 @@ _METHOD_PROPERTIES = {
 }
 _INDEX_PROPERTIES = {
     "clusterable": {"btree", "gist"},
-    "index_scan": {"btree", "hash", "gist"},
-    "bitmap_scan": {"btree", "hash", "gist", "gin"},
+    "index_scan": {"btree", "hash", "gist", "spgist"},
+    "bitmap_scan": {"btree", "hash", "gist", "gin", "spgist", "brin"},
     "backward_scan": {"btree", "hash"},
 }
 """The access methods that have each property."""

@@ -62,16 +62,15 @@ TYPE_OID = 1247
 INT4_ARRAY_OID = 1007
 EXTENSION_OID = 3079
 HEAP = 2
-ACCESS_METHODS = {"btree": 403, "hash": 405, "gist": 783, "gin": 2742}
+ACCESS_METHODS = {"btree": 403, "hash": 405, "gist": 783, "gin": 2742, "brin": 3580, "spgist": 4000}
 """The OID of each access method in pg_am."""
 FIRST_USER_OID = 16384
 OPERATOR_CLASS_OID = 2616
 OPERATOR_FAMILY_OID = 2753
-_GIN = ACCESS_METHODS["gin"]
-_TRIGRAM_CLASS = 15883
-"""OID of pg_trgm's operator class for GIN indexes."""
-_EXTENDED_CLASSES = 0x80000000
-"""The OID of a btree_gin operator class is this offset plus the OID of the type's btree operator class."""
+TRIGRAM_CLASSES = {"gin_trgm_ops": ("gin", 15883), "gist_trgm_ops": ("gist", 14900)}
+"""The access method and OID of each of pg_trgm's operator classes."""
+_EXTENDED_CLASSES = {"gin": 0x80000000, "gist": 0x90000000}
+"""The OID of a btree_gin or btree_gist operator class is this offset plus the OID of the type's btree class."""
 
 # Objects without their own catalog record get OIDs in the upper half of the OID space, derived from their parent's OID.
 _DEFAULT_BASE = 0x80000000
@@ -450,8 +449,8 @@ def operator_class_name(type_oid: int) -> str:
 def operator_class_oid(part: KeyPart, method: str = "btree") -> int:
     """Return the OID of an index key column's operator class."""
     if part.operator_class:
-        return _operator_classes(method)[1].get(part.operator_class, _TRIGRAM_CLASS)
-    return default_operator_class(part.type, method) or _EXTENDED_CLASSES + default_operator_class(part.type)
+        return _operator_classes(method)[1].get(part.operator_class) or TRIGRAM_CLASSES[part.operator_class][1]
+    return default_operator_class(part.type, method) or _EXTENDED_CLASSES[method] + default_operator_class(part.type)
 
 
 def extension_operator_classes(catalog: Catalog) -> Iterator[tuple[Extension, Row]]:
@@ -462,14 +461,22 @@ def extension_operator_classes(catalog: Catalog) -> Iterator[tuple[Extension, Ro
     extension = catalog.extensions.get("pg_trgm")
     if extension is not None:
         place = extension.schema, extension.owner
-        yield extension, (_TRIGRAM_CLASS, _GIN, "gin_trgm_ops", *place, _TRIGRAM_CLASS, 25, False, 23)
-    extension = catalog.extensions.get("btree_gin")
-    if extension is not None:
-        place = extension.schema, extension.owner
-        for row in catalog_rows.builtin_rows("pg_opclass"):
-            if row[1] == ACCESS_METHODS["btree"] and row[7] and not default_operator_class(row[6], "gin"):
-                oid = _EXTENDED_CLASSES + row[0]
-                yield extension, (oid, _GIN, row[2], *place, oid, row[6], True, 0)
+        for name, (method, oid) in TRIGRAM_CLASSES.items():
+            yield extension, (oid, ACCESS_METHODS[method], name, *place, oid, 25, False, 23)
+    for method, offset in _EXTENDED_CLASSES.items():
+        extension = catalog.extensions.get(f"btree_{method}")
+        for row in () if extension is None else catalog_rows.builtin_rows("pg_opclass"):
+            if extension and row[1] == ACCESS_METHODS["btree"] and row[7] and needs_btree_class(row[6], method):
+                name, oid = f"gist_{row[2]}" if method == "gist" else row[2], offset + row[0]
+                place = extension.schema, extension.owner
+                yield extension, (oid, ACCESS_METHODS[method], name, *place, oid, row[6], True, 0)
+
+
+def needs_btree_class(type_oid: int, method: str) -> bool:
+    """Check whether the type's default operator class for `method` is that of btree_gin or btree_gist."""
+    is_extended = method in _EXTENDED_CLASSES and not default_operator_class(type_oid, method)
+    is_container = bool(default_operator_class(type_oid, "gin"))
+    return is_extended and not is_container and bool(default_operator_class(type_oid))
 
 
 @rows_of("pg_catalog", "pg_opclass")
