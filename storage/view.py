@@ -42,6 +42,7 @@ from rocksdict import BlockBasedOptions, Cache, DBCompressionType, Options, Rdic
 from journal.errors import CorruptData
 from journal.event import Event, Write
 from journal.value_chunks import ChunkAssembler
+from storage.catalog.objects import C_LOCALE, Locale
 from storage.cache.column_pages import ReadAhead
 from storage.catalog.catalog import Catalog
 from storage.catalog.databases import Catalogs, CurrentCatalog, first_catalogs
@@ -185,6 +186,8 @@ class StorageView:
     """
 
     partial_format = PARTIAL_FORMAT
+
+    _first_locale = C_LOCALE
 
     write_delay_seconds = 0.0
     """How long to hold back the reply to each commit, because storage nodes lag. Only a gateway's view sets it."""
@@ -535,14 +538,20 @@ class StorageView:
 
     def _change_catalog(self) -> None:
         if self._changed_objects:
-            self.catalogs = catalogs = self.catalogs.replace(self._changed_objects, self._changed_version)
+            catalogs, version = self.catalogs, self._changed_version
+            if not catalogs.version and self._first_locale != C_LOCALE:
+                catalogs = first_catalogs().at(version)  # see `first_catalogs`
+            self._set_catalogs(catalogs.replace(self._changed_objects, version))
             self._changed_objects = {}
-            for database, current in [*self._current_catalogs.items()]:
-                catalog = catalogs.of(database)
-                if catalog is None:
-                    del self._current_catalogs[database]
-                    catalog = current.catalog.replace({database: None}, catalogs.version)
-                current.catalog = catalog
+
+    def _set_catalogs(self, catalogs: Catalogs) -> None:
+        self.catalogs = catalogs
+        for database, current in [*self._current_catalogs.items()]:
+            catalog = catalogs.of(database)
+            if catalog is None:
+                del self._current_catalogs[database]
+                catalog = current.catalog.replace({database: None}, catalogs.version)
+            current.catalog = catalog
 
     # ── the catalogs ───────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -552,6 +561,12 @@ class StorageView:
         if current is None:
             current = self._current_catalogs[database] = CurrentCatalog(self.catalogs.by_database[database])
         return current
+
+    def assume_locale(self, locale: Locale) -> None:
+        """Give the initial databases this locale for as long as the journal has no catalog record."""
+        self._first_locale = locale
+        if not self.catalogs.version:
+            self._set_catalogs(first_catalogs(locale))
 
     def load_catalogs(self, snapshot: int) -> Catalogs:
         """Load the catalogs as of `snapshot` from RocksDB."""
@@ -573,7 +588,7 @@ class StorageView:
             found[oid] = _with_version(decode_object(value), commit_ts) if value else None
         else:
             raise damage(self._database, last or CATALOG_PREFIX)
-        return first_catalogs().replace(found, version).at(version)
+        return first_catalogs().replace(found, version).at(version) if found else first_catalogs(self._first_locale)
 
     def catalogs_at(self, snapshot: int) -> Catalogs:
         """Return the catalogs as of `snapshot`, from the cache if they were requested recently.

@@ -50,6 +50,10 @@ IDENTITY_VALUE = "identity nextval(regclass)"
 It corresponds to PostgreSQL's NextValueExpr and cannot be called from SQL.
 """
 
+COLLATION_KEY = "collation_key(anyelement)"
+"""The pseudo-function that gives a value's key under a collation (`frontend.sql.binder.collations`)."""
+COLLATION_KEYS = f"{COLLATION_KEY} of each element"
+
 Function = TypeVar("Function", bound=Callable[..., Any])
 
 
@@ -78,7 +82,8 @@ class ScalarImplementation:
     @property
     def may_return_null(self) -> bool:
         """Check whether non-NULL arguments can produce NULL, based on the mypy-checked return annotation."""
-        return "None" in str(getattr(self.call, "__annotations__", {}).get("return", ""))
+        call = getattr(self.call, "func", self.call)  # of a partial
+        return "None" in str(getattr(call, "__annotations__", {}).get("return", ""))
 
 
 class Accumulator(Protocol):
@@ -154,6 +159,31 @@ SCALARS: dict[str, ScalarImplementation] = {}
 AGGREGATES: dict[str, AggregateImplementation] = {}
 WINDOWS: dict[str, WindowFunction] = {}
 SET_RETURNING: dict[str, SetReturningImplementation] = {}
+
+COLLATED: dict[str, Callable[[Any, int], Any]] = {}
+"""The functions that depend on the collation (`frontend.sql.functions.collated`)."""
+
+
+def collated_signature(signature: str, collator: object, type_oid: int) -> str:
+    """Return the signature under which a function in `COLLATED` is implemented for a collator and argument type.
+
+    The implementation is registered on first use, so everything that looks up a call by its signature finds it. If the
+    collator makes no difference, the result is `signature` itself.
+    """
+    collated = f"{signature} for {type_oid} with {collator!r}"
+    if not any(collated in table for table in _TABLES.values()):
+        implementation = COLLATED[signature](collator, type_oid)
+        if implementation is None:
+            return signature
+        _TABLES[type(implementation)][collated] = implementation
+    return collated
+
+
+_TABLES: dict[type, dict[str, Any]] = {
+    ScalarImplementation: SCALARS,
+    AggregateImplementation: AGGREGATES,
+    SetReturningImplementation: SET_RETURNING,
+}
 
 
 def scalar(

@@ -99,7 +99,8 @@ class StreamedRelation:
         `key` must start with `key_prefix`.
         """
         numbers = self.table.key_columns
-        values = keys.row_key_values(key, [self.table.columns[number - 1].type for number in numbers])
+        columns = [self.table.columns[number - 1] for number in numbers]
+        values = keys.row_key_values(key, [column.type for column in columns], [column.locale for column in columns])
         if not values:
             return None
         row = KeyOnly([None] * len(self.table.columns))

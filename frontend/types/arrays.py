@@ -282,8 +282,8 @@ def array_behavior(element_oid: int, delimiter: str, element: TypeBehavior) -> T
         apply_typmod=apply_typmod,
         typmod_in=element.typmod_in,
         typmod_out=element.typmod_out,
-        sort_key=_array_key(element.sort_key),
-        hash_key=_array_key(element.hash_key),
+        sort_key=array_key(element.sort_key),
+        hash_key=array_key(element.hash_key),
     )
 
 
@@ -314,7 +314,9 @@ def any_array_behavior(behavior_of: Callable[[int], TypeBehavior]) -> TypeBehavi
     )
 
 
-def _array_key(element_key: Callable[[Any], Any] | None) -> Callable[[list[Any]], Any]:
+def array_key(element_key: Callable[[Any], Any] | None) -> Callable[[list[Any]], Any]:
+    """Return the sort or hash key function of arrays, given that of their elements."""
+
     def key(value: list[Any]) -> Any:
         items = tuple(
             (True, None) if item is None else (False, item if element_key is None else element_key(item))
@@ -423,8 +425,8 @@ def vector_behavior(element_oid: int, element: TypeBehavior) -> TypeBehavior:
         data = send_array(value, element_oid, lambda item: element.send(item, context), 0)
         return data if value else struct.pack(">iiIii", 1, 0, element_oid, 0, 0)
 
-    order = vector_key if element_oid == oids.OID else _array_key(None)
-    return TypeBehavior(input_vector, output_vector, receive, send, sort_key=order, hash_key=_array_key(None))
+    order = vector_key if element_oid == oids.OID else array_key(None)
+    return TypeBehavior(input_vector, output_vector, receive, send, sort_key=order, hash_key=array_key(None))
 
 
 def vector_key(value: list[Any]) -> tuple[int, tuple[Any, ...]]:

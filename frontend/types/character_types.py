@@ -67,13 +67,11 @@ class CharacterType:
 
     Attributes:
         lower, upper: Map the case of a text.
-        is_tailored: The case mapping differs from Unicode's default, which is that of Python's `str.lower`.
     """
 
     def __init__(self, name: str, *, is_icu: bool) -> None:
         self.name, self._is_icu = name, is_icu
         language = re.split("[-_.@]", name)[0]
-        self.is_tailored = language in (*_DOTTED_I, "lt", "C", "POSIX")
         self.lower: Callable[[str], str] = lower_ascii
         self.upper: Callable[[str], str] = upper_ascii
         if is_c_utf8(name):
@@ -84,6 +82,10 @@ class CharacterType:
         elif not is_c(name):
             self.lower = lambda text: text.lower() if text.isascii() else _case_map("toLower", name)(text)
             self.upper = lambda text: text.upper() if text.isascii() else _case_map("toUpper", name)(text)
+
+    def casefold(self, text: str) -> str:
+        """Convert a text to a form in which case makes no difference."""
+        return str(icu().CaseMap.fold(text)) if self._is_icu else self.lower(text)
 
     def initcap(self, text: str) -> str:
         """Convert the first letter of each word to uppercase and the others to lowercase."""

@@ -21,6 +21,8 @@ from collections.abc import Callable
 from functools import cached_property, lru_cache, partial
 from typing import Any
 
+from msgspec.structs import astuple, replace
+
 from frontend.errors import SqlError
 from frontend.types import oids
 from frontend.types.arrays import array_key
@@ -66,6 +68,7 @@ class Collator:
 
     def __init__(self, locale: Locale, fields: tuple[Collator | None, ...] = ()) -> None:
         self.locale, self.fields = locale, fields
+        self._identity = astuple(replace(locale, version="")), fields
         is_bytewise = not locale.icu and (is_c(locale.collate) or is_c_utf8(locale.collate))
         self._name = "" if is_bytewise else locale.icu or re.split("[.@]", locale.collate)[0].replace("_", "-")
         self.is_exact: bool = (
@@ -76,17 +79,23 @@ class Collator:
             self.order = self._name, locale.rules, locale.is_deterministic, locale.folding, fields
 
     def __repr__(self) -> str:
-        return f"Collator({self.locale!r}, {self.fields!r})"
+        return f"Collator{self._identity!r}"
 
     def __eq__(self, other: object) -> bool:
-        return isinstance(other, Collator) and (self.locale, self.fields) == (other.locale, other.fields)
+        return isinstance(other, Collator) and self._identity == other._identity
 
     def __hash__(self) -> int:
-        return hash((self.locale, self.fields))
+        return hash(self._identity)
 
     def character_type(self, purpose: str) -> CharacterType:
         """Return the case mapping and classes. `purpose` names the caller in the error of `INDETERMINATE`."""
         return character_type(self.locale.icu, True) if self.locale.icu else character_type(self.locale.ctype)
+
+    @property
+    def has_tailored_case(self) -> bool:
+        """Check whether the case mapping is neither that of C nor Unicode's default, as in Turkish."""
+        name = self.locale.icu or self.locale.ctype
+        return is_c_utf8(name) or re.split("[-_]", name)[0] in ("tr", "az", "lt")
 
     @cached_property
     def _icu(self) -> Any:

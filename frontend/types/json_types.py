@@ -298,28 +298,32 @@ class _Checker:
 _NULL, _STRING, _NUMBER, _BOOLEAN, _ARRAY, _OBJECT = range(6)
 
 
-def jsonb_key(text: str) -> tuple[Any, ...]:
+def jsonb_key(text: str, string_key: Callable[[str], Any] = str) -> tuple[Any, ...]:
     """Return the sort key of a jsonb value.
 
     The order is object > array > boolean > number > string > null, and a container with more members is greater. As in
     PostgreSQL, an empty top-level array sorts before everything else, including scalars.
+
+    Args:
+        string_key: The sort key of strings and of object keys.
     """
     value = _DECODER.decode(text)
-    return (-1,) if value == [] else _key(value)
+    return (-1,) if value == [] else _key(value, string_key)
 
 
-def _key(value: Any) -> tuple[Any, ...]:
+def _key(value: Any, string_key: Callable[[str], Any]) -> tuple[Any, ...]:
     if isinstance(value, JsonNumber):
         return _NUMBER, parse_numeric(value)
     if isinstance(value, str):
-        return _STRING, value
+        return _STRING, string_key(value)
     if value is None:
         return (_NULL,)
     if isinstance(value, bool):
         return _BOOLEAN, value
     if isinstance(value, dict):
-        return _OBJECT, len(value), tuple((key, _key(value[key])) for key in sorted(value, key=key_order))
-    return _ARRAY, len(value), tuple(_key(item) for item in value)
+        names = sorted(value, key=key_order)
+        return _OBJECT, len(value), tuple((string_key(name), _key(value[name], string_key)) for name in names)
+    return _ARRAY, len(value), tuple(_key(item, string_key) for item in value)
 
 
 def _json_input(text: str, typmod: int, context: Context) -> str:

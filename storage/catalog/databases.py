@@ -15,6 +15,9 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Final
 
+from msgspec.structs import replace
+
+from storage.catalog.objects import C_LOCALE, Locale
 from storage.catalog.bootstrap import bootstrap_catalogs
 from storage.catalog.catalog import Catalog
 from storage.catalog.objects import DATABASE_OID, CatalogObject, Database, Extension, Publication, Role, Schema, Table
@@ -118,9 +121,16 @@ class Catalogs:
         return schema.database if isinstance(schema, Schema) else self._home_before(item.schema)
 
 
-def first_catalogs() -> Catalogs:
-    """Build the catalogs of a new cluster."""
-    return Catalogs(bootstrap_catalogs(), 0)
+def first_catalogs(locale: Locale = C_LOCALE) -> Catalogs:
+    """Build the catalogs of a new cluster.
+
+    Stored records are always applied to the catalogs with the locale C, so that all nodes and all releases agree. Any
+    other locale is provisional: the cluster's first DDL stores it by writing the records of the initial databases.
+    """
+    catalogs = Catalogs(bootstrap_catalogs(), 0)
+    if locale == C_LOCALE:
+        return catalogs
+    return catalogs.replace({item.oid: replace(item, locale=locale) for item in catalogs.first.databases}, 0)
 
 
 class CurrentCatalog:

@@ -93,6 +93,30 @@ class Field(msgspec.Struct, frozen=True, array_like=True):
     dropped: bool = False
 
 
+class Locale(msgspec.Struct, frozen=True, array_like=True):
+    """The rules for comparing text and for mapping its case. `frontend.types.collators` implements them.
+
+    Attributes:
+        collate, ctype: LC_COLLATE and LC_CTYPE, as an operating system names them.
+        icu: An ICU locale. If set, it applies instead of those two.
+        rules: Additional ICU collation rules.
+        is_deterministic: Only identical texts are equal.
+        folding: For citext, the name of the locale that converts values to lowercase before they are compared.
+        version: The ICU version that computed the index keys, or "" if the order is that of the bytes.
+    """
+
+    collate: str = "C"
+    ctype: str = "C"
+    icu: str = ""
+    rules: str = ""
+    is_deterministic: bool = True
+    folding: str = ""
+    version: str = ""
+
+
+C_LOCALE = Locale()
+
+
 class Column(msgspec.Struct, frozen=True, kw_only=True):
     """A column of a table or view, or an attribute of a composite type.
 
@@ -107,6 +131,7 @@ class Column(msgspec.Struct, frozen=True, kw_only=True):
             type's default.
         fields: The attributes of the column's composite type, also for an array of or a domain over such a type. ALTER
             TYPE keeps them current.
+        locale: What `collation` means for a table's row keys. None if they hold the value's own bytes.
     """
 
     number: int
@@ -128,6 +153,7 @@ class Column(msgspec.Struct, frozen=True, kw_only=True):
     compressed: str = ""
     options: dict[str, str] = {}
     fields: tuple[Field, ...] = ()
+    locale: Locale | None = None
 
 
 IndexMethod = Literal["btree", "hash", "gin", "gist", "spgist", "brin"]
@@ -139,6 +165,7 @@ class KeyPart(msgspec.Struct, frozen=True, kw_only=True):
 
     Attributes:
         collation: OID of the collation given with COLLATE, or 0 if it is the column's or the type's own.
+        locale: The locale by which the keys are ordered. None if they hold the value's own bytes.
     """
 
     number: int
@@ -149,6 +176,7 @@ class KeyPart(msgspec.Struct, frozen=True, kw_only=True):
     nulls_first: bool = False
     operator_class: str | None = None
     collation: int = 0
+    locale: Locale | None = None
 
 
 class Index(Record, frozen=True, kw_only=True, tag="index"):
@@ -480,6 +508,7 @@ class Database(Record, frozen=True, kw_only=True, tag="database"):
         settings: Defaults for all sessions in the database.
         default_settings: Defaults for all databases (ALTER ROLE ALL), with the lowest precedence. They are stored in
             the record of `postgres`.
+        locale: The locale of the collation "default".
     """
 
     connection_limit: int = -1
@@ -490,6 +519,7 @@ class Database(Record, frozen=True, kw_only=True, tag="database"):
 
     builtin_acls: tuple[BuiltinAcl, ...] = ()
     default_acls: tuple[DefaultAcl, ...] = ()
+    locale: Locale = C_LOCALE
 
 
 class PublishedRelation(msgspec.Struct, frozen=True, kw_only=True):
@@ -675,6 +705,12 @@ class SchemaMember(Record, frozen=True, kw_only=True):
         return None
 
 
+class Collation(SchemaMember, frozen=True, kw_only=True, tag="collation"):
+    """A collation: a name for a locale."""
+
+    locale: Locale
+
+
 class Parameter(msgspec.Struct, frozen=True, kw_only=True):
     """A parameter of a routine.
 
@@ -759,6 +795,7 @@ CatalogObject = (
     | UserType
     | Extension
     | Routine
+    | Collation
 )
 Relation = Table | View | Index | Sequence
 

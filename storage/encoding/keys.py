@@ -10,6 +10,7 @@ Each column is self-delimiting, so no key is a prefix of another key of the same
     float4/8               IEEE bits, flipped so that they sort; NaN is greatest, -0 = 0
     numeric                class byte, exponent, base-100 digits (see `_encode_numeric`)
     text family, bits      UTF-8, then 00 (PostgreSQL's text has no zero byte); bpchar without trailing blanks
+    text with a collation  ICU's sort key, which ends with 00, then as above (see `frontend.types.collators`)
     bytea                  00 escaped as 00 FF, then 00 00
     inet, cidr, macaddr    unchanged: the first byte or the type determines the length
     uuid                   16 bytes
@@ -38,8 +39,10 @@ import json
 import struct
 from collections.abc import Callable, Sequence
 from decimal import Decimal
-from typing import Any, NamedTuple
+from itertools import zip_longest
+from typing import Any, NamedTuple, Protocol
 
+from storage.catalog.objects import Locale
 from storage.catalog.type_oids import CASELESS_TEXT, HSTORE, form_of
 from storage.encoding.ascii_case import lower_ascii
 from storage.encoding.rows import MULTIRANGE_RANGES, RANGE_ARRAYS, RANGE_SUBTYPES, Range
@@ -292,7 +295,9 @@ def is_indexable(type_oid: int) -> bool:
     return type_oid in _ENCODERS or _ARRAY_ELEMENTS.get(type_oid) in _ENCODERS
 
 
-def _array_encoder(element: Callable[[Any], bytes]) -> Callable[[Any], bytes]:
+def array_encoder(element: Callable[[Any], bytes]) -> Callable[[Any], bytes]:
+    """Return the encoder for arrays, given that for their elements."""
+
     def encode_array(value: list[Any]) -> bytes:
         shape = b""
         while value and isinstance(value[0], list):
@@ -309,7 +314,13 @@ def value_encoder(type_oid: int) -> Callable[[Any], bytes]:
     """Return the encoder for non-NULL values of a type. Raises KeyError if the type cannot be indexed."""
     type_oid = form_of(type_oid)
     encoder = _ENCODERS.get(type_oid)
-    return encoder if encoder is not None else _array_encoder(_ENCODERS[_ARRAY_ELEMENTS[type_oid]])
+    return encoder if encoder is not None else array_encoder(_ENCODERS[_ARRAY_ELEMENTS[type_oid]])
+
+
+class KeyOrder(Protocol):
+    """A collation's encoding of key values, which replaces that of their type."""
+
+    def encoder(self, type_oid: int) -> Callable[[Any], bytes]: ...
 
 
 class KeyColumn(NamedTuple):
@@ -319,6 +330,7 @@ class KeyColumn(NamedTuple):
     nullable: bool = True
     descending: bool = False
     nulls_first: bool = False
+    collator: KeyOrder | None = None
 
 
 _MARKED: dict[Callable[[Any], bytes], tuple[Callable[[int, int], bytes], int]] = {
@@ -329,7 +341,7 @@ _MARKED: dict[Callable[[Any], bytes], tuple[Callable[[int, int], bytes], int]] =
 
 def column_encoder(column: KeyColumn) -> Callable[[Any], bytes]:
     """Return the encoder for one key column, including NULL handling and sort direction."""
-    encode = value_encoder(column.type)
+    encode = value_encoder(column.type) if column.collator is None else column.collator.encoder(column.type)
     if not column.nullable:
         if not column.descending:
             return encode
@@ -376,16 +388,23 @@ _SIGNED = {21: 2, 23: 4, 1082: 4, 20: 8, 1083: 8, 1114: 8, 1184: 8}
 """Width in bytes, by OID, of the types that are encoded with the sign bit flipped."""
 
 
-def row_key_values(key: bytes, type_oids: Sequence[int]) -> list[Any] | None:
+def row_key_values(key: bytes, type_oids: Sequence[int], locales: Sequence[Locale | None] = ()) -> list[Any] | None:
     """Decode the column values from a row key or from the key of a primary key index entry.
 
     Returns None if a column's type cannot be decoded from its key bytes (numeric, bpchar and others).
+
+    Args:
+        locales: The locale of each key column, if any has one.
     """
     values: list[Any] = []
     place = PREFIX_LENGTH
     has_markers = _PREFIX.unpack_from(key)[1] != 0
-    for type_oid in map(form_of, type_oids):
+    for type_oid, locale in zip_longest(map(form_of, type_oids), locales):
         place += has_markers
+        if locale is not None:
+            if not locale.is_deterministic:
+                return None
+            place = key.find(0, place) + 1
         if type_oid in _SIGNED:
             size = _SIGNED[type_oid]
             values.append(int.from_bytes(key[place : place + size], "big") - (1 << 8 * size - 1))

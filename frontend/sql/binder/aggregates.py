@@ -10,8 +10,12 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import replace
+from operator import is_
 from typing import TypeVar
 
+from frontend.sql.binder.collations import collator_for, grouping_key, inherit, key_collator, with_collation
+from frontend.builtin.procs import procs_by_name
+from frontend.types import oids
 from frontend.builtin.procs import Proc, aggregate_by_oid
 from frontend.errors import SqlError
 from frontend.sql.binder.calls import bind_filter, level_of, require_distinct_support
@@ -47,9 +51,11 @@ def bind_aggregate(
                     "in an aggregate with DISTINCT, ORDER BY expressions must appear in argument list",
                     position=key.expression.position or None,
                 )
+    is_compared = node.distinct or proc.name in ("min", "max")
     call = logical.AggregateCall(
         proc_oid=proc.oid,
-        signature=signature(proc.oid),
+        signature=with_collation(query.binding, signature(proc.oid), arguments),
+        collators=tuple([collator_for(query.binding, [item]) for item in arguments]) if is_compared else (),
         arguments=tuple(arguments),
         type=result,
         distinct=node.distinct,
@@ -131,9 +137,12 @@ def bind_ordered_set(
     keys = tuple(
         [make_sort_key(query, value, item) for value, item in zip(sorted_values, node.within_group, strict=True)]
     )
+    if facts.kind == "h":
+        compared = zip(keys, direct_values, strict=True)
+        keys = tuple([replace(key, collator=collator_for(binding, [key.expression, value])) for key, value in compared])
     call = logical.AggregateCall(
         proc_oid=proc.oid,
-        signature=signature(proc.oid),
+        signature=with_collation(binding, signature(proc.oid), sorted_values),
         arguments=tuple([key.expression for key in keys]),
         type=result,
         filter=bind_filter(query, node),
@@ -161,7 +170,7 @@ def register_aggregate(query: Query, call: logical.AggregateCall, node: ast.Func
     for existing, column in owner.aggregates:
         if existing == call:
             return reference(column, node.position)
-    column = owner.column(node.names[-1], call.type)
+    column = inherit(query.binding, owner.column(node.names[-1], call.type), call.arguments, is_call=True)
     owner.aggregates.append((call, column))
     owner.aggregate_position = owner.aggregate_position or node.position
     return reference(column, node.position)
@@ -323,7 +332,7 @@ class Grouping:
             *[column for _, column in self.query.aggregates],
             *[column for _, column, _ in self.query.groupings],
         ]
-        return logical.Aggregate(
+        node = logical.Aggregate(
             columns=tuple(columns),
             input=source,
             keys=tuple(self.keys),
@@ -331,6 +340,35 @@ class Grouping:
             grouping_sets=self.sets,
             groupings=groupings,
         )
+        keys = tuple([grouping_key(self.query.binding, key) for key in self.keys])
+        return node if all(map(is_, keys, self.keys)) else self._by_collation_keys(node, keys)
+
+    def _by_collation_keys(self, node: logical.Aggregate, keys: tuple[logical.Expression, ...]) -> logical.Plan:
+        """Group by `keys`, of which some are collation keys. Each of those columns shows one value of its group."""
+        (any_value,) = procs_by_name("any_value")
+        columns = list(node.columns)
+        outputs: list[logical.Expression] = [*map(reference, columns)]
+        calls: list[logical.AggregateCall] = []
+        for place, (key, value) in enumerate(zip(keys, node.keys, strict=True)):
+            if key is value:
+                continue
+            columns[place], member = self.query.new_column("group_key", key), self.query.new_column("member", value)
+            columns.insert(len(keys) + len(calls), member)
+            calls.append(
+                logical.AggregateCall(
+                    proc_oid=any_value.oid, signature=signature(any_value.oid), arguments=(value,), type=value.type
+                )
+            )
+            is_grouped = logical.NullTest(type=oids.BOOL, operand=reference(columns[place]), negated=True)
+            outputs[place] = logical.CaseExpression(  # A grouping set may leave the key out.
+                type=value.type,
+                typmod=value.typmod,
+                operand=None,
+                branches=((is_grouped, reference(member)),),
+                otherwise=logical.Constant(type=value.type, value=None),
+            )
+        grouped = replace(node, columns=tuple(columns), keys=keys, aggregates=(*calls, *node.aggregates))
+        return logical.Project(columns=node.columns, input=grouped, expressions=tuple(outputs))
 
 
 def _key_name(query: Query, key: logical.Expression) -> str:

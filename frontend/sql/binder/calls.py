@@ -12,6 +12,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import replace
 from functools import cache
 
+from frontend.sql.binder.collations import inherit, with_collation
 from frontend.builtin.installed_extensions import extension_function, schema_of
 from frontend.builtin.procs import Proc, aggregate_by_oid, procs_by_name
 from frontend.errors import SqlError
@@ -52,6 +53,7 @@ def place_set_returning(query: Query, bound: logical.SetReturningCall, name: str
         if existing == bound:
             return reference(column, bound.position)
     column = query.column(name, bound.type, bound.typmod, bound.columns or None)
+    inherit(query.binding, column, [bound], is_call=True)
     query.set_returning.append((bound, column))
     return reference(column, bound.position)
 
@@ -139,7 +141,7 @@ def bind_any_call(
         return logical.SetReturningCall(
             type=result,
             proc_oid=proc.oid,
-            signature=signature(proc.oid),
+            signature=with_collation(binding, signature(proc.oid), converted),
             arguments=tuple(converted),
             strict=proc.is_strict,
             volatile=proc.volatility,  # type: ignore[arg-type]

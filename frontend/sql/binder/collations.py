@@ -12,15 +12,16 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, NamedTuple, TypeGuard, TypeVar
 
-from frontend.builtin.registry import COLLATION_KEY, collated_signature
+from frontend.builtin.procs import procs_by_name, signature_of
+from frontend.builtin.registry import COLLATED, COLLATION_KEY, COLLATION_KEYS, collated_signature
 from frontend.errors import SqlError
 from frontend.sql.plan import logical
 from frontend.sql.plan.walk import expressions_of
 from frontend.types import oids
 from frontend.types.collations import DEFAULT_COLLATION, collation_names, locale_of
-from frontend.types.collators import INDETERMINATE, Collator, collator_of, row_collator
+from frontend.types.collators import INDETERMINATE, Collator, collator_of, row_collator, string_form
 
 if TYPE_CHECKING:
     from frontend.sql.binder.statement import StatementBinding
@@ -29,6 +30,10 @@ CONFLICT = -1
 """Stands for the OID of the collation of an expression whose operands have different implicit collations."""
 
 _TEXTSEND = 2415  # The pg_proc entry that stands in for COLLATION_KEY: an immutable function from text to bytea.
+_BYTEA_ARRAY = 1001
+_OF_KEYS = {"=": "byteaeq", "<>": "byteane", "<": "bytealt", "<=": "byteale", ">": "byteagt", ">=": "byteage"}
+
+Membership = TypeVar("Membership", logical.InList, logical.Quantified)
 
 
 class Derived(NamedTuple):
@@ -168,15 +173,58 @@ def key_collator(binding: StatementBinding, value: logical.Expression) -> Collat
 
 def as_key(value: logical.Expression, collator: Collator) -> logical.Call:
     """Return an expression for the value's key under a collator, which compares like a bytea."""
+    if isinstance(value, logical.Cast) and (value.operand.type, value.type) == (oids.VARCHAR, oids.TEXT):
+        value = value.operand  # The key must equal that of an index on the column.
     return logical.Call(
         type=oids.BYTEA,
         proc_oid=_TEXTSEND,
-        signature=collated_signature(COLLATION_KEY, (collator, value.type == oids.VARCHAR or value.type)),
+        signature=collated_signature(COLLATION_KEY, collator, oids.TEXT if value.type == oids.VARCHAR else value.type),
         arguments=(value,),
         strict=True,
         volatile="i",
         collator=collator,
     )
+
+
+def is_key(expression: object) -> TypeGuard[logical.Call]:
+    """Check whether an expression is a result of `as_key`."""
+    return isinstance(expression, logical.Call) and expression.signature.startswith(COLLATION_KEY)
+
+
+def with_collation(binding: StatementBinding, signature: str, arguments: Sequence[logical.Expression]) -> str:
+    """Return the signature of the implementation that a function has under the collation of its arguments."""
+    collator = collator_for(binding, arguments) if signature in COLLATED else None
+    return signature if collator is None else collated_signature(signature, collator, arguments[0].type)
+
+
+def collated_call(binding: StatementBinding, call: logical.Call, operands: Sequence[logical.Expression]) -> logical.Call:
+    """Return a call of a function in `COLLATED` as it must be under the collation of `operands`.
+
+    `operands` are the call's arguments, or the values for which those are placeholders.
+    """
+    collator = collator_for(binding, operands)
+    if collator is None:
+        return call
+    kind = call.arguments[0].type
+    if not collator.is_exact and call.operator in _OF_KEYS and string_form(kind):
+        (proc,) = procs_by_name(_OF_KEYS[call.operator])
+        keys = tuple([as_key(argument, collator) for argument in call.arguments])
+        return replace(call, proc_oid=proc.oid, signature=signature_of(proc), arguments=keys)
+    signature = collated_signature(call.signature, collator, kind)
+    return call if signature == call.signature else replace(call, signature=signature, collator=collator)
+
+
+def over_keys(test: Membership) -> Membership:
+    """Move the `as_key` calls of an IN list's or ANY's comparison to its operands, so that an index can serve it."""
+    comparison = test.comparison
+    if not isinstance(comparison, logical.Call) or not is_key(key := comparison.arguments[0]) or key.collator is None:
+        return test
+    slots = tuple([logical.CaseValue(type=oids.BYTEA, slot=slot) for slot in (0, 1)])
+    test = replace(test, operand=as_key(test.operand, key.collator), comparison=replace(comparison, arguments=slots))
+    if isinstance(test, logical.InList):
+        return replace(test, items=tuple([as_key(item, key.collator) for item in test.items]))
+    signature = collated_signature(COLLATION_KEYS, key.collator, key.arguments[0].type)
+    return replace(test, array=replace(key, type=_BYTEA_ARRAY, signature=signature, arguments=(test.array,)))
 
 
 def grouping_key(binding: StatementBinding, value: logical.Expression) -> logical.Expression:

@@ -13,6 +13,8 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
+from frontend.sql.binder.collations import collation_of_column, combine, inexact_collators, inherit
+from frontend.types.collations import collation_names
 from frontend.errors import SqlError
 from frontend.sql.binder.coercion import common_type, common_typmod, to_common
 from frontend.sql.binder.scopes import NamespaceItem, PlanSource, ScopeColumn, Source
@@ -150,6 +152,7 @@ def _bind_recursive(query: Query, entry: CommonTableEntry) -> None:
         plan=base,
         recursive_step=recursive_step,
         distinct=not select.all_rows,
+        collators=inexact_collators(binding, columns),
         materialized=entry.node.materialized,
     )
     entry.columns = columns
@@ -196,7 +199,17 @@ def _unite(
                 hint="Cast the output of the non-recursive term to the correct type.",
                 position=positions[place] or None,
             )
-        columns.append(query.column(named.name, common, column.typmod))
+        own, overall = collation_of_column(binding, column), combine(binding, [left, target.expression]).oid
+        if own != overall and min(own, overall) > 0:
+            one, other = [collation_names(binding.catalog, oid)[-1] for oid in (own, overall)]
+            raise SqlError(
+                "42P21",
+                f'recursive query "{entry.name}" column {place + 1} has collation "{one}" in non-recursive term but '
+                f'collation "{other}" overall',
+                hint="Use the COLLATE clause to set the collation of the non-recursive term.",
+                position=positions[place] or None,
+            )
+        columns.append(inherit(binding, query.column(named.name, common, column.typmod), [left]))
     return tuple(columns)
 
 
@@ -303,6 +316,7 @@ def bind_reference(
     columns = []
     for column in entry.columns:
         mine = query.column(column.name, column.type, column.typmod, shapes.get(column.id))
+        inherit(query.binding, mine, [reference(column)])
         columns.append(replace(mine, table=column.table, attribute=column.attribute))
     changes = entry.definition is None or free_columns(entry.definition)  # the work table has no definition yet
     plan = logical.CteScan(

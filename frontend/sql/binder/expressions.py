@@ -12,6 +12,8 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any, TypeVar
 
+from frontend.sql.binder.collations import collator_for, standing_for
+from frontend.types.collations import require_collation
 from frontend.errors import SqlError, unsupported
 from frontend.sql.binder import scopes
 from frontend.sql.binder.clauses import check_subquery
@@ -235,7 +237,7 @@ def bind_boolean(query: Query, node: ast.BooleanExpression) -> logical.Expressio
 
 @binds(ast.Collate)
 def bind_collate(query: Query, node: ast.Collate) -> logical.Expression:
-    """Validate COLLATE and return its operand. Boreal has one collation, which has several names."""
+    """Bind COLLATE."""
     operand = bind(query, node.operand)
     binding = query.binding
     if operand.type == oids.UNKNOWN:
@@ -247,26 +249,10 @@ def bind_collate(query: Query, node: ast.Collate) -> logical.Expression:
             f"collations are not supported by type {binding.types.name(operand.type)}",
             position=node.position or None,
         )
-    check_collation(node.names, node.position)
-    return operand
-
-
-_LOCALE_COLLATION = re.compile(r"unicode|C\.(?i:utf-?8)|.+-x-icu|[a-z]{2,3}_[A-Z]{2}([.@].+)?")
-"""Matches the collation names that PostgreSQL gets from ICU or from the operating system's locales."""
-
-
-def check_collation(names: Sequence[str], position: int) -> None:
-    """Accept the C collation under any of its names.
-
-    Raises 0A000 for a locale-based collation and 42704 for any other name.
-    """
-    if len(names) == 1 or names[-2] == "pg_catalog":
-        if names[-1] in ("C", "POSIX", "default", "ucs_basic"):
-            return
-        if _LOCALE_COLLATION.fullmatch(names[-1]):
-            raise unsupported(f'collation "{names[-1]}"', position=position or None, hint='Use the collation "C".')
-    message = f'collation "{".".join(names)}" for encoding "UTF8" does not exist'
-    raise SqlError("42704", message, position=position or None)
+    collation = require_collation(binding.catalog, binding.search_path, node.names, node.position)
+    return logical.Collate(
+        type=operand.type, typmod=operand.typmod, collation=collation.oid, operand=operand, position=node.position
+    )
 
 
 # ── casts ───────────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -310,6 +296,7 @@ def bind_case(query: Query, node: ast.Case) -> logical.Expression:
             if operand.type == oids.UNKNOWN:
                 operand = coerce(binding, operand, oids.TEXT, "i")
             placeholder = logical.CaseValue(type=operand.type, typmod=operand.typmod, position=operand.position)
+            placeholder = standing_for(binding, placeholder, operand)
         conditions: list[logical.Expression] = []
         results: list[logical.Expression] = []
         for when in node.whens:
@@ -366,6 +353,7 @@ def bind_min_max(query: Query, node: ast.MinMax) -> logical.Expression:
         typmod=common_typmod(converted, target),
         greatest=node.kind == "greatest",
         arguments=converted,
+        collator=collator_for(query.binding, converted),
         position=node.position,
     )
 
@@ -605,7 +593,7 @@ def field_at(operand: logical.Expression, place: int, column: logical.Column, po
     if isinstance(operand, logical.RowConstructor):
         return operand.fields[place]
     return logical.FieldSelect(
-        type=column.type, typmod=column.typmod, operand=operand, index=place, position=position or operand.position
+        type=column.type, typmod=column.typmod, collation=column.collation, operand=operand, index=place, position=position or operand.position
     )
 
 

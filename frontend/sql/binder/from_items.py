@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from functools import lru_cache
 
+from frontend.sql.binder.collations import inherit
 from frontend.errors import SqlError, unsupported
 from frontend.sql.binder.coercion import coerce, common_type, to_boolean
 from frontend.sql.binder.expressions import bind
@@ -260,7 +261,7 @@ def _as_declared(query: Query, plan: logical.Plan, declared: Sequence[Column]) -
         if actual.type != wanted:
             value = coerce(query.binding, value, wanted, "a")
         expressions.append(value)
-        columns.append(query.column(name, wanted, column.typmod))
+        columns.append(inherit(query.binding, query.column(name, wanted, column.typmod), [value]))
     return logical.Project(columns=tuple(columns), input=plan, expressions=tuple(expressions))
 
 

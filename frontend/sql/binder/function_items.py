@@ -5,12 +5,14 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import replace
 
+from frontend.sql.binder.collations import Derived, inherit
+from frontend.types.collations import require_collation
 from frontend.builtin.procs import proc_by_oid
 from frontend.errors import SqlError, unsupported
 from frontend.sql.binder.calls import bind_any_call, output_columns
 from frontend.sql.binder.coercion import coerce
 from frontend.sql.binder.column_names import label
-from frontend.sql.binder.expressions import bind, check_collation
+from frontend.sql.binder.expressions import bind
 from frontend.sql.binder.from_items import rename
 from frontend.sql.binder.scopes import NamespaceItem, PlanSource, ScopeColumn, Source
 from frontend.sql.binder.statement import Query, reference
@@ -28,6 +30,7 @@ def bind_function_item(query: Query, item: ast.FunctionItem) -> tuple[Source, li
     """
     calls: list[logical.Expression] = []
     shapes: list[Shape] = []
+    sources: list[logical.Expression] = []
     is_scalar = True
     alias = item.alias.name if item.alias is not None else ""
     before = query.lateral_active
@@ -40,6 +43,7 @@ def bind_function_item(query: Query, item: ast.FunctionItem) -> tuple[Source, li
                 call, shape, scalar = _bind_one(query, part.call, definitions, item.alias if len(parts) == 1 else None)
                 calls.append(call)
                 shapes.append(shape)
+                sources += _collation_sources(query, call, definitions, len(shape))
                 is_scalar = is_scalar and scalar
     finally:
         query.lateral_active = before
@@ -49,6 +53,8 @@ def bind_function_item(query: Query, item: ast.FunctionItem) -> tuple[Source, li
     if item.ordinality:
         flat.append(("ordinality", oids.INT8, -1))
     columns = tuple([query.column(name, type_oid, typmod) for name, type_oid, typmod in flat])
+    for column, value in zip(columns, sources, strict=False):
+        inherit(query.binding, column, [value])
     if (
         len(calls) == 1
         and calls[0].type == oids.RECORD
@@ -85,6 +91,20 @@ def _expanded(item: ast.FunctionItem) -> list[ast.FunctionItemCall]:
         else:
             result.append(part)
     return result
+
+
+def _collation_sources(
+    query: Query, call: logical.Expression, definitions: Sequence[ast.ColumnType], count: int
+) -> list[logical.Expression]:
+    """Return an expression for each of a function's `count` columns that has the column's collation."""
+    binding = query.binding
+    if not binding.types.is_row(call.type):
+        return [call] * count
+    collations = [field.collation for field in binding.types.fields(call.type) or ()] or [
+        require_collation(binding.catalog, binding.search_path, item.collation).oid if item.collation else 0
+        for item in definitions
+    ]
+    return [logical.CaseValue(type=oids.TEXT, collation=oid) for oid in collations or [0] * count]
 
 
 def _bind_one(
@@ -161,7 +181,7 @@ def _with_definitions(
     for definition in definitions:
         type_oid, typmod = binding.types.resolve(definition.type, binding.search_path)
         if definition.collation:
-            check_collation(definition.collation, definition.position)
+            require_collation(binding.catalog, binding.search_path, definition.collation, definition.position)
         if any(name == definition.name for name, _, _ in shape):
             raise SqlError(
                 "42701",

@@ -5,10 +5,13 @@ from __future__ import annotations
 from dataclasses import fields
 from typing import Any
 
+from frontend.types.collations import require_collation
+from frontend.sql.plan.walk import without_collate
+from frontend.sql.binder.collations import derive
 from frontend.errors import SqlError, unsupported
 from frontend.sql.binder.assignments import bind_assignments
 from frontend.sql.binder.coercion import to_boolean
-from frontend.sql.binder.expressions import bind, check_collation
+from frontend.sql.binder.expressions import bind
 from frontend.sql.binder.statement import Query
 from frontend.sql.binder.stored_expressions import row_namespace
 from frontend.sql.binder.write_targets import by_number, new_row_ids
@@ -109,9 +112,8 @@ def _infer(
     ids = by_number(table, target.row_ids)
     query.namespace = [row_namespace(query, name, table.columns, ids, schema, table, privileges)]
     keys: list[logical.Expression] = []
+    collations: list[tuple[logical.Expression, int]] = []
     for element in wanted.elements:
-        if element.collation:
-            check_collation(element.collation, element.position)
         if element.opclass:
             raise unsupported("an operator class in ON CONFLICT", position=element.position or None)
         if element.descending or element.nulls_first is not None:
@@ -123,6 +125,10 @@ def _infer(
             expression = ast.ColumnReference(names=[element.name], position=wanted.position or element.position)
         with query.clause("index expression"):
             keys.append(bind(query, expression))
+        if element.collation:
+            binding = query.binding
+            found = require_collation(binding.catalog, binding.search_path, element.collation, element.position)
+            collations.append((keys[-1], found.oid))
     predicate = None
     if wanted.where is not None:
         with query.clause("index predicate"):
@@ -134,6 +140,13 @@ def _infer(
         and bound.index.valid
         and all(any(_is_same(key, other) for key in keys) for other in bound.keys)
         and all(any(_is_same(key, other) for other in bound.keys) for key in keys)
+        and all(
+            any(
+                _is_same(key, other) and oid == (part.collation or derive(query.binding, other).oid)
+                for other, part in zip(bound.keys, bound.index.key, strict=True)
+            )
+            for key, oid in collations
+        )
     ]
     promising = [
         (bound.index.oid, promised)
@@ -207,7 +220,7 @@ def _agree(given: Any, needed: Any, pairs: list[tuple[logical.Expression, logica
 
 def _is_same(given: logical.Expression, needed: logical.Expression) -> bool:
     pairs: list[tuple[logical.Expression, logical.Expression]] = []
-    return _agree(given, needed, pairs) and not pairs
+    return _agree(without_collate(given), without_collate(needed), pairs) and not pairs
 
 
 def _is_parameter(expression: logical.Expression) -> bool:

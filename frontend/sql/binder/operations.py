@@ -6,6 +6,8 @@ from collections.abc import Sequence
 from functools import cache
 from typing import Literal, cast
 
+from frontend.sql.binder.collations import collated_call
+from frontend.builtin.registry import COLLATED
 from frontend.builtin.procs import Proc, proc_by_oid, procs_by_name, signature_of
 from frontend.errors import SqlError
 from frontend.sql.binder.coercion import coerce
@@ -34,12 +36,17 @@ def call(
     variadic: bool = False,
     position: int = 0,
     typmod: int = -1,
+    operands: Sequence[logical.Expression] = (),
 ) -> logical.Call:
-    """Build a call of `proc`. The arguments must already have the declared types."""
+    """Build a call of `proc`. The arguments must already have the declared types.
+
+    Args:
+        operands: If the arguments are placeholders, the values that they stand for, which determine the collation.
+    """
     binding.functions.add(proc.oid)
     if proc.volatility == "v":
         binding.volatile = True
-    return logical.Call(
+    made = logical.Call(
         type=result,
         typmod=typmod,
         proc_oid=proc.oid,
@@ -51,6 +58,7 @@ def call(
         variadic=variadic,
         position=position,
     )
+    return collated_call(binding, made, operands or arguments) if made.signature in COLLATED else made
 
 
 def call_by_name(
@@ -124,13 +132,13 @@ def comparison_between(
     resolved = resolve_operator(binding, name, left.type, right.type, position, schema)
     new_left = coerce(binding, left, resolved.arguments[0], "i")
     new_right = coerce(binding, right, resolved.arguments[1], "i")
-    return new_left, new_right, over_placeholders(binding, resolved, slots, position)
+    return new_left, new_right, over_placeholders(binding, resolved, slots, position, (new_left, new_right))
 
 
 def over_placeholders(
-    binding: StatementBinding, resolved: ResolvedOperator, slots: tuple[int, int], position: int
+    binding: StatementBinding, resolved: ResolvedOperator, slots: tuple[int, int], position: int, operands: Sequence[logical.Expression]
 ) -> logical.Call:
-    """Build the call of a resolved binary operator over two CaseValue placeholders."""
+    """Build the call of a resolved binary operator over two CaseValue placeholders, which stand for `operands`."""
     return call(
         binding,
         resolved.proc,
@@ -141,6 +149,7 @@ def over_placeholders(
         ],
         operator=resolved.operator.symbol,
         position=position,
+        operands=operands,
     )
 
 

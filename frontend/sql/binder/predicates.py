@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Literal, cast
 
+from frontend.sql.binder.collations import is_key, over_keys, standing_for
 from frontend.errors import SqlError
 from frontend.sql.binder.calls import call_resolved
 from frontend.sql.binder.clauses import check_subquery
@@ -172,16 +173,17 @@ def _bind_in_list(query: Query, node: ast.In) -> logical.Expression:
         if target is not None and target != oids.RECORD and binding.types.array(target):
             items = [to_common(binding, value, target, "IN") for value in plain]
             resolved = resolve_operator(binding, "=", operand.type, target, node.position)
-            parts.append(
-                logical.InList(
-                    type=oids.BOOL,
-                    operand=coerce(binding, operand, resolved.arguments[0], "i"),
-                    items=tuple([coerce(binding, item, resolved.arguments[1], "i") for item in items]),
-                    comparison=over_placeholders(binding, resolved, (0, 1), node.position),
-                    negated=node.negated,
-                    position=leftmost(node.position, [operand]),
-                )
+            left = coerce(binding, operand, resolved.arguments[0], "i")
+            items = [coerce(binding, item, resolved.arguments[1], "i") for item in items]
+            listed = logical.InList(
+                type=oids.BOOL,
+                operand=left,
+                items=tuple(items),
+                comparison=over_placeholders(binding, resolved, (0, 1), node.position, [left, *items]),
+                negated=node.negated,
+                position=leftmost(node.position, [operand]),
             )
+            parts.append(over_keys(listed))
             known = {id(value) for value in plain}
             remaining = [value for value in values if id(value) not in known]
     for value in remaining:
@@ -221,14 +223,16 @@ def bind_quantified(query: Query, node: ast.Quantified) -> logical.Expression:
             f"could not find array type for data type {binding.types.name(resolved.arguments[1])}",
             position=node.position or None,
         )
-    return logical.Quantified(
+    operand, array = coerce(binding, left, resolved.arguments[0], "i"), coerce(binding, array, wanted, "i")
+    quantified = logical.Quantified(
         type=oids.BOOL,
-        operand=coerce(binding, left, resolved.arguments[0], "i"),
-        array=coerce(binding, array, wanted, "i"),
-        comparison=over_placeholders(binding, resolved, (0, 1), node.position),
+        operand=operand,
+        array=array,
+        comparison=over_placeholders(binding, resolved, (0, 1), node.position, (operand, array)),
         all=every,
         position=leftmost(node.position, [left]),
     )
+    return over_keys(quantified)
 
 
 def _quantified_query(
@@ -263,11 +267,15 @@ def _quantified_query(
                 position=position or None,
             )
         value = coerce(binding, operand, resolved.arguments[0], "i")
-        converted.append(value)
-        lefts.append(logical.CaseValue(type=value.type, typmod=value.typmod, slot=place))
         member = coerce(binding, reference(column), resolved.arguments[1], "i")
+        compared = apply_operator(binding, resolved, (value, member), position)
+        if is_key(compared.arguments[0]):
+            value, member = compared.arguments
+        converted.append(value)
         members.append(member)
-        privileges.append(logical.CaseValue(type=member.type, typmod=member.typmod, slot=count + place))
+        for placeholders, side, slot in ((lefts, value, place), (privileges, member, count + place)):
+            placeholder = logical.CaseValue(type=side.type, typmod=side.typmod, slot=slot)
+            placeholders.append(standing_for(binding, placeholder, side))
     if not all(isinstance(member, logical.ColumnRef) for member in members):
         # Convert the columns once inside the subquery instead of in each comparison, so that they can be hashed.
         columns = [query.new_column(column.name, member) for column, member in zip(plan.columns, members, strict=True)]
@@ -325,7 +333,7 @@ def _compare_row_with_query(
     whole = logical.Project(columns=(column,), input=plan, expressions=(record,))
     placeholder = logical.CaseValue(type=oids.RECORD)
     fields: list[logical.Expression] = [
-        logical.FieldSelect(type=item.type, typmod=item.typmod, operand=placeholder, index=place)
+        standing_for(query.binding, logical.FieldSelect(type=item.type, typmod=item.typmod, operand=placeholder, index=place), reference(item))
         for place, item in enumerate(plan.columns)
     ]
     compared = compare_rows(query, node.name, left, fields, node.position, node.schema)
@@ -384,9 +392,8 @@ def compare_rows(
     for one, two in zip(lefts, privileges, strict=True):
         less = resolve_operator(binding, "<", one.type, two.type, position)
         equal = resolve_operator(binding, "=", one.type, two.type, position)
-        pairs.append(
-            (over_placeholders(binding, less, (0, 1), position), over_placeholders(binding, equal, (0, 1), position))
-        )
+        below, same = [over_placeholders(binding, each, (0, 1), position, (one, two)) for each in (less, equal)]
+        pairs.append((below, same))
     return logical.RowComparison(
         type=oids.BOOL,
         operator=cast(Literal["<", "<=", ">", ">="], operator),

@@ -13,6 +13,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
+from frontend.sql.binder.collations import combine, grouping_key, inexact_collators, inherit, require_determinate
+from frontend.sql.binder.sorting import default_sort_key
 from frontend.errors import SqlError
 from frontend.sql.binder.aggregates import Grouping
 from frontend.sql.binder.coercion import (
@@ -255,7 +257,7 @@ class SelectBody(Body):
             plan = logical.Window(
                 columns=columns,
                 input=plan,
-                partition_by=window.partition_by,
+                partition_by=self._grouping_keys(window.partition_by),
                 order_by=window.order_by,
                 frame=window.frame,
                 calls=tuple([call for call, _ in window.calls]),
@@ -281,7 +283,7 @@ class SelectBody(Body):
         """Build a plan that applies Sort and DISTINCT ON first, then the set-returning calls."""
         query = self.query
         wanted = [value for _, value in self.distinct_on]
-        keys = _unique_keys([*[item.key for item in self.order_by], *[logical.SortKey(expression=it) for it in wanted]])
+        keys = _unique_keys([*[item.key for item in self.order_by], *[default_sort_key(query, it) for it in wanted]])
         made = [(key.expression, query.new_column("sort_key", key.expression)) for key in keys]
 
         def computed(expression: logical.Expression) -> logical.Expression | None:
@@ -293,7 +295,7 @@ class SelectBody(Body):
             expressions=(*[reference(column) for column in plan.columns], *[value for value, _ in made]),
         )
         plan = logical.Sort(columns=plan.columns, input=plan, keys=rewrite(keys, computed))
-        plan = logical.Distinct(columns=plan.columns, input=plan, on=rewrite(tuple(wanted), computed))
+        plan = logical.Distinct(columns=plan.columns, input=plan, on=self._grouping_keys(rewrite(tuple(wanted), computed)))
         plan = add_sets(plan, rewrite(tuple(query.set_returning), computed))
         for target in self.targets:
             target.expression = rewrite(target.expression, computed)
@@ -368,10 +370,17 @@ class SelectBody(Body):
             return self._limited_output(plan)
         return self._with_extra_keys(plan, [item.key for item in self.order_by], None)
 
+    def _grouping_keys(self, values: Sequence[logical.Expression]) -> tuple[logical.Expression, ...]:
+        return tuple([grouping_key(self.query.binding, value) for value in values])
+
     def _ordered_distinct(self, plan: logical.Plan) -> logical.Plan:
         if not self.node.distinct:
             plan = self._project(plan)
-            plan = logical.Distinct(columns=plan.columns, input=plan)
+            for target in self.targets:
+                require_determinate(self.query.binding, combine(self.query.binding, [target.expression]))
+            outputs = tuple([reference(column) for column in plan.columns])
+            compared = self._grouping_keys(outputs)
+            plan = logical.Distinct(columns=plan.columns, input=plan, on=None if compared == outputs else compared)
             if self.order_by:
                 keys = tuple(
                     [replace(item.key, expression=reference(plan.columns[item.target or 0])) for item in self.order_by]
@@ -380,7 +389,7 @@ class SelectBody(Body):
             return self._limited(plan)
         sort_keys = [item.key for item in self.order_by]
         ordered = [key.expression for key in sort_keys]
-        sort_keys.extend(logical.SortKey(expression=value) for _, value in self.distinct_on if value not in ordered)
+        sort_keys.extend(default_sort_key(self.query, value) for _, value in self.distinct_on if value not in ordered)
         return self._with_extra_keys(plan, sort_keys, [value for _, value in self.distinct_on])
 
     def _with_extra_keys(
@@ -412,7 +421,7 @@ class SelectBody(Body):
         made = logical.Sort(columns=made.columns, input=made, keys=_unique_keys(keys))
         if distinct_on is not None:
             made = logical.Distinct(
-                columns=made.columns, input=made, on=tuple([computed(value) for value in distinct_on])
+                columns=made.columns, input=made, on=self._grouping_keys([computed(value) for value in distinct_on])
             )
         made = self._limited(made)
         if len(columns) == len(outputs):
@@ -534,7 +543,8 @@ class ValuesBody(Body):
             for members_of_row in rows:
                 members_of_row[place] = to_common(binding, members_of_row[place], target, "VALUES")
             typmod = common_typmod([values[place] for values in rows], target)
-            columns.append(query.column(f"column{place + 1}", target, typmod))
+            column = query.column(f"column{place + 1}", target, typmod)
+            columns.append(inherit(binding, column, [values[place] for values in rows]))
         listed = tuple([tuple(row) for row in rows])
         self.values = logical.Values(columns=tuple(columns), rows=listed, repeated=node.repeated)
         self.targets = [Target(column.name, reference(column)) for column in columns]
@@ -668,20 +678,24 @@ class SetOperationBody(Body):
             assert target is not None
             left.expression = to_common(binding, left.expression, target, name)
             right.expression = to_common(binding, right.expression, target, name)
+            pair = [left.expression, right.expression]
             if not (self.node.operation == "union" and self.node.all_rows):
+                require_determinate(binding, combine(binding, pair))
                 require_equality(binding, target, left.position if left.expression.type == target else right.position)
-            typmod = common_typmod([left.expression, right.expression], target)
-            columns.append(self.query.column(left.name, target, typmod))
+            typmod = common_typmod(pair, target)
+            columns.append(inherit(binding, self.query.column(left.name, target, typmod), pair))
         return tuple(columns)
 
     def finish(self) -> logical.Plan:
         assert self.node.operation is not None
+        is_appended = self.node.operation == "union" and self.node.all_rows
         plan: logical.Plan = logical.SetOperation(
             columns=self.columns,
             operation=self.node.operation,
             all=self.node.all_rows,
             left=projected(self.left),
             right=projected(self.right),
+            collators=() if is_appended else inexact_collators(self.query.binding, self.columns),
         )
         return wrap_with(self.query, order_and_limit(self, plan, self.order_by, self.count, self.offset))
 

@@ -14,6 +14,8 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
+from frontend.sql.binder.collations import Derived
+from frontend.types.collations import C_COLLATION
 from frontend.errors import SqlError, unsupported
 from frontend.sql.binder.statement import Query, reference
 from frontend.sql.plan import logical
@@ -136,6 +138,8 @@ class TableSource(Source):
             identifier = self._row_ids[attribute - 1] if attribute > 0 and self._row_ids else binding.new_id()
             binding.owners[identifier] = self.query
             binding.provenance[identifier] = (self, attribute)
+            if attribute > 0:
+                binding.collations[identifier] = Derived(record.collation)
             column = logical.Column(
                 id=identifier,
                 name=name,
@@ -207,6 +211,7 @@ class VirtualSource(Source):
             identifier = binding.new_id()
             binding.owners[identifier] = self.query
             binding.provenance[identifier] = (self, attribute)
+            binding.collations[identifier] = Derived(C_COLLATION)
             column = logical.Column(
                 id=identifier, name=name, type=type_oid, typmod=typmod, table=self.relation.oid, attribute=attribute
             )

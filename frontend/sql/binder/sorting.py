@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from frontend.sql.binder.collations import as_key, key_collator
 from frontend.errors import SqlError, unsupported
 from frontend.sql.binder.coercion import coerce
 from frontend.sql.binder.expressions import bind
@@ -27,13 +28,19 @@ def make_sort_key(query: Query, value: logical.Expression, item: ast.SortItem) -
         descending = _is_descending(query, value, item.using)
     require_ordering(query.binding, value.type, item.expression.position or value.position)
     nulls_first = descending if item.nulls_first is None else item.nulls_first
-    return logical.SortKey(expression=value, descending=descending, nulls_first=nulls_first)
+    collator = key_collator(query.binding, value)
+    if item.using is not None and "~" in item.using.name:  # the pattern operators compare bytes
+        collator = None
+    return logical.SortKey(expression=value, descending=descending, nulls_first=nulls_first, collator=collator)
+
+
+def default_sort_key(query: Query, value: logical.Expression) -> logical.SortKey:
+    """Build the ascending sort key for a bound expression."""
+    return logical.SortKey(expression=value, collator=key_collator(query.binding, value))
 
 
 def _is_descending(query: Query, value: logical.Expression, using: ast.OperatorName) -> bool:
     """Check whether the operator of ORDER BY … USING sorts in descending order.
-
-    The pattern operators compare bytes, as < and > do in C, the only collation.
 
     Raises:
         SqlError: 42883 if the type has no such operator, or 42809 if it is not a B-tree < or > operator.

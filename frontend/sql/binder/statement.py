@@ -15,6 +15,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Any, Literal, cast
 
+from frontend.sql.binder.collations import Derived, derive, inherit
 from frontend.errors import SqlError
 from frontend.settings.settings import parse_boolean, split_identifiers
 from frontend.sql.binder.types import Types
@@ -131,6 +132,7 @@ class StatementBinding:
     Attributes:
         acting_role: OID of the role whose privileges and row-level security policies apply to the relations being
             bound. None means the session's current role. It changes inside views (`inside_view`).
+        collations: The collation of each column, by id. A column that is not listed has that of its type.
         common_table: The innermost WITH query whose text is being bound, or None.
         functions: The pg_proc OIDs of all functions that the statement calls.
         grouped_keys: OIDs of the primary keys that the statement groups by in order to reference ungrouped columns.
@@ -171,6 +173,7 @@ class StatementBinding:
         self.owners: dict[int, Query] = {}
         self.provenance: dict[int, tuple[Source, int]] = {}
         self.shapes: dict[int, tuple[logical.Column, ...]] = {}
+        self.collations: dict[int, Derived] = {}
         self.subquery_labels: dict[int, str] = {}
         self.view_depth = 0
         self.acting_role: int | None = None
@@ -397,9 +400,11 @@ class Query:
 
     def new_column(self, name: str, expression: logical.Expression) -> logical.Column:
         """Create a column at this level for the value of an expression."""
-        return self.column(
-            name, expression.type, expression.typmod, self.binding.types.shape_of(expression, self.binding.shapes)
-        )
+        shape = self.binding.types.shape_of(expression, self.binding.shapes)
+        if isinstance(expression, logical.RowConstructor) and shape is not None:
+            oids_of_fields = [derive(self.binding, field).oid for field in expression.fields]
+            shape = tuple([replace(item, collation=oid) for item, oid in zip(shape, oids_of_fields, strict=True)])
+        return inherit(self.binding, self.column(name, expression.type, expression.typmod, shape), [expression])
 
     def column(
         self, name: str, type_oid: int, typmod: int = -1, shape: tuple[logical.Column, ...] | None = None

@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from functools import lru_cache
 from typing import TYPE_CHECKING, Literal
 
+from frontend.sql.binder.collations import Derived, derive
 from frontend.errors import SqlError
 from frontend.sql.binder.coercion import coerce, coerce_to, to_boolean
 from frontend.sql.binder.expressions import bind
@@ -47,6 +48,7 @@ class BoundExpression:
         columns_used: The attribute numbers that the expression references, in ascending order.
         relations: OIDs of the sequences and other relations named by regclass constants.
         functions: The pg_proc OIDs of the functions that it calls.
+        collation: The OID of its collation, 0 for none, or `collations.CONFLICT`.
     """
 
     expression: logical.Expression
@@ -54,6 +56,7 @@ class BoundExpression:
     columns_used: tuple[int, ...]
     relations: tuple[int, ...]
     functions: Set[int]
+    collation: int
 
 
 def row_namespace(
@@ -80,6 +83,7 @@ def row_namespace(
         identifier = ids[column.number]
         binding.owners[identifier] = query
         binding.provenance[identifier] = (source, column.number)
+        binding.collations[identifier] = Derived(column.collation)
         value = logical.ColumnRef(type=column.type, typmod=column.typmod, id=identifier)
         scope.append(ScopeColumn(column.name, column.type, column.typmod, None, column.number, value, privileges))
     return NamespaceItem(name, scope, source, schema=schema, relation_oid=0 if table is None else table.oid)
@@ -183,7 +187,7 @@ def bind_expression(
         for item in walk(expression)
         if isinstance(item, logical.Constant) and item.type == oids.REGCLASS and item.value is not None
     }
-    return BoundExpression(expression, dict(ids), tuple(sorted(used)), tuple(sorted(relations)), binding.functions)
+    return BoundExpression(expression, dict(ids), tuple(sorted(used)), tuple(sorted(relations)), binding.functions, derive(binding, expression).oid)
 
 
 def _check_volatility(expression: logical.Expression, kind: ExpressionKind) -> None:

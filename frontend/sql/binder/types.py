@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
+from frontend.types.collations import DEFAULT_COLLATION
 from frontend.builtin import catalog_rows
 from frontend.builtin.keywords import quote_identifier
 from frontend.builtin.procs import proc_by_oid
@@ -209,7 +210,7 @@ class Types:
         else:
             return None
         return tuple(
-            logical.Column(id=0, name=column.name, type=column.type, typmod=column.typmod)
+            logical.Column(id=0, name=column.name, type=column.type, typmod=column.typmod, collation=column.collation)
             for column in columns
             if not column.dropped
         )
@@ -409,7 +410,8 @@ def _enum_fact(record: EnumType) -> PgTypeRow:
 def _array_fact(record: UserType) -> PgTypeRow:
     array = pg_type_rows()[oids.TEXTARRAY]
     oid = type_oids.array_of(record.oid)
-    collation = record.collation if isinstance(record, Domain) else 0
+    is_citext = record.oid == type_oids.CITEXT_OID
+    collation = record.collation if isinstance(record, Domain) else DEFAULT_COLLATION if is_citext else 0
     return array._replace(oid=oid, name="_" + record.name, element=record.oid, collation=collation, has_modifier=False)
 
 

@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Literal
 
+from frontend.sql.binder.collations import inherit, with_collation
 from frontend.builtin.procs import Proc
 from frontend.errors import SqlError
 from frontend.sql.binder.calls import bind_filter
@@ -63,7 +64,7 @@ def bind_window_call(
     window = _window_for(query, node.over)
     call = logical.WindowCall(
         proc_oid=proc.oid,
-        signature=signature(proc.oid),
+        signature=with_collation(query.binding, signature(proc.oid), arguments),
         arguments=tuple(arguments),
         type=result,
         aggregate=proc.kind == "a",
@@ -73,7 +74,7 @@ def bind_window_call(
     for existing, column in window.calls:
         if existing == call:
             return reference(column, node.position)
-    column = query.column(node.names[-1], result)
+    column = inherit(query.binding, query.column(node.names[-1], result), arguments, is_call=True)
     window.calls.append((call, column))
     return reference(column, node.position)
 

@@ -136,7 +136,7 @@ class _Call:
             key, _ = sort_key_code(pipe, tuple(keys), {**scope, **held}, nullable=self.hypothetical)
         if call.distinct:
             identity = row_key_code(
-                pipe, [(code, argument.type, True) for code, argument in zip(codes, call.arguments, strict=True)]
+                pipe, [(code, argument.type, True) for code, argument in zip(codes, call.arguments, strict=True)], call.collators
             )
             adding = f"{state}.add_distinct({identity}, {key}, {self._noted(arguments)})"
             function.line(f"{self.counter} += {adding}" if self.counter else adding)
@@ -165,11 +165,7 @@ class _Call:
                 # Build the hypothetical row's sort key, in the order of the WITHIN GROUP keys.
                 stand_ins = tuple(
                     [
-                        logical.SortKey(
-                            expression=logical.CaseValue(type=key.expression.type, slot=slot),
-                            descending=key.descending,
-                            nulls_first=key.nulls_first,
-                        )
+                        replace(key, expression=logical.CaseValue(type=key.expression.type, slot=slot))
                         for slot, key in enumerate(call.order_by)
                     ]
                 )
@@ -185,8 +181,8 @@ class _Call:
         if call.distinct:
             keys = tuple(
                 [
-                    logical.SortKey(expression=logical.CaseValue(type=item.type, slot=slot))
-                    for slot, item in enumerate(call.arguments)
+                    logical.SortKey(expression=logical.CaseValue(type=item.type, slot=slot), collator=collator)
+                    for slot, (item, collator) in enumerate(zip(call.arguments, call.collators, strict=True))
                 ]
             )
             argument = module.fresh("a")

@@ -23,6 +23,7 @@ from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
+from frontend.types.collators import order_key
 from frontend.builtin import registry
 from frontend.errors import SqlError, unsupported
 from frontend.sql.compiler.codegen import Binding, Function, Scope
@@ -538,7 +539,7 @@ class Expressions:
     def _min_max(self, expression: logical.MinMax, scope: Scope) -> Binding:
         items = ", ".join([self.code(argument, scope) for argument in expression.arguments])
         chosen = values.greatest if expression.greatest else values.least
-        name = self.module.bind(partial(chosen, sort_key(expression.type)), "extreme")
+        name = self.module.bind(partial(chosen, order_key(expression.type, expression.collator)), "extreme")
         return Binding(f"{name}(({items},))", True)
 
     # ── lists ──────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -752,6 +753,7 @@ _VALUES: dict[type, Any] = {
     logical.CaseValue: Expressions._case_value,
     logical.Call: Expressions._call,
     logical.Cast: Expressions._cast,
+    logical.Collate: lambda compiler, expression, scope: compiler.value(expression.operand, scope),
     logical.ApplyTypmod: Expressions._apply_typmod,
     logical.BooleanOperation: Expressions._boolean,
     logical.Not: Expressions._not,

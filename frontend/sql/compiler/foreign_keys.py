@@ -19,6 +19,7 @@ from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from functools import cached_property
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from storage.catalog.objects import Locale
 from frontend.errors import SqlError
 from frontend.sql.executor import key_ranges, key_types
 from frontend.sql.executor.foreign_key_context import action_context
@@ -361,7 +362,7 @@ def _entries_maker(table: Table, index: Index) -> Callable[..., bytes]:
     """Return a cached function from a unique key's values to the common prefix of its index entries."""
     storage, made_for, make = _entries_makers.get(index.oid, (0, None, None))
     if make is None or made_for is not index or storage != table.storage:
-        columns = [KeyColumn(part.type, True, part.descending, part.nulls_first) for part in index.key]
+        columns = [key_types.part_column(part.type, part) for part in index.key]
         make = key_ranges.key_maker(prefix(table.storage, index.index_id), columns)
         if len(_entries_makers) >= CACHED_MAX:
             _entries_makers.clear()
@@ -470,13 +471,13 @@ class ParentFinder:
         self._rows_at = prefix(parent.storage, 0)
         if set(parent.row_key) == set(numbers):
             parts = parent.row_key
-            columns = [KeyColumn(parent.columns[number - 1].type, nullable=False) for number in parts]
+            columns = key_types.row_key_columns(parent)
             self._make_key = key_ranges.key_maker(self._rows_at, columns)
         else:
             self.index = index = _unique_index(catalog, parent, constraint)
             parts = tuple([part.number for part in index.key])
             columns = [
-                KeyColumn(parent.columns[part.number - 1].type, True, part.descending, part.nulls_first)
+                key_types.part_column(parent.columns[part.number - 1].type, part)
                 for part in index.key
             ]
             self._make_key = key_ranges.key_maker(prefix(parent.storage, index.index_id), columns)
@@ -682,11 +683,15 @@ def _child_access_path(catalog: Catalog, child: Table, constraint: Constraint) -
     if not all(map(key_types.is_invertible, parent_types, key_types.types_of(child, constraint.columns))):
         return None
     wanted = set(constraint.columns)
-    if set(child.row_key[: len(wanted)]) == wanted:
-        numbers = list(child.row_key[: len(wanted)])
-        return _ChildPath(
-            None, numbers, [KeyColumn(child.columns[number - 1].type, nullable=False) for number in numbers]
-        )
+    parent = catalog.table(constraint.foreign_table)
+    referenced = dict(zip(constraint.columns, constraint.foreign_columns, strict=True))
+
+    def compares_like_parent(number: int, locale: Locale | None) -> bool:
+        return key_types.has_same_equality(locale, parent.columns[referenced[number] - 1].locale)
+
+    numbers = list(child.row_key[: len(wanted)])
+    if set(numbers) == wanted and all(compares_like_parent(each, child.columns[each - 1].locale) for each in numbers):
+        return _ChildPath(None, numbers, key_types.row_key_columns(child, len(wanted)))
     for index in catalog.indexes_of(child):
         parts = index.key[: len(wanted)]
         if (
@@ -699,7 +704,7 @@ def _child_access_path(catalog: Catalog, child: Table, constraint: Constraint) -
         if not index.is_ordered:
             continue
         columns = [
-            KeyColumn(child.columns[part.number - 1].type, True, part.descending, part.nulls_first) for part in parts
+            key_types.part_column(child.columns[part.number - 1].type, part) for part in parts
         ]
         return _ChildPath(index, [part.number for part in parts], columns)
     return None

@@ -8,10 +8,13 @@ wrapped. A sort under a LIMIT keeps only the rows that can still be among the fi
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from contextlib import nullcontext
+from itertools import zip_longest
 from operator import itemgetter
 from typing import Any
 
+from frontend.types.collators import Collator, equality_key, order_key
 from frontend.sql.compiler.codegen import Scope
 from frontend.sql.compiler.expressions import is_atom, is_none
 from frontend.sql.compiler.pipeline import SOME, Consume, Needed, Pipeline
@@ -46,7 +49,7 @@ def sort_key_code(
         if nullable and not is_atom(code):
             name = pipe.module.fresh("x")
             before, code = f"({name} := {code})", name
-        order = sort_key(key.expression.type)
+        order = order_key(key.expression.type, key.collator)
         value = code if order is None else f"{pipe.module.bind(order, 'sort_key')}({code})"
         if key.descending and not reverse:
             if key.expression.type in NEGATABLE:
@@ -142,7 +145,8 @@ def _stop_after(pipe: Pipeline, node: PresortedSort, scope: Scope, seen: str, en
     When those keys change after enough rows have been seen, no later row can be in the result.
     """
     keys = [(pipe.value(key.expression, scope), key.expression.type) for key in node.keys[: node.presorted]]
-    code = row_key_code(pipe, [(binding.code, kind, binding.nullable) for binding, kind in keys])
+    collators = [key.collator for key in node.keys[: node.presorted]]
+    code = row_key_code(pipe, [(binding.code, kind, binding.nullable) for binding, kind in keys], collators)
     name = pipe.module.fresh("y")
     pipe.function.line(f"{name} = {code}")
     with pipe.function.block(f"if {name} != {seen}_key:"):
@@ -154,15 +158,16 @@ def _stop_after(pipe: Pipeline, node: PresortedSort, scope: Scope, seen: str, en
 _FIRST = itemgetter(0)
 
 
-def row_key_code(pipe: Pipeline, columns: list[tuple[str, int, bool]]) -> str:
+def row_key_code(pipe: Pipeline, columns: list[tuple[str, int, bool]], collators: Sequence[Collator | None] = ()) -> str:
     """Return the source of a hashable key that is equal for equal rows, with NULLs equal to each other.
 
     Args:
         columns: (source, type OID, nullable) for each column.
+        collators: The collator of each column, if any is not exact.
     """
     parts = []
-    for code, type_oid, nullable in columns:
-        hashing = hash_key(type_oid)
+    for (code, type_oid, nullable), collator in zip_longest(columns, collators):
+        hashing = equality_key(type_oid, collator)
         if hashing is None:
             parts.append(code)
             continue

@@ -9,6 +9,8 @@ from contextlib import nullcontext
 from functools import partial
 from typing import Any
 
+from frontend.types.collators import equality_key
+from itertools import zip_longest
 from frontend.builtin import registry
 from frontend.errors import unsupported
 from frontend.sql.compiler.codegen import Binding, Scope
@@ -394,7 +396,8 @@ def _recursive(cte: logical.CteDefinition, pipe: Pipeline, scope: Scope) -> None
     assert cte.recursive_step is not None
     if cte.distinct:
         function.line("seen = set(); key = None")
-        key_of = module.bind(operators.row_key_maker([hash_key(item.type) for item in cte.plan.columns]), "key_of")
+        keys = [equality_key(item.type, collator) for item, collator in zip_longest(cte.plan.columns, cte.collators)]
+        key_of = module.bind(operators.row_key_maker(keys), "key_of")
 
     def gather(plan: logical.Plan, inner: Scope) -> None:
         def consume(row: Scope) -> None:

@@ -29,6 +29,7 @@ from functools import partial
 from struct import Struct
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from frontend.sql.executor.key_types import part_column, row_key_columns
 from frontend.builtin.keywords import quote_identifier
 from frontend.errors import SqlError
 from frontend.sql.binder.stored_expressions import is_immutable
@@ -88,14 +89,9 @@ _writers: OrderedDict[tuple[int, ...], tuple[tuple[object, ...], RowWriter]] = O
 def index_columns(bound: logical.BoundIndex) -> list[KeyColumn]:
     """Return the encoding of each key column of an index."""
     return [
-        KeyColumn(key.type, True, part.descending, part.nulls_first)
+        part_column(key.type, part)
         for key, part in zip(bound.keys, bound.index.key, strict=True)
     ]
-
-
-def primary_columns(table: Table) -> list[KeyColumn]:
-    """Return the encoding of each primary key column; empty if the table uses hidden row ids."""
-    return [KeyColumn(table.columns[number - 1].type, nullable=False) for number in table.row_key]
 
 
 def row_writer(target: logical.WriteTarget) -> RowWriter:
@@ -428,7 +424,7 @@ class _WriterSource:
 
     def _row_key(self, row: str, row_id: str = "transaction.next_row_id()") -> str:
         """Return the source of the row's key: the encoded primary key, or a hidden row id."""
-        columns = primary_columns(self.table)
+        columns = row_key_columns(self.table)
         if not columns:
             pack = self.module.bind(_ROW_ID.pack, "pack")
             return f"{pack}({self.storage}, 0, {row_id})"

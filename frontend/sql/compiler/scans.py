@@ -528,7 +528,8 @@ def _range_code(pipe: Pipeline, table: Table, path: AccessPath, scope: Scope, na
     """Return the source of the (low, high) key range of a lookup, which is None if the range is empty."""
     start = prefix(table.storage, 0 if path.index is None else path.index.index_id)
     count = len(names)
-    if path.prefix is not None:
+    is_pattern = path.low is not None and path.low.convert in key_conversions.OF_PATTERNS.values()
+    if path.prefix is not None or (is_pattern and path.key[count].collator is not None):
         maker = key_ranges.prefix_range_maker(start, path.key, count, path.prefix)
     else:
         maker = key_ranges.range_maker(

@@ -21,6 +21,7 @@ from typing import TYPE_CHECKING, NamedTuple, cast
 import msgspec
 from rocksdict import Options, Rdict
 
+from frontend.sql.executor.key_types import row_key_columns
 from frontend.builtin.keywords import quote_identifier
 from frontend.errors import SqlError
 from frontend.evaluation.context import Context, plain_context
@@ -271,7 +272,7 @@ class _TableCheck:
 
     def _row_key_check(self, index: Index) -> RowCheck:
         """Return a check that a row is stored under its own primary key values, which rules out duplicates."""
-        encode = keys.key_encoder(keys.prefix(self._table.storage, 0), primary_columns(self._table))
+        encode = keys.key_encoder(keys.prefix(self._table.storage, 0), row_key_columns(self._table))
 
         def check(key: bytes, row: Row) -> None:
             values = [row[number - 1] for number in self._table.row_key]

@@ -16,6 +16,7 @@ from hashlib import blake2b
 from struct import Struct
 from typing import Any
 
+from frontend.types.collators import Collator
 from storage.encoding.keys import KeyColumn, column_encoder, key_encoder, successor
 
 INTEGER_RANGES: dict[int, tuple[int, int]] = {
@@ -186,22 +187,30 @@ def _leading_key(columns: Sequence[KeyColumn], values: Sequence[Any]) -> bytes:
 
 
 def prefix_range_maker(
-    key_prefix: bytes, columns: Sequence[KeyColumn], equal_count: int, text: str
+    key_prefix: bytes, columns: Sequence[KeyColumn], equal_count: int, text: str | None
 ) -> Callable[[tuple[Any, ...], Any, Any], Range | None]:
     """Return a function that gives the key range [start, end) of the strings that start with `text`.
 
     This serves LIKE 'text%' on the column after the first `equal_count`. The function takes the tuple of values for
-    those leading columns, and two bounds that it ignores so that it can be called like `range_maker`'s result.
+    those leading columns, and two bounds like `range_maker`'s result. If `text` is None, the lower bound replaces it.
+    Under a collation, the range also has other strings.
     """
     make_base = key_maker(key_prefix, columns[:equal_count])
     column = columns[equal_count]
     marker = b"\x02" if column.nullable else b""
-    body = marker + text.encode()
-    if column.descending:
-        body = bytes([255 - byte for byte in body])
+    encode = column.collator.key_prefix if isinstance(column.collator, Collator) else str.encode
+    column_encoder(column)  # Refuses keys of another ICU version.
+
+    def encoded(prefix: str) -> bytes:
+        body = marker + encode(prefix)
+        return bytes([255 - byte for byte in body]) if column.descending else body
+
+    fixed = None if text is None else encoded(text)
 
     def prefix_range(values: tuple[Any, ...], low_value: Any, high_value: Any) -> Range | None:
-        start = make_base(*values) + body
+        if fixed is None and low_value is None:
+            return None
+        start = make_base(*values) + (encoded(low_value) if fixed is None else fixed)
         return start, successor(start)
 
     return prefix_range

@@ -11,6 +11,9 @@ from collections.abc import Callable, Sequence
 from functools import lru_cache
 from typing import TYPE_CHECKING, Any
 
+from frontend.types.collators import collator_of, equality_key, same_order
+from storage.catalog.objects import KeyPart, Locale
+from storage.encoding.keys import KeyColumn
 from frontend.types import oids
 from frontend.types.casts import CastPath, find_cast
 from frontend.types.registry import hash_key
@@ -38,12 +41,30 @@ def is_key_compatible(left: int, right: int) -> bool:
     return left == right or any(left in group and right in group for group in _ALIKE)
 
 
+def row_key_columns(table: Table, count: int | None = None) -> list[KeyColumn]:
+    """Return the encoding of each column of the rows' own key, or of the first `count`."""
+    columns = [table.columns[number - 1] for number in table.row_key[:count]]
+    return [KeyColumn(column.type, nullable=False, collator=collator_of(column.locale)) for column in columns]
+
+
+def part_column(type_oid: int, part: KeyPart) -> KeyColumn:
+    """Return the encoding of one part of an index key, whose values have the given type."""
+    return KeyColumn(type_oid, True, part.descending, part.nulls_first, collator_of(part.locale))
+
+
+def has_same_equality(one: Locale | None, other: Locale | None) -> bool:
+    """Check whether the same values are equal in keys with two locales."""
+    first, second = collator_of(one), collator_of(other)
+    return same_order(first, second) or all(collator is None or collator.is_exact for collator in (first, second))
+
+
 def comparable(table: Table, numbers: Sequence[int], values: Values) -> Values:
     """Return `values` normalized so that keys that are equal in SQL are equal in Python.
 
     This matters for intervals (1 day and 24 hours), trailing blanks in char(n), and NaN.
     """
-    keys = [hash_key(table.columns[number - 1].type) for number in numbers]
+    columns = [table.columns[number - 1] for number in numbers]
+    keys = [equality_key(column.type, collator_of(column.locale)) for column in columns]
     if not any(keys):
         return values
     return tuple(

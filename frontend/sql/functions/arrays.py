@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import Any
 
+from frontend.types.collators import Collator, equality_key, order_key
 from frontend.builtin.registry import scalar, set_returning
 from frontend.errors import SqlError, unsupported
 from frontend.evaluation.context import Context
@@ -36,8 +37,8 @@ def _same(value: Any) -> Any:
     return value
 
 
-def _key(array_type: int) -> Callable[[Any], Any]:
-    return hash_key(element_type(array_type)) or _same
+def _key(array_type: int, collator: Collator | None) -> Callable[[Any], Any]:
+    return equality_key(element_type(array_type), collator) or _same
 
 
 # ── shape ───────────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -197,15 +198,14 @@ def array_sort(
     nulls_first: bool | None = None,
     *,
     argument_types: Types,
-    result_type: int,
-) -> Array:
+    result_type: int, collator: Collator | None = None) -> Array:
     """Sort along the first dimension. As in ORDER BY, NULLs sort as the largest values by default."""
     if len(array) < 2:
         return array
     element = element_type(argument_types[0])
     if element in UNORDERED:
         raise SqlError("0A000", f"could not identify a comparison function for type {type_by_oid(element).sql_name}")
-    key = sort_key(argument_types[0] if isinstance(array[0], list) else element)
+    key = order_key(argument_types[0] if isinstance(array[0], list) else element, collator)
     values = sorted([value for value in array if value is not None], key=key, reverse=descending)
     nulls = [None] * (len(array) - len(values))
     return nulls + values if (descending if nulls_first is None else nulls_first) else values + nulls
@@ -221,13 +221,13 @@ def trim_array(array: Array, count: int) -> Array:
 # ── search and change ───────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def _positions(array: Array, value: Any, array_type: int) -> Iterable[int]:
+def _positions(array: Array, value: Any, array_type: int, collator: Collator | None) -> Iterable[int]:
     if len(dimensions(array)) > 1:
         raise unsupported_search()
     low = lower_bound(array_type)
     if value is None:
         return (place + low for place, item in enumerate(array) if item is None)
-    key = _key(array_type)
+    key = _key(array_type, collator)
     wanted = key(value)
     return (place + low for place, item in enumerate(array) if item is not None and key(item) == wanted)
 
@@ -238,17 +238,16 @@ def unsupported_search() -> SqlError:
 
 
 @scalar("array_position(anycompatiblearray,anycompatible)", typed=True)
-def array_position(array: Array | None, value: Any, *, argument_types: Types, result_type: int) -> int | None:
-    return None if array is None else next(iter(_positions(array, value, argument_types[0])), None)
+def array_position(array: Array | None, value: Any, *, argument_types: Types, result_type: int, collator: Collator | None = None) -> int | None:
+    return None if array is None else next(iter(_positions(array, value, argument_types[0], collator)), None)
 
 
 @scalar("array_position(anycompatiblearray,anycompatible,int4)", typed=True)
 def array_position_from(
-    array: Array | None, value: Any, start: int | None, *, argument_types: Types, result_type: int
-) -> int | None:
+    array: Array | None, value: Any, start: int | None, *, argument_types: Types, result_type: int, collator: Collator | None = None) -> int | None:
     if array is None:
         return None
-    found = _positions(array, value, argument_types[0])
+    found = _positions(array, value, argument_types[0], collator)
     if not array or (value is None and None not in array):
         return None
     if start is None:
@@ -257,28 +256,28 @@ def array_position_from(
 
 
 @scalar("array_positions(anycompatiblearray,anycompatible)", typed=True)
-def array_positions(array: Array | None, value: Any, *, argument_types: Types, result_type: int) -> Array | None:
-    return None if array is None else list(_positions(array, value, argument_types[0]))
+def array_positions(array: Array | None, value: Any, *, argument_types: Types, result_type: int, collator: Collator | None = None) -> Array | None:
+    return None if array is None else list(_positions(array, value, argument_types[0], collator))
 
 
 @scalar("array_remove(anycompatiblearray,anycompatible)", typed=True)
-def array_remove(array: Array | None, value: Any, *, argument_types: Types, result_type: int) -> Array | None:
+def array_remove(array: Array | None, value: Any, *, argument_types: Types, result_type: int, collator: Collator | None = None) -> Array | None:
     if array is None:
         return None
     if len(dimensions(array)) > 1:
         raise SqlError("0A000", "removing elements from multidimensional arrays is not supported")
     if value is None:
         return [item for item in array if item is not None]
-    key = _key(argument_types[0])
+    key = _key(argument_types[0], collator)
     wanted = key(value)
     return [item for item in array if item is None or key(item) != wanted]
 
 
 @scalar("array_replace(anycompatiblearray,anycompatible,anycompatible)", typed=True)
-def array_replace(array: Array | None, old: Any, new: Any, *, argument_types: Types, result_type: int) -> Array | None:
+def array_replace(array: Array | None, old: Any, new: Any, *, argument_types: Types, result_type: int, collator: Collator | None = None) -> Array | None:
     if array is None:
         return None
-    key = _key(argument_types[0])
+    key = _key(argument_types[0], collator)
     wanted = None if old is None else key(old)
 
     def replace(items: Array) -> Array:
@@ -302,21 +301,21 @@ def _keys_of(array: Array, key: Callable[[Any], Any]) -> set[Any]:
 
 
 @scalar("arraycontains(anyarray,anyarray)", typed=True)
-def array_contains(array: Array, part: Array, *, argument_types: Types, result_type: int) -> bool:
+def array_contains(array: Array, part: Array, *, argument_types: Types, result_type: int, collator: Collator | None = None) -> bool:
     """Implement `@>`: check whether every element of `part` is in `array`. A NULL element never matches."""
-    key = _key(argument_types[0])
+    key = _key(argument_types[0], collator)
     wanted = list(flatten(part))
     return None not in wanted and _keys_of(array, key).issuperset(map(key, wanted))
 
 
 @scalar("arraycontained(anyarray,anyarray)", typed=True)
-def array_contained(part: Array, array: Array, *, argument_types: Types, result_type: int) -> bool:
-    return array_contains(array, part, argument_types=argument_types, result_type=result_type)
+def array_contained(part: Array, array: Array, *, argument_types: Types, result_type: int, collator: Collator | None = None) -> bool:
+    return array_contains(array, part, argument_types=argument_types, result_type=result_type, collator=collator)
 
 
 @scalar("arrayoverlap(anyarray,anyarray)", typed=True)
-def array_overlap(left: Array, right: Array, *, argument_types: Types, result_type: int) -> bool:
-    key = _key(argument_types[0])
+def array_overlap(left: Array, right: Array, *, argument_types: Types, result_type: int, collator: Collator | None = None) -> bool:
+    key = _key(argument_types[0], collator)
     return not _keys_of(left, key).isdisjoint(_keys_of(right, key))
 
 

@@ -12,6 +12,8 @@ import re
 from collections.abc import Iterable
 from functools import partial
 
+from frontend.types.character_types import ASCII, CharacterType
+from frontend.sql.functions.regular_expressions import DEFAULT_FLAGS, Flags
 from frontend.builtin.registry import SCALARS, aggregate, scalar, set_returning
 from frontend.sql.functions import conversions, pattern_matching, strings
 from frontend.sql.functions.aggregates import KeyedExtreme
@@ -77,28 +79,28 @@ def _flags(flags: str) -> str:
 
 
 @scalar("citext.regexp_match(citext,citext)", "citext.regexp_match(citext,citext,text)")
-def regexp_match(text: str, pattern: str, flags: str = "") -> list[str | None] | None:
-    return pattern_matching.regexp_match(text, pattern, _flags(flags))
+def regexp_match(text: str, pattern: str, flags: str = "", *, base: Flags = DEFAULT_FLAGS) -> list[str | None] | None:
+    return pattern_matching.regexp_match(text, pattern, _flags(flags), base=base)
 
 
 @set_returning("citext.regexp_matches(citext,citext)", "citext.regexp_matches(citext,citext,text)")
-def regexp_matches(text: str, pattern: str, flags: str = "") -> Iterable[list[str | None]]:
-    return pattern_matching.regexp_matches(text, pattern, _flags(flags))
+def regexp_matches(text: str, pattern: str, flags: str = "", *, base: Flags = DEFAULT_FLAGS) -> Iterable[list[str | None]]:
+    return pattern_matching.regexp_matches(text, pattern, _flags(flags), base=base)
 
 
 @scalar("citext.regexp_replace(citext,citext,text)", "citext.regexp_replace(citext,citext,text,text)")
-def regexp_replace(text: str, pattern: str, replacement: str, flags: str = "") -> str:
-    return pattern_matching.regexp_replace_flags(text, pattern, replacement, _flags(flags))
+def regexp_replace(text: str, pattern: str, replacement: str, flags: str = "", *, base: Flags = DEFAULT_FLAGS) -> str:
+    return pattern_matching.regexp_replace_flags(text, pattern, replacement, _flags(flags), base=base)
 
 
 @scalar("citext.regexp_split_to_array(citext,citext)", "citext.regexp_split_to_array(citext,citext,text)")
-def regexp_split_to_array(text: str, pattern: str, flags: str = "") -> list[str]:
-    return pattern_matching.regexp_split_to_array(text, pattern, _flags(flags))
+def regexp_split_to_array(text: str, pattern: str, flags: str = "", *, base: Flags = DEFAULT_FLAGS) -> list[str]:
+    return pattern_matching.regexp_split_to_array(text, pattern, _flags(flags), base=base)
 
 
 @set_returning("citext.regexp_split_to_table(citext,citext)", "citext.regexp_split_to_table(citext,citext,text)")
-def regexp_split_to_table(text: str, pattern: str, flags: str = "") -> Iterable[str]:
-    return pattern_matching.regexp_split_to_table(text, pattern, _flags(flags))
+def regexp_split_to_table(text: str, pattern: str, flags: str = "", *, base: Flags = DEFAULT_FLAGS) -> Iterable[str]:
+    return pattern_matching.regexp_split_to_table(text, pattern, _flags(flags), base=base)
 
 
 def _literally(text: str) -> str:
@@ -107,25 +109,25 @@ def _literally(text: str) -> str:
 
 
 @scalar("citext.strpos(citext,citext)")
-def strpos(text: str, part: str) -> int:
-    return strings.strpos(lower_ascii(text), lower_ascii(part))
+def strpos(text: str, part: str, *, ctype: CharacterType = ASCII) -> int:
+    return strings.strpos(ctype.lower(text), ctype.lower(part))
 
 
 @scalar("citext.replace(citext,citext,citext)")
-def replace(text: str, old: str, new: str) -> str:
-    return pattern_matching.regexp_replace_flags(text, _literally(old), new, "gi")
+def replace(text: str, old: str, new: str, *, base: Flags = DEFAULT_FLAGS) -> str:
+    return pattern_matching.regexp_replace_flags(text, _literally(old), new, "gi", base=base)
 
 
 @scalar("citext.split_part(citext,citext,int4)")
-def split_part(text: str, delimiter: str, number: int) -> str | None:
-    parts = pattern_matching.regexp_split_to_array(text, _literally(delimiter), "i")
+def split_part(text: str, delimiter: str, number: int, *, base: Flags = DEFAULT_FLAGS) -> str | None:
+    parts = pattern_matching.regexp_split_to_array(text, _literally(delimiter), "i", base=base)
     return parts[number - 1] if 0 < number <= len(parts) else None
 
 
 @scalar("citext.translate(citext,citext,text)")
-def translate(text: str, characters: str, replacements: str) -> str:
-    small = strings.translate(text, lower_ascii(characters), replacements)
-    return strings.translate(small, upper_ascii(characters), replacements)
+def translate(text: str, characters: str, replacements: str, *, ctype: CharacterType = ASCII) -> str:
+    small = strings.translate(text, ctype.lower(characters), replacements)
+    return strings.translate(small, ctype.upper(characters), replacements)
 
 
 scalar("citext.citext(bool)")(conversions.bool_to_text)

@@ -186,7 +186,7 @@ def _register(name: str, symbol: str, left: int, right: int) -> None:
     elif pair <= _DATETIME_TYPES:
         _register_datetime_comparison(name, compare, left, right)
     elif pair == {oids.RECORD}:
-        scalar(name, context=True)(_of_records(compare))
+        scalar(name, context=True)(of_records(compare))
     elif left == right and left in _POLYMORPHIC:
         is_of_ranges = symbol in ("=", "<>") and left != oids.ANYARRAY and left != oids.RECORD
         scalar(name, typed=True)(_polymorphic(compare, hash_key if is_of_ranges else sort_key))
@@ -222,8 +222,9 @@ def _require_alike(left: Record, right: Record, context: Context) -> None:
         raise SqlError("42804", "cannot compare record types with different numbers of columns")
 
 
-def _of_records(compare: Callable[[Any, Any], Any]) -> Callable[..., Any]:
-    key = sort_key(oids.RECORD)
+def of_records(compare: Callable[[Any, Any], Any], key: Callable[[Any], Any] | None = None) -> Callable[..., Any]:
+    """Return the function that applies `compare` to the sort keys of two records, by default those of the locale C."""
+    key = key or sort_key(oids.RECORD)
     assert key is not None
 
     def compared(context: Context, left: Any, right: Any) -> Any:
@@ -279,7 +280,7 @@ def _register_others() -> None:
         if not (is_comparison or is_choice) or signature in SCALARS:
             continue
         if is_comparison and left == right == oids.RECORD:
-            scalar(signature, context=True)(_of_records(three_way))
+            scalar(signature, context=True)(of_records(three_way))
             continue
         if left == right and left in _POLYMORPHIC:
             if is_comparison:

@@ -13,6 +13,7 @@ from collections.abc import Callable, Sequence
 from decimal import Decimal
 from typing import Any
 
+from frontend.types.collators import Collator, order_key
 from frontend.builtin.registry import scalar
 from frontend.errors import SqlError
 from frontend.evaluation.context import Context
@@ -423,13 +424,13 @@ def float_width_bucket(operand: float, low: float, high: float, count: int) -> i
 
 @scalar("width_bucket(anycompatible,anycompatiblearray)", typed=True)
 def array_width_bucket(
-    operand: Any, thresholds: Sequence[Any], *, argument_types: tuple[int, ...], result_type: int
+    operand: Any, thresholds: Sequence[Any], *, argument_types: tuple[int, ...], result_type: int, collator: Collator | None = None
 ) -> int:
     if thresholds and isinstance(thresholds[0], list):
         raise SqlError("2202E", "thresholds must be one-dimensional array")
     if any(threshold is None for threshold in thresholds):
         raise SqlError("22004", "thresholds array must not contain NULLs")
-    key = sort_key(argument_types[0])
+    key = order_key(argument_types[0], collator)
     if key is None:
         return bisect.bisect_right(thresholds, operand)
     return bisect.bisect_right([key(threshold) for threshold in thresholds], key(operand))

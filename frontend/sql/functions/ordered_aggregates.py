@@ -15,6 +15,7 @@ from collections.abc import Callable
 from math import ceil, floor, isnan
 from typing import Any
 
+from frontend.types.collators import Collator, order_key
 from frontend.builtin.registry import SCALARS, aggregate
 from frontend.errors import SqlError
 from frontend.types.registry import sort_key
@@ -102,8 +103,8 @@ class ContinuousInterval(_Continuous):
 class Mode:
     """mode: the most frequent value. On a tie, the first one in sort order wins."""
 
-    def __init__(self, *, argument_types: tuple[int, ...], result_type: int) -> None:
-        self.key = sort_key(argument_types[0])
+    def __init__(self, *, argument_types: tuple[int, ...], result_type: int, collator: Collator | None = None) -> None:
+        self.key = order_key(argument_types[0], collator)
         self.previous: Any = None
         self.run_value: Any = None
         self.run_length = 0

@@ -6,7 +6,8 @@ in bounded caches, so patterns that vary by row do not leak memory. For a consta
 hands the matcher to the plan compiler: `text LIKE 'abc%'` becomes one `str.startswith` per row (0.1 µs instead of 0.3
 µs).
 
-Under the C collation, only ASCII letters have case, as in `upper` and `lower`.
+Under the C collation, only ASCII letters have case. For other collations, `collated.py` passes the keyword arguments
+`lower` and `base`.
 """
 
 from __future__ import annotations
@@ -18,11 +19,12 @@ from functools import lru_cache
 from frontend.builtin.registry import scalar, set_returning
 from frontend.errors import SqlError
 from frontend.sql.functions.regex_engine import Expression, Match
-from frontend.sql.functions.regular_expressions import Flags, apply_options, compile_expression
+from frontend.sql.functions.regular_expressions import DEFAULT_FLAGS, Flags, apply_options, compile_expression
 from frontend.sql.functions.size_limits import check_result_size
 from storage.encoding.ascii_case import lower_ascii
 
 Matcher = Callable[[str], bool]
+Case = Callable[[str], str]
 
 _IGNORE_CASE = Flags(ignore_case=True)
 
@@ -133,15 +135,15 @@ def like_matcher(pattern: str) -> Matcher:
 
 
 @lru_cache(maxsize=1024)
-def ilike_matcher(pattern: str) -> Matcher:
+def ilike_matcher(pattern: str, lower: Case = lower_ascii) -> Matcher:
     """Build a function that evaluates `text ILIKE pattern`."""
-    match = like_matcher(lower_ascii(pattern))
-    return lambda text: match(lower_ascii(text))
+    match = like_matcher(lower(pattern))
+    return lambda text: match(lower(text))
 
 
-def _negated(matcher: Callable[[str], Matcher]) -> Callable[[str], Matcher]:
-    def negate(pattern: str) -> Matcher:
-        match = matcher(pattern)
+def _negated(matcher: Callable[..., Matcher]) -> Callable[..., Matcher]:
+    def negate(pattern: str, **keywords: object) -> Matcher:
+        match = matcher(pattern, **keywords)
         return lambda text: not match(text)
 
     return negate
@@ -164,15 +166,15 @@ def not_like(text: str, pattern: str) -> bool:
 
 
 @scalar("texticlike(text,text)", "nameiclike(name,text)", "bpchariclike(bpchar,text)", precompile=ilike_matcher)
-def ilike(text: str, pattern: str) -> bool:
-    return ilike_matcher(pattern)(text)
+def ilike(text: str, pattern: str, *, lower: Case = lower_ascii) -> bool:
+    return ilike_matcher(pattern, lower)(text)
 
 
 @scalar(
     "texticnlike(text,text)", "nameicnlike(name,text)", "bpcharicnlike(bpchar,text)", precompile=_negated(ilike_matcher)
 )
-def not_ilike(text: str, pattern: str) -> bool:
-    return not ilike_matcher(pattern)(text)
+def not_ilike(text: str, pattern: str, *, lower: Case = lower_ascii) -> bool:
+    return not ilike_matcher(pattern, lower)(text)
 
 
 @scalar("like(bytea,bytea)", "bytealike(bytea,bytea)")
@@ -278,7 +280,7 @@ _QUANTIFIER = re.compile(r"\\.|\[\^?\]?[^\]]*\]|(?<!\()(?:[*+?]|\{\d+(?:,\d*)?\}
 
 
 @scalar("substring(text,text,text)")
-def substring_similar(text: str, pattern: str, escape: str) -> str | None:
+def substring_similar(text: str, pattern: str, escape: str, *, base: Flags = DEFAULT_FLAGS) -> str | None:
     """Implement SUBSTRING(text SIMILAR pattern ESCAPE escape).
 
     Returns the text matched between the separators. The part before the first separator matches as little as possible.
@@ -288,50 +290,50 @@ def substring_similar(text: str, pattern: str, escape: str) -> str | None:
     if separator:
         head = _QUANTIFIER.sub(lambda found: found[0] if found[0][0] in "\\[" else found[0] + "?", head)
         expression = head + ")(" + rest.replace(_SEPARATORS[1], ")(?:")
-    return regexp_substring(text, expression)
+    return regexp_substring(text, expression, base=base)
 
 
 # ── regular expressions ─────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def _match_maker(flags: Flags) -> Callable[[str], Matcher]:
-    return lambda pattern: compile_expression(pattern, flags).matches
+def _match_maker(flags: Flags) -> Callable[..., Matcher]:
+    return lambda pattern, base=flags: compile_expression(pattern, base).matches
 
 
 @scalar(
-    "textregexeq(text,text)", "nameregexeq(name,text)", "bpcharregexeq(bpchar,text)", precompile=_match_maker(Flags())
+    "textregexeq(text,text)", "nameregexeq(name,text)", "bpcharregexeq(bpchar,text)", precompile=_match_maker(DEFAULT_FLAGS)
 )
-def regex_matches(text: str, pattern: str) -> bool:
-    return compile_expression(pattern).matches(text)
+def regex_matches(text: str, pattern: str, *, base: Flags = DEFAULT_FLAGS) -> bool:
+    return compile_expression(pattern, base).matches(text)
 
 
 @scalar(
     "textregexne(text,text)", "nameregexne(name,text)", "bpcharregexne(bpchar,text)",
-    precompile=_negated(_match_maker(Flags())),
+    precompile=_negated(_match_maker(DEFAULT_FLAGS)),
 )  # fmt: skip
-def regex_differs(text: str, pattern: str) -> bool:
-    return not compile_expression(pattern).matches(text)
+def regex_differs(text: str, pattern: str, *, base: Flags = DEFAULT_FLAGS) -> bool:
+    return not compile_expression(pattern, base).matches(text)
 
 
 @scalar(
     "texticregexeq(text,text)", "nameicregexeq(name,text)", "bpcharicregexeq(bpchar,text)",
     precompile=_match_maker(_IGNORE_CASE),
 )  # fmt: skip
-def regex_matches_ignoring_case(text: str, pattern: str) -> bool:
-    return compile_expression(pattern, _IGNORE_CASE).matches(text)
+def regex_matches_ignoring_case(text: str, pattern: str, *, base: Flags = _IGNORE_CASE) -> bool:
+    return compile_expression(pattern, base).matches(text)
 
 
 @scalar(
     "texticregexne(text,text)", "nameicregexne(name,text)", "bpcharicregexne(bpchar,text)",
     precompile=_negated(_match_maker(_IGNORE_CASE)),
 )  # fmt: skip
-def regex_differs_ignoring_case(text: str, pattern: str) -> bool:
-    return not compile_expression(pattern, _IGNORE_CASE).matches(text)
+def regex_differs_ignoring_case(text: str, pattern: str, *, base: Flags = _IGNORE_CASE) -> bool:
+    return not compile_expression(pattern, base).matches(text)
 
 
-def _options(letters: str, function: str, hint: str | None = None) -> Flags:
+def _options(base: Flags, letters: str, function: str, hint: str | None = None) -> Flags:
     """Parse the flags of a function that does not accept "g". Raises 22023 if "g" is given."""
-    flags = apply_options(Flags(), letters.replace("g", ""))
+    flags = apply_options(base, letters.replace("g", ""))
     if "g" in letters:
         raise SqlError("22023", f'{function}() does not support the "global" option', hint=hint)
     return flags
@@ -348,9 +350,9 @@ def _bad_parameter(name: str, value: int) -> SqlError:
 
 
 @scalar("substring(text,text)")
-def regexp_substring(text: str, pattern: str) -> str | None:
+def regexp_substring(text: str, pattern: str, *, base: Flags = DEFAULT_FLAGS) -> str | None:
     """Return the first match, or its first group if the pattern has groups. Return None if nothing matches."""
-    expression = compile_expression(pattern)
+    expression = compile_expression(pattern, base)
     found = expression.search(text)
     if found is None:
         return None
@@ -401,12 +403,12 @@ def _replace(text: str, expression: Expression, replacement: str, start: int, oc
 
 
 @scalar("regexp_replace(text,text,text)")
-def regexp_replace(text: str, pattern: str, replacement: str) -> str:
-    return _replace(text, compile_expression(pattern), replacement, 1, 1)
+def regexp_replace(text: str, pattern: str, replacement: str, *, base: Flags = DEFAULT_FLAGS) -> str:
+    return _replace(text, compile_expression(pattern, base), replacement, 1, 1)
 
 
 @scalar("regexp_replace(text,text,text,text)")
-def regexp_replace_flags(text: str, pattern: str, replacement: str, flags: str) -> str:
+def regexp_replace_flags(text: str, pattern: str, replacement: str, flags: str, *, base: Flags = DEFAULT_FLAGS) -> str:
     if flags[:1].isdigit():
         raise SqlError(
             "22023",
@@ -414,7 +416,7 @@ def regexp_replace_flags(text: str, pattern: str, replacement: str, flags: str) 
             hint="If you meant to use regexp_replace() with a start parameter, cast the fourth argument to integer "
             "explicitly.",
         )
-    options = apply_options(Flags(), flags.replace("g", ""))
+    options = apply_options(base, flags.replace("g", ""))
     return _replace(text, compile_expression(pattern, options), replacement, 1, 0 if "g" in flags else 1)
 
 
@@ -423,18 +425,17 @@ def regexp_replace_flags(text: str, pattern: str, replacement: str, flags: str) 
     "regexp_replace(text,text,text,int4,int4)",
 )
 def regexp_replace_extended(
-    text: str, pattern: str, replacement: str, start: int, occurrence: int, flags: str = ""
-) -> str:
+    text: str, pattern: str, replacement: str, start: int, occurrence: int, flags: str = "", *, base: Flags = DEFAULT_FLAGS) -> str:
     _positive("start", start)
     if occurrence < 0:
         raise _bad_parameter("n", occurrence)
-    options = apply_options(Flags(), flags.replace("g", ""))
+    options = apply_options(base, flags.replace("g", ""))
     return _replace(text, compile_expression(pattern, options), replacement, start, occurrence)
 
 
 @scalar("regexp_replace(text,text,text,int4)")
-def regexp_replace_from(text: str, pattern: str, replacement: str, start: int) -> str:
-    return regexp_replace_extended(text, pattern, replacement, start, 1)
+def regexp_replace_from(text: str, pattern: str, replacement: str, start: int, *, base: Flags = DEFAULT_FLAGS) -> str:
+    return regexp_replace_extended(text, pattern, replacement, start, 1, base=base)
 
 
 def _captures(found: Match) -> list[str | None]:
@@ -442,15 +443,15 @@ def _captures(found: Match) -> list[str | None]:
 
 
 @scalar("regexp_match(text,text)", "regexp_match(text,text,text)")
-def regexp_match(text: str, pattern: str, flags: str = "") -> list[str | None] | None:
-    options = _options(flags, "regexp_match", "Use the regexp_matches function instead.")
+def regexp_match(text: str, pattern: str, flags: str = "", *, base: Flags = DEFAULT_FLAGS) -> list[str | None] | None:
+    options = _options(base, flags, "regexp_match", "Use the regexp_matches function instead.")
     found = compile_expression(pattern, options).search(text)
     return None if found is None else _captures(found)
 
 
 @set_returning("regexp_matches(text,text)", "regexp_matches(text,text,text)")
-def regexp_matches(text: str, pattern: str, flags: str = "") -> Iterable[list[str | None]]:
-    expression = compile_expression(pattern, apply_options(Flags(), flags.replace("g", "")))
+def regexp_matches(text: str, pattern: str, flags: str = "", *, base: Flags = DEFAULT_FLAGS) -> Iterable[list[str | None]]:
+    expression = compile_expression(pattern, apply_options(base, flags.replace("g", "")))
     for found in expression.find_all(text):
         yield _captures(found)
         if "g" not in flags:
@@ -469,19 +470,19 @@ def _split(text: str, pattern: str, flags: Flags) -> Iterator[str]:
 
 
 @scalar("regexp_split_to_array(text,text)", "regexp_split_to_array(text,text,text)")
-def regexp_split_to_array(text: str, pattern: str, flags: str = "") -> list[str]:
-    return list(_split(text, pattern, _options(flags, "regexp_split_to_array")))
+def regexp_split_to_array(text: str, pattern: str, flags: str = "", *, base: Flags = DEFAULT_FLAGS) -> list[str]:
+    return list(_split(text, pattern, _options(base, flags, "regexp_split_to_array")))
 
 
 @set_returning("regexp_split_to_table(text,text)", "regexp_split_to_table(text,text,text)")
-def regexp_split_to_table(text: str, pattern: str, flags: str = "") -> Iterable[str]:
-    return _split(text, pattern, _options(flags, "regexp_split_to_table"))
+def regexp_split_to_table(text: str, pattern: str, flags: str = "", *, base: Flags = DEFAULT_FLAGS) -> Iterable[str]:
+    return _split(text, pattern, _options(base, flags, "regexp_split_to_table"))
 
 
 @scalar("regexp_count(text,text)", "regexp_count(text,text,int4)", "regexp_count(text,text,int4,text)")
-def regexp_count(text: str, pattern: str, start: int = 1, flags: str = "") -> int:
+def regexp_count(text: str, pattern: str, start: int = 1, flags: str = "", *, base: Flags = DEFAULT_FLAGS) -> int:
     _positive("start", start)
-    expression = compile_expression(pattern, _options(flags, "regexp_count"))
+    expression = compile_expression(pattern, _options(base, flags, "regexp_count"))
     return sum(1 for _ in expression.find_all(text, start - 1))
 
 
@@ -514,8 +515,7 @@ def regexp_instr(
     occurrence: int = 1,
     end_option: int = 0,
     flags: str = "",
-    group: int = 0,
-) -> int:
+    group: int = 0, *, base: Flags = DEFAULT_FLAGS) -> int:
     """Return the 1-based position of the n-th match or of a group in it, or 0 if there is none.
 
     With `end_option` 1, return the position of the following character instead.
@@ -526,7 +526,7 @@ def regexp_instr(
         raise _bad_parameter("endoption", end_option)
     if group < 0:
         raise _bad_parameter("subexpr", group)
-    expression = compile_expression(pattern, _options(flags, "regexp_instr"))
+    expression = compile_expression(pattern, _options(base, flags, "regexp_instr"))
     group = _existing_group(expression, group)
     if group < 0:
         return 0
@@ -544,14 +544,13 @@ def regexp_instr(
     "regexp_substr(text,text,int4,int4,text,int4)",
 )
 def regexp_substr(
-    text: str, pattern: str, start: int = 1, occurrence: int = 1, flags: str = "", group: int = 0
-) -> str | None:
+    text: str, pattern: str, start: int = 1, occurrence: int = 1, flags: str = "", group: int = 0, *, base: Flags = DEFAULT_FLAGS) -> str | None:
     """Return the n-th match or a group in it, or None if there is none."""
     _positive("start", start)
     _positive("n", occurrence)
     if group < 0:
         raise _bad_parameter("subexpr", group)
-    expression = compile_expression(pattern, _options(flags, "regexp_substr"))
+    expression = compile_expression(pattern, _options(base, flags, "regexp_substr"))
     group = _existing_group(expression, group)
     if group < 0:
         return None
@@ -560,5 +559,5 @@ def regexp_substr(
 
 
 @scalar("regexp_like(text,text)", "regexp_like(text,text,text)")
-def regexp_like(text: str, pattern: str, flags: str = "") -> bool:
-    return compile_expression(pattern, _options(flags, "regexp_like")).matches(text)
+def regexp_like(text: str, pattern: str, flags: str = "", *, base: Flags = DEFAULT_FLAGS) -> bool:
+    return compile_expression(pattern, _options(base, flags, "regexp_like")).matches(text)

@@ -21,7 +21,7 @@ from __future__ import annotations
 
 import re
 import sys
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from functools import lru_cache
 from typing import Any, Protocol
 
@@ -122,6 +122,7 @@ class Expression:
     """
 
     __slots__ = (
+        "_beyond_ascii",
         "_finds_by_re_up_to",
         "_groups_ending_empty",
         "_matches_by_re_up_to",
@@ -143,6 +144,7 @@ class Expression:
         ways: int = 1,
         regular: bool = True,
         groups_ending_empty: tuple[int, ...] = (),
+        beyond_ascii: Callable[[], Expression] | None = None,
     ) -> None:
         """Compile the pattern and decide up to which text length `re` is used.
 
@@ -153,7 +155,9 @@ class Expression:
             regular: Whether RE2 can compile the pattern (see `linear`).
             groups_ending_empty: Groups repeated by `+` that can match the empty string, such as `(a?)+`.
                 PostgreSQL repeats them once more at the end, and RE2 does not.
+            beyond_ascii: Returns the expression for texts that are not ASCII, if this one is wrong for them.
         """
+        self._beyond_ascii = beyond_ascii
         self._source = source
         self.compiled = re.compile(python_source(source), flags)
         self._search = self.compiled.search
@@ -166,6 +170,8 @@ class Expression:
 
     def matches(self, text: str) -> bool:
         """Check whether the expression matches anywhere in `text`."""
+        if self._beyond_ascii is not None and not text.isascii():
+            return self._beyond_ascii().matches(text)
         if len(text) <= self._matches_by_re_up_to:
             return self._search(text) is not None
         data = text.encode()
@@ -184,6 +190,8 @@ class Expression:
 
         After an empty match, the search resumes one character later.
         """
+        if self._beyond_ascii is not None and not text.isascii():
+            return self._beyond_ascii().find_all(text, start)
         if len(text) <= self._finds_by_re_up_to:
             return self._find_backtracking(text, start)
         return self.find_linear(text, start)

@@ -3,8 +3,9 @@ r"""Translation of PostgreSQL's advanced regular expressions (AREs; manual, 9.7.
     pattern, flags ─▶ parse (a tree) ─▶ source ─▶ Expression, cached by (pattern, flags)
 
 * **Syntax.** A custom parser reads the ARE syntax (classes, \m \M \y, embedded options, expanded syntax, bounds) and
-  emits a pattern that both engines accept. As in PostgreSQL under the C collation, the letter, digit and space classes
-  are ASCII-only, and so is case-insensitive matching, which is implemented by writing out both cases.
+  emits a pattern that both engines accept. Classes are written out as ranges of the collation's characters, and
+  case-insensitive matching as both cases. A Unicode class has hundreds of ranges, so a pattern is first compiled for
+  ASCII texts, and again when it meets another text.
 * **Match selection.** PostgreSQL picks the longest match at the leftmost start, or the shortest if the first quantifier
   is non-greedy, whereas the engines pick the first alternative that succeeds. The parser detects patterns where this
   can differ: alternatives that may start with the same character, a mix of greedy and non-greedy quantifiers, or a
@@ -20,9 +21,10 @@ from __future__ import annotations
 
 import re
 import sys
-from dataclasses import dataclass, field
-from functools import lru_cache
+from dataclasses import dataclass, field, replace
+from functools import lru_cache, partial
 
+from frontend.types.character_types import ASCII, CharacterType, Ranges
 from frontend.errors import SqlError, unsupported
 from frontend.sql.functions.regex_engine import END, UNBOUNDED_WAYS, WAYS_MAX, Expression, linear, python_source
 from frontend.types.integers import saturating_int
@@ -110,6 +112,8 @@ class Flags:
     Attributes:
         newline_any: `.` and negated bracket expressions do not match a newline.
         newline_anchors: `^` and `$` also match at the start and end of each line.
+        ctype: The case mapping and the classes of the collation.
+        beyond_ascii: The classes include their non-ASCII members.
     """
 
     ignore_case: bool = False
@@ -117,6 +121,11 @@ class Flags:
     newline_anchors: bool = False
     expanded: bool = False
     literal: bool = False
+    ctype: CharacterType = ASCII
+    beyond_ascii: bool = False
+
+
+DEFAULT_FLAGS = Flags()
 
 
 # ── the tree ────────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -171,9 +180,25 @@ def _escape(character: str) -> str:
     return "\\" + character if character in _LITERAL_SPECIAL else character
 
 
-def _both_cases(character: str) -> str:
-    """Return the lower-case and upper-case forms of an ASCII letter, or "" for any other character."""
-    return character.lower() + character.upper() if character.isascii() and character.isalpha() else ""
+def _both_cases(character: str, flags: Flags) -> str:
+    """Return a letter and its other cases if case is ignored, otherwise ""."""
+    others = flags.ctype.other_cases(ord(character), ord(character)) if flags.ignore_case else ""
+    return "".join(dict.fromkeys(others + character)) if others else ""
+
+
+def _codes(characters: str) -> frozenset[int]:
+    return frozenset([min(ord(character), OTHER) for character in characters])
+
+
+@lru_cache(maxsize=256)
+def _class_of(members: Ranges, last: int, negated: bool) -> tuple[frozenset[int], str]:
+    """Return (character set, source inside brackets) for the members up to code point `last`, or all the others."""
+    ranges = [(low, min(high, last)) for low, high in members if low <= last]
+    if negated:
+        gaps = zip([-1, *[high for _, high in ranges]], [*[low for low, _ in ranges], sys.maxunicode + 1], strict=True)
+        ranges = [(before + 1, after - 1) for before, after in gaps if after - before > 1]
+    codes = frozenset([code for low, high in ranges for code in range(min(low, OTHER), min(high, OTHER) + 1)])
+    return codes, "".join([f"{_escape_in_set(low)}-{_escape_in_set(high)}" for low, high in ranges])
 
 
 def _escape_in_set(code: int) -> str:
@@ -198,6 +223,7 @@ class _Parser:
         self.regular = True  # No construct so far needs more than a finite automaton.
         self.refers_back = False
         self.groups_ending_empty: list[int] = []
+        self.depends_on_alphabet = False  # The translation differs with `Flags.beyond_ascii`.
 
     # characters
 
@@ -237,21 +263,33 @@ class _Parser:
 
     def literal(self, character: str) -> Node:
         code = ord(character)
-        both = _both_cases(character) if self.flags.ignore_case else ""
-        node = self.one_of(frozenset({min(code, OTHER)}), f"[{both}]" if both else _escape(character))
+        both = _both_cases(character, self.flags)
+        node = self.one_of(_codes(both + character), f"[{both}]" if both else _escape(character))
         node.set_source = both or _escape_in_set(code)
         return node
 
+    def members(self, name: str, *, negated: bool = False) -> tuple[frozenset[int], str]:
+        """Return (character set, source inside brackets) of a class or of its complement."""
+        members = self.flags.ctype.members(name)
+        if members is not None:
+            self.depends_on_alphabet = True
+            return _class_of(members, sys.maxunicode if self.flags.beyond_ascii else OTHER - 1, negated)
+        if negated:
+            return EVERYTHING - _CLASSES[name], _COMPLEMENT_SOURCE[name]
+        return _CLASSES[name], _CLASS_SOURCE[name]
+
     def from_class(self, name: str) -> Node:
-        node = self.one_of(_CLASSES[name], f"[{_CLASS_SOURCE[name]}]")
-        node.set_source = _CLASS_SOURCE[name]
+        characters, source = self.members(name)
+        node = self.one_of(characters, f"[{source}]")
+        node.set_source = source
         return node
 
     def complement_of_class(self, name: str) -> Node:
         # \D and \W do not match newlines in newline-sensitive matching
-        removed = _CLASSES[name] | (NEWLINE if self.flags.newline_any else frozenset())
+        characters, source = self.members(name)
+        removed = (characters - {OTHER}) | (NEWLINE if self.flags.newline_any else frozenset())
         newline = r"\n" if self.flags.newline_any and name != "space" else ""
-        return self.one_of(EVERYTHING - removed, f"[^{_CLASS_SOURCE[name]}{newline}]")
+        return self.one_of(EVERYTHING - removed, f"[^{source}{newline}]")
 
     def anything(self) -> Node:
         if self.flags.newline_any:
@@ -421,10 +459,10 @@ class _Parser:
         if character == "[":
             if self.text.startswith("[:<:]]", self.place):
                 self.place += 6
-                return self.constraint(_WORD_BEGINS)
+                return self.boundary(_WORD_BEGINS)
             if self.text.startswith("[:>:]]", self.place):
                 self.place += 6
-                return self.constraint(_WORD_ENDS)
+                return self.boundary(_WORD_ENDS)
             return self.bracket(), False
         if character == ".":
             return self.anything(), False
@@ -439,6 +477,14 @@ class _Parser:
     def constraint(self, source: str) -> tuple[Node, bool]:
         self.looks_ahead = True
         return Node(source), True
+
+    def boundary(self, source: str) -> tuple[Node, bool]:
+        """Return the constraint for a kind of word boundary. `source` is its translation for ASCII texts."""
+        _, word = self.members("word")
+        if self.flags.beyond_ascii:
+            self.regular = False
+            source = source.replace(r"\b", f"(?:{_WORD_BEGINS}|{_WORD_ENDS})").replace(_CLASS_SOURCE["word"], word)
+        return self.constraint(source)
 
     def parenthesis(self) -> tuple[Node, bool]:
         for opening in ("(?:", "(?=", "(?!", "(?<=", "(?<!"):
@@ -508,13 +554,13 @@ class _Parser:
         if character == "Z":
             return self.constraint(END)
         if character == "m":
-            return self.constraint(_WORD_BEGINS)
+            return self.boundary(_WORD_BEGINS)
         if character == "M":
-            return self.constraint(_WORD_ENDS)
+            return self.boundary(_WORD_ENDS)
         if character == "y":
-            return self.constraint(r"\b")
+            return self.boundary(r"\b")
         if character == "Y":
-            return self.constraint(_NO_BOUNDARY)
+            return self.boundary(_NO_BOUNDARY)
         if character in "123456789":
             end = self.place
             while end < len(self.text) and self.text[end].isdigit() and self.text[end].isascii():
@@ -580,19 +626,16 @@ class _Parser:
                     raise invalid("invalid character class")
                 if self.flags.ignore_case and name in ("upper", "lower"):
                     name = "alpha"
-                characters |= _CLASSES[name]
-                source += _CLASS_SOURCE[name]
+                members, inside = self.members(name)
+                characters |= members
+                source += inside
                 continue
             if self.peek() == "\\" and self.peek(2)[1:] in ("d", "s", "w", "D", "S", "W"):
                 letter = self.peek(2)[1:]
                 self.place += 2
-                name = _CLASS_ESCAPES[letter.lower()]
-                if letter.islower():
-                    characters |= _CLASSES[name]
-                    source += _CLASS_SOURCE[name]
-                else:
-                    characters |= EVERYTHING - _CLASSES[name]
-                    source += _COMPLEMENT_SOURCE[name]
+                members, inside = self.members(_CLASS_ESCAPES[letter.lower()], negated=letter.isupper())
+                characters |= members
+                source += inside
                 continue
             low = self.bracket_element()
             high = low
@@ -606,7 +649,9 @@ class _Parser:
             )
             source += _escape_in_set(low) + (f"-{_escape_in_set(high)}" if high != low else "")
             if self.flags.ignore_case:
-                source += "".join(_both_cases(chr(code)) for code in range(low, min(high, OTHER - 1) + 1))
+                others = self.flags.ctype.other_cases(low, high)
+                characters |= _codes(others)
+                source += others
         if not negated:
             node = self.one_of(frozenset(characters), f"[{source}]")
             node.set_source = source
@@ -708,7 +753,7 @@ _DIRECTOR = re.compile(r"\(\?([a-zA-Z]+)\)")
 def _embedded(pattern: str, flags: Flags) -> tuple[str, Flags]:
     """Strip a leading `***:` or `***=` director and embedded options, and return (pattern, updated flags)."""
     if pattern.startswith("***="):
-        return pattern[4:], Flags(flags.ignore_case, literal=True)
+        return pattern[4:], Flags(flags.ignore_case, literal=True, ctype=flags.ctype)
     if pattern.startswith("***:"):
         pattern = pattern[4:]
     elif pattern.startswith("***"):
@@ -754,16 +799,17 @@ def apply_options(flags: Flags, letters: str) -> Flags:
             raise unsupported("a basic or extended (not advanced) regular expression")
         else:
             raise SqlError("22023", f'invalid regular expression option: "{letters[place]}"')
-    return Flags(ignore_case, newline_any, newline_anchors, expanded, literal)
+    return Flags(ignore_case, newline_any, newline_anchors, expanded, literal, flags.ctype, flags.beyond_ascii)
 
 
 @lru_cache(maxsize=2048)
-def compile_expression(pattern: str, flags: Flags = Flags()) -> Expression:
+def compile_expression(pattern: str, flags: Flags = DEFAULT_FLAGS) -> Expression:
     """Compile a pattern, with caching. Raises 2201B if it is invalid and 0A000 if it is unsupported."""
+    beyond_ascii = None if flags.beyond_ascii else partial(compile_expression, pattern, replace(flags, beyond_ascii=True))
     if not flags.literal:
         pattern, flags = _embedded(pattern, flags)
     if flags.literal:
-        both = ((_both_cases(each) if flags.ignore_case else "", _escape(each)) for each in pattern)
+        both = ((_both_cases(each, flags), _escape(each)) for each in pattern)
         return Expression("".join(f"[{cases}]" if cases else escaped for cases, escaped in both), re.ASCII)
     parser = _Parser(pattern, flags)
     try:
@@ -772,14 +818,17 @@ def compile_expression(pattern: str, flags: Flags = Flags()) -> Expression:
         regular = regular and linear(tree.source)
         mixed = parser.saw_long and parser.saw_short
         needs_length_search = (mixed or parser.overlapping_branches) and (regular or not parser.looks_ahead)
+        ignores_case = flags.ignore_case and parser.refers_back
+        depends_on_alphabet = parser.depends_on_alphabet or (ignores_case and flags.ctype is not ASCII)
         return Expression(
             tree.source,
-            re.ASCII | (re.IGNORECASE if flags.ignore_case and parser.refers_back else 0),
+            (0 if flags.beyond_ascii else re.ASCII) | (re.IGNORECASE if ignores_case else 0),
             mode=(tree.prefers or "long") if needs_length_search else "",
             width_max=tree.width_max,
             ways=tree.ways_at_end,
             regular=regular,
             groups_ending_empty=tuple(parser.groups_ending_empty),
+            beyond_ascii=beyond_ascii if depends_on_alphabet else None,
         )
     except RecursionError:
         raise invalid("regular expression is too complex") from None

@@ -15,6 +15,7 @@ import unicodedata
 from collections.abc import Iterable
 from typing import Any, AnyStr
 
+from frontend.types.character_types import ASCII
 from frontend.builtin.keywords import quote_identifier, quote_literal
 from frontend.builtin.registry import scalar, set_returning
 from frontend.errors import SqlError
@@ -93,13 +94,7 @@ def bit_length(text: str) -> int:
 
 scalar("lower(text)", "casefold(text)")(lower_ascii)
 scalar("upper(text)")(upper_ascii)
-
-_WORD = re.compile("[a-zA-Z0-9]+")
-
-
-@scalar("initcap(text)")
-def initcap(text: str) -> str:
-    return _WORD.sub(lambda word: upper_ascii(word[0][0]) + lower_ascii(word[0][1:]), text)
+scalar("initcap(text)")(ASCII.initcap)
 
 
 # ── parts ───────────────────────────────────────────────────────────────────────────────────────────────────────────

@@ -27,6 +27,7 @@ from frontend.sql.plan.value_identity import identity
 if TYPE_CHECKING:
     from frontend.sql.plan.required_privileges import RequiredPrivileges
     from frontend.types.casts import CastPath
+    from frontend.types.collators import Collator
     from storage.catalog.objects import Constraint, Index, Table
 
 # Pseudo attribute numbers that a Scan can produce in addition to the table's columns.
@@ -49,6 +50,9 @@ class Expression:
 
     `position` is the 1-based offset in the statement text that errors about this expression point to, or 0 if unknown.
     It is ignored in comparisons, so that two occurrences of the same expression are equal.
+
+    `collation` is 0 wherever it follows from the operands or the column (`binder/collations.py`). A node whose result
+    depends on the collation has a `collator`, which is None for C. That of a call is also part of its `signature`.
     """
 
     type: int
@@ -106,6 +110,14 @@ class Call(Expression):
     volatile: Literal["i", "s", "v"]
     operator: str = ""  # the operator's name if written as one; for EXPLAIN, access paths and column names
     variadic: bool = False  # the call passed an array with the VARIADIC keyword
+    collator: Collator | None = None
+
+
+@plan_node
+class Collate(Expression):
+    """`operand COLLATE name`, with the value of its operand. Only the binder needs it."""
+
+    operand: Expression
 
 
 @plan_node
@@ -230,6 +242,7 @@ class MinMax(Expression):
 
     greatest: bool
     arguments: tuple[Expression, ...]
+    collator: Collator | None = None
 
 
 @plan_node
@@ -529,6 +542,7 @@ class AggregateCall:
     direct: tuple[Expression, ...] = ()
     within_group: bool = False
     star: bool = False
+    collators: tuple[Collator | None, ...] = ()  # of the arguments, for DISTINCT, min and max
 
 
 @plan_node
@@ -551,11 +565,16 @@ class Aggregate(Plan):
 
 @plan_node
 class SortKey:
-    """One sort key. Values are ordered by their type's `sort_key` (see `frontend.types`)."""
+    """One sort key. Values are ordered by `frontend.types.collators.order_key`.
+
+    `any_order` marks a key that only has to bring equal values together, which an index with any collation does.
+    """
 
     expression: Expression
     descending: bool = False
     nulls_first: bool = False
+    collator: Collator | None = None
+    any_order: bool = field(default=False, compare=False)
 
 
 @plan_node
@@ -640,6 +659,7 @@ class SetOperation(Plan):
     all: bool
     left: Plan
     right: Plan
+    collators: tuple[Collator | None, ...] = ()  # of the columns, if any is not exact
 
 
 @plan_node
@@ -656,6 +676,7 @@ class CteDefinition:
     distinct: bool = False  # UNION rather than UNION ALL
     materialized: bool | None = None
     modifies: bool = False  # a data-modifying CTE, which runs exactly once, to completion
+    collators: tuple[Collator | None, ...] = ()  # as in `SetOperation`
 
 
 @plan_node

@@ -32,7 +32,7 @@ NOT_EVALUATED = {"evaluated": False}
 
 _LEAF_TYPES = frozenset(
     {"bool", "int", "float", "str", "None", "tuple", "frozenset", "Literal", "JoinKind"}
-    | {"Column", "RowLock", "CastPath", "Table", "Index", "Constraint", "KeyColumn"}
+    | {"Column", "RowLock", "CastPath", "Table", "Index", "Constraint", "KeyColumn", "Collator"}
 )
 """Types that cannot contain nodes. Omitting a name only makes traversal slower, never wrong."""
 
@@ -220,3 +220,8 @@ def conjuncts(condition: logical.Expression | None) -> list[logical.Expression]:
     if isinstance(condition, logical.BooleanOperation) and condition.operator == "and":
         return [part for argument in condition.arguments for part in conjuncts(argument)]
     return [condition]
+
+
+def without_collate(node: Node) -> Node:
+    """Return the tree with each `Collate` replaced by its operand."""
+    return rewrite(node, lambda item: without_collate(item.operand) if isinstance(item, logical.Collate) else None)

@@ -16,6 +16,9 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from typing import Any, Protocol
 
+from frontend.sql.executor.key_types import part_column, row_key_columns
+from frontend.types.collators import Collator, same_order
+from frontend.sql.binder.collations import as_key, is_key
 from frontend.errors import SqlError
 from frontend.evaluation.context import plain_context
 from frontend.sql.executor.gin import operator_class
@@ -167,14 +170,14 @@ def shapes(scan: logical.Scan, catalog: Catalog | None, *, inverted: bool = Fals
             KeyShape(
                 None,
                 tuple([column_of(number) for number in table.row_key]),
-                tuple([KeyColumn(table.columns[number - 1].type, nullable=False) for number in table.row_key]),
+                tuple(row_key_columns(table)),
                 True,
                 False,
                 (),
             )
         )
     if catalog is None:
-        return found
+        return [*map(_over_keys, found)]
     for oid in table.indexes:
         index = catalog.objects.get(oid)
         if not isinstance(index, Index) or index.holds_rows or not index.valid:
@@ -193,7 +196,7 @@ def shapes(scan: logical.Scan, catalog: Catalog | None, *, inverted: bool = Fals
             continue
         columns = tuple(
             [
-                KeyColumn(part.type, True, key.descending, key.nulls_first)
+                part_column(part.type, key)
                 for part, key in zip(bound[0], index.key, strict=True)
             ]
         )
@@ -209,7 +212,21 @@ def shapes(scan: logical.Scan, catalog: Catalog | None, *, inverted: bool = Fals
                 tuple([part for part in predicate if part is not None]),
             )
         )
-    return found
+    return [*map(_over_keys, found)]
+
+
+def _collator(column: KeyColumn) -> Collator | None:
+    """Return the collator by which a key column orders the values of its `KeyShape` expression."""
+    return column.collator if isinstance(column.collator, Collator) and column.type != oids.BYTEA else None
+
+
+def _over_keys(shape: KeyShape) -> KeyShape:
+    """Describe the key columns whose collators are not exact as the binder compares them: by their collation keys."""
+    expressions, columns = list(shape.expressions), list(shape.columns)
+    for place, (expression, column) in enumerate(zip(shape.expressions, shape.columns, strict=True)):
+        if expression is not None and (collator := _collator(column)) is not None and not collator.is_exact:
+            expressions[place], columns[place] = as_key(expression, collator), column._replace(type=oids.BYTEA)
+    return replace(shape, expressions=tuple(expressions), columns=tuple(columns))
 
 
 def _over_scan(
@@ -271,7 +288,8 @@ def _expression_binder(table: Table, catalog: Catalog) -> Callable[[str, Any], l
             kind,
             table=table,
         )
-        return walk.rewrite(bound.expression, push_down_not)  # normalize NOT as `rewrite` does for statement conditions
+        # Normalize COLLATE and NOT as `rewrite` does for statement conditions.
+        return walk.rewrite(walk.without_collate(bound.expression), push_down_not)
 
     return bind
 
@@ -291,6 +309,16 @@ class _Match:
     exact: bool = True
     convert: Conversion | None = None
     following: tuple[tuple[logical.Expression, logical.Expression], ...] = ()  # (column, value) of a row comparison
+
+
+def _has_order(match: _Match, collator: Collator | None, part: int = 0) -> bool:
+    """Check whether a match holds for keys in the order of `collator`. `part` is a field of a row comparison."""
+    if match.kind[0] not in "<>":
+        return True
+    condition = match.condition
+    comparison = condition.parts[part][0] if isinstance(condition, logical.RowComparison) else condition
+    assert isinstance(comparison, logical.Call)
+    return same_order(comparison.collator, collator) and (comparison is condition or not is_key(comparison.arguments[0]))
 
 
 def _typed(match: _Match, key: logical.Expression, value_type: int) -> _Match | None:
@@ -478,6 +506,8 @@ def _is_implied(
         match = _match(condition, key, own)
         if match is None or not match.exact or not (match.kind in ("=", "in") or match.kind[0] == direction):
             continue
+        if isinstance(part, logical.Call) and not _has_order(match, part.collator):
+            continue
         values = match.items if match.value is None else (match.value,)
         if len(values) <= ARMS_MAX and all(is_key_compatible(operand.type, value.type) for value in values):
             tests = [
@@ -549,6 +579,8 @@ def _search(
         for condition in conditions:
             if not isinstance(condition, logical.Call) or len(condition.arguments) != 2:
                 continue
+            if (collator := condition.collator) is not None and (not collator.is_exact or collator.has_tailored_case):
+                continue  # The entries are computed without regard to the collation.
             left, right = condition.arguments
             operator = condition.operator
             if stripped(left) != expression:
@@ -639,9 +671,11 @@ def _end(
     """Add a prefix or range after the equalities and the value list. Return (path, selectivity)."""
     key = shape.expressions[position]
     assert key is not None
+    collator = _collator(shape.columns[position])
+    matches = [match for match in matches if _has_order(match, collator)]
 
     def take(match: _Match) -> None:
-        answered.extend([match.condition] * match.exact)
+        answered.extend([match.condition] * (match.exact and (match.kind != "like" or collator is None)))
         used.append(match.condition)
 
     for match in matches:
@@ -695,7 +729,9 @@ def _following(match: _Match, shape: KeyShape, position: int) -> tuple[logical.E
     """Return the remaining values of a row comparison that match the next key columns and direction."""
     values = []
     rest = zip(match.following, shape.expressions[position + 1 :], shape.columns[position + 1 :], strict=False)
-    for (column, value), key, form in rest:
+    for part, ((column, value), key, form) in enumerate(rest, 1):
+        if not _has_order(match, _collator(form), part):
+            break
         is_next = stripped(column) == key and form.descending == shape.columns[position].descending
         if not is_next or not is_key_compatible(form.type, value.type) or not hashable(form.type):
             break
@@ -747,7 +783,7 @@ def _match_name(condition: logical.Expression, key: logical.Expression, own: fro
         for operand, value in (condition.arguments, condition.arguments[::-1]):
             if is_key(operand) and _independent(value, own):
                 return _Match("=", value, condition)
-    elif isinstance(condition, logical.Call) and condition.signature == "nameregexeq(name,text)":
+    elif isinstance(condition, logical.Call) and condition.signature.startswith("nameregexeq("):
         operand, pattern = condition.arguments
         exact = isinstance(pattern, logical.Constant) and _EXACT_NAME.fullmatch(pattern.value or "")
         if exact and is_key(operand):
@@ -766,6 +802,8 @@ def virtual_path(scan: logical.VirtualScan, conditions: Sequence[logical.Express
         for condition in conditions:
             match = _match(condition, key, own)
             if match is None or match.convert is not None or match.kind not in (*_FLIPPED, "in", "any"):
+                continue
+            if not _has_order(match, None):
                 continue
             items = match.items if match.value is None else (match.value,)
             is_array = match.kind == "any"
@@ -830,6 +868,7 @@ def ordered_path(
             descending = column.descending != reverse
             nulls_first = column.nulls_first != reverse
             differs = key.descending != descending or (column.nullable and key.nulls_first != nulls_first)
+            differs = differs or not (key.any_order or same_order(key.collator, _collator(column)))
             if differs and place >= fixed:
                 matched = False
                 break

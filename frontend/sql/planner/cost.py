@@ -15,6 +15,7 @@ import math
 from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 
+from frontend.sql.binder.collations import is_key
 from frontend.sql.executor.key_types import is_key_compatible
 from frontend.sql.executor.values import flattened
 from frontend.sql.functions.key_conversions import BETWEEN_TYPES, OF_PATTERNS
@@ -165,7 +166,7 @@ class Estimates(SelectivityEstimator):
 
     def distinct(self, expression: logical.Expression) -> float:
         """Estimate the number of distinct values of an expression over its whole table."""
-        origin = self._origin(expression)
+        origin = self._origin(expression.arguments[0] if is_key(expression) else expression)
         if origin is None:
             if (computed := self._column(expression)) is not None:
                 return computed.distinct
@@ -285,7 +286,7 @@ class Estimates(SelectivityEstimator):
             if None in values:
                 return 0.0
             keys = [convert(context, value) for convert, value in zip(converters, values, strict=True)]
-            return column.between(None if low is None else keys[0], None if high is None else keys[-1])
+            return column.in_range(None if low is None else keys[0], None if high is None else keys[-1])
 
         needs_context = any(convert is not _unchanged for convert in converters)
         return self._by_value((low is None, high is None), key, ends, measure, default, needs_context=needs_context)

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from functools import cache
 
+from frontend.sql.binder.collations import is_key
 from frontend.builtin import catalog_rows
 from frontend.builtin.procs import proc_by_signature
 from frontend.sql.plan import logical, walk
@@ -67,7 +68,7 @@ def may_leak(node: object) -> bool:
         compares = node.operator in COMPARISONS and all(
             form_of(part.type) < oids.FIRST_USER_OID for part in node.arguments
         )
-        return not (compares or node.proc_oid in _leakproof_functions())
+        return not (compares or node.proc_oid in _leakproof_functions() or is_key(node))
     if isinstance(node, logical.Cast):
         return not _is_leakproof_cast(node.path)
     return not isinstance(node, _PLAIN)

@@ -9,7 +9,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 from frontend.builtin import procs
-from frontend.builtin.registry import SCALARS
+from frontend.builtin.registry import SCALARS, collated_signature
 from frontend.sql.plan import logical
 from frontend.types import oids
 from storage.encoding.keys import is_indexable
@@ -40,6 +40,8 @@ def _negated(operand: logical.Expression) -> logical.Expression:
         opposite = procs.operator_named(_OPPOSITES[operand.operator], *types)
         if opposite is not None and all(map(is_indexable, types)):
             signature = procs.signature_of(procs.proc_by_oid(opposite.function))
-            if signature.partition("(")[2] == operand.signature.partition("(")[2] and signature in SCALARS:
+            if signature[signature.index("(") :] in operand.signature and signature in SCALARS:
+                if operand.collator is not None:
+                    signature = collated_signature(signature, operand.collator, types[0])
                 return replace(operand, proc_oid=opposite.function, signature=signature, operator=opposite.name)
     return logical.Not(type=oids.BOOL, position=operand.position, operand=operand)

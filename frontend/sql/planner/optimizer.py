@@ -18,6 +18,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from typing import Any
 
+from frontend.sql.binder.collations import as_key
 from frontend.sql.executor.numeric_cache import VALUES_MAX
 from frontend.sql.plan import logical, walk
 from frontend.sql.plan.hashing import is_plain_equality
@@ -540,7 +541,7 @@ class Planner(JoinPlanner):
         plans: list[logical.Plan | None] = []
         if isinstance(node, logical.Aggregate):
             for column in node.columns[: min(len(node.keys), GROUP_KEYS_TRIED)]:
-                key = logical.SortKey(expression=reference_to(column), descending=False, nulls_first=False)
+                key = logical.SortKey(expression=reference_to(column), any_order=True)
                 plans.append(self._ordered_groups(node, [key], wanted))
         elif isinstance(node, logical.Distinct) and isinstance(node.input, logical.Sort):
             rows = wanted * self.rows(self.physical(node.input)) / max(self.rows(node), 1.0)
@@ -548,7 +549,7 @@ class Planner(JoinPlanner):
             plans.append(replace(node, input=inner, on=self.expressions(node.on)))
         elif isinstance(node, logical.Window) and ENABLED.early_stop:
             for item in node.partition_by[:GROUP_KEYS_TRIED]:
-                plans.append(self._ordered_window(node, [logical.SortKey(expression=item)], wanted))
+                plans.append(self._ordered_window(node, [logical.SortKey(expression=item, any_order=True)], wanted))
         return [plan for plan in plans if plan is not None]
 
     def _sort(self, node: logical.Sort, wanted: float | None) -> logical.Plan:
@@ -627,7 +628,7 @@ class Planner(JoinPlanner):
         self, node: logical.Window, keys: Sequence[logical.SortKey], wanted: float
     ) -> logical.Plan | None:
         """Plan a window that streams partitions ordered by the partition `keys`, or return None."""
-        if not all(key.expression in node.partition_by for key in keys) or walk.has_effects(node):
+        if not all(key.expression in node.partition_by and _is_exact(key) for key in keys) or walk.has_effects(node):
             return None
         inner = self._ordered(node.input, keys, wanted)
         if inner is None:
@@ -661,7 +662,7 @@ class Planner(JoinPlanner):
     ) -> logical.Plan | None:
         rows = self.statistics.rows(scan.table)
         found = {id(item.path.index): item for item in candidates(scan, conditions, rows, self) if not item.path.arms}
-        keys = varying_keys(scan, conditions, keys)
+        keys = varying_keys(scan, conditions, [*map(_as_indexed, keys)])
         plans = []
         for shape in self.shapes(scan):
             if not implies_index_predicate(shape, conditions, produced_columns(scan), self):
@@ -736,6 +737,8 @@ class Planner(JoinPlanner):
         wanted_keys = [key.expression for key in keys]
         if not all(isinstance(key, logical.ColumnRef) and key.id in places for key in wanted_keys):
             return None
+        if not all(map(_is_exact, keys)):
+            return None
         replacements = {column.id: key for column, key in zip(node.columns, node.keys, strict=False)}
         rows = None
         if wanted is not None:
@@ -777,7 +780,7 @@ class Planner(JoinPlanner):
             return None
         argument = call.arguments[0]
         present = logical.NullTest(type=oids.BOOL, operand=argument, negated=True)
-        key = logical.SortKey(expression=argument, descending=descending, nulls_first=descending)
+        key = logical.SortKey(expression=argument, descending=descending, nulls_first=descending, collator=next(iter(call.collators), None))
         one = logical.Constant(type=oids.INT8, value=1)
         source = push(source, [present])
         # With NULLs filtered out, an index with either NULL ordering can be used.
@@ -816,6 +819,18 @@ def _from_outside(condition: logical.Expression, own: frozenset[int]) -> frozens
     """Return the columns in a condition that come from neither the relation nor one of its subqueries."""
     inner = [produced_columns(item) for item in walk.walk(condition) if isinstance(item, logical.Plan)]
     return references(condition) - own.union(*inner)
+
+
+def _is_exact(key: logical.SortKey) -> bool:
+    """Check whether an order by this key keeps identical values together."""
+    return key.collator is None or key.collator.is_exact
+
+
+def _as_indexed(key: logical.SortKey) -> logical.SortKey:
+    """Return a sort key as `KeyShape` describes an index with its collator."""
+    if key.collator is None or key.collator.is_exact:
+        return key
+    return replace(key, expression=as_key(key.expression, key.collator), collator=None)
 
 
 def _with_replaced(

@@ -18,6 +18,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
+from frontend.sql.binder.collations import as_key
 from frontend.builtin import registry
 from frontend.errors import SqlError
 from frontend.evaluation.large_values import ValueTooLarge
@@ -82,6 +83,8 @@ def simplify(expression: logical.Expression) -> logical.Expression:
     """Simplify one expression whose operands are already simplified."""
     if isinstance(expression, logical.Call):
         return as_date_comparison(_fold(expression))
+    if isinstance(expression, logical.Collate):
+        return expression.operand
     if not ENABLED.boolean_simplification and not isinstance(expression, logical.Cast | logical.ApplyTypmod):
         return expression
     if isinstance(expression, logical.BooleanOperation):
@@ -361,6 +364,8 @@ def push(plan: logical.Plan, conditions: list[logical.Expression]) -> logical.Pl
         return _push_project(plan, conditions)
     if isinstance(plan, logical.Join):
         return _push_join(plan, conditions)
+    if isinstance(plan, logical.SetOperation) and plan.collators:  # A condition may tell equal values apart.
+        return filtered(replace(plan, left=push(plan.left, []), right=push(plan.right, [])), conditions)
     if isinstance(plan, logical.SetOperation):
         return _push_set_operation(plan, conditions)
     if isinstance(plan, logical.Aggregate):

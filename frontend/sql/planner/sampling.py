@@ -17,6 +17,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
+from frontend.types.collators import collator_of
 from frontend.types.registry import hash_key, sort_key
 from storage.catalog.objects import Column
 from storage.encoding.keys import is_indexable
@@ -197,6 +198,7 @@ class KnownColumn:
 
     __slots__ = (
         "_bounds",
+        "_collated",
         "_common",
         "_hashing",
         "_order",
@@ -221,6 +223,11 @@ class KnownColumn:
         ]
         self._rest = max(1.0 - self.nulls - sum(statistics.frequencies), 0.0)
         self._bounds = [order(value) for value in bounds]
+        collator = collator_of(column.locale)
+        self._collated = None
+        if collator is not None:
+            shares = [*statistics.frequencies, *[self._rest / len(bounds) for _ in bounds]]
+            self._collated = collator.compare(column.type), [*zip([*common, *bounds], shares, strict=True)]
         most = max(statistics.frequencies, default=0.0)
         self.is_skewed = most > _SKEWED_SHARE_MIN
 
@@ -234,6 +241,21 @@ class KnownColumn:
     def typical(self) -> float:
         """Estimate the fraction of rows that equal a value not known at planning time."""
         return (1.0 - self.nulls) / self.distinct
+
+    def in_range(self, low: object, high: object) -> float:
+        """Estimate like `between`, but in the order of the column's collation.
+
+        The histogram is in byte order, which suits prefixes. Here its bounds serve as a sample.
+        """
+        if self._collated is None:
+            return self.between(low, high)
+        compare, sample = self._collated
+        inside = [
+            share
+            for value, share in sample
+            if (low is None or compare(value, low) >= 0) and (high is None or compare(value, high) <= 0)
+        ]
+        return sum(inside) if len(inside) > 2 else max(sum(inside), min(self.between(low, high), 2 / HISTOGRAM_MAX))
 
     def between(self, low: object, high: object) -> float:
         """Estimate the fraction of rows with a value from `low` to `high`. None means an unbounded side."""
