@@ -79,6 +79,9 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
         profile: Whose behavior clients see (see docs/reference/dsql.md). `postgres` is PostgreSQL's. `dsql` has Aurora
             DSQL's isolation level and login, with all of Boreal's SQL. `dsql-strict` also has DSQL's refusals and
             limits. Use the same profile on every node.
+        locale: Locale of the databases of a new cluster, like that of initdb: `C`, `C.UTF-8` or a name such as
+            `de_DE.UTF-8`. Empty means `en_US.UTF-8`, or `C` with a dsql profile. The cluster's first DDL stores it, and
+            from then on it has no effect. Use the same locale on every node.
         commit_failure_share: For testing retry code. The share, from 0 to 1, of writing transactions that fail at
             COMMIT with 40001. It is the default of the parameter `boreal.commit_failure_share`.
         roles: Roles of the node. All three make a full node, and `storage` with `frontend` a non-voting follower.
@@ -226,6 +229,7 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     cluster: Annotated[str, Meta(min_length=1)] = "boreal"
     region: str = "local"
     profile: Literal["postgres", "dsql", "dsql-strict"] = "postgres"
+    locale: str = ""
     commit_failure_share: Annotated[float, Meta(ge=0, le=1)] = 0.0
     roles: tuple[Role, ...] = ("journal", "storage", "frontend")
     without_tables: bool = False

@@ -38,6 +38,7 @@ class PostgresServer:
         port: A loopback TCP port to listen on as well.
         installed: The PostgreSQL installation directory.
         kept: A directory to keep afterward. Existing data in it is reused. If None, a temporary directory is used.
+        icu_locale: The ICU locale of the databases, if the installation has ICU. By default they have the locale C.
     """
 
     def __init__(
@@ -46,7 +47,9 @@ class PostgresServer:
         port: int | None = None,
         installed: Path = INSTALLED,
         kept: Path | None = None,
+        icu_locale: str = "",
     ) -> None:
+        self._icu_locale = icu_locale
         self._installed = installed
         self._is_kept = kept is not None
         if kept is not None:
@@ -110,7 +113,10 @@ class PostgresServer:
 
     def initialize(self) -> None:
         """Create the data directory with initdb."""
-        self.run_program("initdb", "-D", self.data, "-U", "postgres", "-A", "trust", "-E", "UTF8", "--locale=C", "-N")
+        locale = ["--locale=C"]
+        if self._icu_locale:
+            locale = ["--locale=C.UTF-8", "--locale-provider=icu", f"--icu-locale={self._icu_locale}"]
+        self.run_program("initdb", "-D", self.data, "-U", "postgres", "-A", "trust", "-E", "UTF8", *locale, "-N")
 
     def run_program(self, name: str, *arguments: str | Path) -> str:
         """Run a PostgreSQL program as the server's user and return its output. Raise RuntimeError on failure."""

@@ -42,12 +42,11 @@ from rocksdict import BlockBasedOptions, Cache, DBCompressionType, Options, Rdic
 from journal.errors import CorruptData
 from journal.event import Event, Write
 from journal.value_chunks import ChunkAssembler
-from storage.catalog.objects import C_LOCALE, Locale
 from storage.cache.column_pages import ReadAhead
 from storage.catalog.catalog import Catalog
 from storage.catalog.databases import Catalogs, CurrentCatalog, first_catalogs
 from storage.catalog.history import CatalogHistory
-from storage.catalog.objects import CATALOG_STORAGE_ID, CatalogObject, Index, Table, decode_object
+from storage.catalog.objects import C_LOCALE, CATALOG_STORAGE_ID, CatalogObject, Index, Locale, Table, decode_object
 from storage.disk_room import DiskRoom
 from storage.encoding import keys
 from storage.encoding.bounds import ALL_KEYS, NO_KEYS, Bounds

@@ -49,6 +49,7 @@ from frontend.settings.settings import COMMIT_FAILURE_SHARE, with_unit
 from frontend.sql.dsql.rules import MESSAGE_BYTES
 from frontend.stream.slots import PROGRESS_SECONDS, SLOTS_MAX
 from frontend.stream.tail import JournalTailer
+from frontend.types.collations import check_locale_name, initial_locale
 from frontend.wire.auth.admission import Authenticator
 from frontend.wire.cancellation import CancelRegistry
 from frontend.wire.codec.limits import WireLimits
@@ -58,6 +59,7 @@ from frontend.wire.tls import ServerTls
 from journal.configuration import Peer
 from journal.proposals.transaction_ids import TransactionIds
 from journal.remote.gateway_services import JOB_LEASE_SECONDS, JobLease
+from storage.catalog.objects import Locale
 from storage.local.write_spill import Overflow
 from storage.optimizations import ENABLED
 from storage.view import StorageView
@@ -111,6 +113,7 @@ class SqlPart(ABC):
         self._journal = journal
         self._limits = limits
         self._webhooks: WebhookSenders | None = None
+        backend.view.assume_locale(_initial_locale(self.config))
         self.gateway = gateway = self._gateway(backend, has_tls)
         self._usage_saver = UsageSaver(gateway.usage)
         gateway.statement_statistics.load(context.directory / STATEMENTS_NAME)
@@ -410,6 +413,13 @@ class SqlPart(ABC):
         with contextlib.suppress(TimeoutError):  # without a quorum, the effect is the same as after a crash
             done = asyncio.gather(returned.wait(), usage_cleared.wait(), published.wait())
             await asyncio.wait_for(done, SEQUENCE_SECONDS_MAX if self.config.is_member else USAGE_SECONDS_MAX)
+
+
+def _initial_locale(config: Config) -> Locale:
+    name = config.locale or ("en_US.UTF-8" if config.profile == "postgres" else "C")
+    if not check_locale_name(name):
+        raise ConfigError(f'locale: "{name}" is unknown; use C, C.UTF-8 or a name such as de_DE.UTF-8')
+    return initial_locale(name)
 
 
 def wire_limits(config: Config) -> WireLimits:

@@ -24,6 +24,8 @@ from storage.catalog.objects import C_LOCALE, FIRST_USER_OID, PG_CATALOG_OID, Co
 from storage.catalog.type_oids import CASELESS_TEXT
 
 DEFAULT_COLLATION, C_COLLATION = 100, 950
+C_COLLATIONS = (DEFAULT_COLLATION, C_COLLATION, 951, 962)
+"""The collations that are the same in a database with the locale C."""
 
 PINNED_ICU_VERSION = "77.1"
 """The ICU version of the pinned wheel. A new cluster records it without taking the time to import the library."""
@@ -127,7 +129,7 @@ def locale_of(catalog: Catalog, oid: int, type_oid: int) -> Locale:
     default = catalog.database.locale
     item = None if oid in (0, DEFAULT_COLLATION) else collation_by_oid(catalog, oid)
     locale = default if item is None else item.locale
-    if locale is C_LOCALE and default is C_LOCALE:
+    if locale == C_LOCALE == default:
         return locale
     is_folded = string_form(type_oid) == CASELESS_TEXT and (collator_of(locale) or collator_of(default)) is not None
     return replace(locale, version="", folding=(default.icu or default.ctype) if is_folded else "")
@@ -142,8 +144,23 @@ def key_locale(catalog: Catalog, oid: int, type_oid: int) -> Locale | None:
 
 def check_locale_name(name: str) -> bool:
     """Check whether `name` is C, POSIX, C.UTF-8, or a UTF-8 locale of an operating system such as de_DE.UTF-8."""
-    found = re.fullmatch(r"(\w+)(\.(?i:utf-?8))?", name)
-    return is_c(name) or is_c_utf8(name) or (found is not None and found[1] in _locale_names()["libc"])
+    name = normalized_name(name)
+    return name in ("C", "C.utf8", "en_US") or name in _locale_names()["libc"]
+
+
+def normalized_name(name: str) -> str:
+    """Return one spelling for all names of a locale, such as en_US for en_US.utf8 and C for POSIX."""
+    return "C" if is_c(name) else "C.utf8" if is_c_utf8(name) else re.sub(r"\.(?i:utf-?8)$", "", name)
+
+
+def has_language(tag: str) -> bool:
+    """Check whether ICU knows the language of a language tag."""
+    return tag.partition("-")[0] in _locale_names()["icu"]
+
+
+def initial_locale(name: str) -> Locale:
+    """Return the locale of a new cluster's databases for a name that `check_locale_name` accepts."""
+    return with_version(Locale(name, name), PINNED_ICU_VERSION)
 
 
 def with_version(locale: Locale, version: str = "") -> Locale:
@@ -157,6 +174,6 @@ def language_tag(name: str) -> str:
     if is_c(name):
         return "en-US-u-va-posix"
     try:
-        return str(icu().Locale(name).toLanguageTag())
+        return str(icu().Locale(name).toLanguageTag()) or "und"
     except icu().ICUError as error:
         raise SqlError("22023", f'could not convert locale name "{name}" to language tag: {error}') from None

@@ -6,9 +6,10 @@
 None in place of a collator stands for the locale C, in which Python's own comparisons are right.
 
 The key of a text is its ICU sort key, which ends with its only zero byte. A deterministic collation appends the text's
-UTF-8 bytes and another zero byte, which breaks ties as PostgreSQL does and makes equal keys mean equal bytes. An *exact*
-collator, like C, considers only identical texts equal, so hashing can ignore it. Nondeterministic collations and citext
-are not exact: the binder compares and groups their keys instead of their values.
+UTF-8 bytes and another zero byte, which breaks ties as PostgreSQL does and makes equal keys mean equal bytes.
+
+An *exact* collator, like C, considers only identical texts equal, so hashing can ignore it. Nondeterministic
+collations and citext are not exact: the binder compares and groups their keys instead of their values.
 
 Hot path: the key of 20 characters takes 2 µs, and a comparison 0.5 µs.
 """
@@ -158,7 +159,9 @@ class Collator:
 
     def _row_key(self, row: tuple[Any, ...]) -> tuple[Any, ...]:
         keys = _field_keys(self, field_types(row))
-        return tuple([(True, None) if item is None else (False, key(item)) for key, item in zip(keys, row, strict=True)])
+        return tuple(
+            [(True, None) if item is None else (False, key(item)) for key, item in zip(keys, row, strict=True)]
+        )
 
     def encoder(self, type_oid: int) -> Callable[[Any], bytes]:
         """Return the function that encodes a value for an index key. A bytea is taken to be a key from `order_key`.

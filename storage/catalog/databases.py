@@ -17,10 +17,20 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from storage.catalog.objects import C_LOCALE, Locale
 from storage.catalog.bootstrap import bootstrap_catalogs
 from storage.catalog.catalog import Catalog
-from storage.catalog.objects import DATABASE_OID, CatalogObject, Database, Extension, Publication, Role, Schema, Table
+from storage.catalog.objects import (
+    C_LOCALE,
+    DATABASE_OID,
+    CatalogObject,
+    Database,
+    Extension,
+    Locale,
+    Publication,
+    Role,
+    Schema,
+    Table,
+)
 
 _SHARED: Final = 0
 """Stands in for the database OID of cluster-wide objects."""

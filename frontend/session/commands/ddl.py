@@ -16,6 +16,7 @@ from frontend.offload.tasks import TICK, Signal
 from frontend.session.commands.transactions import require_outside_block
 from frontend.sql.ddl import (
     alter,
+    collations,
     comments,
     composites,
     databases,
@@ -139,6 +140,8 @@ _HANDLERS: dict[type[ast.Statement], Callable[[DdlEnvironment, Any], Steps]] = {
     ast.AlterEnum: user_types.alter_enum,
     ast.CreateComposite: composites.create_composite,
     ast.AlterComposite: composites.alter_composite,
+    ast.CreateCollation: collations.create_collation,
+    ast.RefreshCollation: collations.refresh_collation,
     ast.CreateRange: ranges.create_range,
     ast.CreateDomain: domains.create_domain,
     ast.AlterDomain: domains.alter_domain,

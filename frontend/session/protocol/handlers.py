@@ -100,6 +100,8 @@ class Session(Client):
         self._prepared = self.statements.by_name
         settings = self.settings
         settings.live.update(gateway.facts)
+        settings.live["lc_collate"] = lambda: self.context.catalog.database.locale.collate
+        settings.live["lc_ctype"] = lambda: self.context.catalog.database.locale.ctype
         settings.live["boreal.read_path"] = lambda: self.reads.path
         settings.live["boreal.snapshot"] = partial(snapshot_shown, self.block)
         identity.show_identity(self.context)

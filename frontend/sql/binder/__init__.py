@@ -41,12 +41,12 @@ from typing import TYPE_CHECKING, Literal
 
 from frontend.errors import unsupported
 from frontend.sql.binder import calls, json_syntax, predicates
+from frontend.sql.binder.collations import collation_of_column
 from frontend.sql.binder.dml import bind_modification
 from frontend.sql.binder.merge import bind_merge
 from frontend.sql.binder.queries import bind_query
 from frontend.sql.binder.statement import StatementBinding
 from frontend.sql.binder.stored_expressions import BoundExpression, bind_expression
-from frontend.sql.binder.types import Types
 from frontend.sql.parser import ast
 from frontend.sql.plan import logical
 from frontend.sql.plan.virtual_relations import NoSystemRelations, SystemRelations, VirtualRelation
@@ -68,10 +68,15 @@ __all__ = [
 _RULES = (calls, json_syntax, predicates)
 
 
-def _with_base_type(column: logical.Column, types: Types) -> logical.Column:
-    """Replace a domain type by its base type, which is the type that PostgreSQL reports to clients."""
-    base, typmod = types.base(column.type, column.typmod)
-    return column if base == column.type else replace(column, type=base, typmod=typmod)
+def _described(column: logical.Column, binding: StatementBinding) -> logical.Column:
+    """Add the collation, and replace a domain type by its base type, which PostgreSQL reports to clients."""
+    base, typmod = binding.types.base(column.type, column.typmod)
+    collation = collation_of_column(binding, column)
+    return (
+        column
+        if base == column.type and not collation
+        else replace(column, type=base, typmod=typmod, collation=collation)
+    )
 
 
 def bind(
@@ -124,7 +129,7 @@ def bind(
         raise unsupported(type(statement).__name__.upper(), position=statement.position or None)
     return logical.BoundStatement(
         plan=plan,
-        columns=tuple([_with_base_type(column, binding.types) for column in columns]),
+        columns=tuple([_described(column, binding) for column in columns]),
         command=command,
         parameters=binding.finished_parameters(),
         relations=tuple(binding.relations.items()),

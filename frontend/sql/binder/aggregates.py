@@ -13,14 +13,12 @@ from dataclasses import replace
 from operator import is_
 from typing import TypeVar
 
-from frontend.sql.binder.collations import collator_for, grouping_key, inherit, key_collator, with_collation
-from frontend.builtin.procs import procs_by_name
-from frontend.types import oids
-from frontend.builtin.procs import Proc, aggregate_by_oid
+from frontend.builtin.procs import Proc, aggregate_by_oid, procs_by_name
 from frontend.errors import SqlError
 from frontend.sql.binder.calls import bind_filter, level_of, require_distinct_support
 from frontend.sql.binder.clauses import check_aggregate
 from frontend.sql.binder.coercion import coerce, common_type, to_common
+from frontend.sql.binder.collations import collator_for, grouping_key, inherit, with_collation
 from frontend.sql.binder.operations import signature
 from frontend.sql.binder.scopes import TableSource
 from frontend.sql.binder.sorting import bind_sort_items, make_sort_key
@@ -29,6 +27,7 @@ from frontend.sql.parser import ast
 from frontend.sql.plan import logical
 from frontend.sql.plan.equivalence import equivalent, has_hash, has_subquery
 from frontend.sql.plan.walk import rewrite, walk, walk_local
+from frontend.types import oids
 
 Node = TypeVar("Node")
 

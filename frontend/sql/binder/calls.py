@@ -12,12 +12,12 @@ from collections.abc import Callable, Sequence
 from dataclasses import replace
 from functools import cache
 
-from frontend.sql.binder.collations import inherit, with_collation
 from frontend.builtin.installed_extensions import extension_function, schema_of
 from frontend.builtin.procs import Proc, aggregate_by_oid, procs_by_name
 from frontend.errors import SqlError
 from frontend.sql.binder.clauses import LATERAL_HINT, check_aggregate, check_set_returning
 from frontend.sql.binder.coercion import apply_typmod, cast_path, coerce, coerce_to, to_boolean
+from frontend.sql.binder.collations import inherit, name_of_collation, with_collation
 from frontend.sql.binder.expressions import bind, binds
 from frontend.sql.binder.operations import call, call_by_name, require_equality, signature
 from frontend.sql.binder.polymorphism import unify
@@ -148,6 +148,8 @@ def bind_any_call(
             columns=output_columns(binding.types, proc, declared),
             position=position,
         )
+    if proc.name == "pg_collation_for":
+        converted = [name_of_collation(binding, converted[0])]
     return call(binding, proc, result, converted, variadic=node.variadic, position=position)
 
 

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
-from typing import TYPE_CHECKING, NamedTuple, TypeGuard, TypeVar
+from typing import TYPE_CHECKING, NamedTuple, TypeGuard
 
 from frontend.builtin.procs import procs_by_name, signature_of
 from frontend.builtin.registry import COLLATED, COLLATION_KEY, COLLATION_KEYS, collated_signature
@@ -20,7 +20,7 @@ from frontend.errors import SqlError
 from frontend.sql.plan import logical
 from frontend.sql.plan.walk import expressions_of
 from frontend.types import oids
-from frontend.types.collations import DEFAULT_COLLATION, collation_names, locale_of
+from frontend.types.collations import DEFAULT_COLLATION, collation_names, locale_of, written_collation
 from frontend.types.collators import INDETERMINATE, Collator, collator_of, row_collator, string_form
 
 if TYPE_CHECKING:
@@ -32,8 +32,6 @@ CONFLICT = -1
 _TEXTSEND = 2415  # The pg_proc entry that stands in for COLLATION_KEY: an immutable function from text to bytea.
 _BYTEA_ARRAY = 1001
 _OF_KEYS = {"=": "byteaeq", "<>": "byteane", "<": "bytealt", "<=": "byteale", ">": "byteagt", ">=": "byteage"}
-
-Membership = TypeVar("Membership", logical.InList, logical.Quantified)
 
 
 class Derived(NamedTuple):
@@ -132,8 +130,19 @@ def standing_for(
     """Return a placeholder, such as a `CaseValue`, with the collation of the value that it stands for."""
     found = derive(binding, value)
     if found.is_explicit:
-        return logical.Collate(type=placeholder.type, typmod=placeholder.typmod, collation=found.oid, operand=placeholder)
+        return logical.Collate(
+            type=placeholder.type, typmod=placeholder.typmod, collation=found.oid, operand=placeholder
+        )
     return placeholder if found.oid in (0, DEFAULT_COLLATION) else replace(placeholder, collation=found.oid)
+
+
+def name_of_collation(binding: StatementBinding, value: logical.Expression) -> logical.Expression:
+    """Return the result of COLLATION FOR (`value`) as a constant. Raise 42804 if its type has no collation."""
+    oid = derive(binding, value).oid
+    if not oid and value.type != oids.UNKNOWN:
+        raise SqlError("42804", f"collations are not supported by type {binding.types.name(value.type)}")
+    name = written_collation(binding.catalog, oid, binding.search_path) if oid > 0 else None
+    return logical.Constant(type=oids.TEXT, value=name)
 
 
 def collator_for(binding: StatementBinding, operands: Sequence[logical.Expression]) -> Collator | None:
@@ -197,7 +206,9 @@ def with_collation(binding: StatementBinding, signature: str, arguments: Sequenc
     return signature if collator is None else collated_signature(signature, collator, arguments[0].type)
 
 
-def collated_call(binding: StatementBinding, call: logical.Call, operands: Sequence[logical.Expression]) -> logical.Call:
+def collated_call(
+    binding: StatementBinding, call: logical.Call, operands: Sequence[logical.Expression]
+) -> logical.Call:
     """Return a call of a function in `COLLATED` as it must be under the collation of `operands`.
 
     `operands` are the call's arguments, or the values for which those are placeholders.
@@ -214,17 +225,23 @@ def collated_call(binding: StatementBinding, call: logical.Call, operands: Seque
     return call if signature == call.signature else replace(call, signature=signature, collator=collator)
 
 
-def over_keys(test: Membership) -> Membership:
+def over_keys(test: logical.InList | logical.Quantified) -> logical.Expression:
     """Move the `as_key` calls of an IN list's or ANY's comparison to its operands, so that an index can serve it."""
     comparison = test.comparison
     if not isinstance(comparison, logical.Call) or not is_key(key := comparison.arguments[0]) or key.collator is None:
         return test
     slots = tuple([logical.CaseValue(type=oids.BYTEA, slot=slot) for slot in (0, 1)])
-    test = replace(test, operand=as_key(test.operand, key.collator), comparison=replace(comparison, arguments=slots))
+    operand, comparison = as_key(test.operand, key.collator), replace(comparison, arguments=slots)
     if isinstance(test, logical.InList):
-        return replace(test, items=tuple([as_key(item, key.collator) for item in test.items]))
+        return replace(
+            test,
+            operand=operand,
+            comparison=comparison,
+            items=tuple([as_key(item, key.collator) for item in test.items]),
+        )
     signature = collated_signature(COLLATION_KEYS, key.collator, key.arguments[0].type)
-    return replace(test, array=replace(key, type=_BYTEA_ARRAY, signature=signature, arguments=(test.array,)))
+    keys = replace(key, type=_BYTEA_ARRAY, signature=signature, arguments=(test.array,))
+    return replace(test, operand=operand, comparison=comparison, array=keys)
 
 
 def grouping_key(binding: StatementBinding, value: logical.Expression) -> logical.Expression:

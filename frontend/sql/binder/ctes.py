@@ -13,16 +13,16 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from frontend.sql.binder.collations import collation_of_column, combine, inexact_collators, inherit
-from frontend.types.collations import collation_names
 from frontend.errors import SqlError
 from frontend.sql.binder.coercion import common_type, common_typmod, to_common
+from frontend.sql.binder.collations import collation_of_column, combine, inexact_collators, inherit
 from frontend.sql.binder.scopes import NamespaceItem, PlanSource, ScopeColumn, Source
 from frontend.sql.binder.statement import CommonTableEntry, Query, outward, reference
 from frontend.sql.parser import ast
 from frontend.sql.plan import logical
 from frontend.sql.plan.walk import free_columns
 from frontend.types import oids
+from frontend.types.collations import collation_names
 
 if TYPE_CHECKING:
     from frontend.sql.binder.queries import Body

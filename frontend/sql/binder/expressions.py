@@ -7,13 +7,10 @@ calls in `calls.py` and for queries in `queries.py`; they register in the same t
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any, TypeVar
 
-from frontend.sql.binder.collations import collator_for, standing_for
-from frontend.types.collations import require_collation
 from frontend.errors import SqlError, unsupported
 from frontend.sql.binder import scopes
 from frontend.sql.binder.clauses import check_subquery
@@ -25,12 +22,14 @@ from frontend.sql.binder.coercion import (
     to_boolean,
     to_common,
 )
+from frontend.sql.binder.collations import collator_for, standing_for
 from frontend.sql.binder.operations import call_by_name, comparison_between, leftmost, make_operator
 from frontend.sql.binder.statement import Query
 from frontend.sql.parser import ast
 from frontend.sql.plan import logical
 from frontend.types import oids
 from frontend.types.arrays import DIMENSIONS_MAX
+from frontend.types.collations import require_collation
 from frontend.types.integers import saturating_int
 from storage.catalog.type_oids import is_user_type
 
@@ -593,7 +592,12 @@ def field_at(operand: logical.Expression, place: int, column: logical.Column, po
     if isinstance(operand, logical.RowConstructor):
         return operand.fields[place]
     return logical.FieldSelect(
-        type=column.type, typmod=column.typmod, collation=column.collation, operand=operand, index=place, position=position or operand.position
+        type=column.type,
+        typmod=column.typmod,
+        collation=column.collation,
+        operand=operand,
+        index=place,
+        position=position or operand.position,
     )
 
 

@@ -10,9 +10,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 from functools import lru_cache
 
-from frontend.sql.binder.collations import inherit
 from frontend.errors import SqlError, unsupported
 from frontend.sql.binder.coercion import coerce, common_type, to_boolean
+from frontend.sql.binder.collations import inherit
 from frontend.sql.binder.expressions import bind
 from frontend.sql.binder.locking import with_locking
 from frontend.sql.binder.operations import make_operator

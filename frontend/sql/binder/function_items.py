@@ -5,12 +5,11 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import replace
 
-from frontend.sql.binder.collations import Derived, inherit
-from frontend.types.collations import require_collation
 from frontend.builtin.procs import proc_by_oid
 from frontend.errors import SqlError, unsupported
 from frontend.sql.binder.calls import bind_any_call, output_columns
 from frontend.sql.binder.coercion import coerce
+from frontend.sql.binder.collations import inherit
 from frontend.sql.binder.column_names import label
 from frontend.sql.binder.expressions import bind
 from frontend.sql.binder.from_items import rename
@@ -19,6 +18,7 @@ from frontend.sql.binder.statement import Query, reference
 from frontend.sql.parser import ast
 from frontend.sql.plan import logical
 from frontend.types import oids
+from frontend.types.collations import require_collation
 
 Shape = list[tuple[str, int, int]]  # (name, type, typmod)
 
@@ -94,7 +94,7 @@ def _expanded(item: ast.FunctionItem) -> list[ast.FunctionItemCall]:
 
 
 def _collation_sources(
-    query: Query, call: logical.Expression, definitions: Sequence[ast.ColumnType], count: int
+    query: Query, call: logical.Expression, definitions: Sequence[ast.RecordColumn], count: int
 ) -> list[logical.Expression]:
     """Return an expression for each of a function's `count` columns that has the column's collation."""
     binding = query.binding

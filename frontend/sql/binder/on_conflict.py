@@ -5,12 +5,10 @@ from __future__ import annotations
 from dataclasses import fields
 from typing import Any
 
-from frontend.types.collations import require_collation
-from frontend.sql.plan.walk import without_collate
-from frontend.sql.binder.collations import derive
 from frontend.errors import SqlError, unsupported
 from frontend.sql.binder.assignments import bind_assignments
 from frontend.sql.binder.coercion import to_boolean
+from frontend.sql.binder.collations import derive
 from frontend.sql.binder.expressions import bind
 from frontend.sql.binder.statement import Query
 from frontend.sql.binder.stored_expressions import row_namespace
@@ -19,6 +17,8 @@ from frontend.sql.executor.dml_errors import no_arbiter
 from frontend.sql.parser import ast
 from frontend.sql.plan import logical
 from frontend.sql.plan.required_privileges import RequiredPrivileges
+from frontend.sql.plan.walk import without_collate
+from frontend.types.collations import require_collation
 from storage.catalog.objects import Constraint, Table
 
 RequiredEqualities = tuple[tuple[logical.Expression, logical.Expression], ...]
@@ -127,8 +127,8 @@ def _infer(
             keys.append(bind(query, expression))
         if element.collation:
             binding = query.binding
-            found = require_collation(binding.catalog, binding.search_path, element.collation, element.position)
-            collations.append((keys[-1], found.oid))
+            named = require_collation(binding.catalog, binding.search_path, element.collation, element.position)
+            collations.append((keys[-1], named.oid))
     predicate = None
     if wanted.where is not None:
         with query.clause("index predicate"):

@@ -6,11 +6,11 @@ from collections.abc import Sequence
 from functools import cache
 from typing import Literal, cast
 
-from frontend.sql.binder.collations import collated_call
-from frontend.builtin.registry import COLLATED
 from frontend.builtin.procs import Proc, proc_by_oid, procs_by_name, signature_of
+from frontend.builtin.registry import COLLATED
 from frontend.errors import SqlError
 from frontend.sql.binder.coercion import coerce
+from frontend.sql.binder.collations import collated_call
 from frontend.sql.binder.resolution import ResolvedOperator, find_operator, resolve_operator
 from frontend.sql.binder.statement import StatementBinding
 from frontend.sql.plan import logical
@@ -136,7 +136,11 @@ def comparison_between(
 
 
 def over_placeholders(
-    binding: StatementBinding, resolved: ResolvedOperator, slots: tuple[int, int], position: int, operands: Sequence[logical.Expression]
+    binding: StatementBinding,
+    resolved: ResolvedOperator,
+    slots: tuple[int, int],
+    position: int,
+    operands: Sequence[logical.Expression],
 ) -> logical.Call:
     """Build the call of a resolved binary operator over two CaseValue placeholders, which stand for `operands`."""
     return call(

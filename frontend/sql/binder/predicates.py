@@ -10,11 +10,11 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Literal, cast
 
-from frontend.sql.binder.collations import is_key, over_keys, standing_for
 from frontend.errors import SqlError
 from frontend.sql.binder.calls import call_resolved
 from frontend.sql.binder.clauses import check_subquery
 from frontend.sql.binder.coercion import coerce, common_type, to_boolean, to_common
+from frontend.sql.binder.collations import is_key, over_keys, standing_for
 from frontend.sql.binder.expressions import bind, bind_elements, binds
 from frontend.sql.binder.operations import (
     apply_operator,
@@ -333,7 +333,11 @@ def _compare_row_with_query(
     whole = logical.Project(columns=(column,), input=plan, expressions=(record,))
     placeholder = logical.CaseValue(type=oids.RECORD)
     fields: list[logical.Expression] = [
-        standing_for(query.binding, logical.FieldSelect(type=item.type, typmod=item.typmod, operand=placeholder, index=place), reference(item))
+        standing_for(
+            query.binding,
+            logical.FieldSelect(type=item.type, typmod=item.typmod, operand=placeholder, index=place),
+            reference(item),
+        )
         for place, item in enumerate(plan.columns)
     ]
     compared = compare_rows(query, node.name, left, fields, node.position, node.schema)

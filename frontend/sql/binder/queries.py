@@ -13,8 +13,6 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
-from frontend.sql.binder.collations import combine, grouping_key, inexact_collators, inherit, require_determinate
-from frontend.sql.binder.sorting import default_sort_key
 from frontend.errors import SqlError
 from frontend.sql.binder.aggregates import Grouping
 from frontend.sql.binder.coercion import (
@@ -25,6 +23,7 @@ from frontend.sql.binder.coercion import (
     to_common,
     to_specific,
 )
+from frontend.sql.binder.collations import combine, grouping_key, inexact_collators, inherit, require_determinate
 from frontend.sql.binder.ctes import bind_with, wrap_with
 from frontend.sql.binder.expressions import INT4_MAX, bind, bind_elements, signed_constant
 from frontend.sql.binder.from_items import bind_from, join_sources
@@ -32,7 +31,7 @@ from frontend.sql.binder.grouping_sets import bind_group_by
 from frontend.sql.binder.locking import bind_locking
 from frontend.sql.binder.operations import require_equality
 from frontend.sql.binder.scopes import Source
-from frontend.sql.binder.sorting import make_sort_key
+from frontend.sql.binder.sorting import default_sort_key, make_sort_key
 from frontend.sql.binder.statement import Query, StatementBinding, reference
 from frontend.sql.binder.targets import Target, bind_targets, resolve_unknown_targets
 from frontend.sql.binder.windows import bind_window_clause
@@ -295,7 +294,9 @@ class SelectBody(Body):
             expressions=(*[reference(column) for column in plan.columns], *[value for value, _ in made]),
         )
         plan = logical.Sort(columns=plan.columns, input=plan, keys=rewrite(keys, computed))
-        plan = logical.Distinct(columns=plan.columns, input=plan, on=self._grouping_keys(rewrite(tuple(wanted), computed)))
+        plan = logical.Distinct(
+            columns=plan.columns, input=plan, on=self._grouping_keys(rewrite(tuple(wanted), computed))
+        )
         plan = add_sets(plan, rewrite(tuple(query.set_returning), computed))
         for target in self.targets:
             target.expression = rewrite(target.expression, computed)

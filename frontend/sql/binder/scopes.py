@@ -14,14 +14,14 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
-from frontend.sql.binder.collations import Derived
-from frontend.types.collations import C_COLLATION
 from frontend.errors import SqlError, unsupported
+from frontend.sql.binder.collations import Derived
 from frontend.sql.binder.statement import Query, reference
 from frontend.sql.plan import logical
 from frontend.sql.plan.virtual_relations import VirtualRelation
 from frontend.sql.plan.walk import free_columns, produced_columns
 from frontend.types import oids
+from frontend.types.collations import C_COLLATION
 
 if TYPE_CHECKING:
     from frontend.sql.plan.required_privileges import RequiredPrivileges

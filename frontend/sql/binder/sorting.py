@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from frontend.sql.binder.collations import as_key, key_collator
 from frontend.errors import SqlError, unsupported
 from frontend.sql.binder.coercion import coerce
+from frontend.sql.binder.collations import key_collator
 from frontend.sql.binder.expressions import bind
 from frontend.sql.binder.operations import require_ordering
 from frontend.sql.binder.resolution import resolve_operator

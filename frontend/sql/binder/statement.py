@@ -15,9 +15,9 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Any, Literal, cast
 
-from frontend.sql.binder.collations import Derived, derive, inherit
 from frontend.errors import SqlError
 from frontend.settings.settings import parse_boolean, split_identifiers
+from frontend.sql.binder.collations import Derived, derive, inherit
 from frontend.sql.binder.types import Types
 from frontend.sql.parser import ast
 from frontend.sql.plan import logical

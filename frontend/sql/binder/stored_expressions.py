@@ -12,9 +12,9 @@ from dataclasses import dataclass
 from functools import lru_cache
 from typing import TYPE_CHECKING, Literal
 
-from frontend.sql.binder.collations import Derived, derive
 from frontend.errors import SqlError
 from frontend.sql.binder.coercion import coerce, coerce_to, to_boolean
+from frontend.sql.binder.collations import Derived, derive
 from frontend.sql.binder.expressions import bind
 from frontend.sql.binder.scopes import NamespaceItem, RowSource, ScopeColumn
 from frontend.sql.binder.statement import Query, StatementBinding
@@ -187,7 +187,14 @@ def bind_expression(
         for item in walk(expression)
         if isinstance(item, logical.Constant) and item.type == oids.REGCLASS and item.value is not None
     }
-    return BoundExpression(expression, dict(ids), tuple(sorted(used)), tuple(sorted(relations)), binding.functions, derive(binding, expression).oid)
+    return BoundExpression(
+        expression,
+        dict(ids),
+        tuple(sorted(used)),
+        tuple(sorted(relations)),
+        binding.functions,
+        derive(binding, expression).oid,
+    )
 
 
 def _check_volatility(expression: logical.Expression, kind: ExpressionKind) -> None:

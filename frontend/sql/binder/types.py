@@ -9,7 +9,6 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
-from frontend.types.collations import DEFAULT_COLLATION
 from frontend.builtin import catalog_rows
 from frontend.builtin.keywords import quote_identifier
 from frontend.builtin.procs import proc_by_oid
@@ -18,6 +17,7 @@ from frontend.sql.parser import ast
 from frontend.sql.plan import logical
 from frontend.types import oids
 from frontend.types.characters import integer_modifier
+from frontend.types.collations import DEFAULT_COLLATION
 from frontend.types.pg_type import PgTypeRow, pg_type_rows, type_oids_by_name
 from frontend.types.ranges import MULTIRANGE_TYPES, RANGE_TYPES, RangeType
 from frontend.types.registry import LIKE_BUILT_IN, format_type, type_by_oid

@@ -6,12 +6,12 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Literal
 
-from frontend.sql.binder.collations import inherit, with_collation
 from frontend.builtin.procs import Proc
 from frontend.errors import SqlError
 from frontend.sql.binder.calls import bind_filter
 from frontend.sql.binder.clauses import LATERAL_HINT, check_window
 from frontend.sql.binder.coercion import can_coerce, coerce, to_specific
+from frontend.sql.binder.collations import inherit, with_collation
 from frontend.sql.binder.expressions import bind
 from frontend.sql.binder.operations import apply_operator, require_equality, signature
 from frontend.sql.binder.resolution import find_operator

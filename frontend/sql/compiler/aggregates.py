@@ -136,7 +136,9 @@ class _Call:
             key, _ = sort_key_code(pipe, tuple(keys), {**scope, **held}, nullable=self.hypothetical)
         if call.distinct:
             identity = row_key_code(
-                pipe, [(code, argument.type, True) for code, argument in zip(codes, call.arguments, strict=True)], call.collators
+                pipe,
+                [(code, argument.type, True) for code, argument in zip(codes, call.arguments, strict=True)],
+                call.collators,
             )
             adding = f"{state}.add_distinct({identity}, {key}, {self._noted(arguments)})"
             function.line(f"{self.counter} += {adding}" if self.counter else adding)

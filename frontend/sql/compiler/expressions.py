@@ -23,7 +23,6 @@ from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from frontend.types.collators import order_key
 from frontend.builtin import registry
 from frontend.errors import SqlError, unsupported
 from frontend.sql.compiler.codegen import Binding, Function, Scope
@@ -34,8 +33,9 @@ from frontend.sql.plan import logical, walk
 from frontend.sql.plan.equivalence import has_hash
 from frontend.sql.plan.hashing import is_plain_equality
 from frontend.types import oids
+from frontend.types.collators import order_key
 from frontend.types.json_types import is_document
-from frontend.types.registry import hash_key, sort_key, type_by_oid
+from frontend.types.registry import hash_key, type_by_oid
 from storage.encoding.records import record_class
 from storage.optimizations import ENABLED
 

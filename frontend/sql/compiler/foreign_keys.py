@@ -19,7 +19,6 @@ from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from functools import cached_property
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from storage.catalog.objects import Locale
 from frontend.errors import SqlError
 from frontend.sql.executor import key_ranges, key_types
 from frontend.sql.executor.foreign_key_context import action_context
@@ -30,7 +29,7 @@ from frontend.sql.plan.value_identity import identity
 from frontend.transaction.transaction import EXCLUSIVE, KEY_SHARE
 from frontend.types import oids
 from storage.catalog.catalog import Catalog
-from storage.catalog.objects import Constraint, Index, Table
+from storage.catalog.objects import Constraint, Index, Locale, Table
 from storage.catalog.type_oids import is_user_type
 from storage.encoding.keys import KeyColumn, column_encoder, prefix, successor
 from storage.encoding.rows import table_decoder
@@ -476,10 +475,7 @@ class ParentFinder:
         else:
             self.index = index = _unique_index(catalog, parent, constraint)
             parts = tuple([part.number for part in index.key])
-            columns = [
-                key_types.part_column(parent.columns[part.number - 1].type, part)
-                for part in index.key
-            ]
+            columns = [key_types.part_column(parent.columns[part.number - 1].type, part) for part in index.key]
             self._make_key = key_ranges.key_maker(prefix(parent.storage, index.index_id), columns)
         self._places = [numbers.index(number) for number in parts]
 
@@ -701,11 +697,9 @@ def _child_access_path(catalog: Catalog, child: Table, constraint: Constraint) -
             or {part.number for part in parts} != wanted
         ):
             continue
-        if not index.is_ordered:
+        if not index.is_ordered or not all(compares_like_parent(part.number, part.locale) for part in parts):
             continue
-        columns = [
-            key_types.part_column(child.columns[part.number - 1].type, part) for part in parts
-        ]
+        columns = [key_types.part_column(child.columns[part.number - 1].type, part) for part in parts]
         return _ChildPath(index, [part.number for part in parts], columns)
     return None
 

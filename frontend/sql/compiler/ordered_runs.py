@@ -19,6 +19,7 @@ from frontend.sql.plan import logical, walk
 from frontend.sql.plan.nodes import plan_node
 from frontend.sql.plan.physical import PresortedSort, PresortedWindow
 from frontend.sql.plan.walk import produced_columns, references
+from frontend.types.collators import Collator
 
 
 @plan_node
@@ -41,7 +42,7 @@ def _produce_sort(pipe: Pipeline, node: PresortedSort, scope: Scope, needed: Nee
         pipe.produce(node.input, scope, needed, consume)
         return
     keys = [key.expression for key in node.keys[: node.presorted]]
-    call, run = _runs(pipe, node, keys, scope, needed)
+    call, run = _runs(pipe, node, keys, scope, needed, [key.collator for key in node.keys[: node.presorted]])
     pipe.consume_batches(
         call, run.variable, lambda: produce_sort(pipe, replace(node, input=run), scope, needed, consume)
     )
@@ -60,6 +61,7 @@ def _runs(
     keys: Sequence[logical.Expression],
     scope: Scope,
     needed: Needed,
+    collators: Sequence[Collator | None] = (),
 ) -> tuple[str, _Run]:
     """Emit a function that yields the runs of the input; return (its call, a node that reads one run)."""
     wanted = (needed | references(tuple(walk.expressions_of(node)))) & produced_columns(node.input)
@@ -72,7 +74,7 @@ def _runs(
 
         def collect(row: Scope) -> None:
             values = [(inner_pipe.value(key, row), key.type) for key in keys]
-            code = row_key_code(inner_pipe, [(value.code, kind, value.nullable) for value, kind in values])
+            code = row_key_code(inner_pipe, [(value.code, kind, value.nullable) for value, kind in values], collators)
             function.line(f"key = {code}")
             with function.block("if key != run_key:"):
                 function.line(push_run)

@@ -14,7 +14,6 @@ from itertools import zip_longest
 from operator import itemgetter
 from typing import Any
 
-from frontend.types.collators import Collator, equality_key, order_key
 from frontend.sql.compiler.codegen import Scope
 from frontend.sql.compiler.expressions import is_atom, is_none
 from frontend.sql.compiler.pipeline import SOME, Consume, Needed, Pipeline
@@ -23,7 +22,7 @@ from frontend.sql.plan import logical
 from frontend.sql.plan.physical import PresortedSort
 from frontend.sql.plan.walk import produced_columns, references
 from frontend.types import oids
-from frontend.types.registry import hash_key, sort_key
+from frontend.types.collators import Collator, equality_key, order_key
 from storage.optimizations import ENABLED
 
 NEGATABLE = frozenset(
@@ -158,7 +157,9 @@ def _stop_after(pipe: Pipeline, node: PresortedSort, scope: Scope, seen: str, en
 _FIRST = itemgetter(0)
 
 
-def row_key_code(pipe: Pipeline, columns: list[tuple[str, int, bool]], collators: Sequence[Collator | None] = ()) -> str:
+def row_key_code(
+    pipe: Pipeline, columns: list[tuple[str, int, bool]], collators: Sequence[Collator | None] = ()
+) -> str:
     """Return the source of a hashable key that is equal for equal rows, with NULLs equal to each other.
 
     Args:

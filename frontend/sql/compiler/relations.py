@@ -7,10 +7,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 from contextlib import nullcontext
 from functools import partial
+from itertools import zip_longest
 from typing import Any
 
-from frontend.types.collators import equality_key
-from itertools import zip_longest
 from frontend.builtin import registry
 from frontend.errors import unsupported
 from frontend.sql.compiler.codegen import Binding, Scope
@@ -22,7 +21,7 @@ from frontend.sql.plan.physical import OneTimeFilter, VirtualPath
 from frontend.sql.plan.virtual_relations import Condition, VirtualScanRequest
 from frontend.sql.plan.walk import produced_columns, references
 from frontend.transaction import locks
-from frontend.types.registry import hash_key
+from frontend.types.collators import equality_key
 from storage.encoding.records import record_class
 
 _ROW_LOCKS = {

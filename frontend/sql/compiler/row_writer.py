@@ -29,7 +29,6 @@ from functools import partial
 from struct import Struct
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from frontend.sql.executor.key_types import part_column, row_key_columns
 from frontend.builtin.keywords import quote_identifier
 from frontend.errors import SqlError
 from frontend.sql.binder.stored_expressions import is_immutable
@@ -37,6 +36,7 @@ from frontend.sql.compiler.codegen import Binding, Function, Module, Scope
 from frontend.sql.compiler.expressions import Expressions, is_atom
 from frontend.sql.executor import key_ranges
 from frontend.sql.executor.gin import entry_maker, index_classes
+from frontend.sql.executor.key_types import part_column, row_key_columns
 from frontend.sql.executor.prefetching import prefetch_keys
 from frontend.sql.plan import logical
 from frontend.sql.plan.walk import references
@@ -54,7 +54,7 @@ from frontend.transaction.transaction import (
     UPDATE,
 )
 from frontend.types.registry import type_by_oid
-from storage.catalog.objects import Index, Table
+from storage.catalog.objects import Index
 from storage.encoding.keys import PREFIX_LENGTH, KeyColumn, column_encoder, prefix, successor
 from storage.encoding.rows import heads_decoder, row_encoder, table_decoder
 from storage.optimizations import ENABLED
@@ -88,10 +88,7 @@ _writers: OrderedDict[tuple[int, ...], tuple[tuple[object, ...], RowWriter]] = O
 
 def index_columns(bound: logical.BoundIndex) -> list[KeyColumn]:
     """Return the encoding of each key column of an index."""
-    return [
-        part_column(key.type, part)
-        for key, part in zip(bound.keys, bound.index.key, strict=True)
-    ]
+    return [part_column(key.type, part) for key, part in zip(bound.keys, bound.index.key, strict=True)]
 
 
 def row_writer(target: logical.WriteTarget) -> RowWriter:

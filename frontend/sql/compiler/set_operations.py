@@ -49,7 +49,11 @@ def _rows(pipe: Pipeline, node: logical.SetOperation, wanted: list[int], goal: s
                 return
             function.line(f"row = {row}")
             key = (
-                row_key_code(pipe, [(f"row[{place}]", column.type, True) for place, column in enumerate(node.columns)], node.collators)
+                row_key_code(
+                    pipe,
+                    [(f"row[{place}]", column.type, True) for place, column in enumerate(node.columns)],
+                    node.collators,
+                )
                 if ids
                 else "()"
             )

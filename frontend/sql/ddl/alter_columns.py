@@ -24,6 +24,7 @@ from frontend.sql.ddl.columns import (
     define_identity,
     table_constraints,
     with_default,
+    with_locale,
 )
 from frontend.sql.ddl.dependencies import DropTarget, Removal, describe_relation
 from frontend.sql.ddl.environment import as_generator
@@ -397,6 +398,7 @@ def _with_type(
     source = using if using is not None else ast.ColumnReference(names=[column.name])
     fields = types.stored_fields(type_oid)
     target = msgspec.structs.replace(column, type=type_oid, typmod=typmod, collation=collation, fields=fields)
+    target = with_locale(environment, target)
     bound = expressions.bind_using(environment, source, before, target, explicit=using is not None)
     _require_no_dependents(environment, table, column)
     default = _converted_default(environment, column, target, types)
@@ -462,6 +464,8 @@ def _with_missing(table: Table, before: Column) -> tuple[Column, ...]:
 
 def _same_storage(before: Column, after: Column) -> bool:
     """Check whether stored values and index entries of the old type are also valid for the new type."""
+    if (before.collation, before.locale) != (after.collation, after.locale):
+        return False
     text = (oids.TEXT, oids.VARCHAR)
     if before.type in text and after.type in text:
         return after.typmod == -1 or (before.type == oids.VARCHAR and -1 < before.typmod <= after.typmod)

@@ -16,6 +16,7 @@ from frontend.builtin.installed_extensions import written_name
 from frontend.builtin.keywords import quote_identifier, quote_literal
 from frontend.builtin.procs import proc_by_oid, procs_by_name
 from frontend.evaluation.context import PLAIN_CONTEXT, plain_context
+from frontend.sql.binder.collations import is_key
 from frontend.sql.binder.types import Types
 from frontend.sql.deparse.statements import deparse_expression
 from frontend.sql.deparse.stored_text import walk
@@ -24,6 +25,7 @@ from frontend.sql.plan import logical
 from frontend.sql.plan.walk import walk as walk_bound
 from frontend.sql.system_catalog.object_ddl import parenthesised
 from frontend.types import oids
+from frontend.types.collations import collation_names, require_collation, written_collation
 from frontend.types.registry import is_known_type, type_by_oid
 from storage.catalog.catalog import Catalog
 from storage.catalog.objects import Relation
@@ -97,7 +99,8 @@ def normalize_literals(
 ) -> None:
     """Rewrite literals and type names in place so that they do not depend on settings or the current time.
 
-    This covers dates, times, relation names and user-defined types. Literals of a user-defined type and regclass
+    This covers dates, times, relation names, collations and user-defined types.
+    Literals of a user-defined type and regclass
     literals get an explicit cast, so that they can be found when an enum label or a sequence is renamed.
 
     Args:
@@ -113,6 +116,8 @@ def normalize_literals(
     if typed:
         _write_types(tree, typed, types)
     for node in walk(tree):
+        if written := ast.collation_of(node):
+            written[:] = collation_names(catalog, require_collation(catalog, search_path, written).oid)
         if isinstance(node, ast.Constant) and node.kind == "string":
             type_oid, value = values.get(node.position, (oids.TEXT, None))
             if value is not None and is_known_type(type_oid):
@@ -183,6 +188,10 @@ class _Printer:
             case logical.ColumnRef(id=identifier) if identifier in self.columns:
                 name = self.columns[identifier]
                 return name if isinstance(name, Word) else quote_identifier(name)
+            case logical.Collate(operand=operand, collation=collation):
+                return f"({self.text(operand)} COLLATE {written_collation(self.catalog, collation)})"
+            case logical.Call(arguments=(operand,)) if is_key(node):
+                return self.text(operand)
             case logical.Call():
                 return self.call(node)
             case logical.Cast(operand=logical.ApplyTypmod(operand=operand, typmod=typmod)) if (

@@ -11,15 +11,16 @@ from typing import TYPE_CHECKING, NamedTuple
 import msgspec
 
 from frontend.access.privileges import denied
-from frontend.builtin import catalog_rows as system_facts
 from frontend.errors import SqlError, unsupported
-from frontend.sql.binder.expressions import check_collation
+from frontend.sql.binder.collations import CONFLICT
 from frontend.sql.binder.types import POLYMORPHIC, Types
 from frontend.sql.ddl import expressions
 from frontend.sql.ddl.sequences import SERIAL_TYPES, next_value_expression, owned_sequence
 from frontend.sql.parser import ast
+from frontend.sql.plan import logical
 from frontend.sql.system_catalog.relations import layout_of
 from frontend.types import oids
+from frontend.types.collations import key_locale, require_collation
 from frontend.types.pg_type import pg_type_rows
 from frontend.types.registry import is_supported
 from storage.catalog.objects import Column, Sequence, Table
@@ -65,7 +66,7 @@ def column_type(
         raise SqlError("42P16", f'column "{name}" has pseudo-type {types.name(type_oid)}')
     refuse_unstorable(types, type_oid, node.position)
     require_usage(environment, types, type_oid)
-    return type_oid, typmod, resolve_collation(name, type_oid, collation, types)
+    return type_oid, typmod, resolve_collation(environment, type_oid, collation)
 
 
 def require_usage(environment: DdlEnvironment, types: Types, type_oid: int) -> None:
@@ -87,16 +88,32 @@ def refuse_unstorable(types: Types, type_oid: int, position: int = 0) -> None:
         raise unsupported(f"type {types.name(type_oid)}", position=position or None)
 
 
-def resolve_collation(column: str, type_oid: int, collation: list[str], types: Types) -> int:
+def resolve_collation(environment: DdlEnvironment, type_oid: int, collation: list[str]) -> int:
     """Return the OID of the collation in a COLLATE clause, or else the type's collation (0 if it has none)."""
+    types = Types(environment.draft.catalog)
     own = types.fact(type_oid).collation
     if not collation:
         return own
+    found = require_collation(environment.draft.catalog, environment.context.search_path, collation)
     if not own:
         raise SqlError("42804", f"collations are not supported by type {types.name(type_oid)}")
-    check_collation(collation, 0)
-    oid: int = next(row[0] for row in system_facts.builtin_rows("pg_collation") if row[1] == collation[-1])
-    return oid
+    environment.draft.rely_on(found.oid)
+    return found.oid
+
+
+def with_locale(environment: DdlEnvironment, column: Column) -> Column:
+    """Return a table's column with the `locale` that its collation and type give it on this node."""
+    return msgspec.structs.replace(column, locale=key_locale(environment.draft.catalog, column.collation, column.type))
+
+
+def derived_collation(environment: DdlEnvironment, source: logical.Column, what: str) -> int:
+    """Return the collation of a query's output column. Raise 42P22, which calls the column `what`, if it has none."""
+    if source.collation == CONFLICT:
+        hint = "Use the COLLATE clause to set the collation explicitly."
+        raise SqlError("42P22", f"could not determine which collation to use for {what}", hint=hint)
+    environment.draft.rely_on(source.collation)
+    type_oid = oids.TEXT if source.type == oids.UNKNOWN else source.type
+    return source.collation or Types(environment.draft.catalog).fact(type_oid).collation
 
 
 _STORAGES = {"plain": "p", "external": "e", "extended": "x", "main": "m"}
@@ -140,7 +157,7 @@ def define_column(environment: DdlEnvironment, table: Table, node: ast.ColumnDef
         type_oid, typmod, collation = column_type(environment, node.name, node.type, node.collation)
     fields = Types(environment.draft.catalog).stored_fields(type_oid)
     column = Column(number=number, name=node.name, type=type_oid, typmod=typmod, collation=collation, fields=fields)
-    column = stored_as(environment, column, node.storage, node.compression)
+    column = stored_as(environment, with_locale(environment, column), node.storage, node.compression)
     sequence: Sequence | None = None
     default: ast.Expression | None = None
     nullable = has_default = False

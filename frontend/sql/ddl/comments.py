@@ -9,7 +9,7 @@ import msgspec
 from frontend.access.memberships import is_admin_of, is_superuser
 from frontend.access.privileges import not_owner
 from frontend.errors import SqlError, unsupported
-from frontend.sql.ddl import composites, domains, extensions, names, policies, publications, user_types
+from frontend.sql.ddl import collations, composites, domains, extensions, names, policies, publications, user_types
 from frontend.sql.ddl.environment import as_generator
 from storage.catalog.objects import Relation, Role, Table, View
 
@@ -74,6 +74,8 @@ def comment(environment: DdlEnvironment, node: ast.Comment) -> str:
             publication = publications.require_publication(environment, node.names[-1])
             names.require_owner(environment, publication)
             draft.put(msgspec.structs.replace(publication, comment=text))
+        case "collation":
+            collations.comment(environment, node.names, text)
         case "type" | "domain":
             made = user_types.require_type(environment, node.names, node.kind)
             names.require_owner(environment, made)

@@ -19,7 +19,7 @@ import msgspec
 
 from frontend.access.acl import owned_by
 from frontend.errors import SqlError, unsupported
-from frontend.sql.ddl import names
+from frontend.sql.ddl import locales, names
 from frontend.sql.ddl.environment import as_generator
 from frontend.sql.ddl.setting_values import changed_settings
 from frontend.sql.ddl.templates import copy_database
@@ -27,7 +27,7 @@ from frontend.sql.ddl.utility_options import boolean_option
 from frontend.sql.executor.state import Sleep
 from frontend.sql.functions.signals import pg_terminate_backend
 from frontend.types.encodings import find_encoding
-from storage.catalog.objects import DATABASE_OID, Database, Role
+from storage.catalog.objects import DATABASE_OID, TEMPLATE0_OID, Database, Role
 
 if TYPE_CHECKING:
     from frontend.sql.ddl.environment import DdlEnvironment, Steps
@@ -39,9 +39,17 @@ PAUSES_SECONDS = (0.001, 0.002, 0.004, 0.008, 0.016, 0.032, 0.037) + (0.1,) * 49
 connections. The first are short because a closed or terminated session usually ends immediately.
 """
 
-_LOCALES = ("C", "POSIX")
+_LOCALE_OPTIONS = (
+    "locale",
+    "lc_collate",
+    "lc_ctype",
+    "locale_provider",
+    "icu_locale",
+    "icu_rules",
+    "collation_version",
+)
 _STRATEGIES = ("wal_log", "file_copy")
-_REFUSED = ("icu_locale", "icu_rules", "collation_version", "oid", "location")
+_REFUSED = ("oid", "location")
 
 
 # ── CREATE ──────────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -60,6 +68,10 @@ def create_database(environment: DdlEnvironment, node: ast.CreateDatabase) -> St
         raise SqlError("42501", "permission denied to create database")
     names.require_settable(environment, owner)
     template = _template(environment, _text(options, "template") or "template1")
+    given = {name: text for name in _LOCALE_OPTIONS if (text := _text(options, name)) is not None}
+    locale = locales.database_locale(environment, template.locale, given)
+    if template.oid != TEMPLATE0_OID:
+        locales.require_template_locale(locale, template.locale)
     if draft.catalog.database_named(node.name) is not None:
         raise _exists(node.name)
     message = f'source database "{template.name}" is being accessed by other users'
@@ -68,6 +80,7 @@ def create_database(environment: DdlEnvironment, node: ast.CreateDatabase) -> St
         oid=draft.new_oid(),
         name=node.name,
         owner=owner,
+        locale=locale,
         connection_limit=_connection_limit(options.get("connection_limit")),
         allows_connections=_flag(options.get("allow_connections"), default=True),
         is_template=_flag(options.get("is_template"), default=False),
@@ -115,14 +128,14 @@ def _connection_limit(option: Option | None) -> int:
 def _check_option(option: Option) -> None:
     """Validate a CREATE DATABASE option.
 
-    Encoding, locale and tablespace are the same for all databases, so a request for any other value raises an error.
+    Encoding and tablespace are the same for all databases, so a request for any other value raises an error.
     """
     name, value, position = option.name, option.value, option.position or None
     text = "" if value is None else str(value)
     match name:
         case "owner" | "template" | "connection_limit" | "allow_connections" | "is_template":
             return
-        case _ if value is None and name in ("encoding", "locale", "lc_collate", "lc_ctype", "tablespace", "strategy"):
+        case _ if name in _LOCALE_OPTIONS or (value is None and name in ("encoding", "tablespace", "strategy")):
             return
         case "encoding":
             encoding = find_encoding(text)
@@ -130,15 +143,6 @@ def _check_option(option: Option) -> None:
                 raise SqlError("42704", f"{text} is not a valid encoding name", position=position)
             if encoding.name != "UTF8":
                 raise unsupported(f"a database with the encoding {encoding.name}", position=position)
-        case "locale" | "lc_collate" | "lc_ctype":
-            if text not in _LOCALES:
-                hint = "All databases sort text by the C locale."
-                raise unsupported(f"a database with the locale {text}", position=position, hint=hint)
-        case "locale_provider":
-            if text.lower() == "icu":
-                raise unsupported("a database with the locale provider icu", position=position)
-            if text.lower() != "libc":
-                raise SqlError("42P17", f"unrecognized locale provider: {text}")
         case "strategy":
             if text.lower() not in _STRATEGIES:
                 hint = 'Valid strategies are "wal_log", and "file_copy".'
@@ -275,7 +279,7 @@ def alter_database(environment: DdlEnvironment, node: ast.AlterDatabase) -> str:
     database = find_database(environment, node.name)
     names.require_owner(environment, database)
     if node.refreshes_collation:
-        environment.context.notice("00000", "version has not changed")
+        database = msgspec.structs.replace(database, locale=locales.refreshed(environment, database.locale))
     for option in node.options:
         match option.name:
             case "connection_limit":

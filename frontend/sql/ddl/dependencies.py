@@ -36,6 +36,7 @@ from frontend.sql.system_catalog.relations import needs_btree_class, operator_cl
 from storage.catalog.catalog import Catalog
 from storage.catalog.objects import (
     AnyView,
+    Collation,
     Column,
     CompositeType,
     Constraint,
@@ -227,6 +228,8 @@ class Removal:
                         yield DropTarget("extension", other.oid)
                     elif isinstance(other, SchemaMember) and other.schema == item.oid:
                         yield DropTarget("member", other.oid)
+            case "member" if isinstance(collation := objects[item.oid], Collation):
+                yield from self._collation_users(collation)
             case "type":
                 yield from self._type_users(item.oid)
             case "function":
@@ -312,6 +315,23 @@ class Removal:
                 for column in other.columns:
                     if not column.dropped and column.type in (relation.type, relation.array_type) and relation.type:
                         yield DropTarget("column", other.oid, column.number)
+
+    def _collation_users(self, collation: Collation) -> Iterator[DropTarget]:
+        """Yield the objects that have a collation or name it in stored SQL text."""
+        for other in self.catalog.objects.values():
+            columns = other.attributes if isinstance(other, CompositeType) else getattr(other, "columns", ())
+            numbers = [column.number for column in columns if column.collation == collation.oid and not column.dropped]
+            if isinstance(other, AnyView):
+                yield from [DropTarget("relation", other.oid)] * bool(numbers)
+            elif isinstance(other, Domain | UserRange) and other.collation == collation.oid:
+                yield DropTarget("type", other.oid)
+            elif isinstance(other, Index) and any(part.collation == collation.oid for part in other.key):
+                yield DropTarget("relation", other.oid)
+            else:
+                kind = "attribute" if isinstance(other, CompositeType) else "column"
+                yield from [DropTarget(kind, other.oid, number) for number in numbers]
+        schema = self.catalog.objects[collation.schema].name
+        yield from callers(self.catalog).get((schema, f"COLLATE {collation.name}"), ())
 
     def _type_users(self, oid: int) -> Iterator[DropTarget]:
         """Yield the objects that use a user-defined type or its array type, or name it in stored SQL text."""
@@ -561,7 +581,7 @@ def named_in_constants(catalog: Catalog) -> dict[str, list[DropTarget]]:
 def callers(catalog: Catalog) -> dict[tuple[str, str], list[DropTarget]]:
     """Map (schema, function name) to the objects whose stored text calls that function with a schema.
 
-    Stored text qualifies only functions outside pg_catalog.
+    Stored text qualifies only functions outside pg_catalog. A collation is listed like a function "COLLATE name".
     """
     found: dict[tuple[str, str], list[DropTarget]] = {}
 
@@ -569,6 +589,8 @@ def callers(catalog: Catalog) -> dict[tuple[str, str], list[DropTarget]]:
         for node in walk(tree):
             if isinstance(node, ast.FunctionCall) and len(node.names) == 2:
                 found.setdefault((node.names[0], node.names[1]), []).append(caller)
+            elif len(written := ast.collation_of(node)) == 2:
+                found.setdefault((written[0], f"COLLATE {written[1]}"), []).append(caller)
 
     for item in catalog.objects.values():
         if isinstance(item, AnyView):

@@ -58,7 +58,7 @@ def create_domain(environment: DdlEnvironment, node: ast.CreateDomain) -> Steps:
         acl=initial_acl(draft.catalog, "T", owner, schema.oid),
         type=base,
         typmod=typmod,
-        collation=resolve_collation(name.name, base, node.collation, types),
+        collation=resolve_collation(environment, base, node.collation),
     )
     draft.put(domain)
     draft.rely_on(schema.oid, type_oids.element_of(base) or base)
@@ -100,7 +100,7 @@ def _with_constraints(environment: DdlEnvironment, domain: Domain, constraints: 
 def _default_text(environment: DdlEnvironment, domain: Domain, node: Expression | None) -> str | None:
     if node is None:
         return None
-    column = Column(number=1, name=domain.name, type=domain.type, typmod=domain.typmod)
+    column = Column(number=1, name=domain.name, type=domain.type, typmod=domain.typmod, collation=domain.collation)
     bound = expressions.bind_default(environment, node, column)
     return None if bound.is_null else bound.text
 

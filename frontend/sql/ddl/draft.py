@@ -61,11 +61,14 @@ from frontend.transaction.transaction import (
 from storage.catalog import type_oids
 from storage.catalog.catalog import Catalog
 from storage.catalog.objects import (
+    C_LOCALE,
     CATALOG_STORAGE_ID,
     DATABASE_OID,
     FIRST_TEMPORARY_OID,
     FIRST_USER_OID,
     FIRST_USER_STORAGE_ID,
+    TEMPLATE0_OID,
+    TEMPLATE1_OID,
     CatalogObject,
     Database,
     Extension,
@@ -129,7 +132,9 @@ def name_key(item: CatalogObject) -> bytes:
     name = item.name.encode() + b"\x00"
     if isinstance(item, SchemaMember):
         kind = f"{item.__struct_config__.tag}\x00".encode()
-        return b"".join([_MEMBER_NAME_PREFIX, _U32.pack(item.schema), kind, name, *map(_U32.pack, item.signature or ())])
+        return b"".join(
+            [_MEMBER_NAME_PREFIX, _U32.pack(item.schema), kind, name, *map(_U32.pack, item.signature or ())]
+        )
     if isinstance(item, _IN_DATABASES) and item.database != DATABASE_OID:
         return _DATABASE_NAME_PREFIX + _U32.pack(item.database) + _KINDS_IN_DATABASES[type(item)] + name
     return _NAME_PREFIX + _U32.pack(_namespace_of(item)) + name
@@ -381,6 +386,7 @@ class CatalogDraft:
             transaction.catalog_changes.add(oid)
             if is_temporary(oid):
                 continue
+            self._store_initial_locale()
             own = before.temporary_schema
             if own is not None and item is not None and _mentions(item, before, f"{own.name}."):
                 raise unsupported(f'a dependency of permanent object "{item.name}" on a temporary object')
@@ -398,6 +404,13 @@ class CatalogDraft:
                 transaction.put(name, _U32.pack(new_names[name]), UNIQUE_PUT)
         if changed:
             self.catalog = before.replace(changed, next(own_versions))
+
+    def _store_initial_locale(self) -> None:
+        """Write the initial databases' records if their locale is still provisional (`first_catalogs`)."""
+        for oid in (TEMPLATE1_OID, TEMPLATE0_OID, DATABASE_OID):
+            database = self.catalog.objects.get(oid)
+            if isinstance(database, Database) and not database.version and database.locale != C_LOCALE:
+                self.hold(database)
 
     def _by_record(self, changes: Mapping[int, CatalogObject | None]) -> Mapping[int, CatalogObject | None]:
         """Return `changes` with each change to an extension's type folded into the extension's record."""

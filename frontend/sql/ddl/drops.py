@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 from frontend.errors import SqlError, unsupported
 from frontend.sql.binder.types import Types
-from frontend.sql.ddl import extensions, names, policies, publications, user_types
+from frontend.sql.ddl import collations, extensions, names, policies, publications, user_types
 from frontend.sql.ddl.dependencies import DropTarget, Removal
 from frontend.sql.ddl.environment import as_generator
 from frontend.sql.ddl.sequences import is_identity
@@ -27,7 +27,6 @@ _RELATIONS = frozenset(names.KIND_NAMES.values())
 # relations).
 _NEVER_EXISTING = {
     "foreign table": "foreign table",
-    "collation": "collation",
     "subscription": "subscription",
     "statistics": "statistics object",
     "foreign data wrapper": "foreign-data wrapper",
@@ -50,6 +49,9 @@ def drop(environment: DdlEnvironment, node: ast.Drop) -> str:
         return tag
     if node.kind in ("type", "domain"):
         user_types.drop_types(environment, node)
+        return tag
+    if node.kind == "collation":
+        collations.drop_collations(environment, node)
         return tag
     if node.kind == "extension":
         extensions.drop_extensions(environment, node)

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from frontend.builtin.keywords import quote_identifier
 from frontend.errors import SqlError
+from frontend.sql.binder.collations import collation_of_column
 from frontend.sql.binder.queries import bind_query
 from frontend.sql.binder.scopes import TableSource
 from frontend.sql.binder.statement import ResolvedShorthand, StatementBinding
@@ -57,6 +58,7 @@ class BoundText(NamedTuple):
     columns: frozenset[int]
     volatility: str
     is_null: bool
+    collation: int
 
 
 class BoundView(NamedTuple):
@@ -103,7 +105,13 @@ def _described(
     text = canonical_text(expression, columns, environment.draft.catalog, node, environment.context.search_path)
     is_null = isinstance(expression, logical.Constant) and expression.value is None
     return BoundText(
-        text, expression.type, expression.typmod, frozenset(bound.columns_used), _volatility(expression), is_null
+        text,
+        expression.type,
+        expression.typmod,
+        frozenset(bound.columns_used),
+        _volatility(expression),
+        is_null,
+        bound.collation,
     )
 
 
@@ -260,6 +268,7 @@ def bind_view(environment: DdlEnvironment, query: ast.Select) -> BoundView:
             name=column.name,
             type=oids.TEXT if column.type == oids.UNKNOWN else column.type,
             typmod=column.typmod,
+            collation=collation_of_column(binding, column),
         )
         for column in plan.columns
     )

@@ -13,6 +13,7 @@ import msgspec
 
 from frontend.builtin import catalog_rows as system_facts
 from frontend.errors import SqlError, unsupported
+from frontend.sql.binder.collations import CONFLICT
 from frontend.sql.binder.types import Types
 from frontend.sql.ddl import expressions, index_jobs, names, table_rewrite
 from frontend.sql.ddl.columns import resolve_collation
@@ -26,7 +27,8 @@ from frontend.sql.system_catalog.relations import (
 )
 from frontend.types import oids
 from frontend.types.casts import is_binary_coercible
-from storage.catalog.objects import Index, IndexMethod, IndexStructure, KeyPart, Table, is_temporary
+from frontend.types.collations import collation_names, key_locale
+from storage.catalog.objects import Index, IndexMethod, IndexStructure, KeyPart, Locale, Table, is_temporary
 from storage.encoding import keys
 
 if TYPE_CHECKING:
@@ -234,7 +236,9 @@ def rebound_index(environment: DdlEnvironment, index: Index, before: Table, afte
             descending=part.descending,
             nulls_first=part.nulls_first,
         )
-        return msgspec.structs.replace(_key_part(environment, after, element, index.method), collation=part.collation)
+        if part.collation and (part.expression is not None or after.columns[part.number - 1].collation):
+            element.collation = collation_names(environment.draft.catalog, part.collation)
+        return _key_part(environment, after, element, index.method)
 
     key, predicate = tuple([rebound(part) for part in index.key]), index.predicate
     if predicate is not None and is_affected(predicate):
@@ -291,6 +295,9 @@ def _key_part(environment: DdlEnvironment, table: Table, element: ast.IndexEleme
     types = Types(environment.draft.catalog)
     expression: str | None = None
     name, node = element.name, element.expression
+    written = element.collation
+    while isinstance(node, ast.Collate):
+        written, node = written or node.names, node.operand
     if isinstance(node, ast.ColumnReference) and len(node.names) == 1 and not node.star:
         name, node = node.names[0], None
     if name is not None:
@@ -306,8 +313,11 @@ def _key_part(environment: DdlEnvironment, table: Table, element: ast.IndexEleme
         if bound.volatility != "i":
             raise SqlError("42P17", "functions in index expression must be marked IMMUTABLE")
         number, type_oid, typmod, expression = 0, bound.type, bound.typmod, bound.text
-        own = types.fact(type_oid).collation
-    collation = resolve_collation(name or "expr", type_oid, element.collation, types)
+        own = bound.collation
+    collation = resolve_collation(environment, type_oid, written) if written else own
+    if collation == CONFLICT:
+        hint = "Use the COLLATE clause to set the collation explicitly."
+        raise SqlError("42P22", "could not determine which collation to use for index expression", hint=hint)
     extensions = environment.draft.catalog.extensions
     has_extended_class = f"btree_{method}" in extensions and needs_btree_class(type_oid, method)
     if not element.opclass or not keys.is_indexable(type_oid):
@@ -320,8 +330,21 @@ def _key_part(environment: DdlEnvironment, table: Table, element: ast.IndexEleme
         descending=element.descending,
         nulls_first=element.descending if element.nulls_first is None else element.nulls_first,
         operator_class=_operator_class(element, type_oid, types, method, extensions),
-        collation=collation if element.collation and collation != own else 0,
+        collation=collation if written and collation != own else 0,
+        locale=_key_locale(environment, element, method, collation, type_oid),
     )
+
+
+def _key_locale(
+    environment: DdlEnvironment, element: ast.IndexElement, method: IndexMethod, collation: int, type_oid: int
+) -> Locale | None:
+    """Return the locale of an index part's keys. Hash indexes and the pattern operator classes need only equality."""
+    locale = key_locale(environment.draft.catalog, collation, type_oid) if method != "gin" else None
+    by_pattern = bool(element.opclass) and element.opclass[-1].endswith("_pattern_ops")
+    if locale is not None and by_pattern and not locale.is_deterministic:
+        raise unsupported(f'a nondeterministic collation with the operator class "{element.opclass[-1]}"')
+    is_exact = locale is not None and locale.is_deterministic and not locale.folding
+    return None if is_exact and (by_pattern or method == "hash") else locale
 
 
 def _check_indexable(types: Types, type_oid: int, method: IndexMethod) -> None:

@@ -21,17 +21,16 @@ from typing import TYPE_CHECKING, NamedTuple, cast
 import msgspec
 from rocksdict import Options, Rdict
 
-from frontend.sql.executor.key_types import row_key_columns
 from frontend.builtin.keywords import quote_identifier
 from frontend.errors import SqlError
 from frontend.evaluation.context import Context, plain_context
 from frontend.sql import functions
 from frontend.sql.compiler.domains import domains_of, value_row
 from frontend.sql.compiler.foreign_keys import ParentFinder
-from frontend.sql.compiler.row_writer import primary_columns, value_text
+from frontend.sql.compiler.row_writer import value_text
 from frontend.sql.ddl import expressions
 from frontend.sql.ddl.table_rewrite import Row, entries_maker, index_key_text
-from frontend.sql.executor.key_types import in_parent_types, types_of
+from frontend.sql.executor.key_types import in_parent_types, row_key_columns, types_of
 from frontend.types import oids
 from storage.catalog.catalog import Catalog
 from storage.catalog.objects import Column, Constraint, Index, Table

@@ -17,6 +17,7 @@ from frontend.sql.system_catalog.relations import ACCESS_METHODS, default_operat
 from frontend.types import oids
 from frontend.types.casts import is_binary_coercible
 from frontend.types.characters import truncate_name
+from frontend.types.collations import key_locale
 from storage.catalog import type_oids
 from storage.catalog.objects import Schema, UserMultirange, UserRange
 
@@ -45,6 +46,9 @@ def create_range(environment: DdlEnvironment, node: ast.CreateRange) -> str:
     collation = options.get("collation")
     if collation is not None and not types.fact(subtype).collation:
         raise SqlError("42809", "range collation specified but subtype does not support collation")
+    collation_oid = resolve_collation(environment, subtype, [] if collation is None else collation.names)
+    if key_locale(environment.draft.catalog, collation_oid, subtype) is not None:
+        raise unsupported("a range type with a collation other than C", hint='Add the option COLLATION = "C".')
     if "canonical" in options:
         raise SqlError(
             "42P17",
@@ -67,7 +71,7 @@ def create_range(environment: DdlEnvironment, node: ast.CreateRange) -> str:
         UserRange(
             oid=oid, name=name.name, schema=schema.oid, owner=owner, acl=acl, subtype=subtype, multirange=multirange,
             operator_class=operator_class, difference=difference,
-            collation=resolve_collation(name.name, subtype, [] if collation is None else collation.names, types),
+            collation=collation_oid,
         ),
         UserMultirange(
             oid=multirange, name=multirange_name, schema=multirange_schema.oid, owner=owner, acl=acl, range=oid,

@@ -2,7 +2,7 @@
 
 REINDEX INDEX and REINDEX TABLE rebuild indexes from the table's rows, which repairs the index damage that `boreal
 verify` finds. With CONCURRENTLY, only an invalid index is built (index_jobs.py). Indexes do not bloat, so the other
-forms only check their arguments.
+forms do nothing else than this: every form rewrites the tables whose keys were computed by another version of ICU.
 
 Rows can be ordered only by their primary key. CLUSTER on a primary key that was added to a non-empty table moves the
 rows under that key. The index that CLUSTER records for a table is stored and shown in pg_index.
@@ -10,17 +10,18 @@ rows under that key. The index that CLUSTER records for a table is stored and sh
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, TypeVar
 
 import msgspec
 
 from frontend.access.privileges import not_owner
-from frontend.errors import SqlError
+from frontend.errors import SqlError, unsupported
 from frontend.sql.ddl import names, table_rewrite
 from frontend.sql.ddl.indexes import rebuild_index
 from frontend.sql.ddl.storage_options import own_index, require_valid
 from frontend.sql.ddl.utility_options import boolean_option
-from storage.catalog.objects import Index, Table
+from frontend.types.collations import with_version
+from storage.catalog.objects import Column, Index, KeyPart, Table
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -28,6 +29,8 @@ if TYPE_CHECKING:
     from frontend.sql.ddl.environment import DdlEnvironment, Steps, Work
     from frontend.sql.parser import ast
     from frontend.sql.parser.ast import Option
+
+WithLocale = TypeVar("WithLocale", Column, KeyPart)
 
 
 def reindex(environment: DdlEnvironment, node: ast.Reindex) -> Steps:
@@ -42,6 +45,7 @@ def reindex(environment: DdlEnvironment, node: ast.Reindex) -> Steps:
             message = f'unrecognized REINDEX option "{option.name}"'
             raise SqlError("42601", message, position=option.position or None)
     principal, database = environment.context.principal, environment.draft.catalog.database
+    tables = [item for item in environment.draft.catalog.objects.values() if isinstance(item, Table)]
     if node.relation is not None:
         yield from _reindex_relation(environment, node)
     elif node.kind == "system" and node.concurrently:
@@ -50,12 +54,36 @@ def reindex(environment: DdlEnvironment, node: ast.Reindex) -> Steps:
         schema = names.find_schema(environment, node.name or "")
         if not principal.owns(schema):
             raise not_owner("schema", schema.name)
+        yield from _renew_keys(environment, node, [item for item in tables if item.schema == schema.oid])
     else:
         if node.name is not None and node.name != environment.context.database_name:
             raise SqlError("0A000", "can only reindex the currently open database")
         if not principal.owns(database):
             raise not_owner("database", environment.context.database_name)
+        yield from _renew_keys(environment, node, tables if node.kind == "database" else [])
     return "REINDEX"
+
+
+def _renew_keys(environment: DdlEnvironment, node: ast.Reindex, tables: Sequence[Table]) -> Work:
+    """Rewrite those tables, with all their indexes, that have a locale with another ICU version than this node's."""
+    for oid in [table.oid for table in tables]:
+        table = environment.draft.catalog.table(oid)
+        indexes = environment.draft.catalog.indexes_of(table)
+        columns = _with_versions(table.columns)
+        renewed = [msgspec.structs.replace(index, key=_with_versions(index.key)) for index in indexes]
+        if columns == table.columns and renewed == indexes:
+            continue
+        if node.concurrently:
+            raise unsupported("REINDEX CONCURRENTLY after a change of the ICU version")
+        names.require_no_pending(environment, table, "REINDEX")
+        environment.draft.put(*renewed)
+        after = table_rewrite.in_new_storage(environment, msgspec.structs.replace(table, columns=columns))
+        environment.draft.put(after)
+        yield from table_rewrite.rewrite_rows(environment, table, after)
+
+
+def _with_versions(parts: tuple[WithLocale, ...]) -> tuple[WithLocale, ...]:
+    return tuple([msgspec.structs.replace(part, locale=part.locale and with_version(part.locale)) for part in parts])
 
 
 def _reindex_relation(environment: DdlEnvironment, node: ast.Reindex) -> Work:
@@ -70,6 +98,8 @@ def _reindex_relation(environment: DdlEnvironment, node: ast.Reindex) -> Work:
     if isinstance(found, Table) and not found.indexes:
         concurrently = " that can be reindexed concurrently" if node.concurrently else " to reindex"
         environment.context.notice("00000", f'table "{found.name}" has no indexes{concurrently}')
+    table = environment.draft.catalog.table(found.table) if isinstance(found, Index) else found
+    yield from _renew_keys(environment, node, [table])
     indexes = [found] if isinstance(found, Index) else environment.draft.catalog.indexes_of(found)
     for index in indexes:
         if index.valid and (node.concurrently or index.holds_rows):

@@ -17,7 +17,7 @@ import msgspec
 
 from frontend.access.acl import owned_by
 from frontend.errors import SqlError, unsupported
-from frontend.sql.ddl import databases, names, policies, publications, user_types
+from frontend.sql.ddl import collations, databases, names, policies, publications, user_types
 from frontend.sql.ddl.environment import as_generator
 from frontend.sql.ddl.roles import check_role_name, require_administrator
 from frontend.sql.ddl.sequences import regclass_literal, regclass_literals, renamed_in
@@ -33,6 +33,7 @@ from frontend.sql.system_catalog import registry
 from storage.catalog.objects import (
     AnyView,
     CatalogObject,
+    Collation,
     Column,
     Index,
     MaterializedView,
@@ -74,6 +75,8 @@ def rename(environment: DdlEnvironment, node: ast.Rename) -> str:
         case "publication":
             publications.rename_publication(environment, node.names[-1], node.new_name)
             return "ALTER PUBLICATION"
+        case "collation":
+            return collations.rename_collation(environment, node.names, node.new_name)
         case "type" | "domain":
             user_types.rename_type(environment, node.kind, node.names, node.new_name)
             return f"ALTER {node.kind.upper()}"
@@ -305,6 +308,9 @@ def _rename_schema(environment: DdlEnvironment, node: ast.Rename) -> None:
     literals = [regclass_literal(environment, item) for item in relations]
     renames = {item.oid: ((schema.name, item.name), (node.new_name, item.name)) for item in inside}
     policies.relations_renamed(environment, renames)
+    for collation in draft.catalog.all_members(Collation):
+        if collation.schema == schema.oid:
+            collations.collation_moved(environment, [schema.name, collation.name], [node.new_name, collation.name])
     for made in list(draft.catalog.types):
         if made.schema == schema.oid:
             user_types.type_moved(environment, [schema.name, made.name], [node.new_name, made.name])
@@ -355,6 +361,8 @@ def _rename_role(environment: DdlEnvironment, node: ast.Rename) -> None:
 def set_schema(environment: DdlEnvironment, node: ast.SetSchema) -> str:
     """Execute ALTER … SET SCHEMA. A table's indexes and owned sequences move with it."""
     tag = f"ALTER {node.kind.upper()}"
+    if node.kind == "collation":
+        return collations.set_schema(environment, node.names, node.schema)
     if node.kind in ("type", "domain"):
         user_types.set_schema(environment, node.kind, node.names, node.schema)
         return tag
@@ -409,6 +417,8 @@ def set_owner(environment: DdlEnvironment, node: ast.SetOwner) -> str:
     if node.kind in ("type", "domain"):
         user_types.set_owner(environment, node.kind, node.names, node.role)
         return f"ALTER {node.kind.upper()}"
+    if node.kind == "collation":
+        return collations.set_owner(environment, node.names, node.role)
     if node.kind == "database":
         databases.set_owner(environment, node.names[-1], node.role)
         return "ALTER DATABASE"

@@ -17,10 +17,12 @@ from frontend.sql.ddl.columns import (
     COLUMNS_MAX,
     DefinedColumn,
     define_column,
+    derived_collation,
     refuse_unstorable,
     require_usage,
     table_constraints,
     with_default,
+    with_locale,
 )
 from frontend.sql.ddl.default_privileges import initial_acl
 from frontend.sql.ddl.environment import as_generator
@@ -29,6 +31,7 @@ from frontend.sql.ddl.sequences import owned_sequence
 from frontend.sql.ddl.table_rewrite import RowSink
 from frontend.sql.parser import ast
 from frontend.types import oids
+from frontend.types.collations import key_locale, with_version
 from storage.catalog.objects import Column, Constraint, Index, KeyPart, Sequence, Table, View, is_temporary
 
 if TYPE_CHECKING:
@@ -210,7 +213,7 @@ def _like_columns(
                 cycle=old.cycle,
             )
             new = msgspec.structs.replace(new, identity=column.identity, sequence=sequence.oid)
-        copied.append(DefinedColumn(new, sequence, None, []))
+        copied.append(DefinedColumn(with_locale(environment, new), sequence, None, []))
         number += 1
     return source, copied, mapping
 
@@ -267,7 +270,8 @@ def _copy_index(
     name = indexes.choose_index_name(environment, table, elements, including, label)
     constraint_oid = draft.new_oid(table.oid) if owner is not None else 0
     parts: list[KeyPart] = [
-        msgspec.structs.replace(part, number=number) for part, number in zip(index.key, numbers, strict=True)
+        msgspec.structs.replace(part, number=number, locale=part.locale and with_version(part.locale))
+        for part, number in zip(index.key, numbers, strict=True)
     ]
     copied = msgspec.structs.replace(
         index,
@@ -326,7 +330,7 @@ def query_columns(
         require_usage(environment, types, type_oid)
         if any(column.name == name for column in columns):
             raise SqlError("42701", f'column "{name}" specified more than once')
-        collation = types.fact(type_oid).collation
+        collation = derived_collation(environment, source, f'column "{name}"')
         columns.append(
             Column(
                 number=place + 1,
@@ -334,6 +338,7 @@ def query_columns(
                 type=type_oid,
                 typmod=source.typmod,
                 collation=collation,
+                locale=key_locale(environment.draft.catalog, collation, type_oid),
                 fields=types.stored_fields(type_oid),
             )
         )

@@ -15,14 +15,15 @@ import msgspec
 from frontend.errors import SqlError, unsupported
 from frontend.sql.binder.types import Types
 from frontend.sql.ddl import expressions, names
-from frontend.sql.ddl.columns import require_usage
+from frontend.sql.ddl.columns import derived_collation, require_usage
 from frontend.sql.ddl.default_privileges import initial_acl
 from frontend.sql.ddl.environment import as_generator
 from frontend.sql.ddl.options import VIEW_OPTIONS, checked_options
 from frontend.sql.ddl.renames import update_dependent_views
 from frontend.sql.parser import ast
 from frontend.types import oids
-from storage.catalog.objects import Column, View, is_temporary
+from frontend.types.collations import C_COLLATIONS, collation_names
+from storage.catalog.objects import C_LOCALE, Column, View, is_temporary
 
 if TYPE_CHECKING:
     from typing import Literal
@@ -118,7 +119,7 @@ def _columns(environment: DdlEnvironment, node: ast.CreateView, query: expressio
                 name=name,
                 type=type_oid,
                 typmod=source.typmod,
-                collation=types.fact(type_oid).collation,
+                collation=derived_collation(environment, source, f'view column "{name}"'),
             )
         )
     return tuple(columns)
@@ -141,6 +142,11 @@ def _check_replacement(environment: DdlEnvironment, old: View, columns: tuple[Co
                 f'cannot change data type of view column "{before.name}" from {types.name(before.type, before.typmod)} '
                 f"to {types.name(after.type, after.typmod)}",
             )
+        # Earlier releases recorded the type's collation, which in their databases is the same as C.
+        is_c = environment.draft.catalog.database.locale == C_LOCALE and after.collation in C_COLLATIONS
+        if before.collation != after.collation and not (is_c and before.collation in C_COLLATIONS):
+            was, now = [collation_names(environment.draft.catalog, each.collation)[-1] for each in (before, after)]
+            raise SqlError("42P16", f'cannot change collation of view column "{before.name}" from "{was}" to "{now}"')
 
 
 def _keeping_comments(old: View, columns: tuple[Column, ...]) -> tuple[Column, ...]:

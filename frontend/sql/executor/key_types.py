@@ -11,14 +11,13 @@ from collections.abc import Callable, Sequence
 from functools import lru_cache
 from typing import TYPE_CHECKING, Any
 
-from frontend.types.collators import collator_of, equality_key, same_order
-from storage.catalog.objects import KeyPart, Locale
-from storage.encoding.keys import KeyColumn
 from frontend.types import oids
 from frontend.types.casts import CastPath, find_cast
+from frontend.types.collators import collator_of, equality_key, same_order
 from frontend.types.registry import hash_key
-from storage.catalog.objects import Constraint, Table
+from storage.catalog.objects import Constraint, KeyPart, Locale, Table
 from storage.catalog.type_oids import form_of
+from storage.encoding.keys import KeyColumn
 
 if TYPE_CHECKING:
     from frontend.evaluation.context import Context

@@ -144,6 +144,8 @@ class ExpressionFormatter:
     def _text(self, expression: logical.Expression) -> str:
         if isinstance(expression, logical.ColumnRef):
             return self._column(expression.id)
+        if isinstance(expression, logical.Collate):
+            return self._text(expression.operand)
         if isinstance(expression, logical.ParameterRef):
             return f"${expression.number}"
         if isinstance(expression, logical.Constant):

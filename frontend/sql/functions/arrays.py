@@ -10,7 +10,6 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import Any
 
-from frontend.types.collators import Collator, equality_key, order_key
 from frontend.builtin.registry import scalar, set_returning
 from frontend.errors import SqlError, unsupported
 from frontend.evaluation.context import Context
@@ -18,8 +17,9 @@ from frontend.sql.functions.size_limits import check_element_count
 from frontend.sql.functions.text_output import element_type
 from frontend.types import oids
 from frontend.types.arrays import dimensions, flatten
+from frontend.types.collators import Collator, equality_key, order_key
 from frontend.types.pg_type import UNORDERED
-from frontend.types.registry import hash_key, sort_key, type_by_oid
+from frontend.types.registry import type_by_oid
 
 DIMENSIONS_MAX = 6
 ELEMENTS_MAX = 134_217_727  # PostgreSQL's MaxArraySize
@@ -198,7 +198,9 @@ def array_sort(
     nulls_first: bool | None = None,
     *,
     argument_types: Types,
-    result_type: int, collator: Collator | None = None) -> Array:
+    result_type: int,
+    collator: Collator | None = None,
+) -> Array:
     """Sort along the first dimension. As in ORDER BY, NULLs sort as the largest values by default."""
     if len(array) < 2:
         return array
@@ -238,13 +240,22 @@ def unsupported_search() -> SqlError:
 
 
 @scalar("array_position(anycompatiblearray,anycompatible)", typed=True)
-def array_position(array: Array | None, value: Any, *, argument_types: Types, result_type: int, collator: Collator | None = None) -> int | None:
+def array_position(
+    array: Array | None, value: Any, *, argument_types: Types, result_type: int, collator: Collator | None = None
+) -> int | None:
     return None if array is None else next(iter(_positions(array, value, argument_types[0], collator)), None)
 
 
 @scalar("array_position(anycompatiblearray,anycompatible,int4)", typed=True)
 def array_position_from(
-    array: Array | None, value: Any, start: int | None, *, argument_types: Types, result_type: int, collator: Collator | None = None) -> int | None:
+    array: Array | None,
+    value: Any,
+    start: int | None,
+    *,
+    argument_types: Types,
+    result_type: int,
+    collator: Collator | None = None,
+) -> int | None:
     if array is None:
         return None
     found = _positions(array, value, argument_types[0], collator)
@@ -256,12 +267,16 @@ def array_position_from(
 
 
 @scalar("array_positions(anycompatiblearray,anycompatible)", typed=True)
-def array_positions(array: Array | None, value: Any, *, argument_types: Types, result_type: int, collator: Collator | None = None) -> Array | None:
+def array_positions(
+    array: Array | None, value: Any, *, argument_types: Types, result_type: int, collator: Collator | None = None
+) -> Array | None:
     return None if array is None else list(_positions(array, value, argument_types[0], collator))
 
 
 @scalar("array_remove(anycompatiblearray,anycompatible)", typed=True)
-def array_remove(array: Array | None, value: Any, *, argument_types: Types, result_type: int, collator: Collator | None = None) -> Array | None:
+def array_remove(
+    array: Array | None, value: Any, *, argument_types: Types, result_type: int, collator: Collator | None = None
+) -> Array | None:
     if array is None:
         return None
     if len(dimensions(array)) > 1:
@@ -274,7 +289,15 @@ def array_remove(array: Array | None, value: Any, *, argument_types: Types, resu
 
 
 @scalar("array_replace(anycompatiblearray,anycompatible,anycompatible)", typed=True)
-def array_replace(array: Array | None, old: Any, new: Any, *, argument_types: Types, result_type: int, collator: Collator | None = None) -> Array | None:
+def array_replace(
+    array: Array | None,
+    old: Any,
+    new: Any,
+    *,
+    argument_types: Types,
+    result_type: int,
+    collator: Collator | None = None,
+) -> Array | None:
     if array is None:
         return None
     key = _key(argument_types[0], collator)
@@ -301,7 +324,9 @@ def _keys_of(array: Array, key: Callable[[Any], Any]) -> set[Any]:
 
 
 @scalar("arraycontains(anyarray,anyarray)", typed=True)
-def array_contains(array: Array, part: Array, *, argument_types: Types, result_type: int, collator: Collator | None = None) -> bool:
+def array_contains(
+    array: Array, part: Array, *, argument_types: Types, result_type: int, collator: Collator | None = None
+) -> bool:
     """Implement `@>`: check whether every element of `part` is in `array`. A NULL element never matches."""
     key = _key(argument_types[0], collator)
     wanted = list(flatten(part))
@@ -309,12 +334,16 @@ def array_contains(array: Array, part: Array, *, argument_types: Types, result_t
 
 
 @scalar("arraycontained(anyarray,anyarray)", typed=True)
-def array_contained(part: Array, array: Array, *, argument_types: Types, result_type: int, collator: Collator | None = None) -> bool:
+def array_contained(
+    part: Array, array: Array, *, argument_types: Types, result_type: int, collator: Collator | None = None
+) -> bool:
     return array_contains(array, part, argument_types=argument_types, result_type=result_type, collator=collator)
 
 
 @scalar("arrayoverlap(anyarray,anyarray)", typed=True)
-def array_overlap(left: Array, right: Array, *, argument_types: Types, result_type: int, collator: Collator | None = None) -> bool:
+def array_overlap(
+    left: Array, right: Array, *, argument_types: Types, result_type: int, collator: Collator | None = None
+) -> bool:
     key = _key(argument_types[0], collator)
     return not _keys_of(left, key).isdisjoint(_keys_of(right, key))
 

@@ -12,14 +12,14 @@ import re
 from collections.abc import Iterable
 from functools import partial
 
-from frontend.types.character_types import ASCII, CharacterType
-from frontend.sql.functions.regular_expressions import DEFAULT_FLAGS, Flags
 from frontend.builtin.registry import SCALARS, aggregate, scalar, set_returning
 from frontend.sql.functions import conversions, pattern_matching, strings
 from frontend.sql.functions.aggregates import KeyedExtreme
 from frontend.sql.functions.hashing import hash_text, hash_text_extended
+from frontend.sql.functions.regular_expressions import DEFAULT_FLAGS, Flags
+from frontend.types.character_types import ASCII, CharacterType
 from frontend.types.network import full_text
-from storage.encoding.ascii_case import lower_ascii, upper_ascii
+from storage.encoding.ascii_case import lower_ascii
 
 _NAMES = {"lower_ascii": lower_ascii}
 
@@ -84,7 +84,9 @@ def regexp_match(text: str, pattern: str, flags: str = "", *, base: Flags = DEFA
 
 
 @set_returning("citext.regexp_matches(citext,citext)", "citext.regexp_matches(citext,citext,text)")
-def regexp_matches(text: str, pattern: str, flags: str = "", *, base: Flags = DEFAULT_FLAGS) -> Iterable[list[str | None]]:
+def regexp_matches(
+    text: str, pattern: str, flags: str = "", *, base: Flags = DEFAULT_FLAGS
+) -> Iterable[list[str | None]]:
     return pattern_matching.regexp_matches(text, pattern, _flags(flags), base=base)
 
 

@@ -13,7 +13,6 @@ from functools import partial
 from importlib import import_module
 from typing import Any, NoReturn
 
-from frontend.types.arrays import flatten
 from frontend.builtin import procs
 from frontend.builtin.registry import (
     AGGREGATES,
@@ -30,6 +29,7 @@ from frontend.errors import SqlError
 from frontend.sql.functions import comparison_operators, hashing
 from frontend.sql.functions.aggregates import KeyedExtreme
 from frontend.sql.functions.regular_expressions import Flags
+from frontend.types.arrays import flatten
 from frontend.types.character_types import CharacterType, character_type
 from frontend.types.collators import INDETERMINATE, Collator
 
@@ -72,7 +72,7 @@ def _with_keywords(signature: str, **keywords: object) -> Any:
     return changed
 
 
-def _failing(signature: str, fail: Callable[[], object]) -> Any:
+def _failing(signature: str, fail: Callable[[], Any]) -> Any:
     """Return an implementation that raises an error when it is called, and not when it is planned."""
     kind = SetReturningImplementation if signature in SET_RETURNING else ScalarImplementation
     return kind(lambda *arguments: fail())
@@ -105,9 +105,9 @@ def _comparison(symbol: str, signature: str, collator: Collator, type_oid: int) 
 
 
 for _fact in procs.all_operators():
-    if _fact.name in comparison_operators.OPERATORS and _fact.function:
-        if (_name := procs.proc_by_oid(_fact.function).name) in _SIGNATURES:
-            _collated(_name)(partial(_comparison, _fact.name))
+    _is_comparison = _fact.name in comparison_operators.OPERATORS and _fact.function
+    if _is_comparison and (_name := procs.proc_by_oid(_fact.function).name) in _SIGNATURES:
+        _collated(_name)(partial(_comparison, _fact.name))
 for _name, _symbol in {"eq": "=", "ne": "<>", "lt": "<", "le": "<=", "gt": ">", "ge": ">="}.items():
     _collated(f"citext.citext_{_name}")(partial(_comparison, _symbol))
 
@@ -120,7 +120,9 @@ def _three_way(signature: str, collator: Collator, type_oid: int) -> ScalarImple
     return None if collator.order is None else ScalarImplementation(collator.compare(type_oid))
 
 
-@_collated(*[f"{kind}_{which}" for kind in ("text", "bpchar", "array", "citext.citext") for which in ("larger", "smaller")])
+@_collated(
+    *[f"{kind}_{which}" for kind in ("text", "bpchar", "array", "citext.citext") for which in ("larger", "smaller")]
+)
 def _choice(signature: str, collator: Collator, type_oid: int) -> ScalarImplementation:
     compare, sign = collator.compare(type_oid), 1 if "larger" in signature else -1
     return ScalarImplementation(lambda left, right: left if compare(left, right) == sign else right)
@@ -196,7 +198,9 @@ def _by_character_type(purpose: str, *, searches: bool = True) -> Callable[..., 
             if collator is INDETERMINATE:
                 return _failing(signature, partial(collator.character_type, named))
             if searches and not collator.locale.is_deterministic:
-                return _failing(signature, partial(_refuse_nondeterministic, named.replace("expression", "expressions")))
+                return _failing(
+                    signature, partial(_refuse_nondeterministic, named.replace("expression", "expressions"))
+                )
             return make(signature, collator.character_type(named))
 
         return specialize

@@ -13,14 +13,13 @@ from collections.abc import Callable, Sequence
 from decimal import Decimal
 from typing import Any
 
-from frontend.types.collators import Collator, order_key
 from frontend.builtin.registry import scalar
 from frontend.errors import SqlError
 from frontend.evaluation.context import Context
 from frontend.sql.functions.numbers import float_overflow, float_underflow
+from frontend.types.collators import Collator, order_key
 from frontend.types.floats import format_float8
 from frontend.types.numeric import EXACT, scale_of
-from frontend.types.registry import sort_key
 
 
 def _out_of_domain() -> SqlError:
@@ -424,7 +423,12 @@ def float_width_bucket(operand: float, low: float, high: float, count: int) -> i
 
 @scalar("width_bucket(anycompatible,anycompatiblearray)", typed=True)
 def array_width_bucket(
-    operand: Any, thresholds: Sequence[Any], *, argument_types: tuple[int, ...], result_type: int, collator: Collator | None = None
+    operand: Any,
+    thresholds: Sequence[Any],
+    *,
+    argument_types: tuple[int, ...],
+    result_type: int,
+    collator: Collator | None = None,
 ) -> int:
     if thresholds and isinstance(thresholds[0], list):
         raise SqlError("2202E", "thresholds must be one-dimensional array")

@@ -15,10 +15,9 @@ from collections.abc import Callable
 from math import ceil, floor, isnan
 from typing import Any
 
-from frontend.types.collators import Collator, order_key
 from frontend.builtin.registry import SCALARS, aggregate
 from frontend.errors import SqlError
-from frontend.types.registry import sort_key
+from frontend.types.collators import Collator, order_key
 
 
 class _Sorted:

@@ -301,7 +301,10 @@ def _match_maker(flags: Flags) -> Callable[..., Matcher]:
 
 
 @scalar(
-    "textregexeq(text,text)", "nameregexeq(name,text)", "bpcharregexeq(bpchar,text)", precompile=_match_maker(DEFAULT_FLAGS)
+    "textregexeq(text,text)",
+    "nameregexeq(name,text)",
+    "bpcharregexeq(bpchar,text)",
+    precompile=_match_maker(DEFAULT_FLAGS),
 )
 def regex_matches(text: str, pattern: str, *, base: Flags = DEFAULT_FLAGS) -> bool:
     return compile_expression(pattern, base).matches(text)
@@ -425,7 +428,15 @@ def regexp_replace_flags(text: str, pattern: str, replacement: str, flags: str, 
     "regexp_replace(text,text,text,int4,int4)",
 )
 def regexp_replace_extended(
-    text: str, pattern: str, replacement: str, start: int, occurrence: int, flags: str = "", *, base: Flags = DEFAULT_FLAGS) -> str:
+    text: str,
+    pattern: str,
+    replacement: str,
+    start: int,
+    occurrence: int,
+    flags: str = "",
+    *,
+    base: Flags = DEFAULT_FLAGS,
+) -> str:
     _positive("start", start)
     if occurrence < 0:
         raise _bad_parameter("n", occurrence)
@@ -450,7 +461,9 @@ def regexp_match(text: str, pattern: str, flags: str = "", *, base: Flags = DEFA
 
 
 @set_returning("regexp_matches(text,text)", "regexp_matches(text,text,text)")
-def regexp_matches(text: str, pattern: str, flags: str = "", *, base: Flags = DEFAULT_FLAGS) -> Iterable[list[str | None]]:
+def regexp_matches(
+    text: str, pattern: str, flags: str = "", *, base: Flags = DEFAULT_FLAGS
+) -> Iterable[list[str | None]]:
     expression = compile_expression(pattern, apply_options(base, flags.replace("g", "")))
     for found in expression.find_all(text):
         yield _captures(found)
@@ -515,7 +528,10 @@ def regexp_instr(
     occurrence: int = 1,
     end_option: int = 0,
     flags: str = "",
-    group: int = 0, *, base: Flags = DEFAULT_FLAGS) -> int:
+    group: int = 0,
+    *,
+    base: Flags = DEFAULT_FLAGS,
+) -> int:
     """Return the 1-based position of the n-th match or of a group in it, or 0 if there is none.
 
     With `end_option` 1, return the position of the following character instead.
@@ -544,7 +560,15 @@ def regexp_instr(
     "regexp_substr(text,text,int4,int4,text,int4)",
 )
 def regexp_substr(
-    text: str, pattern: str, start: int = 1, occurrence: int = 1, flags: str = "", group: int = 0, *, base: Flags = DEFAULT_FLAGS) -> str | None:
+    text: str,
+    pattern: str,
+    start: int = 1,
+    occurrence: int = 1,
+    flags: str = "",
+    group: int = 0,
+    *,
+    base: Flags = DEFAULT_FLAGS,
+) -> str | None:
     """Return the n-th match or a group in it, or None if there is none."""
     _positive("start", start)
     _positive("n", occurrence)

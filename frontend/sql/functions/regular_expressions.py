@@ -24,9 +24,9 @@ import sys
 from dataclasses import dataclass, field, replace
 from functools import lru_cache, partial
 
-from frontend.types.character_types import ASCII, CharacterType, Ranges
 from frontend.errors import SqlError, unsupported
 from frontend.sql.functions.regex_engine import END, UNBOUNDED_WAYS, WAYS_MAX, Expression, linear, python_source
+from frontend.types.character_types import ASCII, CharacterType, Ranges
 from frontend.types.integers import saturating_int
 
 REPEAT_MAX = 255
@@ -805,7 +805,9 @@ def apply_options(flags: Flags, letters: str) -> Flags:
 @lru_cache(maxsize=2048)
 def compile_expression(pattern: str, flags: Flags = DEFAULT_FLAGS) -> Expression:
     """Compile a pattern, with caching. Raises 2201B if it is invalid and 0A000 if it is unsupported."""
-    beyond_ascii = None if flags.beyond_ascii else partial(compile_expression, pattern, replace(flags, beyond_ascii=True))
+    beyond_ascii = (
+        None if flags.beyond_ascii else partial(compile_expression, pattern, replace(flags, beyond_ascii=True))
+    )
     if not flags.literal:
         pattern, flags = _embedded(pattern, flags)
     if flags.literal:

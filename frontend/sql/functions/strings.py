@@ -15,7 +15,6 @@ import unicodedata
 from collections.abc import Iterable
 from typing import Any, AnyStr
 
-from frontend.types.character_types import ASCII
 from frontend.builtin.keywords import quote_identifier, quote_literal
 from frontend.builtin.registry import scalar, set_returning
 from frontend.errors import SqlError
@@ -23,6 +22,7 @@ from frontend.evaluation.context import Context
 from frontend.evaluation.large_values import VALUE_BYTES_MAX, check_value_size
 from frontend.sql.functions.size_limits import TEXT_BYTES_MAX, check_result_size
 from frontend.sql.functions.text_output import cast_to_text, element_type, output_function, output_text, types_for
+from frontend.types.character_types import ASCII
 from frontend.types.integers import parse_integer, saturating_int
 from storage.encoding.ascii_case import lower_ascii, upper_ascii
 

@@ -23,6 +23,7 @@ from frontend.sql.parser import ast
 from frontend.sql.parser.ast import CreateTable, Expression, LiftedKind, Select, Statement, TypeName
 from frontend.sql.parser.commands import (
     alter_table,
+    collations,
     copy,
     databases,
     dml,
@@ -82,6 +83,8 @@ STATEMENTS: dict[str, Callable[[Parser], Statement]] = {
     "refresh": views.parse_refresh,
     "create type": user_types.parse_create_type,
     "alter type": user_types.parse_alter_type,
+    "create collation": collations.parse_create_collation,
+    "alter collation": collations.parse_alter_collation,
     "create domain": user_types.parse_create_domain,
     "alter domain": user_types.parse_alter_domain,
     "create extension": extensions.parse_create_extension,

@@ -16,13 +16,11 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from typing import Any, Protocol
 
-from frontend.sql.executor.key_types import part_column, row_key_columns
-from frontend.types.collators import Collator, same_order
-from frontend.sql.binder.collations import as_key, is_key
 from frontend.errors import SqlError
 from frontend.evaluation.context import plain_context
+from frontend.sql.binder.collations import as_key, is_key
 from frontend.sql.executor.gin import operator_class
-from frontend.sql.executor.key_types import is_key_compatible
+from frontend.sql.executor.key_types import is_key_compatible, part_column, row_key_columns
 from frontend.sql.functions.key_conversions import BETWEEN_TYPES, OF_PATTERNS
 from frontend.sql.plan import logical, walk
 from frontend.sql.plan.hashing import hashable
@@ -31,6 +29,7 @@ from frontend.sql.plan.walk import conjuncts
 from frontend.sql.planner.negations import push_down_not
 from frontend.sql.planner.probes import Probes
 from frontend.types import oids
+from frontend.types.collators import Collator, same_order
 from frontend.types.pg_type import pg_type_rows
 from storage.catalog.catalog import Catalog
 from storage.catalog.objects import Index, Table
@@ -194,12 +193,7 @@ def shapes(scan: logical.Scan, catalog: Catalog | None, *, inverted: bool = Fals
         predicate = [_over_scan(part, replacements) for part in bound[1]]
         if any(part is None for part in predicate):
             continue
-        columns = tuple(
-            [
-                part_column(part.type, key)
-                for part, key in zip(bound[0], index.key, strict=True)
-            ]
-        )
+        columns = tuple([part_column(part.type, key) for part, key in zip(bound[0], index.key, strict=True)])
         if not inverted and not all(is_indexable(column.type) for column in columns):
             continue
         found.append(
@@ -318,7 +312,9 @@ def _has_order(match: _Match, collator: Collator | None, part: int = 0) -> bool:
     condition = match.condition
     comparison = condition.parts[part][0] if isinstance(condition, logical.RowComparison) else condition
     assert isinstance(comparison, logical.Call)
-    return same_order(comparison.collator, collator) and (comparison is condition or not is_key(comparison.arguments[0]))
+    return same_order(comparison.collator, collator) and (
+        comparison is condition or not is_key(comparison.arguments[0])
+    )
 
 
 def _typed(match: _Match, key: logical.Expression, value_type: int) -> _Match | None:

@@ -9,9 +9,9 @@ from __future__ import annotations
 
 from functools import cache
 
-from frontend.sql.binder.collations import is_key
 from frontend.builtin import catalog_rows
 from frontend.builtin.procs import proc_by_signature
+from frontend.sql.binder.collations import is_key
 from frontend.sql.plan import logical, walk
 from frontend.sql.planner.probes import is_known_at_start
 from frontend.types import oids

@@ -780,7 +780,12 @@ class Planner(JoinPlanner):
             return None
         argument = call.arguments[0]
         present = logical.NullTest(type=oids.BOOL, operand=argument, negated=True)
-        key = logical.SortKey(expression=argument, descending=descending, nulls_first=descending, collator=next(iter(call.collators), None))
+        key = logical.SortKey(
+            expression=argument,
+            descending=descending,
+            nulls_first=descending,
+            collator=next(iter(call.collators), None),
+        )
         one = logical.Constant(type=oids.INT8, value=1)
         source = push(source, [present])
         # With NULLs filtered out, an index with either NULL ordering can be used.

@@ -18,7 +18,6 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
-from frontend.sql.binder.collations import as_key
 from frontend.builtin import registry
 from frontend.errors import SqlError
 from frontend.evaluation.large_values import ValueTooLarge

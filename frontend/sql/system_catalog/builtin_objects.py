@@ -18,7 +18,7 @@ from frontend.sql.system_catalog.relations import with_changed_acls
 PLPGSQL = 12760
 
 _WHOLE = (
-    "pg_aggregate", "pg_am", "pg_amop", "pg_amproc", "pg_cast", "pg_collation", "pg_operator", "pg_tablespace",
+    "pg_aggregate", "pg_am", "pg_amop", "pg_amproc", "pg_cast", "pg_operator", "pg_tablespace",
 )  # fmt: skip
 
 

@@ -14,6 +14,7 @@ from frontend.sql.system_catalog.relations import (
     ATTRDEF_OID,
     AUTHID_OID,
     CLASS_OID,
+    COLLATION_OID,
     CONSTRAINT_OID,
     NAMESPACE_OID,
     PUBLICATION_NAMESPACE_OID,
@@ -28,6 +29,8 @@ from frontend.sql.system_catalog.relations import (
 from storage.catalog.catalog import Catalog
 from storage.catalog.objects import (
     BOOTSTRAP_ROLE_OID,
+    FIRST_USER_OID,
+    Collation,
     CompositeType,
     Database,
     Domain,
@@ -62,6 +65,8 @@ def _pg_depend(context: Context) -> Iterator[Row]:
     catalog = context.catalog
     sequences = _sequences_by_text(catalog)
     for item in catalog.objects.values():
+        if isinstance(item, Collation):
+            yield (COLLATION_OID, item.oid, 0, NAMESPACE_OID, item.schema, 0, "n")
         if isinstance(item, Publication):
             yield from _publication(catalog, item)
         if isinstance(item, UserType):
@@ -121,6 +126,8 @@ def _types_of_columns(relation: Table | View) -> Iterator[Row]:
     for column in relation.columns:
         if is_user_type(column.type) and not column.dropped:
             yield (CLASS_OID, relation.oid, column.number, TYPE_OID, column.type, 0, "n")
+        if column.collation >= FIRST_USER_OID and not column.dropped:
+            yield (CLASS_OID, relation.oid, column.number, COLLATION_OID, column.collation, 0, "n")
 
 
 def _table(table: Table, sequences: dict[str, int]) -> Iterator[Row]:

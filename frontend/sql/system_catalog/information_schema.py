@@ -18,6 +18,7 @@ from frontend.sql.binder.types import Types
 from frontend.sql.deparse.stored_text import parsed_expression, walk
 from frontend.sql.parser import ast
 from frontend.sql.system_catalog import registry
+from frontend.sql.system_catalog.collations import collation_columns
 from frontend.sql.system_catalog.object_ddl import (
     expression_text,
     not_null_name,
@@ -291,7 +292,7 @@ def _columns(context: Context, objects: Objects) -> Iterator[Row]:
                 is_generated="ALWAYS" if column.generated else "NEVER",
                 generation_expression=shown if column.generated else None,
                 is_updatable=_yes(isinstance(item, Table) or column.name in writable),
-                **_collation_columns(database, column),
+                **collation_columns(context, column.collation),
                 **_identity_columns(context.catalog, column),
                 **_of_column(context.catalog, column),
                 **_domain_columns(context, column),
@@ -309,15 +310,6 @@ def _domain_columns(context: Context, column: Column) -> dict[str, Any]:
         return {}
     schema = schema_name(context.catalog, record)
     return {"domain_catalog": context.database_name, "domain_schema": schema, "domain_name": record.name}
-
-
-def _collation_columns(database: str, column: Column) -> dict[str, Any]:
-    if column.collation in (0, 100):
-        return {}
-    for row in catalog_rows.builtin_rows("pg_collation"):
-        if row[0] == column.collation:
-            return {"collation_catalog": database, "collation_schema": "pg_catalog", "collation_name": row[1]}
-    return {}
 
 
 @rows_of(SCHEMA, "column_udt_usage")
@@ -556,10 +548,5 @@ def _column_privileges(context: Context, objects: Objects) -> Iterator[Row]:
 
 @rows_of(SCHEMA, "character_sets", from_catalog=False)
 def _character_sets(context: Context) -> Iterator[Row]:
-    yield (None, None, "UTF8", "UCS", "UTF8", context.database_name, "pg_catalog", "C")
-
-
-@rows_of(SCHEMA, "collations", from_catalog=False)
-def _collations(context: Context) -> Iterator[Row]:
-    for row in catalog_rows.builtin_rows("pg_collation"):
-        yield (context.database_name, "pg_catalog", row[1], "NO PAD")
+    name = context.catalog.database.locale.collate.replace(".UTF-8", ".utf8")
+    yield (None, None, "UTF8", "UCS", "UTF8", context.database_name, "pg_catalog", name)

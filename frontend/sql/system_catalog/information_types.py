@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from frontend.evaluation.context import Context
+from frontend.sql.system_catalog.collations import collation_columns
 from frontend.sql.system_catalog.information_schema import SCHEMA, information_row, type_columns
 from frontend.sql.system_catalog.object_ddl import expression_text, schema_name, type_text
 from frontend.sql.system_catalog.registry import Row, rows_of
@@ -32,6 +33,7 @@ def _domain_rows(context: Context) -> Iterator[Row]:
             domain_default=None if domain.default is None else expression_text(context, domain.default),
             udt_catalog=database,
             dtd_identifier="1",
+            **collation_columns(context, domain.collation),
             **described,
         )
 
@@ -70,6 +72,7 @@ def _attributes(context: Context) -> Iterator[Row]:
                     attribute_udt_name=described.pop("udt_name"),
                     dtd_identifier=str(attribute.number),
                     is_derived_reference_attribute="NO",
+                    **collation_columns(context, attribute.collation),
                     **described,
                 )
 

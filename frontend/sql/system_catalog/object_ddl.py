@@ -11,11 +11,11 @@ from collections.abc import Sequence as Items
 from typing import TYPE_CHECKING
 
 from frontend.access.acl import HISTORY
-from frontend.builtin import catalog_rows
 from frontend.builtin.extensions import EXTENSIONS
 from frontend.builtin.installed_extensions import extension_function
 from frontend.builtin.keywords import quote_identifier
 from frontend.sql.parser.ast import FunctionCall
+from frontend.types.collations import written_collation
 from storage.catalog.catalog import Catalog
 from storage.catalog.objects import (
     AnyView,
@@ -282,10 +282,6 @@ def _key_text(context: Context, table: Table, part: KeyPart, *, readable: bool =
     return text if _FUNCTION_CALL.match(text) and not text.startswith("(") else f"({text})"
 
 
-def _collation_name(oid: int) -> str:
-    return next(quote_identifier(row[1]) for row in catalog_rows.builtin_rows("pg_collation") if row[0] == oid)
-
-
 def _operator_class_text(context: Context, name: str) -> str:
     catalog = context.catalog
     for extension in catalog.extensions.values():
@@ -310,7 +306,7 @@ def index_definition(context: Context, index: Index, *, qualified: bool = True) 
     for part in index.key:
         text = _key_text(context, table, part, readable=not qualified)
         if part.collation:
-            text += f" COLLATE {_collation_name(part.collation)}"
+            text += f" COLLATE {written_collation(catalog, part.collation, context.search_path)}"
         if part.operator_class:
             text += f" {_operator_class_text(context, part.operator_class)}"
         if part.descending:

@@ -17,6 +17,7 @@ from frontend.evaluation.context import Context
 from frontend.sql.binder.types import Types
 from frontend.sql.system_catalog import registry
 from frontend.sql.system_catalog.object_ddl import relation_text, type_text
+from frontend.types.collations import collation_by_oid, require_collation, written_collation
 from frontend.types.reg_types import set_name_resolver
 from frontend.types.registry import format_type, is_known_type, type_by_name
 from storage.catalog.objects import CompositeType, Relation, Role, Schema
@@ -166,21 +167,13 @@ def role_from_text(text: str, context: Context) -> int:
 
 def collation_to_text(oid: int, context: Context) -> str | None:
     """Return the name of the collation with this OID, or None."""
-    for row in catalog_rows.builtin_rows("pg_collation"):
-        if row[0] == oid:
-            return quote_identifier(row[1])
-    return None
+    found = collation_by_oid(context.catalog, oid)
+    return None if found is None else written_collation(context.catalog, oid, context.search_path)
 
 
 def collation_from_text(text: str, context: Context) -> int:
     """Return the OID of the collation with this name. Raise 42704 if there is none."""
-    name = _builtin_name(text)
-    for row in catalog_rows.builtin_rows("pg_collation"):
-        if row[1] == name:
-            oid: int = row[0]
-            return oid
-    shown = ".".join(split_name(text))
-    raise SqlError("42704", f'collation "{shown}" for encoding "UTF8" does not exist')
+    return require_collation(context.catalog, context.search_path, split_name(text)).oid
 
 
 # ── regtype ─────────────────────────────────────────────────────────────────────────────────────────────────────────

@@ -56,6 +56,7 @@ FIRST_SYS_RELATION_OID = 15000
 
 # Modules that register row functions when they are imported, ordered by topic.
 _ROW_MODULES = (
+    "frontend.sql.system_catalog.collations",
     "frontend.sql.system_catalog.builtin_objects",
     "frontend.sql.system_catalog.relations",
     "frontend.sql.system_catalog.initial_objects",

@@ -25,6 +25,7 @@ from storage.catalog.objects import (
     SYS_SCHEMA_OID,
     AnyView,
     CatalogObject,
+    Collation,
     Column,
     CompositeType,
     Constraint,
@@ -58,6 +59,7 @@ POLICY_OID = 3256
 PUBLICATION_OID = 6104
 PUBLICATION_REL_OID = 6106
 PUBLICATION_NAMESPACE_OID = 6237
+COLLATION_OID = 3456
 TYPE_OID = 1247
 INT4_ARRAY_OID = 1007
 EXTENSION_OID = 3079
@@ -85,6 +87,8 @@ def class_of(item: CatalogObject) -> int:
             return NAMESPACE_OID
         case Publication():
             return PUBLICATION_OID
+        case Collation():
+            return COLLATION_OID
         case EnumType() | Domain() | CompositeType() | UserRange() | UserMultirange():
             return TYPE_OID
         case Role():

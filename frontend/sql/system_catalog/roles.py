@@ -104,9 +104,11 @@ def _pg_auth_members(context: Context) -> Iterator[Row]:
 @rows_of("pg_catalog", "pg_database", from_catalog=False)
 def _pg_database(context: Context) -> Iterator[Row]:
     for database in context.catalog.databases:
+        locale = database.locale
         yield (
-            database.oid, database.name, database.owner, 6, "c", database.is_template, database.allows_connections,
-            database.connection_limit, 0, 1, 1663, "C", "C", None, None, None, acl_texts(context.catalog, database.acl),
+            database.oid, database.name, database.owner, 6, "i" if locale.icu else "c", database.is_template,
+            database.allows_connections, database.connection_limit, 0, 1, 1663, locale.collate, locale.ctype,
+            locale.icu or None, locale.rules or None, locale.version or None, acl_texts(context.catalog, database.acl),
         )  # fmt: skip
 
 

@@ -126,6 +126,7 @@ from frontend.sql.parser.ast.queries import (
     TableSample,
     Target,
     With,
+    collation_of,
 )
 from frontend.sql.parser.ast.roles import (
     AlterDefaultPrivileges,
@@ -196,11 +197,13 @@ from frontend.sql.parser.ast.types import (
     AlterDomain,
     AlterEnum,
     AttributeAction,
+    CreateCollation,
     CreateComposite,
     CreateDomain,
     CreateEnum,
     CreateRange,
     RangeOption,
+    RefreshCollation,
 )
 
 __all__ = [
@@ -210,6 +213,7 @@ __all__ = [
     "Between", "BooleanExpression", "Call", "Case", "Cast", "Checkpoint", "CloseCursor", "Cluster", "Coalesce",
     "Collate", "ColumnDefinition", "ColumnReference", "Comment", "CommonTable", "ConflictTarget", "Constant",
     "ConstantKind", "Constraint", "ConstraintKind", "Copy", "CreateComposite", "CreateDatabase", "CreateDomain",
+    "CreateCollation",
     "CreateEnum", "CreateExtension", "CreateIndex", "CreateMaterializedView", "CreatePolicy", "CreatePublication",
     "CreateRange", "CreateRole", "CreateSchema", "CreateSequence", "CreateTable", "CreateView", "CurrentOf",
     "Deallocate", "DeclareCursor", "Delete", "Discard", "Do", "Drop", "DropDatabase", "DropOwned", "DropRole",
@@ -221,10 +225,12 @@ __all__ = [
     "Lock", "Locking", "Merge", "MergeWhen", "MinMax", "NamedArgument", "Node", "Notify", "NullIf", "OnConflict",
     "Operator", "OperatorName", "Option", "Parameter", "PartitionBound", "PartitionBy", "PartitionElement",
     "Persistence", "Prepare", "Privilege", "PublicationTable", "Quantified", "RangeOption", "ReassignOwned",
-    "RecordColumn", "ReferentialAction", "RefreshMaterializedView", "Reindex", "ReindexKind", "RelationKind",
+    "RecordColumn", "ReferentialAction", "RefreshCollation",
+    "RefreshMaterializedView", "Reindex", "ReindexKind", "RelationKind",
     "RelationName", "Rename", "Reset", "RoleName", "Row", "Select", "SequenceOption", "Set", "SetConstraints",
     "SetOwner", "SetSchema", "SetToDefault", "SetTransaction", "Show", "SortItem", "SqlValue", "SqlValueName",
     "Statement", "SubqueryExpression", "SubqueryItem", "Subscript", "TableItem", "TableLike", "TableSample", "Target",
     "Transaction", "TransactionModes", "Truncate", "TypeName", "Unlisten", "UnsupportedStatement", "Update", "Vacuum",
-    "VacuumTarget", "When", "WindowDefinition", "With", "has_star", "is_transaction_exit", "nodes", "same",
+    "VacuumTarget", "When", "WindowDefinition", "With", "has_star", "collation_of",
+    "is_transaction_exit", "nodes", "same",
 ]  # fmt: skip

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Literal
 
 from frontend.sql.parser.ast.base import Expression, FromItem, Node, RelationName, Statement, TypeName
-from frontend.sql.parser.ast.expressions import SortItem, WindowDefinition
+from frontend.sql.parser.ast.expressions import Collate, SortItem, WindowDefinition
 
 
 class Target(Node):
@@ -188,3 +188,8 @@ class JoinItem(FromItem):
     using_alias: str | None = None
     condition: Expression | None = None
     alias: Alias | None = None
+
+
+def collation_of(node: Node) -> list[str]:
+    """Return the node's own list of the names in its COLLATE clause, or [] if it is not a part of a query with one."""
+    return node.names if isinstance(node, Collate) else node.collation if isinstance(node, RecordColumn) else []

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Literal
 
-from frontend.sql.parser.ast.base import Expression, Node, Statement, TypeName
+from frontend.sql.parser.ast.base import Expression, Node, Option, Statement, TypeName
 from frontend.sql.parser.ast.tables import ColumnDefinition, Constraint
 
 
@@ -90,3 +90,17 @@ class AlterDomain(Statement):
     new_name: str = ""
     if_exists: bool = False
     cascade: bool = False
+
+
+class CreateCollation(Statement):
+    """CREATE COLLATION."""
+
+    names: list[str]
+    options: list[Option]
+    if_not_exists: bool = False
+
+
+class RefreshCollation(Statement):
+    """ALTER COLLATION … REFRESH VERSION."""
+
+    names: list[str]

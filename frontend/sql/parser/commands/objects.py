@@ -19,7 +19,6 @@ UNSUPPORTED_KINDS = (
     ("access", "method"),
     ("aggregate",),
     ("cast",),
-    ("collation",),
     ("conversion",),
     ("default", "conversion"),
     ("event", "trigger"),
