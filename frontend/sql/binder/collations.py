@@ -148,6 +148,8 @@ def name_of_collation(binding: StatementBinding, value: logical.Expression) -> l
 def collator_for(binding: StatementBinding, operands: Sequence[logical.Expression]) -> Collator | None:
     """Return the collator for an operation on `operands`, the first of which gives the type. None means C."""
     first = operands[0]
+    if isinstance(first, logical.Cast) and first.type == oids.RECORD:
+        first = first.operand
     shape = binding.types.shape_of(first, binding.shapes)
     if isinstance(first, logical.RowConstructor) and first.type == oids.RECORD:
         fields = tuple([collator_for(binding, [field]) for field in first.fields])

@@ -29,7 +29,7 @@ from frontend.sql.parser import ast
 from frontend.sql.plan import logical
 from frontend.types import oids
 from frontend.types.arrays import DIMENSIONS_MAX
-from frontend.types.collations import require_collation
+from frontend.types.collations import DEFAULT_COLLATION, require_collation
 from frontend.types.integers import saturating_int
 from storage.catalog.type_oids import is_user_type
 
@@ -590,7 +590,9 @@ def select_field(query: Query, operand: logical.Expression, name: str, position:
 def field_at(operand: logical.Expression, place: int, column: logical.Column, position: int) -> logical.Expression:
     """Select a field of a row value by 0-based index. For ROW(…), return the field's own expression."""
     if isinstance(operand, logical.RowConstructor):
-        return operand.fields[place]
+        value = operand.fields[place]
+        if column.collation in (0, DEFAULT_COLLATION) or isinstance(value, logical.ColumnRef):
+            return value
     return logical.FieldSelect(
         type=column.type,
         typmod=column.typmod,

@@ -106,11 +106,11 @@ def with_locale(environment: DdlEnvironment, column: Column) -> Column:
     return msgspec.structs.replace(column, locale=key_locale(environment.draft.catalog, column.collation, column.type))
 
 
-def derived_collation(environment: DdlEnvironment, source: logical.Column, what: str) -> int:
-    """Return the collation of a query's output column. Raise 42P22, which calls the column `what`, if it has none."""
+def derived_collation(environment: DdlEnvironment, source: logical.Column, message: str) -> int:
+    """Return the collation of a query's output column. Raise 42P22 with `message` if it has none."""
     if source.collation == CONFLICT:
         hint = "Use the COLLATE clause to set the collation explicitly."
-        raise SqlError("42P22", f"could not determine which collation to use for {what}", hint=hint)
+        raise SqlError("42P22", message, hint=hint)
     environment.draft.rely_on(source.collation)
     type_oid = oids.TEXT if source.type == oids.UNKNOWN else source.type
     return source.collation or Types(environment.draft.catalog).fact(type_oid).collation

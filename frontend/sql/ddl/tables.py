@@ -330,7 +330,8 @@ def query_columns(
         require_usage(environment, types, type_oid)
         if any(column.name == name for column in columns):
             raise SqlError("42701", f'column "{name}" specified more than once')
-        collation = derived_collation(environment, source, f'column "{name}"')
+        message = f'no collation was derived for column "{name}" with collatable type {types.name(type_oid)}'
+        collation = derived_collation(environment, source, message)
         columns.append(
             Column(
                 number=place + 1,

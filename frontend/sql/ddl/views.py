@@ -119,7 +119,9 @@ def _columns(environment: DdlEnvironment, node: ast.CreateView, query: expressio
                 name=name,
                 type=type_oid,
                 typmod=source.typmod,
-                collation=derived_collation(environment, source, f'view column "{name}"'),
+                collation=derived_collation(
+                    environment, source, f'could not determine which collation to use for view column "{name}"'
+                ),
             )
         )
     return tuple(columns)

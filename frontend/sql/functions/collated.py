@@ -164,7 +164,7 @@ def _by_equality(signature: str, collator: Collator, type_oid: int) -> Any:
 
 
 @_collated(
-    "hashtext", "hashtextextended", "hashbpchar", "hashbpcharextended", "citext.citext_hash",
+    "hashtext", "hashtextextended", "hashbpchar", "citext.citext_hash",
     "citext.citext_hash_extended",
 )  # fmt: skip
 def _hash(signature: str, collator: Collator, type_oid: int) -> ScalarImplementation | None:

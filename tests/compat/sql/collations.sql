@@ -36,12 +36,12 @@ SELECT table_name, column_name, collation_name FROM information_schema.columns W
 SELECT collation_name FROM information_schema.domains WHERE domain_schema = 'collations';
 CREATE UNIQUE INDEX folded ON t(lower(d COLLATE "C.utf8"));
 CREATE INDEX ON t(d COLLATE "POSIX", (c COLLATE "C.utf8") DESC);
-INSERT INTO t(id, d) VALUES (3, 'école');
+DO $$ BEGIN INSERT INTO t(id, d) VALUES (3, 'école'); EXCEPTION WHEN unique_violation THEN RAISE NOTICE 'refused'; END $$;
 INSERT INTO t(id, d) VALUES (3, 'école') ON CONFLICT (lower(d COLLATE "C.utf8")) DO NOTHING;
 SELECT pg_get_indexdef(indexrelid) FROM pg_index WHERE indrelid = 't'::regclass ORDER BY 1;
 -- CREATE, ALTER and DROP.
 CREATE COLLATION mine (locale = 'C.utf8');
-CREATE COLLATION mine FROM "C";
+CREATE COLLATION mine FROM "C.utf8";
 CREATE COLLATION IF NOT EXISTS mine (lc_collate = 'C', lc_ctype = 'C');
 CREATE COLLATION bad (lc_collate = 'C');
 CREATE COLLATION bad (locale = 'C', color = 'red');
