@@ -46,6 +46,8 @@ class Switches:
             rows. A window or WITH query that stops early is not volatile and locks no rows.
         repeated_limits: a LIMIT, or a bound on a rank, also cuts the arms of UNION ALL and the input of a window. The
             skipped rows cannot affect the first ones, and computing them has no effects.
+        partition_pruning: a scan of a partitioned table skips partitions, when it is planned or each time it starts.
+            Their bounds contradict a comparison of the partition key with a value that is not volatile.
         primary_key_scans: read a key or a range of the primary key that rows are stored under. The compared values do
             not depend on the row and are not volatile.
         index_scans: the same through a B-tree index. It is valid, and the conditions include its predicate.
@@ -170,6 +172,7 @@ class Switches:
     repeated_limits: bool = True
 
     # Access paths
+    partition_pruning: bool = True
     primary_key_scans: bool = True
     index_scans: bool = True
     list_scans: bool = True

@@ -248,7 +248,7 @@ class Decoder:
         by_prefix, tables = self._relations.by_prefix, self.tables
         if tables is None:
             return by_prefix
-        return {prefix: each for prefix, each in by_prefix.items() if (each.schema, each.name) in tables}
+        return {prefix: each for prefix, each in by_prefix.items() if each.is_among(tables)}
 
     # ── Rows ─────────────────────────────────────────────────────────────────────────────────────────────────────────
 

@@ -25,6 +25,8 @@ from frontend.stream.relations import StreamedRelation
 from frontend.stream.text import value_encoder
 from frontend.wire.codec.row_encoder import TupleEncoder, compile_tuple_encoder
 from storage.catalog.catalog import Catalog
+from storage.catalog.objects import Table
+from storage.catalog.partitions import row_converter
 
 POSTGRES_EPOCH_US = 946_684_800_000_000
 """2000-01-01 UTC in µs since the Unix epoch."""
@@ -70,6 +72,8 @@ class _TableEncoding(NamedTuple):
     Attributes:
         is_plain: True if all inserts and updates are published, without row filters.
         insert, update: The headers of the table's Insert and Update messages.
+        to_root: For a partition that is published as its ancestor, converts a change. The other fields are then the
+            ancestor's.
     """
 
     table: PublishedTable | None
@@ -78,6 +82,7 @@ class _TableEncoding(NamedTuple):
     is_plain: bool
     insert: bytes
     update: bytes
+    to_root: Callable[[Change], Change] | None = None
 
 
 class PgOutput:
@@ -215,6 +220,10 @@ class PgOutput:
             for change in part.changes:
                 lsn, operation, relation, before, after = change
                 encoding = known.get(relation) or self._prepare_table(relation, chosen, part.catalog)
+                if encoding.to_root is not None:
+                    if operation == TRUNCATE:  # Only that of the root itself is published.
+                        continue
+                    lsn, operation, relation, before, after = change = encoding.to_root(change)
                 if encoding.is_plain and before is None and after is not None:
                     data = (encoding.update if operation == UPDATE else encoding.insert) + encoding.encode(after)
                 elif encoding.table is None:
@@ -247,6 +256,8 @@ class PgOutput:
 
     def _prepare_table(self, relation: StreamedRelation, chosen: Publications, catalog: Catalog) -> _TableEncoding:
         table = chosen.table(relation.table)
+        if table is not None and table.table.oid != relation.oid:
+            return self._prepare_partition(relation, table.table, chosen, catalog)
         columns = table.columns if table is not None else ()
         encode = self._tuples(relation, columns, catalog)
         is_plain = (
@@ -258,6 +269,21 @@ class PgOutput:
         )
         insert, update = _CHANGE(b"I", relation.oid, b"N"), _CHANGE(b"U", relation.oid, b"N")
         encoding = self._encodings[relation] = _TableEncoding(table, columns, encode, is_plain, insert, update)
+        return encoding
+
+    def _prepare_partition(
+        self, relation: StreamedRelation, table: Table, chosen: Publications, catalog: Catalog
+    ) -> _TableEncoding:
+        """Prepare to encode the changes of a partition as changes of its ancestor `table`."""
+        root = next((known for known in self._encodings if known.table is table), None) or StreamedRelation(table, catalog)
+        convert = row_converter(relation.table, table) or list
+
+        def to_root(change: Change) -> Change:
+            before, after = [None if row is None else convert(row) for row in (change.before, change.after)]
+            return change._replace(relation=root, before=before, after=after)
+
+        encoding = self._encodings.get(root) or self._prepare_table(root, chosen, catalog)
+        encoding = self._encodings[relation] = encoding._replace(to_root=to_root)
         return encoding
 
     def _change(self, change: Change, table: PublishedTable, encode: TupleEncoder) -> bytes:

@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Any, Literal, NamedTuple
 from frontend.errors import SqlError
 from frontend.evaluation.context import plain_context
 from frontend.sql.compiler.row_functions import row_test
-from frontend.sql.system_catalog.publications import bound_filter, entry_of, published_columns, publishes
+from frontend.sql.system_catalog.publications import bound_filter, entry_of, published_as, published_columns
 
 if TYPE_CHECKING:
     from storage.catalog.catalog import Catalog
@@ -36,10 +36,13 @@ class PublishedTable(NamedTuple):
     """The published columns, operations and rows of a table.
 
     Attributes:
+        table: The table that consumers see, to which the other fields refer. With `publish_via_partition_root`, that is
+            an ancestor of a partition.
         columns: Attribute numbers in order, excluding dropped and generated columns.
         insert_filter, update_filter, delete_filter: The operation's row filter, or None if all rows are published.
     """
 
+    table: Table
     columns: tuple[int, ...]
     inserts: bool
     updates: bool
@@ -80,19 +83,19 @@ class Publications:
         return published
 
     def _combined(self, table: Table) -> PublishedTable | None:
-        publishing = [
-            (publication, entry_of(publication, table))
-            for publication in self._publications
-            if publishes(publication, table)
-        ]
-        if not publishing:
+        paths = [(publication, published_as(self.catalog, publication, table)) for publication in self._publications]
+        longest = max([path for _, path in paths], key=len, default=[])
+        if not longest:
             return None
+        table = longest[-1]
+        publishing = [(each, entry_of(each, table)) for each, path in paths if len(path) == len(longest)]
         lists = {published_columns(table, entry) for _, entry in publishing}
         if len(lists) > 1:
             name = f"{self.catalog.objects[table.schema].name}.{table.name}"
             raise SqlError("0A000", f'cannot use different column lists for table "{name}" in different publications')
         combined = partial(self._filter, table, publishing)
         return PublishedTable(
+            table=table,
             columns=lists.pop(),
             inserts=any(publication.inserts for publication, _ in publishing),
             updates=any(publication.updates for publication, _ in publishing),

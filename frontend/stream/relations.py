@@ -9,6 +9,7 @@ from typing import Any, NamedTuple
 from storage.catalog.catalog import Catalog
 from storage.catalog.databases import Catalogs
 from storage.catalog.objects import Column, Index, MaterializedView, Table, UserType
+from storage.catalog.partitions import ancestors
 from storage.encoding import keys
 from storage.encoding.rows import table_decoder
 
@@ -33,12 +34,17 @@ def _types_of(table: Table, catalog: Catalog) -> dict[int, StreamedType]:
     return found
 
 
+def _ancestor_names(table: Table, catalog: Catalog) -> list[tuple[str, str]]:
+    return [(catalog.objects[each.schema].name, each.name) for each in ancestors(catalog, table)]
+
+
 class StreamedRelation:
     """One version of a table. Any change that a consumer can see produces a new object.
 
     Attributes:
         table: The table's catalog record.
         schema: The name of its schema.
+        ancestors: For a partition, (schema, name) of the partitioned tables above it.
         database: The OID of its database.
         prefix: The key prefix of its rows.
         key_prefix: The prefix of the keys that contain its primary key values. It equals `prefix` unless the primary
@@ -57,7 +63,7 @@ class StreamedRelation:
     """
 
     __slots__ = (
-        "columns", "database", "decode", "encoders", "has_unique_expression", "identity", "is_full", "key_prefix",
+        "ancestors", "columns", "database", "decode", "encoders", "has_unique_expression", "identity", "is_full", "key_prefix",
         "moves_silently", "oid", "prefix", "schema", "table", "types", "unique",
     )  # fmt: skip
 
@@ -67,6 +73,7 @@ class StreamedRelation:
         self.database = catalog.database_oid
         schema = catalog.objects.get(table.schema)
         self.schema = schema.name if schema is not None else ""
+        self.ancestors = _ancestor_names(table, catalog)
         self.prefix = keys.prefix(table.storage, 0)
         self.columns: tuple[Column, ...] = tuple([column for column in table.columns if not column.dropped])
         indexes = catalog.indexes_of(table)
@@ -84,6 +91,10 @@ class StreamedRelation:
         self.decode = table_decoder(table.columns)
         self.types = _types_of(table, catalog)
         self.encoders: dict[Any, Any] = {}
+
+    def is_among(self, names: Collection[tuple[str, str]]) -> bool:
+        """Check whether the (schema, name) pairs include the table, or a table that it is a partition of."""
+        return any(name in names for name in ((self.schema, self.name), *self.ancestors))
 
     def without(self, numbers: Collection[int]) -> StreamedRelation:
         """Return a variant whose JSON encoding leaves out some columns, given by attribute number."""
@@ -145,6 +156,7 @@ class Relations:
                         old is not None
                         and old.table == item
                         and old.schema == catalog.objects[item.schema].name
+                        and old.ancestors == _ancestor_names(item, catalog)
                         and old.types == _types_of(item, catalog)
                     )
                     self.by_oid[item.oid] = old if is_same and old is not None else StreamedRelation(item, catalog)

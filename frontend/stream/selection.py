@@ -52,6 +52,7 @@ class Selection:
     Args:
         who: The consumer's role and database.
         tables: The requested tables, by their names at the time of each change, or None for all readable tables.
+            A partitioned table stands for its partitions.
         operations: The requested `Operation` values.
         messages: Include the messages of pg_logical_emit_message, if the role may read them.
 
@@ -191,7 +192,7 @@ class Selection:
             elif self._tables is None:
                 found = self._refusal(relation) is None
             else:
-                found = (relation.schema, relation.name) in self._tables
+                found = relation.is_among(self._tables)
                 if found:
                     self.require(relation)
             self._shown[relation] = found

@@ -226,18 +226,20 @@ def _needs(item: CatalogObject, gone: set[int]) -> bool:
             return item.owned_by_table in gone
         case View():
             return not gone.isdisjoint(item.depends_on)
+        case Table():
+            return item.parent in gone
     return False
 
 
 def _unreferenced(item: CatalogObject, gone: set[int]) -> CatalogObject:
-    """Return `item` without foreign keys to or from the dropped tables in `gone`."""
+    """Return `item` without the dropped tables in `gone` as partitions, or as ends of foreign keys."""
     if not isinstance(item, Table):
         return item
     constraints = tuple([one for one in item.constraints if one.foreign_table not in gone])
     referenced_by = tuple([oid for oid in item.referenced_by if oid not in gone])
-    if constraints == item.constraints and referenced_by == item.referenced_by:
-        return item
-    return msgspec.structs.replace(item, constraints=constraints, referenced_by=referenced_by)
+    partitions = tuple([one for one in item.partitions if one.table not in gone])
+    changed = msgspec.structs.replace(item, constraints=constraints, referenced_by=referenced_by, partitions=partitions)
+    return item if changed == item else changed
 
 
 def _check_on_commit(catalog: Catalog) -> None:

@@ -169,6 +169,7 @@ class Index(Record, frozen=True, kw_only=True, tag="index"):
         method: The access method given with USING. All but gin are B-trees, unless `structure` says otherwise.
         structure: "inverted" for an index that is stored like a GIN index although its method is another. "none" for
             an index without entries, which only exists in the catalog because no structure would speed its queries up.
+        parent: OID of the partitioned table's index that this index of a partition is attached to, or 0.
     """
 
     schema: int
@@ -187,6 +188,7 @@ class Index(Record, frozen=True, kw_only=True, tag="index"):
     immediate: bool = True
     method: IndexMethod = "btree"
     structure: IndexStructure = ""
+    parent: int = 0
 
     @property
     def is_inverted(self) -> bool:
@@ -242,6 +244,7 @@ class Constraint(msgspec.Struct, frozen=True, kw_only=True):
     initially_deferred: bool = False
     validated: bool = True
     no_inherit: bool = False
+    parent: int = 0  # in a partition, OID of the partitioned table's constraint that this one is a copy of
     comment: str | None = None
 
 
@@ -269,6 +272,35 @@ class Policy(msgspec.Struct, frozen=True, kw_only=True):
     comment: str | None = None
 
 
+class PartitionKey(msgspec.Struct, frozen=True, kw_only=True):
+    """The PARTITION BY clause of a table. `strategy` is r (range), l (list) or h (hash)."""
+
+    strategy: Literal["r", "l", "h"]
+    parts: tuple[KeyPart, ...]
+
+
+MINVALUE, MAXVALUE = -1, 1
+
+
+class Partition(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """One partition of a table, with its bound. Values are encoded by `rows.encode_value`.
+
+    Attributes:
+        table: OID of the partition.
+        values: The values of a list partition.
+        low, high: The bounds of a range partition, with a value, `MINVALUE` or `MAXVALUE` for each part of the key.
+        modulus, remainder: The bound of a hash partition.
+    """
+
+    table: int
+    is_default: bool = False
+    values: tuple[bytes, ...] = ()
+    low: tuple[bytes | int, ...] = ()
+    high: tuple[bytes | int, ...] = ()
+    modulus: int = 0
+    remainder: int = 0
+
+
 class Table(Record, frozen=True, kw_only=True, tag="table"):
     """A table.
 
@@ -291,6 +323,9 @@ class Table(Record, frozen=True, kw_only=True, tag="table"):
             nothing, f the whole row, i the key of `replica_index` (which may have been dropped since).
         unlogged: As set by CREATE TABLE or ALTER TABLE, kept for display only.
         on_commit: The ON COMMIT action of a temporary table.
+        partition_key: Set for a partitioned table. Its own storage and indexes stay empty.
+        partitions: In the order of their bounds, with the default partition last.
+        parent: OID of the table that this one is a partition of, or 0. Columns correspond by name.
     """
 
     schema: int
@@ -313,6 +348,9 @@ class Table(Record, frozen=True, kw_only=True, tag="table"):
     generation: int = 0
     unlogged: bool = False
     on_commit: Literal["", "delete rows", "drop"] = ""
+    partition_key: PartitionKey | None = None
+    partitions: tuple[Partition, ...] = ()
+    parent: int = 0
 
     @property
     def primary_key(self) -> Constraint | None:
@@ -519,7 +557,7 @@ class Publication(Record, frozen=True, kw_only=True, tag="publication"):
 
     Attributes:
         all_tables: Publish every table, including future ones. `tables` and `schemas` are then empty.
-        via_root: As given in the statement, kept for display only because there are no partitions.
+        via_root: Publish the changes of a partition as changes of its topmost published ancestor.
         tables, schemas: In the order in which they were added.
         database: OID of the database that contains the publication.
     """

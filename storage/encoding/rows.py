@@ -368,3 +368,9 @@ def encode_value(value: Any, column: Column | None = None) -> bytes:
     """
     store = _storer(column.type, column.fields) if column is not None else None
     return _encode(value if store is None else store(value))
+
+
+def decode_value(data: bytes, type_oid: int) -> Any:
+    """Decode a value that `encode_value` encoded. The type must not be composite."""
+    restore = restorer(type_oid)
+    return _decode(data) if restore is None else restore(_decode(data))

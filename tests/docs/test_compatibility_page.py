@@ -102,7 +102,6 @@ REFUSED: dict[str, list[str]] = {
         "SELECT pg_read_file('x')",
         "SELECT pg_ls_dir('.')",
     ],
-    "Table partitioning": ["CREATE TABLE p (a int) PARTITION BY RANGE (a)"],
     "Table inheritance": ["CREATE TABLE i () INHERITS (page_t)"],
     "User-defined base types": ["CREATE TYPE b (INPUT = f, OUTPUT = g)"],
     "Columns of a table's row type": ["CREATE TABLE x (a page_t)"],

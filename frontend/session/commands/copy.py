@@ -418,7 +418,7 @@ class _Inserter:
             raise
         if invalid is not None:
             raise invalid
-        if links.own:
+        if links.writer.target.checked_later:
             run_to_end(foreign_keys.finish_statement(state, queue))
 
     def _has_markers(self, rows: Sequence[Row]) -> bool:
@@ -630,6 +630,9 @@ def _query(client: Client, node: ast.Copy) -> ast.Statement:
     if not isinstance(relation, Table):
         kind = "sequence" if isinstance(relation, CatalogSequence) else "index"
         raise SqlError("42809", f'cannot copy from {kind} "{node.relation.name}"')
+    if relation.partition_key is not None:
+        message = f'cannot copy from partitioned table "{relation.name}"'
+        raise SqlError("42809", message, hint="Try the COPY (SELECT ...) TO variant.")
     columns = _chosen_columns(relation, node.columns)
     return ast.Select(
         targets=[ast.Target(expression=ast.ColumnReference(names=[column.name])) for column in columns],

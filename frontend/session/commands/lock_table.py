@@ -25,6 +25,7 @@ from frontend.sql.system_catalog.relations import CLASS_OID
 from frontend.transaction.locks import UPDATE
 from frontend.transaction.transaction import TableLock, Transaction
 from storage.catalog.objects import Table, View, is_temporary
+from storage.catalog.partitions import subtree
 from storage.encoding import keys
 
 if TYPE_CHECKING:
@@ -78,7 +79,7 @@ def tables_of(catalog: Catalog, relation: Relation, require: Callable[[Relation,
 
 
 def lock_tables(client: Client, tables: Sequence[Table], mode: str, *, waits: bool) -> Generator[Signal, None, None]:
-    """Lock tables in `mode` until the transaction ends.
+    """Lock tables and their partitions in `mode` until the transaction ends.
 
     Args:
         waits: False for NOWAIT.
@@ -89,7 +90,7 @@ def lock_tables(client: Client, tables: Sequence[Table], mode: str, *, waits: bo
     block = client.block
     is_first = block.transaction is None
     transaction = block.current()
-    tables = [table for table in tables if not is_temporary(table.oid)]
+    tables = [each for table in tables for each in subtree(block.catalog, table) if not is_temporary(each.oid)]
     if mode in _NOTHING or not tables:
         return
     if mode == "row exclusive":

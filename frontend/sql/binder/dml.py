@@ -40,6 +40,7 @@ from frontend.sql.binder.write_targets import (
     default_value,
     find_target,
     new_row_ids,
+    partition_column,
 )
 from frontend.sql.parser import ast
 from frontend.sql.plan import logical
@@ -236,9 +237,10 @@ class InsertBinding:
         for item in query.namespace:
             if isinstance(item.source, RowSource):
                 item.source.xmax = xmax
+        partition_id = partition_column(query, self.table, query.namespace[0].source)
         columns, returning = bind_returning(query, node.returning, self.view, self.written)
         privileges = self.privileges if self.written is None else self.written.levels[-1][0]
-        target = replace(target, policies=row_checks(query, privileges, row_ids, "a"))
+        target = replace(target, policies=row_checks(query, privileges, row_ids, "a"), partition_id=partition_id)
         if on_conflict is not None and on_conflict.assignments is not None:
             existing, updated = conflict_checks(query, privileges, on_conflict.existing_ids, row_ids)
             on_conflict = replace(on_conflict, existing_policies=existing, updated_policies=updated)
@@ -441,6 +443,7 @@ def _bind_target_item(query: Query, item: ast.TableItem, command: str) -> _Targe
             query, relation, alias, shown_schema, item.alias, item.position, privilege_codes, row_ids
         )
         assert source.privileges is not None
+        source.is_only = item.only
         set_lateral(names, True, False)
         query.namespace.extend(names)
         return _Target(relation, relation, source, row_ids, source.privileges)
@@ -518,6 +521,7 @@ def _bind_update(query: Query, node: ast.Update) -> logical.Plan:
     row = source.use(logical.WHOLE_ROW)
     source.close()
     source.written_xmax = logical.Constant(type=oids.XID, value=0)  # the new row version has not been deleted
+    partition_id = partition_column(query, target.table, source)
     columns, returning = bind_returning(query, node.returning, target.view, target.written)
     plan = _source_plan(sources, condition)
     if assigned.records:
@@ -528,7 +532,7 @@ def _bind_update(query: Query, node: ast.Update) -> logical.Plan:
             expressions=tuple([reference(column) for column in plan.columns])
             + tuple([record for _, record in assigned.records]),
         )
-    write_target = bind_write_target(query.binding, target.table, target.row_ids)
+    write_target = replace(bind_write_target(query.binding, target.table, target.row_ids), partition_id=partition_id)
     assert source.privileges is not None
     return logical.Update(
         columns=columns,

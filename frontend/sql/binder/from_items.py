@@ -139,7 +139,9 @@ def _bind_table_item(query: Query, item: ast.TableItem) -> Bound:
     alias = item.alias.name if item.alias is not None else node.name
     shown_schema = schema if item.alias is None else None
     if isinstance(relation, Table):
-        return table_item(query, relation, alias, shown_schema, item.alias, position, "r")
+        scanned, items = table_item(query, relation, alias, shown_schema, item.alias, position, "r")
+        scanned.is_only = item.only
+        return scanned, items
     if isinstance(relation, View):
         return _bind_view(query, relation, alias, shown_schema, item.alias, position)
     if isinstance(relation, Index):

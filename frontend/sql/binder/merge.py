@@ -74,6 +74,7 @@ class _Merge:
         self.target, self.target_names = table_item(
             query, relation, self.name, shown_schema, written.alias, written.position, "", self.row_ids
         )
+        self.target.is_only = written.only
         self.privileges: list[RequiredPrivileges] = []  # of the actions; reads are recorded in `target`
 
     def plan(self) -> logical.Plan:

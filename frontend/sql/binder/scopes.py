@@ -43,9 +43,11 @@ class Source:
         relation_name: The name of the table that the alias refers to.
         privileges: The privileges required on the relation, and the role that needs them. None if the item is not a
             relation.
+        written_partition: The value of tableoid in RETURNING, if the statement writes a partitioned table.
     """
 
     privileges: RequiredPrivileges | None = None
+    written_partition: logical.Expression | None = None
 
     def __init__(self, query: Query, alias: str) -> None:
         self.query = query
@@ -91,10 +93,12 @@ class TableSource(Source):
         restriction: A condition evaluated before the statement's own conditions, like row-level security.
         named: The attributes referenced individually, not only as part of a whole-row reference.
         written_xmax: The value of xmax in RETURNING.
+        is_only: The table is named with ONLY, which excludes its partitions.
     """
 
     restriction: logical.Expression | None = None
     written_xmax: logical.Expression | None = None
+    is_only = False
 
     def __init__(self, query: Query, alias: str, table: Table, row_ids: Sequence[int] = ()) -> None:
         super().__init__(query, alias)
@@ -148,6 +152,7 @@ class TableSource(Source):
         return column
 
     def build(self) -> logical.Plan:
+        from frontend.sql.binder.partitions import partitioned_scan
         from frontend.sql.binder.row_security import barrier
 
         if not self._secured:
@@ -158,12 +163,14 @@ class TableSource(Source):
             asked = free_columns(self._security)
             named = [attribute for attribute, column in self._columns.items() if column.id in asked]
             attributes = tuple(sorted({*attributes, *named}))
-        scan = logical.Scan(
+        own = logical.Scan(
             columns=tuple([self._columns[attribute] for attribute in attributes]),
             table=self.table,
             alias=self.alias,
             attributes=attributes,
         )
+        is_partitioned = self.table.partition_key is not None and not self.is_only
+        scan = partitioned_scan(self.query.binding, own) if is_partitioned else own
         if self._security is None:
             return scan
         return logical.Filter(columns=scan.columns, input=scan, condition=self._security, security=True)
@@ -274,6 +281,7 @@ class RowSource(Source):
     def __init__(self, query: Query, alias: str, columns: Sequence[Column], table: Table | None = None) -> None:
         super().__init__(query, alias)
         self.table_oid = 0 if table is None else table.oid
+        self.is_partitioned = table is not None and table.partition_key is not None
         self.row_type = oids.RECORD if table is None or not table.type else table.type
         self.relation_name = None if table is None else table.name
         self.by_number = {column.number: column for column in columns}
@@ -488,6 +496,8 @@ def system_column(item: NamespaceItem, name: str, position: int) -> logical.Expr
         raise SqlError("42P10", message, position=position or None)
     if item.source is not None and item.source.privileges is not None:
         item.source.privileges.select(SYSTEM_COLUMNS[name][0])
+    if name == "tableoid" and item.source is not None and item.source.written_partition is not None:
+        return replace(item.source.written_partition, position=position)
     if isinstance(item.source, TableSource):
         if name == "xmax" and item.source.written_xmax is not None:
             return replace(item.source.written_xmax, position=position)
@@ -501,6 +511,8 @@ def system_column(item: NamespaceItem, name: str, position: int) -> logical.Expr
             raise unsupported("system column ctid of a system catalog or a sequence", position=position or None)
         return reference(item.source.use(SYSTEM_COLUMNS[name][0]), position)
     if name == "tableoid" and item.relation_oid and isinstance(item.source, RowSource):
+        if item.source.is_partitioned:
+            raise _not_written_yet(name, position)
         return logical.Constant(type=oids.OID, value=item.relation_oid, position=position)
     if isinstance(item.source, RowSource) and item.source.privileges is not None:
         if name == "xmax" and item.source.xmax is not None:

@@ -17,7 +17,7 @@ from frontend.errors import SqlError, unsupported
 from frontend.sql.binder.coercion import to_boolean
 from frontend.sql.binder.expressions import bind
 from frontend.sql.binder.from_items import find_relation, parse_view, rename
-from frontend.sql.binder.scopes import NamespaceItem, ScopeColumn
+from frontend.sql.binder.scopes import NamespaceItem, ScopeColumn, TableSource
 from frontend.sql.binder.statement import Query, StatementBinding, has_option
 from frontend.sql.binder.targets import bind_targets
 from frontend.sql.parser import ast
@@ -145,6 +145,8 @@ def view_target(
             inner = make(relation, inner_alias, privileges)
             assert inner.source is not None
             assert inner.source.privileges is not None
+            if isinstance(inner.source, TableSource):
+                inner.source.is_only = source.only
             levels = ((inner.source.privileges, {column.number: column.number for column in relation.columns}),)
         inner.columns = rename(inner.columns, source.alias, 0)  # the column names at the time the view was created
         before = query.namespace

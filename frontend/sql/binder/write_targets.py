@@ -13,12 +13,15 @@ from frontend.builtin.registry import IDENTITY_VALUE
 from frontend.errors import SqlError, unsupported
 from frontend.sql.binder.from_items import find_relation
 from frontend.sql.binder.operations import call_by_name
+from frontend.sql.binder.partitions import bind_keys, use_subtree
+from frontend.sql.binder.scopes import Source
 from frontend.sql.binder.statement import Query, StatementBinding
 from frontend.sql.binder.stored_expressions import assign, bind_in_row, parse_stored, row_namespace
 from frontend.sql.parser import ast
 from frontend.sql.plan import logical
 from frontend.types import oids
-from storage.catalog.objects import Column, Constraint, Index, KeyPart, MaterializedView, Sequence, Table, View
+from storage.catalog.objects import Column, Index, KeyPart, MaterializedView, Sequence, Table, View
+from storage.catalog.partitions import ancestors, references_to
 from storage.catalog.type_oids import is_user_type
 
 
@@ -67,10 +70,44 @@ def by_number(table: Table, row_ids: tuple[int, ...]) -> dict[int, int]:
 
 
 def bind_write_target(binding: StatementBinding, table: Table, row_ids: tuple[int, ...]) -> logical.WriteTarget:
-    """Bind the table's constraints, generated columns and indexes over the row with these column ids.
+    """Bind everything that writing the row with these column ids involves, also in the table's partitions."""
+    target = bind_own_target(binding, table, row_ids)
+    if table.partition_key is None:
+        return target
+    tables = use_subtree(binding, table)
+    partitioned = [each for each in tables if each.partition_key is not None]
+    query = Query(binding)
+    leaves = [_bind_table(binding, each, new_row_ids(query, each)) for each in tables if each.partition_key is None]
+    return replace(
+        target,
+        keys=bind_keys(binding, partitioned, table, by_number(table, row_ids)),
+        leaves=tuple([replace(leaf, routed_from=table) for leaf in leaves]),
+        checked_later=next((leaf.checked_later for leaf in leaves if leaf.checked_later), ()),
+        referencing=next((leaf.referencing for leaf in leaves if leaf.referencing), ()),
+    )
 
-    The stored expressions cannot see the names in the statement's scope.
-    """
+
+def bind_own_target(binding: StatementBinding, table: Table, row_ids: tuple[int, ...]) -> logical.WriteTarget:
+    """Bind the table's constraints, generated columns, indexes and partition bound, but not its partitions."""
+    target = _bind_table(binding, table, row_ids)
+    if not table.parent:
+        return target
+    above = ancestors(binding.catalog, table)
+    return replace(target, ancestors=bind_keys(binding, above, table, by_number(table, row_ids)))
+
+
+def partition_column(query: Query, table: Table, source: Source | None) -> int:
+    """Make tableoid in RETURNING refer to the partition of the written row, and return that column's id, or 0."""
+    if table.partition_key is None or source is None:
+        return 0
+    identifier = query.binding.new_id()
+    query.binding.owners[identifier] = query
+    source.written_partition = logical.ColumnRef(type=oids.OID, id=identifier)
+    return identifier
+
+
+def _bind_table(binding: StatementBinding, table: Table, row_ids: tuple[int, ...]) -> logical.WriteTarget:
+    """Bind the table's stored expressions, which cannot see the names in the statement's scope."""
     ids = by_number(table, row_ids)
     owners = {identifier: binding.owners.get(identifier) for identifier in ids.values()}
     provenance = {identifier: binding.provenance.get(identifier) for identifier in ids.values()}
@@ -97,21 +134,15 @@ def bind_write_target(binding: StatementBinding, table: Table, row_ids: tuple[in
     # The row belongs to the statement's query level, not to the temporary level used above.
     binding.owners.update({identifier: owner for identifier, owner in owners.items() if owner is not None})
     binding.provenance.update({identifier: origin for identifier, origin in provenance.items() if origin is not None})
-    referencing: list[tuple[Table, Constraint]] = []
-    for oid in table.referenced_by:
-        other = binding.catalog.table(oid)
-        binding.use_relation(other.oid, other.version)
-        referencing.extend(
-            (other, constraint)
-            for constraint in other.constraints
-            if constraint.kind == "f" and constraint.foreign_table == table.oid
-        )
+    referencing = references_to(binding.catalog, table)
+    for other, _ in referencing:
+        use_subtree(binding, other)
     checked_later = []
     parents = []
     for constraint in table.constraints:
         if constraint.kind == "f":
             other = binding.catalog.table(constraint.foreign_table)
-            binding.use_relation(other.oid, other.version)
+            use_subtree(binding, other)
             checked_later.append(constraint)
             parents.append(other)
         elif constraint.kind == "u" and not binding.catalog.index(constraint.index).immediate:

@@ -144,11 +144,13 @@ class ReferencedKeys:
 def referenced_keys_factory(target: WriteTarget) -> Callable[[], ReferencedKeys] | None:
     """Return a factory of collectors that check the foreign keys of a statement's inserted rows in bulk.
 
-    Each execution creates its own collector. Return None if rows must be checked one by one: the table has a deferrable
-    unique constraint, or a foreign key that is NOT VALID, is MATCH FULL, or has key types whose values cannot be
-    compared directly.
+    Each execution creates its own collector. Return None if rows must be checked one by one: the table is partitioned,
+    has a deferrable unique constraint, or has a foreign key that is NOT VALID, is MATCH FULL, or has key types whose
+    values cannot be compared directly.
     """
     table = target.table
+    if target.keys:
+        return None
     for constraint in target.checked_later:
         if constraint.kind != "f" or not constraint.validated or constraint.match_full or not ENABLED.bulk_foreign_keys:
             return None

@@ -130,6 +130,9 @@ def _returned(pipe: Pipeline, node: Any, scope: Scope, row: str, consume: Consum
     for place, identity in enumerate(node.target.row_ids):
         if identity:
             inner[identity] = Binding(f"{row}[{place}]", place + 1 not in never, row, place)
+    if node.target.partition_id:
+        writer = pipe.module.bind(row_writer(node.target), "writer")
+        inner[node.target.partition_id] = Binding(f"{writer}.partition_oid({row}, context)", False)
     found = dict(scope)
     for column, expression in zip(node.columns, node.returning, strict=True):
         binding = pipe.value(expression, inner)
@@ -344,7 +347,7 @@ def _insert_on_conflict(
             if conflict.where is not None:  # The row is locked even if the condition is false.
                 strength = locks.UPDATE if changed & writer.referable else locks.NO_KEY_UPDATE
                 function.line(f"transaction.lock_row(key, {strength}, 'block', {node.target.table.name!r})")
-            function.line(f"{old} = {module.bind(writer.decode, 'decode')}(transaction.get(key))")
+            function.line(f"{old} = {module.bind(writer.read, 'read')}(transaction, key)")
             inner = dict(scope)
             for place, identity in enumerate(conflict.existing_ids):
                 if identity:
@@ -363,6 +366,8 @@ def _insert_on_conflict(
                     function.line(f"{new}[{number - 1}] = {pipe.code(expression, inner)}")
                 _check_policies(pipe, node.target, conflict.updated_policies, scope, new, node.target.row_ids)
                 update = module.bind(writer.updater(changed), "update")
+                if node.target.keys:
+                    function.line(f"{module.bind(writer, 'writer')}.require_same_leaf(key, {new}, context)")
                 _before_write(pipe, node, "key", "updated")
                 function.line(f"new_key = {update}(transaction, key, {old}, {new}, context)")
                 function.line(f"{written} = {new}")

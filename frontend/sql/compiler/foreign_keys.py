@@ -17,9 +17,12 @@ from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from functools import cached_property
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple, cast
+
+from msgspec.structs import replace
 
 from frontend.errors import SqlError
+from frontend.sql.compiler.partition_bounds import bounds_of
 from frontend.sql.executor import key_ranges, key_types
 from frontend.sql.executor.foreign_key_context import action_context
 from frontend.sql.executor.prefetching import BATCH_ITEMS, prefetch_keys, prefetch_ranges
@@ -30,12 +33,14 @@ from frontend.transaction.transaction import EXCLUSIVE, KEY_SHARE
 from frontend.types import oids
 from storage.catalog.catalog import Catalog
 from storage.catalog.objects import Constraint, Index, Table
+from storage.catalog.partitions import ancestors, column_numbers, leaves, row_converter
 from storage.catalog.type_oids import is_user_type
 from storage.encoding.keys import KeyColumn, column_encoder, prefix, successor
 from storage.encoding.rows import table_decoder
 
 if TYPE_CHECKING:
     from frontend.evaluation.context import Context
+    from frontend.sql.compiler.partition_writer import Leaf, PartitionWriter
     from frontend.sql.compiler.row_writer import RowWriter
     from frontend.sql.executor.state import ExecutionState
     from frontend.transaction.transaction import Transaction
@@ -82,6 +87,44 @@ class AffectedConstraints:
             if changed is None or changed & set(constraint.foreign_columns)
         ]
         self.concerned = bool(self.referencing or (self.own and changed is not None))
+        self.routed: RoutedConstraints | None = None
+        if target.keys:
+            self.routed = RoutedConstraints(cast("PartitionWriter", writer), changed, was_written)
+            self.concerned = bool(target.referencing or (target.checked_later and changed is not None))
+            self.follows_moves, self.own, self.referencing = was_written and changed is not None, [], []
+
+
+class RoutedConstraints:
+    """Translates the queued writes to a partitioned table into writes to its leaves, which have the constraints."""
+
+    def __init__(self, writer: PartitionWriter, changed: frozenset[int] | None, was_written: bool) -> None:
+        self._writer, self._changed, self._was_written = writer, changed, was_written
+        self._links: dict[Leaf, AffectedConstraints] = {}
+
+    def work(self, context: Context, key: bytes, old: Row | None, new: Row | None) -> list[Work]:
+        """Return the queue entries for the write of one row, whose key is now `key`."""
+        leaf = self._writer.leaf_at(key)
+        if old is not None and new is not None and (source := self._writer.leaf_for(old, context)) is not leaf:
+            return self._moved(source, leaf, key, old, new)
+        links = self._links.get(leaf)
+        if links is None:
+            changed = None if self._changed is None else leaf.numbers(self._changed)
+            links = AffectedConstraints(leaf.target, leaf.writer, changed, was_written=self._was_written)
+            self._links[leaf] = links
+        return [(links, key, None if old is None else leaf.own(old), None if new is None else leaf.own(new))]
+
+    @staticmethod
+    def _moved(source: Leaf, leaf: Leaf, key: bytes, old: Row, new: Row) -> list[Work]:
+        """Treat a row that changed partitions as deleted and inserted, but as updated for keys that reference both."""
+        shared = {constraint.oid for _, constraint in leaf.target.referencing}
+        deleted, updated = (AffectedConstraints(source.target, source.writer, None) for _ in range(2))
+        deleted.referencing = [pair for pair in deleted.referencing if pair[1].oid not in shared]
+        updated.referencing, updated.own = [pair for pair in updated.referencing if pair[1].oid in shared], []
+        return [
+            (deleted, key, source.own(old), None),
+            (updated, key, source.own(old), source.own(new)),
+            (AffectedConstraints(leaf.target, leaf.writer, None), key, None, leaf.own(new)),
+        ]
 
 
 Work = tuple[AffectedConstraints, bytes, Row | None, Row | None]
@@ -152,7 +195,10 @@ def finish_statement(state: ExecutionState, queue: list[Work]) -> Yields:
     for place, (links, key, old, new) in enumerate(queue, 1):  # Actions append to the queue.
         if place > DEPTH_MAX:
             raise SqlError("54001", "foreign-key actions affect too many rows in one statement")
-        if place > prefetched:
+        if links.routed is not None:
+            queue += links.routed.work(context, key, old, new)
+            prefetched = max(prefetched, place)
+        elif place > prefetched:
             ahead = queue[prefetched : prefetched + BATCH_ITEMS]
             prefetched += len(ahead)
             prefetch_checks(transaction, context, _likely_checks(ahead, state.constraints_deferred), context.catalog)
@@ -516,11 +562,43 @@ class ParentFinder:
         return key if self.index is None else self._rows_at + found
 
 
+class PartitionedFinder:
+    """The `ParentFinder` of a partitioned table. A unique key includes the partition keys, and so selects the leaf."""
+
+    def __init__(self, catalog: Catalog, parent: Table, constraint: Constraint) -> None:
+        self._catalog, self._constraint, self._parent = catalog, constraint, parent
+        self._names = [parent.columns[number - 1].name for number in constraint.foreign_columns]
+
+    def _finder(self, values: Sequence[Any]) -> ParentFinder | None:
+        table, by_name = self._parent, dict(zip(self._names, values, strict=True))
+        while table.partition_key is not None:
+            key = [by_name[table.columns[part.number - 1].name] for part in table.partition_key.parts]
+            if not (oid := bounds_of(table).find(*key)):
+                return None
+            table = self._catalog.table(oid)
+        numbers = column_numbers(self._parent, table)
+        columns = tuple([numbers[number] for number in self._constraint.foreign_columns])
+        return _table_finder(self._catalog, table, replace(self._constraint, foreign_columns=columns))
+
+    def key(self, values: Sequence[Any]) -> bytes | None:
+        finder = self._finder(values)
+        return None if finder is None else finder.key(values)
+
+    def find(self, transaction: Transaction, values: Sequence[Any]) -> bytes | None:
+        finder = self._finder(values)
+        return None if finder is None else finder.find(transaction, values)
+
+    def find_each(self, transaction: Transaction, wanted: Sequence[Sequence[Any]]) -> list[bytes | None]:
+        if transaction.store.is_remote:
+            prefetch_keys(transaction, [self.key(values) for values in wanted])
+        return [self.find(transaction, values) for values in wanted]
+
+
 CACHED_MAX = 1000
 
-_finders: dict[int, ParentFinder] = {}
-"""Cache by constraint OID. Catalog objects are immutable, so an entry is valid as long as the objects that it was built
-for are current.
+_finders: dict[int | tuple[int, int], ParentFinder] = {}
+"""Cache by constraint OID, together with the table's OID for a partition. Catalog objects are immutable, so an entry is
+valid as long as the objects that it was built for are current.
 """
 
 _entries_makers: dict[int, tuple[int, Index, Callable[..., bytes]]] = {}
@@ -530,9 +608,15 @@ _decoders: dict[int, tuple[Table, Callable[[bytes], Row]]] = {}
 """Cache by table OID, validated like `_finders`."""
 
 
-def parent_finder(catalog: Catalog, parent: Table, constraint: Constraint) -> ParentFinder:
+def parent_finder(catalog: Catalog, parent: Table, constraint: Constraint) -> ParentFinder | PartitionedFinder:
+    """Return the object that looks up the rows which a foreign key references."""
+    return (_table_finder if parent.partition_key is None else PartitionedFinder)(catalog, parent, constraint)
+
+
+def _table_finder(catalog: Catalog, parent: Table, constraint: Constraint) -> ParentFinder:
     """Return the cached `ParentFinder` of a foreign key, rebuilding it if the parent or index changed."""
-    found = _finders.get(constraint.oid)
+    cached_as = (constraint.oid, parent.oid) if parent.parent else constraint.oid
+    found = _finders.get(cached_as)
     if (
         found is None
         or found.parent is not parent
@@ -541,7 +625,7 @@ def parent_finder(catalog: Catalog, parent: Table, constraint: Constraint) -> Pa
         found = ParentFinder(catalog, parent, constraint)
         if len(_finders) >= CACHED_MAX:
             _finders.clear()
-        _finders[constraint.oid] = found
+        _finders[cached_as] = found
     return found
 
 
@@ -561,7 +645,8 @@ def _unique_index(catalog: Catalog, parent: Table, constraint: Constraint) -> In
             return index
     wanted = set(constraint.foreign_columns)
     for index in catalog.indexes_of(parent):
-        if index.exclusive and not index.holds_rows and {part.number for part in index.key} == wanted:
+        is_complete = index.valid and index.predicate is None
+        if index.exclusive and is_complete and not index.holds_rows and {part.number for part in index.key} == wanted:
             return index
     raise SqlError("42830", f'there is no unique constraint matching given keys for referenced table "{parent.name}"')
 
@@ -598,7 +683,8 @@ def _check_parent_side(transaction: Transaction, context: Context, check: Pendin
 
 
 def _owner(catalog: Catalog, parent: Table, constraint: Constraint) -> Table | None:
-    for oid in {parent.oid, *parent.referenced_by}:
+    above = [oid for table in ancestors(catalog, parent) for oid in table.referenced_by]
+    for oid in {parent.oid, *parent.referenced_by, *above}:
         table = catalog.objects.get(oid)  # The table may have been dropped since.
         if isinstance(table, Table) and any(item.oid == constraint.oid for item in table.constraints):
             return table
@@ -614,6 +700,13 @@ def children(
     with the foreign key's columns if there is one, and a full scan otherwise.
     """
     catalog = context.catalog
+    if child.partition_key is not None:
+        for leaf in leaves(catalog, child):
+            numbers, convert = column_numbers(child, leaf), row_converter(leaf, child)
+            own = replace(constraint, columns=tuple([numbers[number] for number in constraint.columns]))
+            for item in children(transaction, context, leaf, own, values):
+                yield item if item is None or convert is None else (item[0], convert(item[1]))
+        return
     parent = catalog.table(constraint.foreign_table)
     decode = table_decoder(child.columns)
     rows_at = prefix(child.storage, 0)

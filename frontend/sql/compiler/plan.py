@@ -171,6 +171,9 @@ def can_run_inline(node: object, *, ignore_scans: bool = False) -> bool:
                 return False
         elif isinstance(item, logical.Merge):
             return False
+        elif isinstance(item, logical.Append):
+            if len(item.arms) > INLINE_ROWS_MAX and not item.is_single:
+                return False
         elif isinstance(item, logical.SetOperation):
             if walk.has_effects(item):
                 return False  # An inline plan computes all rows, even those that a LIMIT does not need.
@@ -179,7 +182,8 @@ def can_run_inline(node: object, *, ignore_scans: bool = False) -> bool:
                 return False  # Foreign key actions can read and write any number of rows.
         elif isinstance(item, logical.Update):
             assigned = {number for number, _ in item.assignments}
-            if any(assigned & set(constraint.foreign_columns) for _, constraint in item.target.referencing):
+            is_routed = bool(item.target.leaves)  # the constraints have the attribute numbers of partitions
+            if any(is_routed or assigned & set(each.foreign_columns) for _, each in item.target.referencing):
                 return False
         elif isinstance(item, logical.Insert):
             if item.on_conflict is not None and item.target.referencing:
@@ -244,7 +248,7 @@ PRODUCERS: dict[type, Producer] = {
 
 _PASS_GOAL_ON = (
     logical.Filter, logical.Project, logical.Scan, logical.Limit, logical.LockRows, logical.Distinct, HashJoin,
-    NestedLoop, OneTimeFilter, logical.SetOperation, logical.ProjectSet,
+    NestedLoop, OneTimeFilter, logical.SetOperation, logical.ProjectSet, logical.Append,
 )  # fmt: skip
 """Node types that pass the number of rows needed (`Pipeline.row_goal`) on to their input."""
 

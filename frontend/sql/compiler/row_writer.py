@@ -34,6 +34,7 @@ from frontend.errors import SqlError
 from frontend.sql.binder.stored_expressions import is_immutable
 from frontend.sql.compiler.codegen import Binding, Function, Module, Scope
 from frontend.sql.compiler.expressions import Expressions, is_atom
+from frontend.sql.compiler.partition_routing import bound_test
 from frontend.sql.executor import key_ranges
 from frontend.sql.executor.gin import entry_maker, index_classes
 from frontend.sql.executor.prefetching import prefetch_keys
@@ -54,6 +55,7 @@ from frontend.transaction.transaction import (
 )
 from frontend.types.registry import type_by_oid
 from storage.catalog.objects import Index, Table
+from storage.catalog.partitions import row_converter
 from storage.encoding.keys import PREFIX_LENGTH, KeyColumn, column_encoder, prefix, successor
 from storage.encoding.rows import heads_decoder, row_encoder, table_decoder
 from storage.optimizations import ENABLED
@@ -101,12 +103,16 @@ def primary_columns(table: Table) -> list[KeyColumn]:
 def row_writer(target: logical.WriteTarget) -> RowWriter:
     """Return the cached `RowWriter` for this version of the table and its indexes."""
     parts: tuple[object, ...] = (target.table, *[bound.index for bound in target.indexes])
+    if target.table.parent or target.keys:
+        parts += (*[key.table for key in target.ancestors], target.keys, target.routed_from)
     identity = tuple([id(part) for part in parts])
     found = _writers.get(identity)
     if found is not None:
         _writers.move_to_end(identity)
         return found[1]
-    writer = RowWriter(target)
+    from frontend.sql.compiler.partition_writer import PartitionWriter
+
+    writer = PartitionWriter(target) if target.keys else RowWriter(target)
     _writers[identity] = (parts, writer)
     if len(_writers) > WRITERS_MAX:
         _writers.popitem(last=False)
@@ -124,6 +130,7 @@ class RowWriter:
         insert_many(transaction, rows, context, row_kind=INSERT): Inserts a batch of rows, for COPY, bulk INSERT and
             table rewrites (with `row_kind` MOVED).
         decode: Decodes stored bytes to a row.
+        fits(row, context): For a partition that is written directly, checks whether the row is within its bound.
         referable: Attribute numbers of the columns that a foreign key could reference.
     """
 
@@ -142,6 +149,7 @@ class RowWriter:
                 if bound.index.exclusive and bound.predicate is None and all(part.number for part in bound.index.key)
             ]
         )
+        self.fits = bound_test(target) if target.ancestors else None
         module = Module(plain=True)
         source = _WriterSource(self, module)
         source.write_prepare()
@@ -159,6 +167,10 @@ class RowWriter:
         self._conflicts: dict[tuple[int, ...], Callable[..., bytes | None]] = {}
         self._entries: dict[int, Callable[..., tuple[bytes, bytes, bool] | None]] = {}
         self._unique_keys: dict[frozenset[int] | None, Callable[..., list[bytes]]] = {}
+
+    def read(self, transaction: Transaction, key: bytes) -> Row:
+        """Return the row with this key, which must exist."""
+        return self.decode(transaction.get(key) or b"")
 
     def checked_keys(self, changed: frozenset[int] | None = None) -> list[logical.BoundIndex | None]:
         """Return the unique indexes in which a write looks for duplicates; None stands for the key of the rows.
@@ -296,6 +308,15 @@ class RowWriter:
             **self._names(context),  # type: ignore[arg-type]
         )
 
+    def partition_violation(self, row: Row, context: Context | None) -> SqlError:
+        """Build the 23514 error for a row that is written to a partition but lies outside its bound."""
+        return SqlError(
+            "23514",
+            f'new row for relation "{self.table.name}" violates partition constraint',
+            detail=self._failing_row(row, context),
+            **self._names(context),  # type: ignore[arg-type]
+        )
+
     def deferrable_arbiter(self, index: str, context: Context | None) -> SqlError:
         """Build the 55000 error for a deferrable ON CONFLICT arbiter, whose conflicts are unknown until COMMIT."""
         return SqlError(
@@ -333,10 +354,13 @@ class RowWriter:
         """
         from frontend.access.privileges import may_reveal_values
 
-        live = [column for column in self.table.columns if not column.dropped]
+        table = self.target.routed_from or self.table
+        if (convert := row_converter(self.table, table)) is not None:
+            row = convert(row)
+        live = [column for column in table.columns if not column.dropped]
         visible = live
-        if context is not None and not may_reveal_values(context.principal, self.table, [0]):
-            visible = [column for column in live if may_reveal_values(context.principal, self.table, [column.number])]
+        if context is not None and not may_reveal_values(context.principal, table, [0]):
+            visible = [column for column in live if may_reveal_values(context.principal, table, [column.number])]
             if not visible:
                 return None
         texts = []
@@ -404,6 +428,12 @@ class _WriterSource:
         if changed is not None:
             numbers = [number for number in numbers if number in touched]
         writer = self.module.bind(self.writer, "writer")
+        bound = ""
+        if self.target.ancestors:
+            fits = self.module.bind(self.writer.fits, "fits")
+            bound = f"if not {fits}({row}, context): raise {writer}.partition_violation({row}, context)"
+        if bound and changed is not None:  # PostgreSQL tests the bound first in an UPDATE, and last in an INSERT.
+            function.line(bound)
         if numbers:
             tests = " or ".join([f"{row}[{number - 1}] is None" for number in numbers])
             function.line(f"if {tests}: raise {writer}.not_null_violation({row}, context)")
@@ -417,6 +447,8 @@ class _WriterSource:
                 continue
             with function.block(f"if {expressions.fails(expression, strict)}:"):
                 function.line(f"raise {writer}.check_violation({constraint.name!r}, {row}, context)")
+        if bound and changed is None:
+            function.line(bound)
 
     def write_prepare(self) -> None:
         function = self._function("prepare", ["row", "context=None"])

@@ -171,7 +171,10 @@ class _Reader:
         if attribute > 0:
             return Binding(f"{self.row}[{attribute - 1}]", attribute not in self.not_null, self.row, attribute - 1)
         if attribute == logical.WHOLE_ROW:
-            return Binding(self.row, False)
+            if self.node.layout is None:
+                return Binding(self.row, False)
+            values = ["None" if place < 0 else f"{self.row}[{place}]" for place in self.node.layout]
+            return Binding(f"[{', '.join(values)}]", False)
         if attribute == logical.ROW_KEY:
             return Binding(self.key, False)
         if attribute == logical.CTID:

@@ -1,18 +1,22 @@
-"""Code generation for UNION, INTERSECT and EXCEPT.
+"""Code generation for UNION, INTERSECT and EXCEPT, and for the concatenation of partitions.
 
 Two inputs feed one consumer, so each set operation becomes a separate generator function.
 """
 
 from __future__ import annotations
 
+from collections.abc import Callable, Sequence
 from contextlib import nullcontext
+from functools import partial
 from typing import Any
 
+from frontend.errors import SqlError
 from frontend.sql.compiler.codegen import Binding, Scope
 from frontend.sql.compiler.ordering import row_key_code
 from frontend.sql.compiler.pipeline import SOME, Consume, Needed, Pipeline
 from frontend.sql.executor import spilling
 from frontend.sql.plan import logical
+from frontend.sql.plan.walk import references
 from storage.optimizations import ENABLED
 
 
@@ -111,4 +115,54 @@ def _rows(pipe: Pipeline, node: logical.SetOperation, wanted: list[int], goal: s
             side(node.left, judge)
 
 
-PRODUCERS: dict[type, Any] = {logical.SetOperation: produce_set_operation}
+def produce_append(pipe: Pipeline, node: logical.Append, scope: Scope, needed: Needed, consume: Consume) -> None:
+    """Emit a function for the scan of each partition, and a loop that calls those which pruning selects."""
+    function, module = pipe.function, pipe.module
+    ids = [column.id for column in node.columns if column.id in needed]
+    goal = SOME if pipe.row_goal is not None and ENABLED.early_stop else None
+    pipe.row_goal = None
+    outer = tuple([logical.ColumnRef(type=0, id=identity) for identity in references(node) if identity in scope])
+    names: list[str] = []
+    arguments: list[str] = []
+    for arm in node.arms:
+
+        def rows(inner: Pipeline, given: Scope, arm: logical.Plan = arm) -> None:
+            inner.row_goal = goal
+            inner.function.may_stop = function.may_stop
+            inner.produce(
+                arm,
+                given,
+                ids,
+                lambda row: inner.function.push(f"({''.join([row[each].code + ', ' for each in ids])})"),
+            )
+
+        name, arguments = pipe.sub_function("partition", "rows", (arm, outer), scope, rows)
+        names.append(name)
+    arms, chosen, row = f"({''.join([name + ', ' for name in names])})", module.fresh("arm"), module.fresh("r")
+    if node.select is not None and not pipe.plans.changes_settings:
+        values = module.fresh("values")
+        with function.block("try:"):
+            function.line(f"{values} = ({''.join([pipe.code(value, scope) + ', ' for value in node.values])})")
+        # Another condition may guard a value that cannot be computed. If not, the arms raise the error.
+        with function.block(f"except {module.bind(SqlError, 'SqlError')} as error:"):
+            function.line("if not error.sqlstate.startswith('2'): raise")
+            function.line(f"{values} = None")
+        places = {oid: place for place, oid in enumerate(node.tables)}
+        arms = f"{module.bind(partial(_selected, node.select, places), 'selected')}({values}, {arms})"
+    found = {**scope, **pipe.unpack(row, {identity: (place, True) for place, identity in enumerate(ids)})}
+    with function.block(f"for {chosen} in {arms}:"):
+        pipe.consume_batches(f"{chosen}({', '.join(['state', *arguments])})", row, lambda: consume(found))
+
+
+def _selected(
+    select: Callable[[Sequence[Any]], set[int]],
+    places: dict[int, int],
+    values: Sequence[Any] | None,
+    arms: Sequence[object],
+) -> Sequence[object]:
+    if values is None:
+        return arms
+    return [arms[place] for place in sorted([places[oid] for oid in select(values) if oid in places])]
+
+
+PRODUCERS: dict[type, Any] = {logical.SetOperation: produce_set_operation, logical.Append: produce_append}

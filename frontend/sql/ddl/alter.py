@@ -7,6 +7,7 @@ PostgreSQL sorts the actions into passes (drops first, then type changes, then a
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import TYPE_CHECKING
 
 import msgspec
@@ -17,10 +18,12 @@ from frontend.errors import SqlError, unsupported
 from frontend.sql.binder.types import Types
 from frontend.sql.ddl import (
     alter_columns,
+    alter_partitioned,
     constraints,
     expressions,
     index_jobs,
     names,
+    partitions,
     policies,
     storage_options,
     table_rewrite,
@@ -40,6 +43,7 @@ from storage.catalog.objects import (
     View,
     is_temporary,
 )
+from storage.catalog.partitions import subtree
 
 if TYPE_CHECKING:
     from frontend.sql.ddl.environment import DdlEnvironment, Steps, Work
@@ -61,6 +65,7 @@ _APPLIES: dict[str, tuple[type[Relation], ...]] = {
     "set logged": (Table, Sequence),
     "set unlogged": (Table, Sequence),
     "set tablespace": (Table, Index),
+    "attach partition": (Table, Index),
 }
 
 _OF_MATERIALIZED_VIEWS = frozenset(
@@ -131,7 +136,12 @@ def alter_relation(environment: DdlEnvironment, node: ast.AlterTable) -> Steps:
         _check_applies(found, action)
     of_types = [action for action in node.actions if action.kind == "alter column type"]
     for action in sorted(node.actions, key=lambda action: _PASS.get(action.kind, 6)):
-        if node.asynchronous:
+        if isinstance(found, Table) and (found.parent or found.partition_key):
+            if node.asynchronous and found.partition_key:
+                raise unsupported("ALTER TABLE ASYNC on a partitioned table")
+            apply = partial(_run_one, environment, node)
+            yield from alter_partitioned.run(environment, found.oid, action, apply, only=node.only)
+        elif node.asynchronous:
             yield from _validate_constraint(environment, found.oid, action, asynchronous=True)
         elif action.kind != "alter column type":
             yield from _run(environment, found.oid, action, node)
@@ -166,6 +176,15 @@ def _check_applies(found: Relation, action: Action) -> None:
     )
 
 
+def _run_one(environment: DdlEnvironment, node: ast.AlterTable, oid: int, action: Action) -> Work:
+    """Run one action on one table of a partition tree. Type changes are not combined into one pass."""
+    if action.kind == "alter column type":
+        return alter_columns.alter_types(environment, environment.draft.catalog.table(oid), [action])
+    if node.asynchronous:
+        return _validate_constraint(environment, oid, action, asynchronous=True)
+    return _run(environment, oid, action, node)
+
+
 def _run(environment: DdlEnvironment, oid: int, action: Action, node: ast.AlterTable) -> Work:
     handler = _HANDLERS.get(action.kind)
     if handler is not None:
@@ -198,17 +217,20 @@ def _drop_constraint(environment: DdlEnvironment, oid: int, action: Action) -> W
             "00000", f'constraint "{action.name}" of relation "{table.name}" does not exist, skipping'
         )
         return
+    tables = subtree(environment.draft.catalog, table)
     removal = Removal(environment, cascade=action.cascade)
     removal.add(DropTarget("constraint", oid, found.oid))
     removal.run()
-    if found.kind == "p" and table.row_key:
+    for before in tables:
+        current = environment.draft.catalog.table(before.oid)
+        if not current.row_key or current.primary_key is not None:
+            continue
         # The rows were stored under the dropped primary key. Move them to new storage under hidden row ids.
-        current = environment.draft.catalog.table(oid)
         changed = msgspec.structs.replace(
             table_rewrite.in_new_storage(environment, current, only_moves=True), row_key=()
         )
         environment.draft.put(changed)
-        yield from table_rewrite.rewrite_rows(environment, msgspec.structs.replace(table, indexes=()), changed)
+        yield from table_rewrite.rewrite_rows(environment, msgspec.structs.replace(before, indexes=()), changed)
 
 
 def _validate_constraint(environment: DdlEnvironment, oid: int, action: Action, *, asynchronous: bool = False) -> Work:
@@ -322,6 +344,7 @@ def _set_options(environment: DdlEnvironment, oid: int, action: Action) -> None:
 
 _HANDLERS: dict[str, Handler] = {
     **alter_columns.HANDLERS,
+    **partitions.HANDLERS,
     **policies.HANDLERS,
     **storage_options.HANDLERS,
     "add constraint": _add_constraint,

@@ -79,12 +79,12 @@ def _add_column(environment: DdlEnvironment, oid: int, action: Action) -> Work:
             column = msgspec.structs.replace(column, not_null=True)
     whole = with_column(whole, column)
     renames.update_dependent_views(environment, table, whole.columns)
-    yield from _fill_new_column(environment, table, whole, column)
+    yield from fill_new_column(environment, table, whole, column)
     for node in table_constraints(defined.constraints):
         yield from constraints.add_constraint(environment, oid, node, fresh=False)
 
 
-def _fill_new_column(environment: DdlEnvironment, before: Table, after: Table, column: Column) -> Work:
+def fill_new_column(environment: DdlEnvironment, before: Table, after: Table, column: Column) -> Work:
     """Give existing rows a value for the new column: one constant, a value computed per row, or NULL."""
     draft = environment.draft
     default = Types(draft.catalog).default_of(column) or ("NULL" if is_user_type(column.type) else None)

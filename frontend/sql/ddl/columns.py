@@ -124,14 +124,22 @@ def stored_as(environment: DdlEnvironment, column: Column, storage: str | None, 
     return column
 
 
-def define_column(environment: DdlEnvironment, table: Table, node: ast.ColumnDefinition, number: int) -> DefinedColumn:
-    """Resolve a column definition. Only the name, schema and owner of `table` are used, not its columns."""
+def define_column(
+    environment: DdlEnvironment, table: Table, node: ast.ColumnDefinition, number: int, inherited: Column | None = None
+) -> DefinedColumn:
+    """Resolve a column definition. Only the name, schema and owner of `table` are used, not its columns.
+
+    Args:
+        inherited: In PARTITION OF, the parent's column, which supplies the type.
+    """
     if node.name in SYSTEM_COLUMN_NAMES:
         raise SqlError("42701", f'column name "{node.name}" conflicts with a system column name')
+    serial = 0 if node.type is None else _serial_type(node.type)
     if node.type is None:
-        raise unsupported("CREATE TABLE OF")
-    serial = _serial_type(node.type)
-    if serial:
+        if inherited is None:
+            raise unsupported("CREATE TABLE OF")
+        type_oid, typmod, collation = inherited.type, inherited.typmod, inherited.collation
+    elif serial:
         if node.type.dimensions:
             raise SqlError("0A000", "array of serial is not implemented")
         type_oid, typmod, collation = serial, -1, 0

@@ -20,6 +20,7 @@ from frontend.sql.ddl import expressions, indexes, names, table_rewrite
 from frontend.sql.ddl.options import INDEX_OPTIONS, checked_options
 from frontend.transaction.write_only_buffer import make_readable
 from storage.catalog.objects import Column, Constraint, Index, MaterializedView, Schema, Table, is_temporary
+from storage.catalog.partitions import subtree
 from storage.optimizations import ENABLED
 
 if TYPE_CHECKING:
@@ -41,7 +42,12 @@ _ACTIONS: dict[str, Action] = {
 def add_constraint(environment: DdlEnvironment, table_oid: int, node: ast.Constraint, *, fresh: bool) -> Work:
     """Add one table constraint. Unless the table is `fresh` (empty), build its index or validate the rows."""
     table = environment.draft.catalog.table(table_oid)
-    if node.name is not None and any(constraint.name == node.name for constraint in table.constraints):
+    same = next((constraint for constraint in table.constraints if constraint.name == node.name), None)
+    if same is not None:
+        check = node.expression if fresh and same.parent and node.kind == "check" else None
+        if check and expressions.bind_row_expression(environment, check, table, "CHECK", None).text == same.expression:
+            environment.context.notice("00000", f'merging constraint "{node.name}" with inherited definition')
+            return
         raise SqlError("42710", f'constraint "{node.name}" for relation "{table.name}" already exists')
     match node.kind:
         case "primary key" | "unique":
@@ -95,6 +101,8 @@ def _add_key(environment: DdlEnvironment, table: Table, node: ast.Constraint, fr
     if node.tablespace not in (None, "pg_default"):
         raise SqlError("42704", f'tablespace "{node.tablespace}" does not exist')
     if node.index is not None:
+        if table.partition_key is not None:
+            raise SqlError("0A000", "ALTER TABLE / ADD CONSTRAINT USING INDEX is not supported on partitioned tables")
         yield from _adopt_index(environment, table, node, primary)
         return
     columns = _key_columns(table, node)
@@ -113,7 +121,13 @@ def _add_key(environment: DdlEnvironment, table: Table, node: ast.Constraint, fr
         constraint=constraint_oid,
         immediate=not node.deferrable,
     )
-    changed = indexes.attach(environment, with_constraint(table, _key_constraint(index, node)), index)
+    yield from install_key(environment, table, index, _key_constraint(index, node), fresh)
+
+
+def install_key(environment: DdlEnvironment, table: Table, index: Index, constraint: Constraint, fresh: bool) -> Work:
+    """Add a constraint and its new index to the table, and build the index unless the table is `fresh` (empty)."""
+    primary = index.primary
+    changed = indexes.attach(environment, with_constraint(table, constraint), index)
     if primary and (fresh or (yield from table_rewrite.is_empty(environment, changed))):
         if not fresh:  # Older snapshots and other transactions may still see rows in the old storage.
             changed = table_rewrite.in_new_storage(environment, changed, only_moves=True)
@@ -223,6 +237,8 @@ def _adopt_index(environment: DdlEnvironment, table: Table, node: ast.Constraint
 
 def _add_check(environment: DdlEnvironment, table: Table, node: ast.Constraint, fresh: bool) -> Work:
     assert node.expression is not None
+    if node.no_inherit and table.partition_key is not None:
+        raise SqlError("42P16", f'cannot add NO INHERIT constraint to partitioned table "{table.name}"')
     bound = expressions.bind_row_expression(environment, node.expression, table, "CHECK", None)
     name = node.name
     if name is None:
@@ -262,6 +278,12 @@ def _add_foreign_key(environment: DdlEnvironment, table: Table, node: ast.Constr
     if not isinstance(found, Table) or isinstance(found, MaterializedView):
         raise SqlError("42809", f'referenced relation "{found.name}" is not a table')
     _check_persistence(table, found)
+    if node.not_valid and not fresh and table.partition_key is not None:
+        raise SqlError(
+            "42809",
+            f'cannot add NOT VALID foreign key on partitioned table "{table.name}" referencing relation "{found.name}"',
+            detail="This feature is not yet supported on partitioned tables.",
+        )
     columns = [_foreign_column(table, name) for name in node.columns]
     index, referenced = _referenced_key(environment, found, reference.columns)
     if len(columns) != len(referenced):
@@ -309,10 +331,12 @@ def _add_foreign_key(environment: DdlEnvironment, table: Table, node: ast.Constr
     )
     changed = with_constraint(table, constraint)
     if found.oid == table.oid:
-        changed = _referenced_by(changed, table.oid)
+        changed = referenced_by(changed, table.oid)
         environment.draft.put(changed)
     else:
-        environment.draft.put(changed, _referenced_by(found, table.oid))
+        environment.draft.put(changed, referenced_by(found, table.oid))
+    for partition in subtree(environment.draft.catalog, found)[1:]:  # Their writers must now check the key.
+        environment.draft.hold(partition)
     if not fresh and not node.not_valid:
         yield from table_rewrite.validate_foreign_key(environment, changed, constraint)
 
@@ -341,7 +365,8 @@ def _require_references(environment: DdlEnvironment, table: Table, columns: Sequ
         raise denied("table", table.name)
 
 
-def _referenced_by(table: Table, other: int) -> Table:
+def referenced_by(table: Table, other: int) -> Table:
+    """Return the table with a note that the table with OID `other` has a foreign key to it."""
     if other in table.referenced_by:
         return table
     return msgspec.structs.replace(table, referenced_by=(*table.referenced_by, other))

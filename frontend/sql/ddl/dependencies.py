@@ -24,7 +24,7 @@ from frontend.builtin.keywords import quote_identifier
 from frontend.builtin.procs import proc_by_oid
 from frontend.errors import SqlError
 from frontend.sql.binder.types import Types
-from frontend.sql.ddl import constraints, names
+from frontend.sql.ddl import constraints, names, partition_keys
 from frontend.sql.ddl.attributes import dropped_column, refresh_column_fields
 from frontend.sql.ddl.sequences import regclass_literal, regclass_literals
 from frontend.sql.ddl.stored_texts import names_type
@@ -56,6 +56,7 @@ from storage.catalog.objects import (
     UserType,
     View,
 )
+from storage.catalog.partitions import partitions_of, references_to
 
 if TYPE_CHECKING:
     from frontend.sql.ddl.environment import DdlEnvironment
@@ -82,6 +83,11 @@ class DropTarget:
 def _oldest_first(item: DropTarget) -> int:
     """Return the sort key for dependents. PostgreSQL lists them in OID order."""
     return item.part if item.kind in ("constraint", "policy", "publication entry") else item.oid
+
+
+def _key_expressions(table: Table) -> list[str]:
+    parts = () if table.partition_key is None else table.partition_key.parts
+    return [part.expression for part in parts if part.expression is not None]
 
 
 class Removal:
@@ -152,8 +158,14 @@ class Removal:
                 for constraint in relation.constraints:
                     yield DropTarget("constraint", relation.oid, constraint.oid)
                 yield from self._owned(relation.oid, None)
-            elif isinstance(relation, Index) and relation.constraint:
-                yield DropTarget("constraint", relation.table, relation.constraint)
+                for partition in relation.partitions:
+                    yield DropTarget("relation", partition.table)
+            elif isinstance(relation, Index):
+                if relation.constraint:
+                    yield DropTarget("constraint", relation.table, relation.constraint)
+                for child in partitions_of(self.catalog, self.catalog.table(relation.table)):
+                    copies = [index for index in self.catalog.indexes_of(child) if index.parent == item.oid]
+                    yield from [DropTarget("relation", index.oid) for index in copies]
         elif item.kind == "type":
             made = objects[item.oid]
             if isinstance(made, UserRange):
@@ -173,6 +185,13 @@ class Removal:
             constraint = self._constraint(item)
             if constraint.kind in "pu":
                 yield DropTarget("relation", constraint.index)
+            owner = objects[item.oid]
+            for child in partitions_of(self.catalog, owner) if isinstance(owner, Table) else ():
+                yield from [
+                    DropTarget("constraint", child.oid, each.oid)
+                    for each in child.constraints
+                    if each.parent == item.part
+                ]
         elif item.kind == "column":
             table = objects[item.oid]
             if not isinstance(table, Table):
@@ -246,10 +265,9 @@ class Removal:
                             if item.oid in policy.depends_on:
                                 yield DropTarget("policy", other.oid, policy.oid)
                 if isinstance(relation, Table):
-                    for oid in relation.referenced_by:
-                        for constraint in self.catalog.table(oid).constraints:
-                            if constraint.kind == "f" and constraint.foreign_table == item.oid and oid != item.oid:
-                                yield DropTarget("constraint", oid, constraint.oid)
+                    for referencing, constraint in references_to(self.catalog, relation):
+                        if referencing.oid != item.oid:
+                            yield DropTarget("constraint", referencing.oid, constraint.oid)
                 if isinstance(relation, Relation):
                     yield from named_in_constants(self.catalog).get(regclass_literal(self.environment, relation), ())
                 if isinstance(relation, Table | View):
@@ -271,6 +289,8 @@ class Removal:
                                 yield DropTarget("policy", other.oid, policy.oid)
                 if isinstance(table, Table):
                     yield from self._publication_entries(table, item.part)
+                    if item.part in partition_keys.key_columns(self.environment, table):
+                        yield DropTarget("relation", table.oid)
                     for oid in table.referenced_by:
                         for constraint in self.catalog.table(oid).constraints:
                             if constraint.foreign_table == table.oid and item.part in constraint.foreign_columns:
@@ -339,6 +359,8 @@ class Removal:
                     if any(map(is_of_type, other.columns)) or names_type(other.query, *name, is_query=True):
                         yield DropTarget("relation", other.oid)
                 case Table():
+                    if any(names_type(text, *name) for text in _key_expressions(other)):
+                        yield DropTarget("relation", other.oid)
                     for column in other.columns:
                         if is_of_type(column):
                             yield DropTarget("column", other.oid, column.number)
@@ -466,6 +488,10 @@ class Removal:
                 if isinstance(table, Table):
                     remaining = tuple(other for other in table.indexes if other != oid)
                     draft.put(msgspec.structs.replace(table, indexes=remaining))
+            elif isinstance(index, Table) and index.parent and index.parent not in gone:
+                parent = draft.catalog.table(index.parent)
+                others = tuple([each for each in parent.partitions if each.table != oid])
+                draft.put(msgspec.structs.replace(parent, partitions=others))
         draft.drop(*gone)
         self._drop_attributes()
         self._unpublish(gone)
@@ -582,6 +608,8 @@ def callers(catalog: Catalog) -> dict[tuple[str, str], list[DropTarget]]:
                 if constraint.expression is not None:
                     look(DropTarget("constraint", item.oid, constraint.oid), parsed_expression(constraint.expression))
         elif isinstance(item, Table):
+            for expression in _key_expressions(item):
+                look(DropTarget("relation", item.oid), parsed_expression(expression))
             for column in item.columns:
                 if column.default is not None and not column.dropped:
                     kind = "column" if column.generated else "default"

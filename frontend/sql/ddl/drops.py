@@ -151,6 +151,12 @@ def _drop_relations(environment: DdlEnvironment, node: ast.Drop) -> None:
         if not environment.context.principal.owns(names.schema_of(environment, found)):
             names.require_owner(environment, found)
         _check_droppable(environment, found)
+        if (
+            node.concurrently
+            and isinstance(found, Index)
+            and environment.draft.catalog.table(found.table).partition_key
+        ):
+            raise SqlError("0A000", f'cannot drop partitioned index "{found.name}" concurrently')
         removal.add(DropTarget("relation", found.oid))
     removal.run()
 
@@ -170,6 +176,10 @@ def _missing(environment: DdlEnvironment, node: ast.Drop, missing_schema: str | 
 def _check_droppable(environment: DdlEnvironment, found: Relation) -> None:
     """Raise 2BP01 for an index owned by a constraint, or for the sequence of an identity column."""
     catalog = environment.draft.catalog
+    if isinstance(found, Index) and found.parent:
+        parent = catalog.index(found.parent).name
+        message = f"cannot drop index {found.name} because index {parent} requires it"
+        raise SqlError("2BP01", message, hint=f"You can drop index {parent} instead.")
     if isinstance(found, Index) and found.constraint:
         table = catalog.table(found.table)
         raise SqlError(

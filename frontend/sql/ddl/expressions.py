@@ -128,6 +128,15 @@ def bind_default(
     return _described(bound, node, environment, None)
 
 
+def value_for(environment: DdlEnvironment, node: ast.Expression, table: Table, column: Column) -> Any:
+    """Evaluate an expression without column references now, and cast it to the type of `column`."""
+    bound = _bind(environment, node, "DEFAULT", target=(column.name, column.type, column.typmod))
+    if isinstance(bound.expression, logical.Constant):
+        return bound.expression.value
+    check_functions(environment.context, bound.functions)
+    return row_values(table, [bound.expression], environment.context)(())[0]
+
+
 def bind_row_expression(
     environment: DdlEnvironment,
     node: ast.Expression,

@@ -14,7 +14,7 @@ import msgspec
 from frontend.builtin import catalog_rows as system_facts
 from frontend.errors import SqlError, unsupported
 from frontend.sql.binder.types import Types
-from frontend.sql.ddl import expressions, index_jobs, names, table_rewrite
+from frontend.sql.ddl import expressions, index_jobs, inherited, names, partition_keys, table_rewrite
 from frontend.sql.ddl.columns import resolve_collation
 from frontend.sql.ddl.options import INDEX_OPTIONS, checked_options
 from frontend.sql.parser import ast
@@ -52,6 +52,8 @@ def create_index(environment: DdlEnvironment, node: ast.CreateIndex) -> Steps:
             else "This operation is not supported for indexes.",
         )
     names.require_no_pending(environment, found, "CREATE INDEX")
+    if found.partition_key is not None and (node.concurrently or node.asynchronous):
+        raise SqlError("0A000", f'cannot create index on partitioned table "{found.name}" concurrently')
     if node.tablespace not in (None, "pg_default"):
         raise SqlError("42704", f'tablespace "{node.tablespace}" does not exist')
     check_method(node.method, unique=node.unique)
@@ -82,7 +84,7 @@ def create_index(environment: DdlEnvironment, node: ast.CreateIndex) -> Steps:
         options=checked_options(node.options, INDEX_OPTIONS[method]),
         method=method,
     )
-    if is_job:
+    if is_job or (node.only and found.partitions):
         index = msgspec.structs.replace(index, valid=False)
     table = attach(environment, found, index)
     if is_job:
@@ -90,6 +92,8 @@ def create_index(environment: DdlEnvironment, node: ast.CreateIndex) -> Steps:
         index_jobs.submit(environment, table, index, command)
     else:
         yield from table_rewrite.build_index(environment, table, index)
+    if not node.only:
+        yield from inherited.to_partitions(environment, table.oid, index)
     return "CREATE INDEX"
 
 
@@ -135,6 +139,7 @@ def _check_simple(method: IndexMethod, node: ast.CreateIndex) -> None:
 
 def attach(environment: DdlEnvironment, table: Table, index: Index) -> Table:
     """Add the index to the table, write both catalog records in this transaction, and return the updated table."""
+    partition_keys.check_unique_index(table, index)
     changed = msgspec.structs.replace(
         table, indexes=(*table.indexes, index.oid), next_index_id=max(table.next_index_id, index.index_id + 1)
     )
@@ -162,7 +167,7 @@ def index_record(
     """Build the catalog record of a new index. If `name` is None, generate one by PostgreSQL's rules."""
     if len(elements) + len(including) > KEY_COLUMNS_MAX:
         raise SqlError("54011", f"cannot use more than {KEY_COLUMNS_MAX} columns in an index")
-    parts = [_key_part(environment, table, element, method) for element in elements]
+    parts = [key_part(environment, table, element, method) for element in elements]
     included = [_included(table, element) for element in including]
     where = None if predicate is None else _predicate_text(environment, table, predicate)
     if name is None:
@@ -234,7 +239,7 @@ def rebound_index(environment: DdlEnvironment, index: Index, before: Table, afte
             descending=part.descending,
             nulls_first=part.nulls_first,
         )
-        return msgspec.structs.replace(_key_part(environment, after, element, index.method), collation=part.collation)
+        return msgspec.structs.replace(key_part(environment, after, element, index.method), collation=part.collation)
 
     key, predicate = tuple([rebound(part) for part in index.key]), index.predicate
     if predicate is not None and is_affected(predicate):
@@ -287,7 +292,8 @@ def _expression_name(expression: ast.Expression | None) -> str:
     return "expr"
 
 
-def _key_part(environment: DdlEnvironment, table: Table, element: ast.IndexElement, method: IndexMethod) -> KeyPart:
+def key_part(environment: DdlEnvironment, table: Table, element: ast.IndexElement, method: IndexMethod) -> KeyPart:
+    """Resolve one column or expression of an index or of a partition key."""
     types = Types(environment.draft.catalog)
     expression: str | None = None
     name, node = element.name, element.expression

@@ -29,7 +29,7 @@ from frontend.sql.compiler.domains import domains_of, value_row
 from frontend.sql.compiler.foreign_keys import ParentFinder
 from frontend.sql.compiler.row_writer import primary_columns, value_text
 from frontend.sql.ddl import expressions
-from frontend.sql.ddl.table_rewrite import Row, entries_maker, index_key_text
+from frontend.sql.ddl.table_rewrite import Row, entries_maker, index_key_text, table_writer
 from frontend.sql.executor.key_types import in_parent_types, types_of
 from frontend.types import oids
 from storage.catalog.catalog import Catalog
@@ -203,6 +203,17 @@ class _TableCheck:
         for column in self._table.columns:
             if not column.dropped:
                 yield from self._domain_checks(column)
+        if self._table.parent:
+            yield "", self._bound_check()
+
+    def _bound_check(self) -> RowCheck:
+        fits = table_writer(self._environment, self._table).fits
+
+        def check(key: bytes, row: Row) -> None:
+            if fits is not None and not fits(row, self._context):
+                self._report("", "row outside the partition's bound", self._row_text(row))
+
+        return check
 
     def _domain_checks(self, column: Column) -> Iterator[tuple[str, RowCheck]]:
         for domain in domains_of(self._catalog, column.type):

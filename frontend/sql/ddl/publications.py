@@ -80,7 +80,7 @@ def create_publication(environment: DdlEnvironment, node: ast.CreatePublication)
     tables = _named(environment, node.tables, with_filters=True)
     _check_column_lists(environment, node.name, tables, bool(schemas))
     publication = _with_tables(environment, publication, tables, again=True)
-    environment.draft.put(_with_schemas(environment, publication, schemas, again=True))
+    _put(environment, _with_schemas(environment, publication, schemas, again=True))
     return "CREATE PUBLICATION"
 
 
@@ -90,7 +90,7 @@ def alter_publication(environment: DdlEnvironment, node: ast.AlterPublication) -
     publication = require_publication(environment, node.name)
     names.require_owner(environment, publication)
     if node.action == "options":
-        environment.draft.put(_with_options(publication, node.options))
+        _put(environment, _with_options(publication, node.options))
         return "ALTER PUBLICATION"
     schemas = _schemas(environment, node.schemas)
     _check_may_name(environment.context.principal, publication, node, schemas)
@@ -110,8 +110,22 @@ def alter_publication(environment: DdlEnvironment, node: ast.AlterPublication) -
             )
             raise SqlError("22023", f'cannot add schema to publication "{node.name}"', detail=detail)
         publication = _with_schemas(environment, publication, schemas, again=not adds)
-    environment.draft.put(publication)
+    _put(environment, publication)
     return "ALTER PUBLICATION"
+
+
+def _put(environment: DdlEnvironment, publication: Publication) -> None:
+    """Store a publication. Raise 22023 if it filters a partitioned table whose partitions are published themselves."""
+    for entry in () if publication.via_root else publication.tables:
+        table = environment.draft.catalog.table(entry.table)
+        if table.partition_key is not None and (entry.filter is not None or entry.columns is not None):
+            what = "column list" if entry.filter is None else "publication WHERE clause"
+            raise SqlError(
+                "22023",
+                f'cannot use {what} for relation "{table.name}"',
+                detail=f"A {what} cannot be used for a partitioned table when publish_via_partition_root is false.",
+            )
+    environment.draft.put(publication)
 
 
 def rename_publication(environment: DdlEnvironment, name: str, new_name: str) -> None:

@@ -15,12 +15,13 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from frontend.access.privileges import not_owner
-from frontend.errors import SqlError
+from frontend.errors import SqlError, unsupported
 from frontend.sql.ddl import names, table_rewrite
 from frontend.sql.ddl.indexes import rebuild_index
 from frontend.sql.ddl.storage_options import own_index, require_valid
 from frontend.sql.ddl.utility_options import boolean_option
 from storage.catalog.objects import Index, Table
+from storage.catalog.partitions import subtree
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -67,11 +68,15 @@ def _reindex_relation(environment: DdlEnvironment, node: ast.Reindex) -> Work:
         article = "an index" if node.kind == "index" else "a table or materialized view"
         raise SqlError("42809", f'"{found.name}" is not {article}')
     names.require_owner(environment, found)
-    if isinstance(found, Table) and not found.indexes:
+    if isinstance(found, Table) and not found.indexes and found.partition_key is None:
         concurrently = " that can be reindexed concurrently" if node.concurrently else " to reindex"
         environment.context.notice("00000", f'table "{found.name}" has no indexes{concurrently}')
     indexes = [found] if isinstance(found, Index) else environment.draft.catalog.indexes_of(found)
-    for index in indexes:
+    catalog = environment.draft.catalog
+    for table in subtree(catalog, found if isinstance(found, Table) else catalog.table(found.table))[1:]:
+        known = {index.oid for index in indexes}
+        indexes += [index for index in catalog.indexes_of(table) if index.parent in known or isinstance(found, Table)]
+    for index in [index for index in indexes if catalog.table(index.table).partition_key is None]:
         if index.valid and (node.concurrently or index.holds_rows):
             continue
         if node.concurrently and isinstance(found, Table):
@@ -106,6 +111,8 @@ def cluster(environment: DdlEnvironment, node: ast.Cluster) -> Steps:
     if index.predicate is not None:
         raise SqlError("0A000", f'cannot cluster on partial index "{index.name}"')
     require_valid(index)
+    if table.partition_key is not None:
+        raise unsupported("CLUSTER of a partitioned table", hint="Cluster each partition.")
     table = msgspec.structs.replace(table, clustered_on=index.oid)
     environment.draft.put(table)
     yield from _put_in_order(environment, table)

@@ -35,6 +35,7 @@ from storage.catalog.objects import (
     CatalogObject,
     Column,
     Index,
+    KeyPart,
     MaterializedView,
     Relation,
     Sequence,
@@ -42,6 +43,7 @@ from storage.catalog.objects import (
     View,
     is_temporary,
 )
+from storage.catalog.partitions import subtree
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -172,20 +174,29 @@ def _rename_column(environment: DdlEnvironment, node: ast.Rename) -> str:
         raise SqlError("42703", f'column "{old}" does not exist')
     if names.find_column(found, node.new_name) is not None:
         raise SqlError("42701", f'column "{node.new_name}" of relation "{found.name}" already exists')
-    policies.column_renamed(environment, found.oid, column.number, node.new_name)
+    if isinstance(found, Table) and found.parent:
+        raise SqlError("42P16", f'cannot rename inherited column "{old}"')
+    if isinstance(found, Table) and found.partitions and node.only:
+        raise SqlError("42P16", f'inherited column "{old}" must be renamed in child tables too')
+    for relation in subtree(environment.draft.catalog, found) if isinstance(found, Table) else [found]:
+        _rename_own_column(environment, relation, names.require_column(relation, old), node.new_name)
+    return tag
+
+
+def _rename_own_column(environment: DdlEnvironment, found: Table | View, column: Column, new_name: str) -> None:
+    policies.column_renamed(environment, found.oid, column.number, new_name)
     if isinstance(found, Table):
         found = environment.draft.catalog.table(found.oid)
     columns = list(found.columns)
-    columns[column.number - 1] = msgspec.structs.replace(column, name=node.new_name)
+    columns[column.number - 1] = msgspec.structs.replace(column, name=new_name)
     draft = environment.draft
     changes: dict[int, CatalogObject] = {}
     if isinstance(found, Table):
-        changes.update(_renamed_texts(environment, found, columns, old, node.new_name))
+        changes.update(_renamed_texts(environment, found, columns, column.name, new_name))
     else:
         changes[found.oid] = msgspec.structs.replace(found, columns=tuple(columns))
     draft.apply(changes)
     update_dependent_views(environment, found, tuple(columns))
-    return tag
 
 
 def update_dependent_views(environment: DdlEnvironment, before: Table | View, columns: tuple[Column, ...]) -> None:
@@ -222,14 +233,21 @@ def _renamed_texts(
         )
         for constraint in table.constraints
     )
-    changes[table.oid] = msgspec.structs.replace(table, columns=tuple(columns), constraints=constraints)
-    for index in environment.draft.catalog.indexes_of(table):
-        key = tuple(
+
+    def renamed(parts: tuple[KeyPart, ...]) -> tuple[KeyPart, ...]:
+        return tuple(
             part
             if part.expression is None
             else msgspec.structs.replace(part, expression=expression_with_column_renamed(part.expression, old, new))
-            for part in index.key
+            for part in parts
         )
+
+    if table.partition_key is not None:
+        partition_key = msgspec.structs.replace(table.partition_key, parts=renamed(table.partition_key.parts))
+        table = msgspec.structs.replace(table, partition_key=partition_key)
+    changes[table.oid] = msgspec.structs.replace(table, columns=tuple(columns), constraints=constraints)
+    for index in environment.draft.catalog.indexes_of(table):
+        key = renamed(index.key)
         predicate = index.predicate
         if predicate is not None:
             predicate = expression_with_column_renamed(predicate, old, new)
@@ -259,6 +277,14 @@ def _rename_constraint(environment: DdlEnvironment, node: ast.Rename) -> str:
     if any(item.name == node.new_name for item in found.constraints):
         raise SqlError("42710", f'constraint "{node.new_name}" for relation "{found.name}" already exists')
     changes: dict[int, CatalogObject] = {found.oid: _with_constraint_name(found, constraint.oid, node.new_name)}
+    if constraint.kind == "c" and constraint.parent:
+        raise SqlError("42P16", f'cannot rename inherited constraint "{old}"')
+    for child in subtree(environment.draft.catalog, found)[1:] if constraint.kind == "c" else ():
+        if node.only:
+            raise SqlError("42P16", f'inherited constraint "{old}" must be renamed in child tables too')
+        if any(item.name == node.new_name for item in child.constraints):
+            raise SqlError("42710", f'constraint "{node.new_name}" for relation "{child.name}" already exists')
+        changes[child.oid] = _with_constraint_name(child, names.require_constraint(child, old).oid, node.new_name)
     if constraint.kind in "pu":
         if environment.draft.catalog.relation(found.schema, node.new_name) is not None:
             raise names.duplicate_relation(node.new_name)

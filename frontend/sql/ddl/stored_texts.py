@@ -33,6 +33,9 @@ def with_texts(item: CatalogObject, expression: Change, query: Change) -> Catalo
         case Table():
             constraints = [replace(each, expression=changed(each.expression)) for each in item.constraints]
             policies = [replace(each, using=changed(each.using), check=changed(each.check)) for each in item.policies]
+            if item.partition_key is not None:
+                parts = [replace(part, expression=changed(part.expression)) for part in item.partition_key.parts]
+                item = replace(item, partition_key=replace(item.partition_key, parts=tuple(parts)))
             return replace(
                 item, columns=columns(item.columns), constraints=tuple(constraints), policies=tuple(policies)
             )

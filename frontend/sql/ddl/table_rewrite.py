@@ -18,7 +18,7 @@ import msgspec
 from frontend.builtin.keywords import quote_identifier
 from frontend.errors import SqlError
 from frontend.sql.binder.statement import Query, StatementBinding
-from frontend.sql.binder.write_targets import bind_write_target, new_row_ids
+from frontend.sql.binder.write_targets import bind_own_target, new_row_ids
 from frontend.sql.compiler.foreign_keys import PendingCheck, parent_finder, prefetch_checks
 from frontend.sql.compiler.row_writer import RowWriter, value_text
 from frontend.sql.ddl import expressions, names
@@ -51,7 +51,7 @@ _kind = itemgetter(2)
 def table_writer(environment: DdlEnvironment, table: Table) -> RowWriter:
     """Return a writer for rows of the table, as defined after this transaction's uncommitted DDL."""
     binding = StatementBinding(environment.draft.catalog, expressions.STORED_PATH, registry, environment.context)
-    target = bind_write_target(binding, table, new_row_ids(Query(binding), table))
+    target = bind_own_target(binding, table, new_row_ids(Query(binding), table))
     check_functions(environment.context, binding.functions)
     return RowWriter(target)
 
@@ -277,7 +277,7 @@ def _complete_indexes(environment: DdlEnvironment, table: Table, only_kept: bool
     With `only_kept`, mark only the indexes that writers maintain.
     """
     catalog = environment.draft.catalog
-    indexes = [catalog.objects.get(oid) for oid in table.indexes]
+    indexes = [catalog.objects.get(oid) for oid in table.indexes if table.partition_key is None]
     unfinished = [index for index in indexes if isinstance(index, Index) and not index.valid]
     if only_kept:
         unfinished = [index for index in unfinished if index.is_maintained]

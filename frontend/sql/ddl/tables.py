@@ -1,4 +1,4 @@
-"""CREATE TABLE, from column definitions, LIKE, or AS query.
+"""CREATE TABLE, from column definitions, LIKE, PARTITION OF, or AS query.
 
 The table is put into the draft without constraints as soon as its columns are known. Each constraint is then added by
 the same function that ALTER TABLE uses. Expressions are bound after all columns exist.
@@ -12,7 +12,7 @@ import msgspec
 
 from frontend.errors import SqlError, unsupported
 from frontend.sql.binder.types import Types
-from frontend.sql.ddl import constraints, indexes, names
+from frontend.sql.ddl import constraints, indexes, names, partition_keys, partitions
 from frontend.sql.ddl.columns import (
     COLUMNS_MAX,
     DefinedColumn,
@@ -71,15 +71,23 @@ def create_table(environment: DdlEnvironment, node: ast.CreateTable) -> Steps:
     draft.rely_on(schema.oid)
     if run is not None:
         return (yield from _create_table_as(environment, table, node, run))
-    yield from _define(environment, table, node.elements)
+    yield from _define(environment, table, node)
     return "CREATE TABLE"
 
 
 def _refuse(node: ast.CreateTable) -> None:
+    if node.inherits and node.partition_by is not None:
+        raise SqlError("42P17", "cannot create partitioned table as inheritance child")
     if node.inherits:
         raise unsupported("table inheritance")
-    if node.partition_by is not None or node.partition_of is not None:
-        raise unsupported("table partitioning")
+    if node.partition_by is not None and node.query is not None:
+        raise SqlError("42601", 'syntax error at or near "AS"')
+    if node.partition_by is not None and node.options:
+        raise SqlError(
+            "42809",
+            "cannot specify storage parameters for a partitioned table",
+            hint="Specify storage parameters for its leaf partitions instead.",
+        )
     if node.of_type is not None:
         raise unsupported("CREATE TABLE OF")
     if node.method not in (None, "heap"):
@@ -88,16 +96,19 @@ def _refuse(node: ast.CreateTable) -> None:
         raise SqlError("42704", f'tablespace "{node.tablespace}" does not exist')
 
 
-def _define(
-    environment: DdlEnvironment,
-    table: Table,
-    elements: list[ast.ColumnDefinition | ast.Constraint | ast.TableLike],
-) -> Steps:
+def _define(environment: DdlEnvironment, table: Table, node: ast.CreateTable) -> Steps:
     draft = environment.draft
     defined: list[DefinedColumn] = []
     wanted: list[ast.Constraint] = []
     likes: list[tuple[ast.TableLike, Table | View, dict[int, int]]] = []
     reserved: list[Sequence] = []
+    elements = node.elements
+    parent = None if node.partition_of is None else partitions.parent_of_new(environment, node.partition_of, table)
+    if parent is not None:
+        options = [element for element in elements if isinstance(element, ast.ColumnDefinition)]
+        elements = [element for element in elements if isinstance(element, ast.Constraint)]
+        defined = partitions.inherited_columns(environment, parent, table, options)
+        wanted = [constraint for column in defined for constraint in column.constraints]
     for element in elements:
         number = len(defined) + 1
         if isinstance(element, ast.ColumnDefinition):
@@ -130,7 +141,11 @@ def _define(
         with_default(environment, table, item.column, item.default) if item.default is not None else item.column
         for item in defined
     )
-    draft.put(msgspec.structs.replace(table, columns=bound))
+    table = msgspec.structs.replace(table, columns=bound)
+    key = None if node.partition_by is None else partition_keys.partition_key(environment, table, node.partition_by)
+    draft.put(msgspec.structs.replace(table, partition_key=key))
+    if parent is not None and node.partition_bound is not None:
+        yield from partitions.attach(environment, parent.oid, table.oid, node.partition_bound, fresh=True)
     references = [
         item for item in wanted if item.kind == "foreign key"
     ]  # Added last: a foreign key may reference this table by a key that LIKE copies.
@@ -237,6 +252,7 @@ def _like_constraints(
                 oid=draft.new_oid(table_oid),
                 columns=tuple(mapping[number] for number in constraint.columns),
                 comment=constraint.comment if with_comments else None,
+                parent=0,
             )
             draft.put(constraints.with_constraint(draft.catalog.table(table_oid), copied))
     if "indexes" in node.including:
@@ -286,11 +302,12 @@ def _copy_index(
         version=0,
         acl=None,
         valid=True,
+        parent=0,
         immediate=index.immediate or not index.valid,
     )
     if owner is not None:
         constraint = msgspec.structs.replace(
-            owner, oid=constraint_oid, name=name, columns=numbers, index=copied.oid, comment=None
+            owner, oid=constraint_oid, name=name, columns=numbers, index=copied.oid, comment=None, parent=0
         )
         table = constraints.with_constraint(table, constraint)
     if index.primary:

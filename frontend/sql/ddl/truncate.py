@@ -11,6 +11,7 @@ from frontend.sql.ddl import names, table_rewrite
 from frontend.sql.ddl.environment import as_generator
 from frontend.sql.ddl.sequences import restarted
 from storage.catalog.objects import Sequence, Table
+from storage.catalog.partitions import ancestors, subtree
 
 if TYPE_CHECKING:
     from frontend.sql.ddl.environment import DdlEnvironment
@@ -25,11 +26,17 @@ def truncate(environment: DdlEnvironment, node: ast.Truncate) -> str:
     for target in node.targets:
         table = names.require_table(environment, target.relation)
         principal.require_relation(table, "D")
-        chosen[table.oid] = table
+        if target.only and table.partition_key is not None:
+            raise SqlError(
+                "42809",
+                "cannot truncate only a partitioned table",
+                hint="Do not specify the ONLY keyword, or use TRUNCATE ONLY on the partitions directly.",
+            )
+        chosen.update({each.oid: each for each in subtree(catalog, table)})
     waiting = list(chosen.values())
     while waiting:
-        table = waiting.pop()
-        for oid in table.referenced_by:
+        table = waiting.pop(0)
+        for oid in [oid for each in (table, *ancestors(catalog, table)) for oid in each.referenced_by]:
             if oid in chosen:
                 continue
             referencing = catalog.table(oid)

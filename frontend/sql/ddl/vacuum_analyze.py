@@ -18,6 +18,7 @@ from frontend.sql.planner.statistics import record
 from frontend.sql.system_catalog import registry
 from frontend.transaction.dpu import ACCESS_BYTES_MIN
 from storage.catalog.objects import Index, Sequence, Table, View
+from storage.catalog.partitions import leaves
 from storage.encoding import keys
 
 if TYPE_CHECKING:
@@ -33,7 +34,8 @@ def vacuum(environment: DdlEnvironment, node: ast.Vacuum) -> Steps:
     analyze = _checked_options(node)
     tables = _targets(environment, node, tag)
     if analyze:
-        for table in tables:
+        catalog = environment.draft.catalog
+        for table in {leaf.oid: leaf for named in tables for leaf in leaves(catalog, named)}.values():
             yield from _analyze(environment, table)
     return tag
 

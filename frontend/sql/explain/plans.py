@@ -216,6 +216,8 @@ class PlanDescriber:
             return self._sort(plan)
         if isinstance(plan, logical.SetOperation):
             return self._set_operation(plan)
+        if isinstance(plan, logical.Append):
+            return {"Node Type": "Append", "Plans": [_as(self._node(arm), "Member") for arm in plan.arms]}
         if isinstance(plan, logical.Distinct) and plan.on is None:
             keys = [self._texts.output_column(column) for column in plan.columns]
             return {**_HASHED, "Group Key": keys, "Plans": self._children(plan.input)}

@@ -97,6 +97,8 @@ class EstimatedWork:
             return [(node.left, loops, share), (node.right, loops * share * rows(node.left), needed)]
         if isinstance(node, HashJoin | NestedLoop):
             return [(node.left, loops, share), (node.right, loops, 1.0)]
+        if isinstance(node, logical.Append) and node.is_single:
+            return [(arm, loops / len(node.arms), share) for arm in node.arms]
         if isinstance(node, HashLookup):  # the first lookup scans the input, and the second builds the hash table
             return [(node.input, min(loops, 2.0), 1.0)]
         if isinstance(node, _Modification) or (isinstance(node, _BLOCKING) and not isinstance(node, _STREAMING)):

@@ -1,7 +1,7 @@
 """PostgreSQL's SQL-callable hash functions, such as hashtext.
 
 The hash is Bob Jenkins's lookup3 (2006, public domain) over little-endian words, with the same seed as in PostgreSQL.
-Boreal does not use these functions internally, because they are slow in Python (2 µs or more per call).
+Boreal itself uses these functions only for hash partitions, because they are slow in Python (2 µs or more per call).
 """
 
 from __future__ import annotations
@@ -89,6 +89,11 @@ def _fold_bigint(value: int) -> int:
     return (value & _MASK) ^ (high if value >= 0 else ~high & _MASK)
 
 
+def hash_bytes_extended(data: bytes, seed: int) -> int:
+    """Return PostgreSQL's 64-bit hash of a byte string, as a signed number."""
+    return _int8(*_hash(data, seed & (1 << 64) - 1))
+
+
 @scalar("hashtext(text)")
 def hash_text(text: str) -> int:
     return _int4(_hash(text.encode())[1])
@@ -96,7 +101,7 @@ def hash_text(text: str) -> int:
 
 @scalar("hashtextextended(text,int8)")
 def hash_text_extended(text: str, seed: int) -> int:
-    return _int8(*_hash(text.encode(), seed & (1 << 64) - 1))
+    return hash_bytes_extended(text.encode(), seed)
 
 
 @scalar("hashinet(inet)")

@@ -393,7 +393,8 @@ class Scan(Plan):
 
     `attributes[i]` is the attribute number, possibly a pseudo one, of `columns[i]`. The planner sets `path` to an
     `AccessPath` and can move filter conditions into it. `repeated` holds the attributes that the planner knows to have
-    few distinct values.
+    few distinct values. `layout` rearranges the WHOLE_ROW of a partition to match its partitioned table (see
+    `storage.catalog.partitions.row_layout`).
     """
 
     table: Table
@@ -401,6 +402,48 @@ class Scan(Plan):
     attributes: tuple[int, ...]
     path: Any = None
     repeated: frozenset[int] = frozenset()
+    layout: tuple[int, ...] | None = None
+
+
+@plan_node
+class BoundKey:
+    """The partition key of `table`, over some row. A part is None if the row lacks one of its columns."""
+
+    table: Table
+    parts: tuple[Expression | None, ...]
+
+
+@plan_node
+class PartitionedScan(Plan):
+    """A scan of a partitioned table, which the planner replaces by scans of the leaves of its tree.
+
+    `attributes` are as in `Scan`. `keys` has an item for each partitioned table of the tree.
+    """
+
+    table: Table
+    alias: str
+    attributes: tuple[int, ...]
+    leaves: tuple[Table, ...]
+    keys: tuple[BoundKey, ...]
+
+
+@plan_node
+class Append(Plan):
+    """The rows of some partitions, one partition after the other. Each arm has the same columns as this node.
+
+    Attributes:
+        tables: The OID of each arm's partition.
+        select: If set, a function from the results of `values` to the OIDs of the partitions that must be read.
+        is_single: At most one arm is selected.
+        sorted_by: An expression whose values in each arm are less than those in the next, or None.
+    """
+
+    arms: tuple[Plan, ...]
+    tables: tuple[int, ...]
+    values: tuple[Expression, ...] = ()
+    select: Any = None
+    is_single: bool = False
+    sorted_by: Expression | None = field(default=None, metadata={"evaluated": False})
 
 
 @plan_node
@@ -736,6 +779,11 @@ class WriteTarget:
         parents: The tables that this table's foreign keys reference.
         referencing: (table, constraint) for each foreign key that references this table.
         policies: Row-level security checks over `row_ids`, applied to new rows before the constraints.
+        ancestors: For a partition that is written directly, the keys of its parent, grandparent and so on.
+        keys, leaves: For a partitioned table, the keys of all partitioned tables in its tree, and the targets to which
+            rows are routed. `checked_later` and `referencing` then only tell whether any leaf has such constraints.
+        routed_from: For such a leaf, the partitioned table. Errors show rows as that table's.
+        partition_id: The column id by which RETURNING refers to the OID of the leaf that holds the row.
     """
 
     table: Table
@@ -747,6 +795,11 @@ class WriteTarget:
     checked_later: tuple[Constraint, ...] = ()
     parents: tuple[Table, ...] = ()
     referencing: tuple[tuple[Table, Constraint], ...] = ()
+    ancestors: tuple[BoundKey, ...] = ()
+    keys: tuple[BoundKey, ...] = ()
+    leaves: tuple[WriteTarget, ...] = ()
+    routed_from: Table | None = None
+    partition_id: int = 0
     policies: tuple[PolicyCheck, ...] = ()
 
 

@@ -178,7 +178,7 @@ def free_columns(node: object) -> frozenset[int]:
         elif isinstance(item, logical.MergeAction):
             made.update([column.id for column, _ in item.records])
         elif isinstance(item, logical.WriteTarget):
-            made.update(item.row_ids)
+            made.update((*item.row_ids, item.partition_id))
         elif isinstance(item, logical.OnConflict):
             made.update(item.existing_ids)
             made.update(item.excluded_ids)

@@ -12,7 +12,8 @@ A plan that is read only in part, under a LIMIT, costs its startup plus that fra
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
 from typing import Any, NamedTuple
 
 from frontend.sql.executor.key_types import is_key_compatible
@@ -47,6 +48,7 @@ from frontend.sql.planner.access_paths import (
     shapes,
     stripped,
 )
+from frontend.sql.planner.partitions import partition_scan
 from frontend.sql.planner.probes import Probes, is_known_at_start
 from frontend.sql.planner.sampling import IndexedExpression, KnownColumn
 from frontend.sql.planner.statistics import TableStatistics
@@ -137,6 +139,8 @@ class Estimates(SelectivityEstimator):
                 for column, attribute in zip(item.columns, item.attributes, strict=True):
                     if attribute > 0:
                         origins[column.id] = item.table, attribute
+            elif isinstance(item, logical.PartitionedScan) and item.leaves:
+                self.learn(partition_scan(item, max(item.leaves, key=self.statistics.rows)))
             elif isinstance(item, logical.Filter):
                 self._fixed.update([column.id for column in fixed_columns(item.condition)])
                 self.has_one_time_filter |= any(not walk.free_columns(part) for part in conjuncts(item.condition))
@@ -148,6 +152,15 @@ class Estimates(SelectivityEstimator):
                         origins[column.id] = value
             elif isinstance(item, logical.Aggregate):
                 origins.update(zip([column.id for column in item.columns], item.keys, strict=False))
+
+    @contextmanager
+    def within_partition(self, arm: logical.Plan) -> Iterator[None]:
+        """Use the statistics of one arm of an Append. All arms have the same column ids."""
+        origins, indexed, estimates = self._origins, self._indexed, self.probes.estimates
+        self._origins, self._indexed, self.probes.estimates = dict(origins), [], False
+        self.learn(arm)
+        yield
+        self._origins, self._indexed, self.probes.estimates = origins, indexed, estimates
 
     def _learn_expressions(self, scan: logical.Scan) -> None:
         for shape in self.shapes(scan) if scan.table.indexes else ():
@@ -448,6 +461,10 @@ class Estimates(SelectivityEstimator):
             if isinstance(node.path, AccessPath):
                 return node.path.rows
             return self.statistics.rows(node.table)
+        if isinstance(node, logical.PartitionedScan):
+            return max(sum(map(self.statistics.rows, node.leaves)), 1.0)
+        if isinstance(node, logical.Append):
+            return sum(map(self.rows, node.arms)) * _share_of_arms(node)
         if isinstance(node, logical.Filter):
             path = node.input.path if isinstance(node.input, logical.Scan) else None
             known = path.conditions if isinstance(path, AccessPath) else ()
@@ -555,6 +572,10 @@ class Estimates(SelectivityEstimator):
                 per_row = ROW_COST if node.path.index is None and not node.path.arms else ENTRY_COST
                 return Cost(SEEK_COST, SEEK_COST * node.path.lookups + self.rows(node) * per_row)
             return Cost(SEEK_COST, SEEK_COST + self.rows(node) * ROW_COST)
+        if isinstance(node, logical.Append):
+            costs = [self.cost(arm) for arm in node.arms] or [Cost(0.0, 0.0)]
+            total = sum([cost.total for cost in costs]) * _share_of_arms(node)
+            return Cost(min(costs[0].startup, total), total)
         if isinstance(node, logical.VirtualScan):
             return Cost(0.0, LOOKUP_COST if node.path is not None else FUNCTION_ROWS * LOOP_COST)
         if isinstance(node, NestedLoop):
@@ -698,3 +719,8 @@ def _unchanged(_: object, value: Any) -> Any:
 def reference_to(column: logical.Column) -> logical.ColumnRef:
     """Return an expression that refers to `column`."""
     return logical.ColumnRef(type=column.type, typmod=column.typmod, id=column.id)
+
+
+def _share_of_arms(node: logical.Append) -> float:
+    """Estimate the fraction of an Append's arms that one execution reads."""
+    return 1.0 / len(node.arms) if node.is_single and node.arms else 1.0

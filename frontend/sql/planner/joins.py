@@ -45,6 +45,7 @@ REPLANNED_COST_MIN = 500.0
 """Minimum estimated cost in µs of a join input for replanning it as a subplan that runs per outer row."""
 
 _PASS_CONDITIONS = (
+    logical.PartitionedScan,
     logical.SetOperation,
     logical.Aggregate,
     logical.Distinct,

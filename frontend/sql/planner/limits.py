@@ -1,6 +1,6 @@
 """LIMIT pushdown: logical plans that produce only the first rows of a UNION ALL or of a window's input.
 
-    ORDER BY … LIMIT n over UNION ALL     each arm is sorted and limited to n rows
+    ORDER BY … LIMIT n over UNION ALL     each arm is sorted and limited to n rows; likewise each partition
     LIMIT n over a window                 the input is sorted and limited to n rows, their peers and any lookahead
     row_number() <= n                     the same, if there is no PARTITION BY
 
@@ -18,6 +18,7 @@ from frontend.sql.plan import logical, walk
 from frontend.sql.planner.access_paths import stripped
 from frontend.sql.planner.cost import reference_to
 from frontend.sql.planner.leakproof import is_leakproof
+from frontend.sql.planner.partitions import expanded
 from frontend.sql.planner.probes import is_known_at_start
 from frontend.types import oids
 
@@ -73,6 +74,12 @@ def push_down_limit(
         return None if inner is None else replace(node, input=inner)
     if isinstance(node, logical.SetOperation) and node.operation == "union" and node.all and keys:
         return replace(node, left=_arm(node, node.left, keys, count), right=_arm(node, node.right, keys, count))
+    scan = node.input if isinstance(node, logical.Filter) else node
+    if isinstance(scan, logical.PartitionedScan) and keys:
+        append = expanded(scan, walk.conjuncts(node.condition if isinstance(node, logical.Filter) else None))
+        if not isinstance(append, logical.Append):
+            return None
+        return replace(append, arms=tuple([_top(arm, keys, count, with_ties=False) for arm in append.arms]))
     if isinstance(node, logical.Window) and not isinstance(node.input, logical.Limit):  # not limited yet
         cut = _first_of_window(node, keys, count)
         # Drop the lookahead rows: their window results are wrong, and the expressions of a sort above could fail on

@@ -14,7 +14,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 from typing import Any
 
@@ -51,6 +51,7 @@ from frontend.sql.planner.joins import JoinGoal, JoinPlanner, equalities, flatte
 from frontend.sql.planner.leakproof import is_leakproof, may_leak
 from frontend.sql.planner.limits import push_down_limit, row_count, up_to_rank
 from frontend.sql.planner.one_time_filters import with_one_time_filters
+from frontend.sql.planner.partitions import expanded
 from frontend.sql.planner.probes import Probes, is_known_at_start
 from frontend.sql.planner.rewrite import push, rewrite
 from frontend.sql.planner.specialization import fold_optional_filters, match_index_expressions
@@ -102,8 +103,9 @@ def plan(
 
 def _fenced(node: logical.Plan) -> logical.Plan:
     """Keep conditions out of a barrier view: after set_config(), a stable operand may fail for a hidden row."""
-    if isinstance(node, logical.Filter) and node.security and not isinstance(node.input, logical.Scan):
-        return logical.Limit(columns=node.columns, input=node, count=None, offset=None)
+    if isinstance(node, logical.Filter) and node.security:
+        is_table = isinstance(node.input, logical.Scan | logical.PartitionedScan)
+        return node if is_table else logical.Limit(columns=node.columns, input=node, count=None, offset=None)
     return node
 
 
@@ -228,6 +230,10 @@ class Planner(JoinPlanner):
             return self._scan(node, [])
         if isinstance(node, logical.VirtualScan):
             return self._virtual_scan(node, [])
+        if isinstance(node, logical.PartitionedScan):
+            return self.physical(expanded(node, []))
+        if isinstance(node, logical.Append):
+            return self._append(node, self.physical)
         if isinstance(node, logical.Filter):
             return self._filter(node)
         if isinstance(node, logical.Join):
@@ -300,6 +306,8 @@ class Planner(JoinPlanner):
         conditions = conjuncts(node.condition)
         if isinstance(node.input, logical.Scan):
             return self._scan(node.input, conditions)
+        if isinstance(node.input, logical.PartitionedScan):
+            return self.physical(expanded(node.input, conditions))
         if isinstance(node.input, logical.VirtualScan):
             return self._virtual_scan(node.input, conditions)
         if isinstance(node.input, logical.Join):
@@ -427,6 +435,27 @@ class Planner(JoinPlanner):
         # A small table may grow, and reading less of it causes fewer conflicts, so plan it as if it were larger.
         is_range = any(not path.equals and path.ordered for path in best.path.arms or (best.path,))
         return None if is_range and best.path.rows / rows * ENTRY_COST > ROW_COST else best
+
+    def _append(self, node: logical.Append, plan_arm: Callable[[logical.Plan], logical.Plan]) -> logical.Plan:
+        """Plan the scan of each partition with that partition's statistics."""
+        arms = []
+        for arm in node.arms:
+            with self.within_partition(arm):
+                arms.append(plan_arm(arm))
+                self.cost(arms[-1])  # cached while the statistics apply
+        return replace(node, arms=tuple(arms), values=self.expressions(node.values))
+
+    def _ordered_append(
+        self, node: logical.Append, keys: Sequence[logical.SortKey], wanted: float | None
+    ) -> logical.Plan | None:
+        """Order the rows of each partition, if only one is read or the partitions themselves are in order."""
+        if not node.is_single and node.sorted_by != keys[0].expression:
+            return None
+        if keys[0].descending:
+            node = replace(node, arms=node.arms[::-1], tables=node.tables[::-1])
+        return self._append(
+            node, lambda arm: self._sort(logical.Sort(columns=arm.columns, input=arm, keys=tuple(keys)), wanted)
+        )
 
     def _virtual_scan(
         self, scan: logical.VirtualScan, conditions: Sequence[logical.Expression], *, reverse: bool = False
@@ -614,6 +643,10 @@ class Planner(JoinPlanner):
             conditions, scan = conjuncts(source.condition), source.input
         if isinstance(scan, logical.Join):
             return self._ordered_join(scan, conditions, keys, wanted)
+        if isinstance(scan, logical.PartitionedScan):
+            return self._ordered(expanded(scan, conditions), keys, wanted)
+        if isinstance(source, logical.Append):
+            return self._ordered_append(source, keys, wanted) if ENABLED.ordered_scans else None
         if isinstance(scan, logical.VirtualScan):
             return self._ordered_virtual(scan, conditions, keys)
         if isinstance(scan, logical.Scan) and ENABLED.ordered_scans:

@@ -57,11 +57,14 @@ class Probes:
 
     Attributes:
         open: The probes that this run has recorded.
+        estimates: Whether estimates may depend on values. The planner clears this while it plans many partitions,
+            because the combinations of their outcomes would give nearly every execution a plan of its own.
     """
 
     def __init__(self, outcomes: Mapping[Probe, Hashable] | None = None, limit: int = 0) -> None:
         self.outcomes = outcomes or {}
         self.limit = limit
+        self.estimates = True
         self.open: dict[Probe, Classify] = {}
 
     def _outcome(self, probe: Probe, classify: Classify) -> Any:
@@ -85,7 +88,7 @@ class Probes:
             measure: Computes the estimate from the execution context and the values, or returns None if it cannot.
             floor: The estimate below which all values lead to the same plan.
         """
-        if not is_known_at_start(arguments):
+        if not self.estimates or not is_known_at_start(arguments):
             return default
 
         def classify(*values: Any) -> float | None:

@@ -410,7 +410,7 @@ def _push_security(plan: logical.Filter, conditions: list[logical.Expression]) -
             tests = tuple([logical.NullTest(type=oids.BOOL, operand=value, negated=flag) for flag in (False, True)])
             above[above.index(condition)] = logical.BooleanOperation(type=oids.BOOL, operator="or", arguments=tests)
             down.append(condition)
-    if isinstance(plan.input, logical.Scan):
+    if isinstance(plan.input, logical.Scan | logical.PartitionedScan):
         both = conjunction([*conjuncts(plan.condition), *down])
         assert both is not None
         return filtered(replace(plan, condition=both), above)

@@ -104,6 +104,9 @@ def _pg_depend(context: Context) -> Iterator[Row]:
                 yield (TYPE_OID, item.type, 0, CLASS_OID, item.oid, 0, "i")
                 yield from _table(item, sequences)
             case Index():
+                if item.parent:
+                    yield (CLASS_OID, item.oid, 0, CLASS_OID, item.parent, 0, "P")
+                    yield (CLASS_OID, item.oid, 0, CLASS_OID, item.table, 0, "S")
                 if item.constraint:
                     yield (CLASS_OID, item.oid, 0, CONSTRAINT_OID, item.constraint, 0, "i")
                 else:
@@ -125,6 +128,8 @@ def _types_of_columns(relation: Table | View) -> Iterator[Row]:
 
 def _table(table: Table, sequences: dict[str, int]) -> Iterator[Row]:
     yield from _types_of_columns(table)
+    if table.parent:
+        yield (CLASS_OID, table.oid, 0, CLASS_OID, table.parent, 0, "a")
     for column in table.columns:
         if column.default is None or column.dropped:
             continue

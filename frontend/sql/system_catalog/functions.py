@@ -1,7 +1,7 @@
-"""SQL functions over the system catalog: object definitions, sizes, statistics counters and partitions.
+"""SQL functions over the system catalog: object definitions, sizes and statistics counters.
 
-Boreal has no partitions, so the partition functions return nothing. Like all other functions, these are registered
-under their pg_proc entries; `frontend.sql.functions.load` imports this module.
+Like all other functions, these are registered under their pg_proc entries; `frontend.sql.functions.load` imports this
+module.
 """
 
 from __future__ import annotations
@@ -18,12 +18,13 @@ from frontend.builtin.registry import scalar, set_returning
 from frontend.errors import SqlError, unsupported
 from frontend.evaluation.context import Context
 from frontend.evaluation.system_information import DatabaseActivity, TableActivity
-from frontend.sql.system_catalog import object_ddl, object_names, registry
+from frontend.sql.system_catalog import object_ddl, object_names, partitions, registry
 from frontend.sql.system_catalog.information_schema import type_columns
 from frontend.sql.system_catalog.privileges import PRIVILEGES_BY_CODE
 from frontend.sql.system_catalog.publications import describe_entry
 from frontend.sql.system_catalog.relations import (
     ATTRDEF_OID,
+    BOUND_PREFIX,
     CLASS_OID,
     CONSTRAINT_OID,
     POLICY_OID,
@@ -110,6 +111,8 @@ def pg_get_expr(context: Context, text: str, relation: int, pretty: bool = False
     """
     if text == "<>":
         return None
+    if text.startswith(BOUND_PREFIX):
+        return partitions.bound_definition(context, int(text.removeprefix(BOUND_PREFIX).removesuffix("}")))
     if text.startswith("({QUERY"):
         raise SqlError("22023", "input is a query, not an expression")
     shown = object_ddl.expression_text(context, text)
@@ -155,12 +158,10 @@ def pg_get_serial_sequence(context: Context, table: str, column: str) -> str | N
     "pg_get_triggerdef(oid,bool)",
     "pg_get_statisticsobjdef(oid)",
     "pg_get_statisticsobjdef_columns(oid)",
-    "pg_get_partkeydef(oid)",
-    "pg_get_partition_constraintdef(oid)",
     "pg_get_function_sqlbody(oid)",
 )
 def no_such_definition(*arguments: object) -> None:
-    """Return NULL for objects that Boreal does not have: triggers, extended statistics and partitions."""
+    """Return NULL for objects that Boreal does not have: triggers and extended statistics."""
     return
 
 
@@ -371,22 +372,6 @@ def pg_column_is_updatable(context: Context, oid: int, number: int, triggers: bo
     if isinstance(item, View):
         return 0 < number <= len(item.columns) and item.columns[number - 1].name in writable_columns(context, item)
     return isinstance(item, Table) and not isinstance(item, MaterializedView) and number > 0
-
-
-@set_returning("pg_partition_ancestors(regclass)")
-def pg_partition_ancestors(oid: int) -> Iterator[int]:
-    """Return no rows, because no table is a partition."""
-    return iter(())
-
-
-@set_returning("pg_partition_tree(regclass)")
-def pg_partition_tree(oid: int) -> Iterator[tuple[Any, ...]]:
-    return iter(())
-
-
-@scalar("pg_partition_root(regclass)")
-def pg_partition_root(oid: int) -> int | None:
-    return None
 
 
 @scalar("pg_sequence_last_value(regclass)", context=True)

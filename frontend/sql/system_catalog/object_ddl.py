@@ -296,6 +296,22 @@ def _operator_class_text(context: Context, name: str) -> str:
     return quote_identifier(name)
 
 
+def key_definition(context: Context, table: Table, part: KeyPart, *, readable: bool = False) -> str:
+    """Return one part of an index key or partition key, with its collation, operator class and order."""
+    text = _key_text(context, table, part, readable=readable)
+    if part.collation:
+        text += f" COLLATE {_collation_name(part.collation)}"
+    if part.operator_class:
+        text += f" {_operator_class_text(context, part.operator_class)}"
+    if part.descending:
+        text += " DESC"
+        if not part.nulls_first:
+            text += " NULLS LAST"
+    elif part.nulls_first:
+        text += " NULLS FIRST"
+    return text
+
+
 def index_definition(context: Context, index: Index, *, qualified: bool = True) -> str:
     """Return the CREATE INDEX statement of an index, as pg_get_indexdef does.
 
@@ -306,20 +322,9 @@ def index_definition(context: Context, index: Index, *, qualified: bool = True) 
     name = f"{quote_identifier(schema_name(catalog, table))}.{quote_identifier(table.name)}"
     if not qualified:
         name = relation_text(context, table)
-    keys = []
-    for part in index.key:
-        text = _key_text(context, table, part, readable=not qualified)
-        if part.collation:
-            text += f" COLLATE {_collation_name(part.collation)}"
-        if part.operator_class:
-            text += f" {_operator_class_text(context, part.operator_class)}"
-        if part.descending:
-            text += " DESC"
-            if not part.nulls_first:
-                text += " NULLS LAST"
-        elif part.nulls_first:
-            text += " NULLS FIRST"
-        keys.append(text)
+    if table.partition_key is not None:
+        name = f"ONLY {name}"
+    keys = [key_definition(context, table, part, readable=not qualified) for part in index.key]
     # Without quotes, the statement would be read as CREATE INDEX ASYNC.
     index_name = '"async"' if index.name == "async" else quote_identifier(index.name)
     text = (

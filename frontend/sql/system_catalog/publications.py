@@ -27,6 +27,7 @@ from storage.catalog.objects import (
     Table,
     is_temporary,
 )
+from storage.catalog.partitions import subtree
 
 # ── how a publication applies to a table ────────────────────────────────────────────────────────────────────────────
 
@@ -47,6 +48,21 @@ def publishes(publication: Publication, table: Table) -> bool:
         or any(entry.schema == table.schema for entry in publication.schemas)
         or any(entry.table == table.oid for entry in publication.tables)
     )
+
+
+def published_as(catalog: Catalog, publication: Publication, table: Table) -> list[Table]:
+    """Return the path from a table up to the one under whose name its changes are published, or [] if they are not.
+
+    A publication that includes a partitioned table includes its partitions.
+    """
+    path = [table]
+    while isinstance(parent := catalog.objects.get(path[-1].parent), Table):  # a stream also asks about dropped tables
+        path.append(parent)
+    while path and not publishes(publication, path[-1]):
+        path.pop()
+    if publication.via_root:
+        return path
+    return path[:1] if table.partition_key is None and is_publishable(table) else []
 
 
 def entry_of(publication: Publication, table: Table) -> PublishedRelation | None:
@@ -89,11 +105,9 @@ def needed_columns(catalog: Catalog, entry: PublishedRelation) -> set[int]:
 def published_tables(catalog: Catalog, publication: Publication) -> list[Table]:
     """Return the publication's tables: first those that it names, then those in its schemas."""
     every = [item for item in catalog.objects.values() if isinstance(item, Table) and is_publishable(item)]
-    if publication.all_tables:
-        return every
-    named = [catalog.table(entry.table) for entry in publication.tables]
-    taken = {table.oid for table in named}
-    return named + [table for table in every if table.oid not in taken and publishes(publication, table)]
+    named = [each for entry in publication.tables for each in subtree(catalog, catalog.table(entry.table))]
+    ordered = {table.oid: table for table in (*named, *every)}
+    return [table for table in ordered.values() if len(published_as(catalog, publication, table)) == 1]
 
 
 # ── relations ───────────────────────────────────────────────────────────────────────────────────────────────────────

@@ -148,6 +148,9 @@ def with_changed_acls(catalog: Catalog, kind: str, rows: Sequence[Row], place: i
 
 # ── pg_class ────────────────────────────────────────────────────────────────────────────────────────────────────────
 
+BOUND_PREFIX = "{PARTITIONBOUNDSPEC :partition "
+"""relpartbound only names the partition, because the text of its bound depends on the settings of the session."""
+
 _RELACL = 30
 _RELTUPLES = 10
 _RELPAGES = 9
@@ -195,12 +198,18 @@ def _class_row(
     populated: bool = True,
 ) -> Row:
     oid, acl = (item.relation, None) if isinstance(item, CompositeType) else (item.oid, item.acl)
+    is_partition = isinstance(item, Table | Index) and bool(item.parent)
+    table = catalog.table(item.table) if isinstance(item, Index) else item
+    has_partitions = isinstance(table, Table) and bool(table.partitions)
+    if isinstance(table, Table) and table.partition_key is not None:
+        kind, method, storage = ("p", 0, 0) if item is table else ("I", method, 0)
     return (
         oid, item.name, item.schema, row_type, 0, item.owner, method, storage, 0,
-        1 if kind == "S" else 0, 1.0 if kind == "S" else 0.0 if kind in "vic" else -1.0, 0, 0, has_index, False,
-        _persistence(catalog, item), kind, width, checks, has_rules, has_triggers, False, *row_security, populated,
-        replica_identity, False, 0, 0, 0, acl_texts(catalog, acl),
-        [f"{name}={value}" for name, value in options.items()] if options else None, None,
+        1 if kind == "S" else 0, 1.0 if kind == "S" else 0.0 if kind in "viIc" else -1.0, 0, 0, has_index, False,
+        _persistence(catalog, item), kind, width, checks, has_rules, has_triggers, has_partitions, *row_security,
+        populated, replica_identity, is_partition, 0, 0, 0, acl_texts(catalog, acl),
+        [f"{name}={value}" for name, value in options.items()] if options else None,
+        f"{BOUND_PREFIX}{oid}}}" if is_partition and item is table else None,
     )  # fmt: skip
 
 
@@ -289,13 +298,14 @@ def _attribute(
     relation: int, name: str, type_oid: int, number: int, typmod: int = -1, *, not_null: bool = False,
     has_default: bool = False, has_missing: bool = False, identity: str = "", generated: str = "",
     dropped: bool = False, target: int = -1, collation: int | None = None, stored: str = "", compressed: str = "",
-    options: dict[str, str] | None = None, acl: list[str] | None = None,
+    options: dict[str, str] | None = None, acl: list[str] | None = None, is_inherited: bool = False,
 ) -> Row:  # fmt: skip
     layout = layout_of(type_oid)
     return (
         relation, name, 0 if dropped else type_oid, layout.length, number, -1, typmod, 1 if _is_array(type_oid) else 0,
         layout.by_value, layout.alignment, stored or layout.storage, compressed, not_null, has_default, has_missing,
-        identity, generated, dropped, True, 0, target, layout.collation if collation is None else collation, acl,
+        identity, generated, dropped, not is_inherited, int(is_inherited), target,
+        layout.collation if collation is None else collation, acl,
         [f"{option}={value}" for option, value in options.items()] if options else None, None, None,
     )  # fmt: skip
 
@@ -333,7 +343,9 @@ def _system_relation_attributes(relation: VirtualRelation) -> list[Row]:
     return rows
 
 
-def _columns(catalog: Catalog, relation: int, columns: Sequence[Column]) -> Iterator[Row]:
+def _columns(
+    catalog: Catalog, relation: int, columns: Sequence[Column], *, is_inherited: bool = False
+) -> Iterator[Row]:
     for column in columns:
         yield _attribute(
             relation,
@@ -353,6 +365,7 @@ def _columns(catalog: Catalog, relation: int, columns: Sequence[Column]) -> Iter
             compressed=column.compressed,
             options=column.options,
             acl=acl_texts(catalog, column.acl),
+            is_inherited=is_inherited and not column.dropped,
         )
 
 
@@ -379,7 +392,7 @@ def _pg_attribute(context: Context, objects: Objects) -> Iterator[Row]:
                 yield from _system_relation_attributes(item)
             case Table():
                 yield from _system_attributes(item.oid)
-                yield from _columns(catalog, item.oid, item.columns)
+                yield from _columns(catalog, item.oid, item.columns, is_inherited=bool(item.parent))
             case View():
                 yield from _columns(catalog, item.oid, item.columns)
             case CompositeType():
@@ -493,6 +506,13 @@ def _pg_opfamily(context: Context) -> Iterator[Row]:
         yield row[:5]
 
 
+def key_collation(table: Table, part: KeyPart) -> int:
+    """Return the OID of the collation of one part of an index key or partition key, or 0 if it has none."""
+    return part.collation or (
+        table.columns[part.number - 1].collation if part.number else layout_of(part.type).collation
+    )
+
+
 @rows_by_object("pg_catalog", "pg_index", keys=("indexrelid", "indrelid"))
 def _pg_index(context: Context, objects: Objects) -> Iterator[Row]:
     catalog = context.catalog
@@ -502,11 +522,7 @@ def _pg_index(context: Context, objects: Objects) -> Iterator[Row]:
         table = catalog.table(item.table)
         constraint = next((each for each in table.constraints if each.oid == item.constraint), None)
         texts = [part.expression for part in item.key if part.expression is not None]
-        collations = [
-            part.collation
-            or (table.columns[part.number - 1].collation if part.number else layout_of(part.type).collation)
-            for part in item.key
-        ]
+        collations = [key_collation(table, part) for part in item.key]
         yield (
             item.oid,
             item.table,
@@ -551,6 +567,10 @@ def _pg_constraint(context: Context, objects: Objects) -> Iterator[Row]:
                 yield _constraint_row(catalog, item, constraint)
 
 
+def _is_partitioned(table: Table | Domain, constraint: Constraint) -> bool:
+    return isinstance(table, Table) and table.partition_key is not None and constraint.kind == "f"
+
+
 def _constraint_row(catalog: Catalog, table: Table | Domain, constraint: Constraint) -> Row:
     is_foreign = constraint.kind == "f"
     keys: list[int] | None = list(constraint.columns)
@@ -576,14 +596,15 @@ def _constraint_row(catalog: Catalog, table: Table | Domain, constraint: Constra
         table.oid if isinstance(table, Table) else 0,
         table.oid if isinstance(table, Domain) else 0,
         constraint.index,
-        0,
+        0 if constraint.kind == "c" else constraint.parent,
         constraint.foreign_table,
         constraint.on_update if is_foreign else " ",
         constraint.on_delete if is_foreign else " ",
         ("f" if constraint.match_full else "s") if is_foreign else " ",
-        True,
-        0,
-        constraint.no_inherit or constraint.kind in "puf",
+        not constraint.parent,
+        int(bool(constraint.parent)),
+        constraint.no_inherit
+        or (constraint.kind != "c" and not constraint.parent and not _is_partitioned(table, constraint)),
         keys or None,
         list(constraint.foreign_columns) if is_foreign else None,
         primary_foreign,

@@ -44,6 +44,7 @@ class Rename(Statement):
     new_name: str
     relation: RelationName | None = None
     relation_kind: str = "table"
+    only: bool = False
     names: list[str] = []
     object: str | None = None
     if_exists: bool = False

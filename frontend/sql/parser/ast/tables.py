@@ -124,7 +124,7 @@ class PartitionBy(Node):
 
 
 class PartitionBound(Node):
-    """A partition bound, FOR VALUES ... or DEFAULT. It is parsed so that the error can name the feature.
+    """A partition bound, FOR VALUES ... or DEFAULT.
 
     `values` holds the IN list or the FROM values, `to_values` the TO values, and `options` the modulus and remainder of
     a hash partition.

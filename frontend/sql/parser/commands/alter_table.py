@@ -55,7 +55,9 @@ def parse_alter_relation(parser: Parser) -> ast.Statement:
             raise unsupported("ALTER TABLE ASYNC with anything but one VALIDATE CONSTRAINT", position=parser.position)
         return ast.AlterTable(kind, relation, [action], if_exists, table.only, asynchronous, position=position)
     if parser.type == "rename":
-        return _parse_rename_in(parser, position, kind, relation, if_exists)
+        rename = _parse_rename_in(parser, position, kind, relation, if_exists)
+        rename.only = table.only
+        return rename
     if parser.type == "set" and parser.ahead() == "schema":
         parser.expect("set", "schema")
         return ast.SetSchema(kind, parser.name(), relation, if_exists=if_exists, position=position)

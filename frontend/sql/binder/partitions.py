@@ -1,0 +1,67 @@
+"""Binding of partition keys, for scans of partitioned tables and for routing the rows that are written to them."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from frontend.sql.binder.statement import Query, StatementBinding
+from frontend.sql.binder.stored_expressions import bind_in_row, parse_stored, row_namespace
+from frontend.sql.plan import logical, walk
+from storage.catalog.objects import Table
+from storage.catalog.partitions import column_numbers, subtree
+
+
+def use_subtree(binding: StatementBinding, table: Table) -> list[Table]:
+    """Make the statement depend on a table and all its partitions, and return them, the table first."""
+    tables = subtree(binding.catalog, table)
+    for each in tables:
+        binding.use_relation(each.oid, each.version)
+    return tables
+
+
+def bind_keys(
+    binding: StatementBinding, partitioned: list[Table], table: Table, ids: dict[int, int]
+) -> tuple[logical.BoundKey, ...]:
+    """Bind the keys of the `partitioned` tables over a row of `table`, which belongs to the same tree.
+
+    Args:
+        ids: The row's column ids by attribute number. Key parts that need other columns are None.
+    """
+    own = {column.number: binding.new_id() for column in table.columns if not column.dropped}
+    renamed: dict[int, logical.Expression] = {}
+    found = []
+    with binding.inside_view(table.name):
+        query = Query(binding)
+        item = row_namespace(query, table.name, table.columns, own)
+        query.namespace.append(item)
+        values = dict(zip(own, [column.value() for column in item.columns], strict=True))
+        for number in ids.keys() & own.keys():
+            renamed[own[number]] = replace(values[number], id=ids[number])  # type: ignore[call-arg]
+        for each in partitioned:
+            assert each.partition_key is not None
+            numbers = column_numbers(each, table)
+            parts = [
+                values[numbers[part.number]]
+                if part.expression is None
+                else bind_in_row(query, parse_stored(part.expression), "index expression")
+                for part in each.partition_key.parts
+            ]
+            usable = [
+                walk.substitute(part, renamed) if walk.references(part) <= renamed.keys() else None for part in parts
+            ]
+            found.append(logical.BoundKey(table=each, parts=tuple(usable)))
+    return tuple(found)
+
+
+def partitioned_scan(binding: StatementBinding, scan: logical.Scan) -> logical.PartitionedScan:
+    """Turn the scan of a partitioned table into a scan of its partitions."""
+    tables = use_subtree(binding, scan.table)
+    ids = {attribute: column.id for attribute, column in zip(scan.attributes, scan.columns, strict=True)}
+    return logical.PartitionedScan(
+        columns=scan.columns,
+        table=scan.table,
+        alias=scan.alias,
+        attributes=scan.attributes,
+        leaves=tuple([each for each in tables if each.partition_key is None]),
+        keys=bind_keys(binding, [each for each in tables if each.partition_key is not None], scan.table, ids),
+    )

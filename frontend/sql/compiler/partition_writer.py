@@ -1,0 +1,202 @@
+"""`PartitionWriter`: the `RowWriter` of a partitioned table, which passes each row on to the writer of its leaf.
+
+Statements see rows in the layout of the table that they name. A leaf whose columns are numbered differently gets a
+converted copy. An UPDATE that changes a row's leaf deletes the row there and inserts it into the other.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
+from functools import cached_property, partial
+from typing import TYPE_CHECKING, Any, cast
+
+from frontend.errors import SqlError
+from frontend.sql.compiler.partition_routing import bound_test, router
+from frontend.sql.compiler.row_writer import Row, RowWriter, row_writer
+from frontend.sql.plan import logical
+from storage.catalog.objects import Table
+from storage.catalog.partitions import column_numbers, row_converter
+
+if TYPE_CHECKING:
+    from frontend.evaluation.context import Context
+    from frontend.transaction.transaction import Transaction
+
+
+class Leaf:
+    """One leaf of a partitioned table. Its writer is compiled when the first row reaches it."""
+
+    def __init__(self, parent: Table, target: logical.WriteTarget) -> None:
+        self.target = target
+        self._parent = parent
+        self._to_own, self._to_parent = row_converter(parent, target.table), row_converter(target.table, parent)
+        self._changed: dict[frozenset[int], frozenset[int]] = {}
+
+    @cached_property
+    def writer(self) -> RowWriter:
+        return row_writer(self.target)
+
+    def own(self, row: Row) -> Row:
+        """Return a row of the partitioned table in the leaf's layout. That may be the same list."""
+        return row if self._to_own is None else self._to_own(row)
+
+    def as_parent(self, row: Row) -> Row:
+        """Return a row of the leaf in the partitioned table's layout. That may be the same list."""
+        return row if self._to_parent is None else self._to_parent(row)
+
+    def numbers(self, changed: frozenset[int]) -> frozenset[int]:
+        """Translate attribute numbers of the partitioned table."""
+        found = self._changed.get(changed)
+        if found is None:
+            numbers = column_numbers(self._parent, self.target.table)
+            found = self._changed[changed] = frozenset([numbers[number] for number in changed])
+        return found
+
+    def write(self, row: Row, function: Callable[[Row], Any]) -> Any:
+        """Call `function` with the leaf's form of `row`, and copy the generated columns that it computes back."""
+        own = self.own(row)
+        result = function(own)
+        if own is not row and self.target.generated:
+            row[:] = self.as_parent(own)
+        return result
+
+
+class _HeldWrites:
+    """Stands in for a transaction and holds its writes back, so that a batch for several leaves fails as a whole."""
+
+    def __init__(self, transaction: Transaction) -> None:
+        self._transaction = transaction
+        self.held: list[Callable[[], None]] = []
+
+    def __getattr__(self, name: str) -> Any:
+        found = getattr(self._transaction, name)
+        if not name.startswith("put"):
+            return found
+        return lambda *arguments: self.held.append(partial(found, *arguments))
+
+
+class PartitionWriter(RowWriter):
+    """Writes the rows of a partitioned table. See `RowWriter` for the methods."""
+
+    def __init__(self, target: logical.WriteTarget) -> None:
+        self.target = target
+        self.table = target.table
+        self._route = router(target)
+        self.fits = bound_test(target) if target.ancestors else None
+        self._leaves = {leaf.table.oid: Leaf(target.table, leaf) for leaf in target.leaves}
+        self._by_storage = {leaf.target.table.storage.to_bytes(4, "big"): leaf for leaf in self._leaves.values()}
+        unique = [bound.index for bound in target.indexes if bound.index.exclusive]
+        self.referable = frozenset([part.number for index in unique for part in index.key])
+        self.prepare, self.store, self.insert = self._prepare, self._store, self._insert
+        self.delete, self.insert_many = self._delete, self._insert_many
+
+    def leaf_for(self, row: Row, context: Context) -> Leaf:
+        """Return the leaf that a row belongs to. Raise 23514 if there is none."""
+        if self.fits is not None and not self.fits(row, context):
+            raise self.partition_violation(row, context)
+        return self._leaves[self._route(row, context)]
+
+    def leaf_at(self, key: bytes) -> Leaf:
+        """Return the leaf that stores the row with this key."""
+        return self._by_storage[key[:4]]
+
+    def partition_oid(self, row: Row, context: Context) -> int:
+        """Return the value of tableoid for a written row."""
+        return self._route(row, context)
+
+    def read(self, transaction: Transaction, key: bytes) -> Row:
+        leaf = self.leaf_at(key)
+        return leaf.as_parent(leaf.writer.read(transaction, key))
+
+    def _prepare(self, row: Row, context: Context) -> None:
+        leaf = self.leaf_for(row, context)
+        leaf.write(row, lambda own: leaf.writer.prepare(own, context))
+
+    def _store(self, transaction: Transaction, row: Row, context: Context) -> bytes:
+        leaf = self.leaf_for(row, context)
+        return leaf.writer.store(transaction, leaf.own(row), context)
+
+    def _insert(self, transaction: Transaction, row: Row, context: Context) -> bytes:
+        leaf = self.leaf_for(row, context)
+        key: bytes = leaf.write(row, lambda own: leaf.writer.insert(transaction, own, context))
+        return key
+
+    def _delete(self, transaction: Transaction, key: bytes, row: Row, context: Context) -> None:
+        leaf = self.leaf_at(key)
+        leaf.writer.delete(transaction, key, leaf.own(row), context)
+
+    def _insert_many(self, transaction: Transaction, rows: Sequence[Row], context: Context) -> int:
+        batches: dict[Leaf, list[Row]] = {}
+        for row in rows:
+            leaf = self.leaf_for(row, context)
+            batches.setdefault(leaf, []).append(leaf.own(row))
+        holding = _HeldWrites(transaction)
+        for leaf, batch in batches.items():
+            leaf.writer.insert_many(cast("Transaction", holding), batch, context)
+        for put in holding.held:
+            put()
+        return len(rows)
+
+    def checked_keys(self, changed: frozenset[int] | None = None) -> list[logical.BoundIndex | None]:
+        return [bound for bound in self.target.indexes if bound.index.exclusive and changed is None]
+
+    def prefetch(
+        self,
+        transaction: Transaction,
+        rows: Iterable[Row | None],
+        context: Context,
+        changed: frozenset[int] | None = None,
+        *,
+        with_rows: bool = False,
+    ) -> None:
+        batches: dict[Leaf, list[Row | None]] = {}
+        for row in filter(None, rows):
+            with suppress(SqlError):  # storing the row raises it
+                leaf = self.leaf_for(row, context)
+                batches.setdefault(leaf, []).append(leaf.own(row))
+        for leaf, batch in batches.items():
+            leaf.writer.prefetch(transaction, batch, context, with_rows=with_rows)
+
+    def updater(self, changed: frozenset[int]) -> Callable[..., bytes]:
+        def update(transaction: Transaction, key: bytes, old: Row, new: Row, context: Context) -> bytes:
+            source, destination = self.leaf_at(key), self.leaf_for(new, context)
+            if source is not destination:
+                source.writer.delete(transaction, key, source.own(old), context)
+                return self._insert(transaction, new, context)
+            in_place = source.writer.updater(source.numbers(changed))
+            found: bytes = source.write(new, lambda own: in_place(transaction, key, source.own(old), own, context))
+            return found
+
+        return update
+
+    def require_same_leaf(self, key: bytes, row: Row, context: Context) -> None:
+        """Raise 0A000 if ON CONFLICT DO UPDATE would move the row with this key to another partition."""
+        with suppress(SqlError):  # no partition accepts the row
+            if self.leaf_for(row, context) is self.leaf_at(key):
+                return
+        raise SqlError(
+            "0A000",
+            "invalid ON UPDATE specification",
+            detail="The result tuple would appear in a different partition than the original tuple.",
+        )
+
+    def conflict_finder(self, arbiters: tuple[int, ...]) -> Callable[..., bytes | None]:
+        finders: dict[Leaf, Callable[..., bytes | None]] = {}
+
+        def find(transaction: Transaction, row: Row, context: Context) -> bytes | None:
+            leaf = self.leaf_for(row, context)
+            if leaf not in finders:
+                own = [
+                    bound.index.oid for bound in leaf.target.indexes if _descends(context, bound.index.oid, arbiters)
+                ]
+                finders[leaf] = leaf.writer.conflict_finder(tuple(own))
+            return finders[leaf](transaction, leaf.own(row), context)
+
+        return find
+
+
+def _descends(context: Context, oid: int, indexes: tuple[int, ...]) -> bool:
+    """Check whether an index is attached to one of `indexes`, directly or through other levels."""
+    while oid and oid not in indexes:
+        oid = context.catalog.index(oid).parent
+    return bool(oid)
