@@ -275,7 +275,9 @@ class PgOutput:
         self, relation: StreamedRelation, table: Table, chosen: Publications, catalog: Catalog
     ) -> _TableEncoding:
         """Prepare to encode the changes of a partition as changes of its ancestor `table`."""
-        root = next((known for known in self._encodings if known.table is table), None) or StreamedRelation(table, catalog)
+        root = next((known for known in self._encodings if known.table is table), None) or StreamedRelation(
+            table, catalog
+        )
         convert = row_converter(relation.table, table) or list
 
         def to_root(change: Change) -> Change:

@@ -63,8 +63,8 @@ class StreamedRelation:
     """
 
     __slots__ = (
-        "ancestors", "columns", "database", "decode", "encoders", "has_unique_expression", "identity", "is_full", "key_prefix",
-        "moves_silently", "oid", "prefix", "schema", "table", "types", "unique",
+        "ancestors", "columns", "database", "decode", "encoders", "has_unique_expression", "identity", "is_full",
+        "key_prefix", "moves_silently", "oid", "prefix", "schema", "table", "types", "unique",
     )  # fmt: skip
 
     def __init__(self, table: Table, catalog: Catalog) -> None:

@@ -1,8 +1,8 @@
 """The bounds of one partitioned table: which partition a key belongs to, and which ones a condition can match.
 
 Range and list bounds are intervals of byte strings, in the order-preserving encoding of index keys. Each part of a key
-is encoded as 02 and its value. MINVALUE is 01 and MAXVALUE is 03, and either ends the bound. NULL is 04. A list value is
-the interval of all strings that start with it. Routing, pruning and the check for overlaps are therefore binary
+is encoded as 02 and its value. MINVALUE is 01 and MAXVALUE is 03, and either ends the bound. NULL is 04. A list value
+is the interval of all strings that start with it. Routing, pruning and the check for overlaps are therefore binary
 searches that know nothing about types.
 """
 

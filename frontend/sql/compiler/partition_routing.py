@@ -44,9 +44,8 @@ def bound_test(target: logical.WriteTarget) -> Callable[[Row, Context], bool]:
     """Return a function that checks whether each ancestor of the target would route a row toward the target."""
     children = [target.table.oid, *[key.table.oid for key in target.ancestors]]
     functions = _key_functions(target, target.ancestors)
-    levels = [
-        (bounds_of(key.table).find, *rest) for key, *rest in zip(target.ancestors, functions, children, strict=False)
-    ]
+    finders = [bounds_of(key.table).find for key in target.ancestors]
+    levels = list(zip(finders, functions, children, strict=False))
     return lambda row, context: all(find(*key_of(row, context)) == child for find, key_of, child in levels)
 
 

@@ -150,7 +150,7 @@ def _require_not_null(environment: DdlEnvironment, table: Table, column: Column)
 
 
 def _add_only(environment: DdlEnvironment, table: Table, constraint: Constraint) -> None:
-    """Finish ALTER TABLE ONLY … ADD CONSTRAINT. A key stays invalid until the indexes of all partitions are attached."""
+    """Finish ALTER TABLE ONLY … ADD CONSTRAINT. A key is invalid until every partition's index is attached."""
     catalog = environment.draft.catalog
     if constraint.kind == "c":
         raise SqlError("42P16", "constraint must be added to child tables too")

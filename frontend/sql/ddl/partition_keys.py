@@ -44,7 +44,7 @@ def partition_key(environment: DdlEnvironment, table: Table, node: ast.Partition
 def _key_part(environment: DdlEnvironment, table: Table, node: ast.PartitionElement, *, is_hashed: bool) -> KeyPart:
     expression, collation, position = node.expression, node.collation, node.position or None
     while isinstance(expression, ast.Collate):
-        expression, collation = expression.operand, collation or expression.names
+        collation, expression = collation or expression.names, expression.operand
     if isinstance(expression, ast.ColumnReference) and len(expression.names) == 1 and not expression.star:
         name = expression.names[0]
         if name in SYSTEM_COLUMN_NAMES:
@@ -218,11 +218,11 @@ def _hash_partition(environment: DdlEnvironment, parent: Table, child: Table, no
     for other in (*smaller[-1:], *parent.partitions[len(smaller) :][:1]):
         if max(modulus, other.modulus) % min(modulus, other.modulus):
             relation = "is not divisible by" if modulus > other.modulus else "is not a factor of"
-            name = environment.draft.catalog.table(other.table).name
+            existing = f'the modulus of existing partition "{environment.draft.catalog.table(other.table).name}"'
             raise SqlError(
                 "42P17",
                 "every hash partition modulus must be a factor of the next larger modulus",
-                detail=f'The new modulus {modulus} {relation} {other.modulus}, the modulus of existing partition "{name}".',
+                detail=f"The new modulus {modulus} {relation} {other.modulus}, {existing}.",
             )
     for other in parent.partitions:
         if (remainder - other.remainder) % min(modulus, other.modulus) == 0:

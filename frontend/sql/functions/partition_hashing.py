@@ -60,7 +60,8 @@ def _numeric(value: Any) -> int:
 
 HASHES: dict[int, Callable[[Any], int]] = {
     **dict.fromkeys((oids.INT2, oids.INT4, oids.INT8), lambda value: hash_bigint_extended(value, _SEED)),
-    **{kind: _as_integer(kind) for kind in (oids.BOOL, oids.OID, oids.DATE, oids.TIME, oids.TIMESTAMP, oids.TIMESTAMPTZ)},
+    **{kind: _as_integer(kind) for kind in (oids.BOOL, oids.OID, oids.DATE, oids.TIME)},
+    **{kind: _as_integer(kind) for kind in (oids.TIMESTAMP, oids.TIMESTAMPTZ)},
     **{kind: _as_bytes(kind) for kind in (oids.UUID, oids.BYTEA, oids.MACADDR)},
     **dict.fromkeys((oids.TEXT, oids.VARCHAR, oids.NAME), _text),
     **dict.fromkeys((oids.FLOAT4, oids.FLOAT8), _float),
@@ -68,7 +69,7 @@ HASHES: dict[int, Callable[[Any], int]] = {
     oids.BPCHAR: lambda value: _text(value.rstrip(" ")),
     oids.NUMERIC: _numeric,
 }  # fmt: skip
-"""The hash function of each type that a hash partition key may have. Domains and enums use that of their stored form."""
+"""The hash function of each type that a hash partition key may have. Domains and enums go by their stored form."""
 
 
 def key_hasher(key: PartitionKey) -> Callable[[Sequence[Any]], int]:

@@ -574,8 +574,8 @@ class Estimates(SelectivityEstimator):
             return Cost(SEEK_COST, SEEK_COST + self.rows(node) * ROW_COST)
         if isinstance(node, logical.Append):
             costs = [self.cost(arm) for arm in node.arms] or [Cost(0.0, 0.0)]
-            total = sum([cost.total for cost in costs]) * _share_of_arms(node)
-            return Cost(min(costs[0].startup, total), total)
+            selected = sum([cost.total for cost in costs]) * _share_of_arms(node)
+            return Cost(min(costs[0].startup, selected), selected)
         if isinstance(node, logical.VirtualScan):
             return Cost(0.0, LOOKUP_COST if node.path is not None else FUNCTION_ROWS * LOOP_COST)
         if isinstance(node, NestedLoop):
