@@ -2,14 +2,31 @@
 
 from __future__ import annotations
 
+import os
 import subprocess
 from functools import cache
+from pathlib import Path
+
+import pytest
 
 from frontend.settings.settings import SERVER_VERSION, SERVER_VERSION_NUM
 from loadtest.postgresql import PostgresServer as Oracle
 from loadtest.postgresql import client
 
-__all__ = ["Oracle", "client", "in_our_release"]
+__all__ = ["Oracle", "client", "icu_oracle", "in_our_release", "needs_icu"]
+
+_WITH_ICU = (
+    [Path(os.environ["ICU_POSTGRESQL"])]
+    if "ICU_POSTGRESQL" in os.environ
+    else sorted(Path("/usr/lib/postgresql").glob("*"))
+)
+
+needs_icu = pytest.mark.skipif(not _WITH_ICU, reason="needs Debian's PostgreSQL, or ICU_POSTGRESQL=its directory")
+
+
+def icu_oracle() -> Oracle:
+    """Return a PostgreSQL with the ICU locale en-US. The wheel's has no ICU, so this is the system's."""
+    return Oracle(installed=_WITH_ICU[-1], icu_locale="en-US")
 
 
 @cache

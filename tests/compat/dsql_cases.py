@@ -75,6 +75,8 @@ REFUSED = [
                 "CREATE MATERIALIZED VIEW x AS TABLE t"),
     *_statement("CreatePolicy", "CREATE POLICY p ON t USING (true)"),
     *_statement("CompositeType", "CREATE TYPE x AS (a int)"),
+    *_statement("Define", 'CREATE COLLATION x FROM "C"'),
+    *_statement("AlterCollation", 'ALTER COLLATION "C" REFRESH VERSION'),
     *_statement("CreateRange", "CREATE TYPE x AS RANGE (subtype = int)"),
     *_statement("CreatePublication", "CREATE PUBLICATION p FOR ALL TABLES"),
     *_statement("Createdb", "CREATE DATABASE x"),

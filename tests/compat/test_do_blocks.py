@@ -56,8 +56,6 @@ UNSUPPORTED = [
     "PERFORM to_tsvector('english', 'dogs')",
     "PERFORM 'simple'::regdictionary",
     "PERFORM pg_input_is_valid('[0:1]={1,2}', 'int[]')",
-    "ALTER TABLE t ADD s text COLLATE unicode",
-    "PERFORM 'a' COLLATE unicode",
     "ALTER TABLE t ADD s information_schema.sql_identifier",
     "PERFORM NULL::pg_class",
     "PERFORM ctid FROM pg_class",

@@ -13,7 +13,7 @@ import time
 from pathlib import Path
 
 from tests.metamorphic.runs import ROUND_HISTORIES, Run
-from tests.oracle import Oracle
+from tests.oracle import Oracle, icu_oracle
 
 
 def main() -> int:
@@ -24,11 +24,12 @@ def main() -> int:
     parser.add_argument("--histories", type=int, default=sys.maxsize, help="stop after this many")
     parser.add_argument("--reduce-seconds", type=float, default=60.0, help="time to reduce each difference")
     parser.add_argument("--build", type=Path, help="test this checkout, which has a .venv, with its defaults only")
+    parser.add_argument("--icu", action="store_true", help="use the default locale and a PostgreSQL with ICU")
     options = parser.parse_args()
     began = time.monotonic()
     deadline, seed, end, failures = began + 60 * options.minutes, options.seed, options.seed + options.histories, 0
-    with Oracle() as oracle:
-        run = Run(oracle.dsn, options.reduce_seconds, options.build and options.build.resolve())
+    with icu_oracle() if options.icu else Oracle() as oracle:
+        run = Run(oracle.dsn, options.reduce_seconds, options.build and options.build.resolve(), has_icu=options.icu)
         while seed < end and time.monotonic() < deadline:
             seeds = range(seed, min((seed // ROUND_HISTORIES + 1) * ROUND_HISTORIES, end))
             for report in run.round(seeds, deadline):

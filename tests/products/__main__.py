@@ -43,7 +43,7 @@ def _outcome(product: Product, postgresql: bool) -> Outcome:
         port = free_port()
         with Oracle(port=port):
             return try_out(product, port)
-    with Server() as boreal:
+    with Server(locale="") as boreal:
         return try_out(product, boreal.port, boreal.http_port)
 
 

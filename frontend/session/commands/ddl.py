@@ -8,6 +8,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterator
+from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
 from frontend.errors import unsupported
@@ -107,7 +108,8 @@ class SessionEnvironment:
         planned.check_privileges()
         state = client.runner.start(planned, () if stored else self._arguments.values)
         batches: Iterator[Batch] = iter(planned.compiled.run(state))
-        return QueryRun(planned.bound.plan.columns, batches)
+        described = zip(planned.bound.plan.columns, planned.bound.columns, strict=True)
+        return QueryRun(tuple([replace(column, collation=shown.collation) for column, shown in described]), batches)
 
 
 def _create_schema(environment: DdlEnvironment, node: ast.CreateSchema) -> Steps:
