@@ -51,6 +51,7 @@ nav:
       - docs/concepts/glossary.md
   - Reference:
       - docs/reference/compatibility.md
+      - docs/reference/locales.md
       - docs/reference/dsql.md
       - docs/reference/dsql-rules.md
       - docs/reference/commands.md

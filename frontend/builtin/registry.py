@@ -54,6 +54,7 @@ COLLATION_KEY = "collation_key(anyelement)"
 """The pseudo-function that gives a value's key under a collation (`frontend.sql.binder.collations`)."""
 COLLATION_KEYS = f"{COLLATION_KEY} of each element"
 
+Implementation = TypeVar("Implementation")
 Function = TypeVar("Function", bound=Callable[..., Any])
 
 
@@ -155,10 +156,33 @@ class SetReturningImplementation:
     blocking: bool = False
 
 
-SCALARS: dict[str, ScalarImplementation] = {}
-AGGREGATES: dict[str, AggregateImplementation] = {}
+_WITH_COLLATOR: dict[str, Any] = {}
+
+
+class _Implementations(dict[str, Implementation]):
+    """Implementations by signature. A lookup also finds those of `collated_signature`, which iteration leaves out."""
+
+    def __init__(self, kind: type[Implementation]) -> None:
+        self._kind = kind
+
+    def __missing__(self, signature: str) -> Implementation:
+        found = _WITH_COLLATOR.get(signature)
+        if not isinstance(found, self._kind):
+            raise KeyError(signature)
+        return found
+
+    def get(self, signature: str) -> Implementation | None:  # type: ignore[override]
+        """Return the implementation with this signature, or None."""
+        try:
+            return self[signature]
+        except KeyError:
+            return None
+
+
+SCALARS = _Implementations(ScalarImplementation)
+AGGREGATES = _Implementations(AggregateImplementation)
 WINDOWS: dict[str, WindowFunction] = {}
-SET_RETURNING: dict[str, SetReturningImplementation] = {}
+SET_RETURNING = _Implementations(SetReturningImplementation)
 
 COLLATED: dict[str, Callable[[Any, int], Any]] = {}
 """The functions that depend on the collation (`frontend.sql.functions.collated`)."""
@@ -171,19 +195,12 @@ def collated_signature(signature: str, collator: object, type_oid: int) -> str:
     collator makes no difference, the result is `signature` itself.
     """
     collated = f"{signature} for {type_oid} with {collator!r}"
-    if not any(collated in table for table in _TABLES.values()):
+    if collated not in _WITH_COLLATOR:
         implementation = COLLATED[signature](collator, type_oid)
         if implementation is None:
             return signature
-        _TABLES[type(implementation)][collated] = implementation
+        _WITH_COLLATOR[collated] = implementation
     return collated
-
-
-_TABLES: dict[type, dict[str, Any]] = {
-    ScalarImplementation: SCALARS,
-    AggregateImplementation: AGGREGATES,
-    SetReturningImplementation: SET_RETURNING,
-}
 
 
 def scalar(

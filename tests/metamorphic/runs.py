@@ -30,7 +30,7 @@ Record = list[tuple[Step, Outcome]]
 
 @dataclass(frozen=True)
 class Variant:
-    """How a node is configured; `build` is another checkout to run it from, and `has_icu` selects the default locale."""
+    """How a node is configured; `build` is another checkout to run it from. `has_icu` selects the default locale."""
 
     off: str = ""
     tiny: bool = False

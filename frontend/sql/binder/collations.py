@@ -137,10 +137,10 @@ def standing_for(
 
 
 def name_of_collation(binding: StatementBinding, value: logical.Expression) -> logical.Expression:
-    """Return the result of COLLATION FOR (`value`) as a constant. Raise 42804 if its type has no collation."""
+    """Return the result of COLLATION FOR (`value`) as a constant. Return `value` if its type has no collation."""
     oid = derive(binding, value).oid
     if not oid and value.type != oids.UNKNOWN:
-        raise SqlError("42804", f"collations are not supported by type {binding.types.name(value.type)}")
+        return value
     name = written_collation(binding.catalog, oid, binding.search_path) if oid > 0 else None
     return logical.Constant(type=oids.TEXT, value=name)
 

@@ -57,6 +57,8 @@ def _key_part(environment: DdlEnvironment, table: Table, node: ast.PartitionElem
     except SqlError as error:
         error.message = error.message.replace("index expression", "partition key expression")
         raise
+    if part.locale is not None:
+        raise unsupported("a partition key with a collation other than C", hint='Add COLLATE "C" to the key.')
     used = part_columns(environment, table, part)
     if not used:
         raise SqlError("42P17", "cannot use constant expression as partition key")

@@ -111,7 +111,7 @@ _STATEMENT_NAMES = {
     "ALTER SYSTEM": "AlterSystem", "CREATE TABLESPACE": "CreateTableSpace", "CREATE RULE": "Rule",
     "CREATE FOREIGN TABLE": "CreateForeignTable", "CREATE SUBSCRIPTION": "CreateSubscription",
     "CREATE AGGREGATE": "Define", "CREATE TEXT SEARCH CONFIGURATION": "Define",
-    "CREATE TEXT SEARCH DICTIONARY": "Define",
+    "CREATE TEXT SEARCH DICTIONARY": "Define", "CreateCollation": "Define", "RefreshCollation": "AlterCollation",
 }  # fmt: skip
 """DSQL names a statement after PostgreSQL's parse node. These are the names that differ from Boreal's."""
 

@@ -8,7 +8,9 @@ from typing import TYPE_CHECKING, Any
 
 from frontend.builtin.registry import scalar
 from frontend.errors import SqlError
+from frontend.sql.binder.types import Types
 from frontend.sql.system_catalog.registry import Row, rows_of
+from frontend.types import oids
 from frontend.types.collations import (
     DEFAULT_COLLATION,
     builtin_collations,
@@ -89,7 +91,13 @@ def pg_database_collation_actual_version(context: Context, oid: int) -> str | No
     return with_version(item.locale).version or None
 
 
-@scalar("pg_collation_for(any)")
-def pg_collation_for(name: str | None) -> str | None:
-    """Return the argument, which the binder has replaced by the name of its collation."""
+@scalar("pg_collation_for(any)", context=True, typed=True)
+def pg_collation_for(
+    context: Context, name: str | None, *, argument_types: tuple[int, ...], result_type: int
+) -> str | None:
+    """Return the argument, which the binder has replaced by the name of its collation if its type has one."""
+    if argument_types != (oids.TEXT,):
+        raise SqlError(
+            "42804", f"collations are not supported by type {Types(context.catalog).name(argument_types[0])}"
+        )
     return name

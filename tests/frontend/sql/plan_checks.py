@@ -6,6 +6,8 @@ three can apply it after any plan rewrite.
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 from frontend.sql.plan import logical
 from frontend.sql.plan.walk import SUBQUERIES, walk_local
 
@@ -15,7 +17,7 @@ PASSING = (logical.Filter, logical.Sort, logical.Distinct, logical.Limit, logica
 def check_statement(bound: logical.BoundStatement) -> None:
     """Raise AssertionError if the statement's plan refers to a column that is not in scope."""
     check_plan(bound.plan, frozenset())
-    assert bound.columns == bound.plan.columns
+    assert tuple([replace(column, collation=0) for column in bound.columns]) == bound.plan.columns
 
 
 def _ids(columns: tuple[logical.Column, ...]) -> frozenset[int]:
