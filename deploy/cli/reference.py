@@ -97,6 +97,7 @@ CONDITIONS = {
     "23503": "foreign_key_violation",
     "23505": "unique_violation",
     "23514": "check_violation",
+    "23P01": "exclusion_violation",
     "25001": "active_sql_transaction",
     "25006": "read_only_sql_transaction",
     "25P01": "no_active_sql_transaction",

@@ -169,6 +169,7 @@ class Index(Record, frozen=True, kw_only=True, tag="index"):
         method: The access method given with USING. All but gin are B-trees, unless `structure` says otherwise.
         structure: "inverted" for an index that is stored like a GIN index although its method is another. "none" for
             an index without entries, which only exists in the catalog because no structure would speed its queries up.
+        operators: For the index of an exclusion constraint, the operator of each key part.
         parent: OID of the partitioned table's index that this index of a partition is attached to, or 0.
     """
 
@@ -188,7 +189,21 @@ class Index(Record, frozen=True, kw_only=True, tag="index"):
     immediate: bool = True
     method: IndexMethod = "btree"
     structure: IndexStructure = ""
+    operators: tuple[str, ...] = ()
     parent: int = 0
+
+    @property
+    def entry_order(self) -> list[int]:
+        """Return the places of the key parts in the order in which entries hold them.
+
+        In the index of an exclusion constraint, the parts that are compared with = come first.
+        """
+        return sorted(range(len(self.key)), key=lambda place: self.operators[place : place + 1] != ("=",))
+
+    @property
+    def is_searchable(self) -> bool:
+        """Check whether the index is a B-tree whose entries are sorted by `key`."""
+        return self.is_ordered and (not self.operators or self.entry_order == [*range(len(self.key))])
 
     @property
     def is_inverted(self) -> bool:
@@ -225,15 +240,16 @@ class Index(Record, frozen=True, kw_only=True, tag="index"):
 class Constraint(msgspec.Struct, frozen=True, kw_only=True):
     """A table constraint.
 
-    `kind` is p (primary key), u (unique), c (check) or f (foreign key). NOT NULL is stored on the column instead.
+    `kind` is p (primary key), u (unique), c (check), f (foreign key) or x (exclusion). NOT NULL is stored on the column
+    instead. The `columns` of a check or exclusion constraint are all those that it reads.
     """
 
     oid: int
     name: str
-    kind: Literal["p", "u", "c", "f"]
+    kind: Literal["p", "u", "c", "f", "x"]
     columns: tuple[int, ...] = ()
     expression: str | None = None
-    index: int = 0  # OID of the backing index for p and u, or of the referenced index for f
+    index: int = 0  # OID of the backing index for p, u and x, or of the referenced index for f
     foreign_table: int = 0
     foreign_columns: tuple[int, ...] = ()
     on_update: Literal["a", "r", "c", "n", "d"] = "a"

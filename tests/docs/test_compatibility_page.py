@@ -124,10 +124,6 @@ REFUSED: dict[str, list[str]] = {
         "CREATE TABLE x (a xml)",
         "CREATE TABLE x (a money)",
     ],
-    "Exclusion constraints": [
-        "CREATE TABLE x (a int4range, EXCLUDE USING gist (a WITH &&))",
-        "ALTER TABLE page_t ADD EXCLUDE (a WITH =)",
-    ],
     "`COPY` with a server-side file or program": ["COPY page_t TO '/tmp/x'", "COPY page_t FROM PROGRAM 'true'"],
     "`COPY FROM … WHERE`": ["COPY page_t FROM STDIN WHERE a > 1"],
     "Physical replication": ["SELECT pg_create_physical_replication_slot('s')"],

@@ -322,6 +322,8 @@ class _Inserter:
         insert = planned.bound.plan
         self._writer = row_writer(insert.target) if self._assemble is not None and isinstance(insert, Insert) else None
         self._references: ReferencedKeys | None = None
+        if self._writer is not None and not self._writer.stores_batches:
+            self._writer = None
         if self._writer is not None and self._writer.target.checked_later:
             gatherer = bulk_foreign_keys.referenced_keys_factory(self._writer.target)
             if gatherer is None:

@@ -216,7 +216,7 @@ def _conflict_behind(error: SqlError, transaction: Transaction) -> LockConflict 
 
     With remote locks, the statement has run past requests that may still be refused.
     """
-    key, is_duplicate = error.violating_key, error.sqlstate == "23505"
+    key, is_duplicate = error.violating_key, error.sqlstate in ("23505", "23P01")
     conflict = None if key is None else transaction.blocking_lock_for(key, is_duplicate=is_duplicate)
     if not transaction.has_remote_locks or error.sqlstate.startswith(_FINAL_ERRORS):
         return conflict

@@ -103,6 +103,8 @@ def _infer(
         return (), ()
     if wanted.constraint is not None:
         constraint = _unique_constraint(table, wanted.constraint)
+        if constraint.kind == "x" and node.assignments is not None:
+            raise SqlError("42809", "ON CONFLICT DO UPDATE not supported with exclusion constraints")
         for number in constraint.columns:
             privileges.select(number)
         return (constraint.index,), ()
@@ -154,7 +156,7 @@ def _infer(
 def _unique_constraint(table: Table, name: str) -> Constraint:
     for constraint in table.constraints:
         if constraint.name == name:
-            if constraint.kind in ("p", "u"):
+            if constraint.kind in ("p", "u", "x"):
                 return constraint
             raise SqlError("42809", "constraint in ON CONFLICT clause has no associated index")
     raise SqlError("42704", f'constraint "{name}" for table "{table.name}" does not exist')

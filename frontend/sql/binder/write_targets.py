@@ -12,7 +12,7 @@ from frontend.access.privileges import denied, object_kind
 from frontend.builtin.registry import IDENTITY_VALUE
 from frontend.errors import SqlError, unsupported
 from frontend.sql.binder.from_items import find_relation
-from frontend.sql.binder.operations import call_by_name
+from frontend.sql.binder.operations import call_by_name, make_operator
 from frontend.sql.binder.partitions import bind_keys, use_subtree
 from frontend.sql.binder.scopes import Source
 from frontend.sql.binder.statement import Query, StatementBinding
@@ -145,7 +145,7 @@ def _bind_table(binding: StatementBinding, table: Table, row_ids: tuple[int, ...
             use_subtree(binding, other)
             checked_later.append(constraint)
             parents.append(other)
-        elif constraint.kind == "u" and not binding.catalog.index(constraint.index).immediate:
+        elif constraint.kind in "ux" and not binding.catalog.index(constraint.index).immediate:
             checked_later.append(constraint)
     # PostgreSQL checks these with triggers, which fire in name order: unique constraints first, and each kind in
     # creation order.
@@ -165,9 +165,17 @@ def _bind_table(binding: StatementBinding, table: Table, row_ids: tuple[int, ...
 
 
 def _bind_index(query: Query, table: Table, index: Index, ids: dict[int, int]) -> logical.BoundIndex:
+    keys = tuple([bind_key_part(query, table, part, ids) for part in index.key])
+    operators = [
+        make_operator(
+            query.binding, name, logical.CaseValue(type=key.type), logical.CaseValue(type=key.type, slot=1), 0
+        )
+        for name, key in zip(index.operators, keys, strict=False)
+    ]
     return logical.BoundIndex(
         index=index,
-        keys=tuple([bind_key_part(query, table, part, ids) for part in index.key]),
+        keys=keys,
+        operators=tuple(operators),
         predicate=None
         if index.predicate is None
         else bind_in_row(query, parse_stored(index.predicate), "index predicate"),

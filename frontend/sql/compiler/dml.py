@@ -229,7 +229,13 @@ def produce_insert(pipe: Pipeline, node: logical.Insert, scope: Scope, needed: N
         if node.columns:
             _returned(pipe, node, {**scope, node.xmax_id: Binding("0", False)}, row, consume)
 
-    many = conflict is None and not node.columns and function.kind != "plain" and ENABLED.bulk_inserts
+    many = (
+        conflict is None
+        and not node.columns
+        and function.kind != "plain"
+        and ENABLED.bulk_inserts
+        and writer.stores_batches
+    )
     many = many and not is_row_by_row
     # Bulk checks assume that the new rows remain, but foreign key actions of another modification could delete them.
     gatherer = (

@@ -1,4 +1,4 @@
-"""Checks and actions of foreign keys and deferrable unique constraints.
+"""Checks and actions of foreign keys, and checks of deferrable unique and exclusion constraints.
 
 They run at the end of the statement, or at COMMIT if the constraint is deferred.
 
@@ -79,7 +79,10 @@ class AffectedConstraints:
         self.own = [
             constraint
             for constraint in target.checked_later
-            if changed is None or changed & set(constraint.columns) or self.follows_moves
+            if changed is None
+            or changed & set(constraint.columns)
+            or self.follows_moves
+            or (constraint.kind == "x" and target.generated)
         ]
         self.referencing = [
             (table, constraint)
@@ -233,8 +236,8 @@ def finish_statement(state: ExecutionState, queue: list[Work]) -> Yields:
                 check = PendingCheck(links.table, constraint, key, values, False)
                 if is_deferred(constraint, state.constraints_deferred):
                     state.deferred.append(check)
-                elif constraint.kind == "u":
-                    _check_unique(transaction, context, check)
+                elif constraint.kind != "f":
+                    _check_index(transaction, context, check)
                 elif parents is None:
                     _check_child_side(transaction, context, check, is_as_written)  # Hot path: no need to yield.
                 else:
@@ -265,7 +268,7 @@ def prefetch_checks(
     entries_at: list[bytes] = []
     for check in checks:
         table, constraint, values = check.table, check.constraint, check.values
-        if None in values:
+        if None in values or constraint.kind == "x":
             continue
         if constraint.kind == "u":
             entries_at.append(_entries_maker(table, catalog.index(constraint.index))(*values))
@@ -346,15 +349,15 @@ def check_deferred(transaction: Transaction, context: Context, deferred: list[An
             continue
         if not isinstance(check, PendingCheck):
             yield from check.check(transaction, context)
-        elif check.parent_side or check.constraint.kind == "u":
+        elif check.parent_side or check.constraint.kind != "f":
             yield from _check(transaction, context, check)
         else:
             parents.check(transaction, context, check)
 
 
 def _check(transaction: Transaction, context: Context, check: PendingCheck) -> Yields:
-    if check.constraint.kind == "u":
-        _check_unique(transaction, context, check)
+    if check.constraint.kind != "f":
+        _check_index(transaction, context, check)
     else:
         yield from _check_parent_side(transaction, context, check)
 
@@ -413,6 +416,23 @@ def _entries_maker(table: Table, index: Index) -> Callable[..., bytes]:
             _entries_makers.clear()
         _entries_makers[index.oid] = table.storage, index, make
     return make
+
+
+def _check_index(transaction: Transaction, context: Context, check: PendingCheck) -> None:
+    """Check a deferrable unique or exclusion constraint for one row."""
+    if check.constraint.kind == "u":
+        _check_unique(transaction, context, check)
+    elif _is_as_checked(transaction, check):
+        catalog = context.catalog
+        made_for, writer = _exclusion_writers.get(check.table.oid, (None, None))
+        if writer is None or made_for is not catalog:
+            if len(_exclusion_writers) >= CACHED_MAX:
+                _exclusion_writers.clear()
+            writer = ChildTable(catalog, catalog.table(check.table.oid), context).writer
+            _exclusion_writers[check.table.oid] = catalog, writer
+        writer.exclusions[check.constraint.index].check(
+            transaction, writer.read(transaction, check.key), context, check.key
+        )
 
 
 def _check_unique(transaction: Transaction, context: Context, check: PendingCheck) -> None:
@@ -604,6 +624,9 @@ valid as long as the objects that it was built for are current.
 _entries_makers: dict[int, tuple[int, Index, Callable[..., bytes]]] = {}
 """Cache by index OID, validated like `_finders`."""
 
+_exclusion_writers: dict[int, tuple[Catalog, RowWriter]] = {}
+"""Cache by table OID, valid for one version of the catalog."""
+
 _decoders: dict[int, tuple[Table, Callable[[bytes], Row]]] = {}
 """Cache by table OID, validated like `_finders`."""
 
@@ -789,7 +812,7 @@ def _child_access_path(catalog: Catalog, child: Table, constraint: Constraint) -
             or {part.number for part in parts} != wanted
         ):
             continue
-        if not index.is_ordered:
+        if not index.is_searchable:
             continue
         columns = [
             KeyColumn(child.columns[part.number - 1].type, True, part.descending, part.nulls_first) for part in parts

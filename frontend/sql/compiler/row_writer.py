@@ -33,6 +33,7 @@ from frontend.builtin.keywords import quote_identifier
 from frontend.errors import SqlError
 from frontend.sql.binder.stored_expressions import is_immutable
 from frontend.sql.compiler.codegen import Binding, Function, Module, Scope
+from frontend.sql.compiler.exclusion import Exclusion
 from frontend.sql.compiler.expressions import Expressions, is_atom
 from frontend.sql.compiler.partition_routing import bound_test
 from frontend.sql.executor import key_ranges
@@ -129,6 +130,8 @@ class RowWriter:
         delete(transaction, key, row): Deletes the row and its index entries.
         insert_many(transaction, rows, context, row_kind=INSERT): Inserts a batch of rows, for COPY, bulk INSERT and
             table rewrites (with `row_kind` MOVED).
+            It does not check exclusion constraints (see `stores_batches`).
+        exclusions: The table's exclusion constraints, by the OIDs of their indexes.
         decode: Decodes stored bytes to a row.
         fits(row, context): For a partition that is written directly, checks whether the row is within its bound.
         referable: Attribute numbers of the columns that a foreign key could reference.
@@ -149,6 +152,9 @@ class RowWriter:
                 if bound.index.exclusive and bound.predicate is None and all(part.number for part in bound.index.key)
             ]
         )
+        self.exclusions = {
+            bound.index.oid: Exclusion(target, bound, index_columns(bound)) for bound in others if bound.index.operators
+        }
         self.fits = bound_test(target) if target.ancestors else None
         module = Module(plain=True)
         source = _WriterSource(self, module)
@@ -167,6 +173,11 @@ class RowWriter:
         self._conflicts: dict[tuple[int, ...], Callable[..., bytes | None]] = {}
         self._entries: dict[int, Callable[..., tuple[bytes, bytes, bool] | None]] = {}
         self._unique_keys: dict[frozenset[int] | None, Callable[..., list[bytes]]] = {}
+
+    @property
+    def stores_batches(self) -> bool:
+        """Check whether `insert_many` enforces all constraints that `insert` does."""
+        return not any(bound.operators for target in (self.target, *self.target.leaves) for bound in target.indexes)
 
     def read(self, transaction: Transaction, key: bytes) -> Row:
         """Return the row with this key, which must exist."""
@@ -496,7 +507,7 @@ class _WriterSource:
             if binding.nullable:
                 tests.append(f"{code} is not None")
             codes.append(f"{self.module.bind(column_encoder(column), 'encode')}({code})")
-        text = " + ".join([base, *codes])
+        text = " + ".join([base, *[codes[place] for place in bound.index.entry_order]])
         if not bound.index.exclusive:
             function.line(f"{name} = {text} + {suffix}")
             return "", values
@@ -562,6 +573,7 @@ class _WriterSource:
             for bound in self.writer.secondary:
                 entry = self.module.fresh("entry")
                 self._with_predicate(function, bound, "row", partial(self._check_entry, function, bound, entry, puts))
+            self._exclude(function, self.writer.secondary, "row, context")
             function.line(f"transaction.put(key, {encode}(row), {INSERT})")
             for entry, kind, partial_index in puts:
                 put = f"transaction.put({entry}, suffix, {kind})"
@@ -570,6 +582,15 @@ class _WriterSource:
                 items = self._items(function, bound, "row")
                 function.line(f"for item in {items}: transaction.put(item + suffix, suffix, {ENTRY_PUT})")
             function.finish("key")
+
+    def _exclude(
+        self, function: Function, indexes: list[logical.BoundIndex], arguments: str, condition: str = ""
+    ) -> None:
+        """Emit the checks of those exclusion constraints among `indexes` that are not deferrable."""
+        for bound in indexes:
+            if bound.operators and bound.index.immediate:
+                exclusion = self.module.bind(self.writer.exclusions[bound.index.oid], "exclusion")
+                function.line(f"{condition}{exclusion}.check(transaction, {arguments})")
 
     def _with_predicate(
         self, function: Function, bound: logical.BoundIndex, row: str, body: Callable[[], None]
@@ -610,7 +631,7 @@ class _WriterSource:
         rows_at = self.module.bind(prefix(self.storage, 0), "rows_at")
         for bound in self.target.indexes:
             index = bound.index
-            if not index.unique or (arbiters and index.oid not in arbiters):
+            if not (index.unique or index.operators) or (arbiters and index.oid not in arbiters):
                 continue
             if not index.immediate:
                 # As in PostgreSQL, this error is raised only if no earlier index has found a conflict.
@@ -618,6 +639,10 @@ class _WriterSource:
                     f"raise {self.module.bind(self.writer.deferrable_arbiter, 'deferrable')}({index.name!r}, context)"
                 )
                 break
+            if index.operators:
+                exclusion = self.module.bind(self.writer.exclusions[index.oid], "exclusion")
+                function.line(f"if (key := {exclusion}.find(transaction, row, context)) is not None: return key")
+                continue
             if index.holds_rows:
                 function.line(f"key = {self._row_key('row')}")
                 function.line("if transaction.find(key) is not None: return key")
@@ -852,6 +877,7 @@ class _WriterSource:
 
             self._with_predicate(function, bound, "old", of_old)
             self._with_predicate(function, bound, "new", of_new)
+            self._exclude(function, [bound], "new, context, key", f"if {names.new} != {names.old}: ")
         kind = self._update_kind(touched)
         if moves:
             with function.block("if new_key != key:"):

@@ -1,4 +1,4 @@
-"""Adds key, check and foreign key constraints to a table.
+"""Adds key, exclusion, check and foreign key constraints to a table.
 
 CREATE TABLE and ALTER TABLE share these functions. `fresh` means that the table has no rows yet, so there is nothing to
 build or validate. PRIMARY KEY and UNIQUE create an index named after the constraint. An empty table stores its future
@@ -8,7 +8,7 @@ index.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Literal
+from typing import TYPE_CHECKING, Literal, cast
 
 import msgspec
 
@@ -19,7 +19,16 @@ from frontend.sql.binder.types import Types
 from frontend.sql.ddl import expressions, indexes, names, table_rewrite
 from frontend.sql.ddl.options import INDEX_OPTIONS, checked_options
 from frontend.transaction.write_only_buffer import make_readable
-from storage.catalog.objects import Column, Constraint, Index, MaterializedView, Schema, Table, is_temporary
+from storage.catalog.objects import (
+    Column,
+    Constraint,
+    Index,
+    IndexMethod,
+    MaterializedView,
+    Schema,
+    Table,
+    is_temporary,
+)
 from storage.catalog.partitions import subtree
 from storage.optimizations import ENABLED
 
@@ -52,6 +61,8 @@ def add_constraint(environment: DdlEnvironment, table_oid: int, node: ast.Constr
     match node.kind:
         case "primary key" | "unique":
             yield from _add_key(environment, table, node, fresh)
+        case "exclusion":
+            yield from _add_exclusion(environment, table, node, fresh)
         case "check":
             yield from _add_check(environment, table, node, fresh)
         case "foreign key":
@@ -230,6 +241,46 @@ def _adopt_index(environment: DdlEnvironment, table: Table, node: ast.Constraint
     if primary:
         columns = [table.columns[number - 1] for number in sorted({part.number for part in found.key})]
         yield from table_rewrite.validate_not_null(environment, table, *[each for each in columns if not each.not_null])
+
+
+# ── exclusion constraints ───────────────────────────────────────────────────────────────────────────────────────────
+
+
+def _add_exclusion(environment: DdlEnvironment, table: Table, node: ast.Constraint, fresh: bool) -> Work:
+    if table.partition_key is not None:
+        message = "exclusion constraints are not supported on partitioned tables"
+        raise SqlError("0A000", message, position=node.position or None)
+    if node.tablespace not in (None, "pg_default"):
+        raise SqlError("42704", f'tablespace "{node.tablespace}" does not exist')
+    method = cast(IndexMethod, node.exclusion_method or "btree")
+    including = [indexes.element_of(name) for name in node.including]
+    indexes.check_method(method)
+    indexes.check_features(method, node.exclusion_elements, including)
+    if method not in ("btree", "hash", "gist", "spgist"):
+        raise SqlError("0A000", f'access method "{method}" does not support exclusion constraints')
+    index = indexes.index_record(
+        environment,
+        table,
+        node.exclusion_elements,
+        name=node.name,
+        label="excl",
+        including=including,
+        predicate=node.where,
+        options=checked_options(node.options, INDEX_OPTIONS[method]),
+        constraint=environment.draft.new_oid(table.oid),
+        immediate=not node.deferrable,
+        method=method,
+    )
+    index = msgspec.structs.replace(
+        index, structure="", operators=tuple([each.name for each in node.exclusion_operators])
+    )
+    indexes.check_exclusion(environment, index)
+    texts = [text for text in (index.predicate, *[part.expression for part in index.key]) if text is not None]
+    read = {part.number for part in index.key}.union(
+        *[expressions.columns_of_text(environment, text, table) for text in texts]
+    )
+    constraint = msgspec.structs.replace(_key_constraint(index, node), kind="x", columns=tuple(sorted(read - {0})))
+    yield from install_key(environment, table, index, constraint, fresh)
 
 
 # ── checks ──────────────────────────────────────────────────────────────────────────────────────────────────────────

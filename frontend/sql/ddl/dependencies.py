@@ -183,7 +183,7 @@ class Removal:
                 yield DropTarget("operator class", item.oid, type_oid)
         elif item.kind == "constraint":
             constraint = self._constraint(item)
-            if constraint.kind in "pu":
+            if constraint.kind in "pux":
                 yield DropTarget("relation", constraint.index)
             owner = objects[item.oid]
             for child in partitions_of(self.catalog, owner) if isinstance(owner, Table) else ():
@@ -198,11 +198,11 @@ class Removal:
                 return
             yield from self._owned(table.oid, item.part)
             for constraint in table.constraints:
-                if item.part in constraint.columns:
+                if item.part in constraint.columns and constraint.kind != "x":
                     yield DropTarget("constraint", table.oid, constraint.oid)
             for index in self.catalog.indexes_of(table):
-                used = {part.number for part in index.key} | set(index.include) | self._expression_columns(table, index)
-                if item.part in used:
+                used = {part.number for part in index.key} | set(index.include)
+                if item.part in used or (not index.operators and item.part in self._expression_columns(table, index)):
                     yield DropTarget("relation", index.oid)
             yield DropTarget("default", table.oid, item.part)
 
@@ -289,6 +289,9 @@ class Removal:
                                 yield DropTarget("policy", other.oid, policy.oid)
                 if isinstance(table, Table):
                     yield from self._publication_entries(table, item.part)
+                    for constraint in table.constraints:
+                        if constraint.kind == "x" and item.part in constraint.columns:
+                            yield DropTarget("constraint", table.oid, constraint.oid)
                     if item.part in partition_keys.key_columns(self.environment, table):
                         yield DropTarget("relation", table.oid)
                     for oid in table.referenced_by:

@@ -12,17 +12,23 @@ from typing import TYPE_CHECKING, cast
 import msgspec
 
 from frontend.builtin import catalog_rows as system_facts
+from frontend.builtin.procs import proc_by_oid
 from frontend.errors import SqlError, unsupported
+from frontend.sql.binder.operations import make_operator
+from frontend.sql.binder.statement import StatementBinding
 from frontend.sql.binder.types import Types
 from frontend.sql.ddl import expressions, index_jobs, inherited, names, partition_keys, table_rewrite
 from frontend.sql.ddl.columns import resolve_collation
 from frontend.sql.ddl.options import INDEX_OPTIONS, checked_options
 from frontend.sql.parser import ast
+from frontend.sql.plan import logical
+from frontend.sql.system_catalog import registry
 from frontend.sql.system_catalog.relations import (
     ACCESS_METHODS,
     TRIGRAM_CLASSES,
     default_operator_class,
     needs_btree_class,
+    operator_family_name,
 )
 from frontend.types import oids
 from frontend.types.casts import is_binary_coercible
@@ -58,8 +64,7 @@ def create_index(environment: DdlEnvironment, node: ast.CreateIndex) -> Steps:
         raise SqlError("42704", f'tablespace "{node.tablespace}" does not exist')
     check_method(node.method, unique=node.unique)
     method = cast(IndexMethod, node.method or "btree")
-    if method != "btree":
-        _check_simple(method, node)
+    check_features(method, node.elements, node.including)
     schema = names.schema_of(environment, found)
     environment.context.principal.require_schema(schema, "C")
     if node.name is not None and environment.draft.catalog.relation(schema.oid, node.name) is not None:
@@ -122,19 +127,47 @@ def check_method(method: str | None, *, unique: bool = False) -> None:
         raise SqlError("0A000", f'access method "{method}" does not support unique indexes')
 
 
-def _check_simple(method: IndexMethod, node: ast.CreateIndex) -> None:
+def check_features(method: IndexMethod, elements: Sequence[ast.IndexElement], including: Sequence[object]) -> None:
     """Raise 0A000 if the statement uses an index feature that the non-btree access method lacks."""
+    if method == "btree":
+        return
     refused = None
-    if node.including and method not in ("gist", "spgist"):
+    if including and method not in ("gist", "spgist"):
         refused = "included columns"
-    elif len(node.elements) > 1 and method in ("hash", "spgist"):
+    elif len(elements) > 1 and method in ("hash", "spgist"):
         refused = "multicolumn indexes"
-    elif any(element.descending for element in node.elements):
+    elif any(element.descending for element in elements):
         refused = "ASC/DESC options"
-    elif any(element.nulls_first is not None for element in node.elements):
+    elif any(element.nulls_first is not None for element in elements):
         refused = "NULLS FIRST/LAST options"
     if refused is not None:
         raise SqlError("0A000", f'access method "{method}" does not support {refused}')
+
+
+def check_exclusion(environment: DdlEnvironment, index: Index) -> None:
+    """Raise 42883 or 42809 unless each operator of an exclusion constraint is commutative and fits the index."""
+    binding = StatementBinding(environment.draft.catalog, expressions.STORED_PATH, registry, environment.context)
+    for part, name in zip(index.key, index.operators, strict=False):
+        value = logical.CaseValue(type=part.type)
+        call = make_operator(binding, name, value, value, 0)
+        types = (
+            [binding.types.name(oid) for oid in proc_by_oid(call.proc_oid).argument_types]
+            if isinstance(call, logical.Call)
+            else []
+        )
+        shown = f"{name}({','.join(types)})"
+        if name not in ("=", "<>", "&&", "-|-"):
+            detail = "Only commutative operators can be used in exclusion constraints."
+            raise SqlError("42809", f"operator {shown} is not commutative", detail=detail)
+        is_range = bool(default_operator_class(part.type, "gist"))
+        if name != "=" and (index.method in ("btree", "hash") or (is_range and name == "<>")):
+            raise SqlError(
+                "42809",
+                f'operator {shown} is not a member of operator family "{operator_family_name(part, index.method)}"',
+                detail="The exclusion operator must be related to the index operator class for the constraint.",
+            )
+        if not keys.is_indexable(part.type) or part.operator_class in TRIGRAM_CLASSES:
+            raise unsupported(f"an exclusion constraint with operator {shown}")
 
 
 def attach(environment: DdlEnvironment, table: Table, index: Index) -> Table:
@@ -244,7 +277,10 @@ def rebound_index(environment: DdlEnvironment, index: Index, before: Table, afte
     key, predicate = tuple([rebound(part) for part in index.key]), index.predicate
     if predicate is not None and is_affected(predicate):
         predicate = _predicate_text(environment, after, expressions.parse_expression(predicate))
-    return msgspec.structs.replace(index, key=key, predicate=predicate, structure=_structure(index.method, key))
+    structure = "" if index.operators else _structure(index.method, key)
+    index = msgspec.structs.replace(index, key=key, predicate=predicate, structure=structure)
+    check_exclusion(environment, index)
+    return index
 
 
 def choose_index_name(

@@ -35,7 +35,7 @@ def inherit_all(environment: DdlEnvironment, parent_oid: int, child_oid: int, *,
     catalog = environment.draft.catalog
     parent = catalog.table(parent_oid)
     for index in catalog.indexes_of(parent):
-        yield from _inherit_index(environment, index, child_oid, fresh)
+        yield from _inherit_index(environment, index, child_oid, fresh, needs_valid=True)
     for constraint in parent.constraints:
         if constraint.kind in "cf":
             yield from _inherit_constraint(environment, parent, constraint, child_oid, fresh)
@@ -75,11 +75,13 @@ def _renumbered(parent: Table, index: Index, child: Table) -> Index:
 
 def _is_equivalent(wanted: Index, found: Index) -> bool:
     """Check whether two indexes of one table have the same entries and enforce the same rule."""
-    fields = ("method", "key", "include", "unique", "nulls_not_distinct", "predicate")
+    fields = ("method", "key", "include", "unique", "nulls_not_distinct", "predicate", "operators")
     return all(getattr(wanted, name) == getattr(found, name) for name in fields)
 
 
-def _inherit_index(environment: DdlEnvironment, index: Index, child_oid: int, fresh: bool) -> Work:
+def _inherit_index(
+    environment: DdlEnvironment, index: Index, child_oid: int, fresh: bool, *, needs_valid: bool = False
+) -> Work:
     draft = environment.draft
     parent, child = draft.catalog.table(index.table), draft.catalog.table(child_oid)
     wanted, owner = _renumbered(parent, index, child), _owner(parent, index)
@@ -87,8 +89,11 @@ def _inherit_index(environment: DdlEnvironment, index: Index, child_oid: int, fr
         has_owner = owner is None or (
             found.constraint and (found.primary, found.immediate) == (index.primary, index.immediate)
         )
-        if found.valid and not found.parent and has_owner and _is_equivalent(wanted, found):
+        if (found.valid or not needs_valid) and not found.parent and has_owner and _is_equivalent(wanted, found):
             _link(environment, index, found)
+            while not found.valid and (above := draft.catalog.index(found.oid).parent):
+                found = replace(draft.catalog.index(above), valid=False)
+                draft.put(found)
             return
     if index.primary and child.primary_key is not None:
         raise SqlError("42P16", f'multiple primary keys for table "{child.name}" are not allowed')

@@ -31,6 +31,7 @@ from frontend.sql.compiler.row_writer import primary_columns, value_text
 from frontend.sql.ddl import expressions
 from frontend.sql.ddl.table_rewrite import Row, entries_maker, index_key_text, table_writer
 from frontend.sql.executor.key_types import in_parent_types, types_of
+from frontend.transaction.transaction import Transaction
 from frontend.types import oids
 from storage.catalog.catalog import Catalog
 from storage.catalog.objects import Column, Constraint, Index, Table
@@ -195,6 +196,8 @@ class _TableCheck:
                     self._skip(constraint.name)
                 else:
                     yield constraint.name, self._foreign_key_check(constraint)
+            elif constraint.kind == "x":
+                yield constraint.name, self._exclusion_check(constraint)
             elif constraint.validated and constraint.kind == "c" and constraint.expression is not None:
                 if expressions.is_stored_immutable(self._environment, constraint.expression, self._table):
                     yield constraint.name, self._condition_check(constraint.name, constraint.expression)
@@ -205,6 +208,16 @@ class _TableCheck:
                 yield from self._domain_checks(column)
         if self._table.parent:
             yield "", self._bound_check()
+
+    def _exclusion_check(self, constraint: Constraint) -> RowCheck:
+        exclusion = table_writer(self._environment, self._table).exclusions[constraint.index]
+        reader = Transaction(self._view.store, self._view.snapshot, int, read_only=True)
+
+        def check(key: bytes, row: Row) -> None:
+            if exclusion.find(reader, row, self._context, key, locks=False) is not None:
+                self._report(constraint.name, "exclusion constraint violated", self._row_text(row))
+
+        return check
 
     def _bound_check(self) -> RowCheck:
         fits = table_writer(self._environment, self._table).fits

@@ -77,6 +77,8 @@ def _reindex_relation(environment: DdlEnvironment, node: ast.Reindex) -> Work:
         known = {index.oid for index in indexes}
         indexes += [index for index in catalog.indexes_of(table) if index.parent in known or isinstance(found, Table)]
     for index in [index for index in indexes if catalog.table(index.table).partition_key is None]:
+        if index.operators and node.concurrently and isinstance(found, Index):
+            raise SqlError("0A000", "concurrent index creation for exclusion constraints is not supported")
         if index.valid and (node.concurrently or index.holds_rows):
             continue
         if node.concurrently and isinstance(found, Table):

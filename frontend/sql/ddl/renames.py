@@ -285,7 +285,7 @@ def _rename_constraint(environment: DdlEnvironment, node: ast.Rename) -> str:
         if any(item.name == node.new_name for item in child.constraints):
             raise SqlError("42710", f'constraint "{node.new_name}" for relation "{child.name}" already exists')
         changes[child.oid] = _with_constraint_name(child, names.require_constraint(child, old).oid, node.new_name)
-    if constraint.kind in "pu":
+    if constraint.kind in "pux":
         if environment.draft.catalog.relation(found.schema, node.new_name) is not None:
             raise names.duplicate_relation(node.new_name)
         index = environment.draft.catalog.index(constraint.index)

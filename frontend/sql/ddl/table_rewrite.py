@@ -27,6 +27,7 @@ from frontend.sql.executor.key_types import in_parent_types
 from frontend.sql.plan.required_privileges import check_functions
 from frontend.sql.system_catalog import registry
 from frontend.transaction.transaction import ENTRY_PUT, MOVED
+from frontend.transaction.write_only_buffer import make_readable
 from frontend.types.registry import type_by_oid
 from storage.catalog.objects import Column, Constraint, Index, Table, is_temporary
 from storage.encoding import keys
@@ -114,7 +115,7 @@ def build_index(environment: DdlEnvironment, table: Table, index: Index) -> Work
     writes = SortedWrites(
         environment.transaction,
         # Otherwise the entries are read again below.
-        is_unread=(index.exclusive or not index.unique) and not is_temporary(table.oid),
+        is_unread=(index.exclusive or not index.unique) and not index.operators and not is_temporary(table.oid),
         may_collide=index.unique,
     )
     scanner = table_writer(environment, table).scanner(index.oid)
@@ -158,7 +159,15 @@ def _write_scanned(
 
 
 def _check_distinct(environment: DdlEnvironment, table: Table, index: Index) -> Work:
-    """Raise 23505 for duplicate keys in a deferrable unique index, whose entries do not collide on write."""
+    """Check a deferrable unique (23505) or exclusion (23P01) constraint, whose entries do not collide on write."""
+    if index.operators:
+        for _ in make_readable(environment.transaction):
+            yield _YIELD
+        exclusion = table_writer(environment, table).exclusions[index.oid]
+        for chunk in table_rows(environment, table):
+            for row_key, stored in chunk:
+                exclusion.validate(environment.transaction, stored, environment.context, row_key)
+                yield _YIELD
     if index.exclusive or not index.unique:
         return
     transaction, decode = environment.transaction, table_decoder(table.columns)
@@ -294,7 +303,9 @@ def rewrite_rows(
         # If two rows collide in a secondary unique index, one of them is read again. Such rows can exist if that index
         # was never completed.
         indexes = [index for index in environment.draft.catalog.indexes_of(after) if index.is_maintained]
-        is_unread = all(index.exclusive if index.holds_rows else not index.unique for index in indexes)
+        is_unread = all(
+            index.exclusive if index.holds_rows else not (index.unique or index.operators) for index in indexes
+        )
         writes = SortedWrites(transaction, is_unread=is_unread and not is_temporary(after.oid))
         yield from _write_scanned(environment, before, after, writer.scanner(None), writes)
         for index in indexes:

@@ -279,7 +279,7 @@ def _copy_index(
         for number in numbers
     ]
     including = [indexes.element_of(table.columns[mapping[number] - 1].name) for number in index.include]
-    label = "pkey" if index.primary else "key" if owner is not None else "idx"
+    label = "pkey" if index.primary else "excl" if index.operators else "key" if owner is not None else "idx"
     name = indexes.choose_index_name(environment, table, elements, including, label)
     constraint_oid = draft.new_oid(table.oid) if owner is not None else 0
     parts: list[KeyPart] = [
@@ -307,7 +307,13 @@ def _copy_index(
     )
     if owner is not None:
         constraint = msgspec.structs.replace(
-            owner, oid=constraint_oid, name=name, columns=numbers, index=copied.oid, comment=None, parent=0
+            owner,
+            oid=constraint_oid,
+            name=name,
+            columns=tuple([mapping[number] for number in owner.columns]),
+            index=copied.oid,
+            comment=None,
+            parent=0,
         )
         table = constraints.with_constraint(table, constraint)
     if index.primary:

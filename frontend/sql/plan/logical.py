@@ -744,11 +744,15 @@ class LockRows(Plan):
 
 @plan_node
 class BoundIndex:
-    """An index to maintain, with its keys and predicate as expressions over the row's column ids."""
+    """An index to maintain, with its keys and predicate as expressions over the row's column ids.
+
+    For an exclusion constraint, `operators` compare two values of each key, which are `CaseValue` 0 and 1.
+    """
 
     index: Index
     keys: tuple[Expression, ...]
     predicate: Expression | None
+    operators: tuple[Expression, ...] = ()
 
 
 @plan_node

@@ -179,7 +179,7 @@ def shapes(scan: logical.Scan, catalog: Catalog | None, *, inverted: bool = Fals
         index = catalog.objects.get(oid)
         if not isinstance(index, Index) or index.holds_rows or not index.valid:
             continue
-        if not (index.is_inverted if inverted else index.is_ordered):
+        if not (index.is_inverted if inverted else index.is_searchable):
             continue
         bound = bound_parts(table, index, catalog)
         if bound is None:

@@ -363,7 +363,8 @@ def _constraints(context: Context, objects: Objects | None = None) -> Iterator[t
     for schema, item in _relations(context, objects):
         if isinstance(item, Table):
             for constraint in item.constraints:
-                yield schema, item, constraint
+                if constraint.kind != "x":  # The SQL standard has no exclusion constraints.
+                    yield schema, item, constraint
 
 
 @rows_by_object(SCHEMA, "table_constraints", keys=("table_name",))

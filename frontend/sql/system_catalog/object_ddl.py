@@ -184,6 +184,8 @@ def constraint_definition(
                 text += f" INCLUDE ({column_list(table.columns, index.include)})"
             if isinstance(index, Index) and index.options:
                 text += f" WITH ({_options(index.options)})"
+        case "x":
+            text = _exclusion_definition(context, table, catalog.index(constraint.index), readable=readable)
         case _:
             target = catalog.table(constraint.foreign_table)
             text = (
@@ -204,6 +206,23 @@ def constraint_definition(
         text += " INITIALLY DEFERRED"
     if not constraint.validated:
         text += " NOT VALID"
+    return text
+
+
+def _exclusion_definition(context: Context, table: Table, index: Index, *, readable: bool) -> str:
+    parts = [
+        f"{key_definition(context, table, part, readable=readable)} WITH {operator}"
+        for part, operator in zip(index.key, index.operators, strict=True)
+    ]
+    text = f"EXCLUDE USING {index.method} ({', '.join(parts)})"
+    if index.include:
+        text += f" INCLUDE ({column_list(table.columns, index.include)})"
+    if index.options:
+        text += f" WITH ({_options(index.options)})"
+    if index.predicate is not None:
+        condition = expression_text(context, index.predicate)
+        condition = condition if _stands_alone(condition) else parenthesised(condition)
+        text += f" WHERE ({pretty(condition) if readable else condition})"
     return text
 
 

@@ -466,6 +466,14 @@ def operator_class_oid(part: KeyPart, method: str = "btree") -> int:
     return default_operator_class(part.type, method) or _EXTENDED_CLASSES[method] + default_operator_class(part.type)
 
 
+def operator_family_name(part: KeyPart, method: str) -> str:
+    """Return the name of the family of an index key column's operator class, which must be a built-in one."""
+    family = next(
+        row[5] for row in catalog_rows.builtin_rows("pg_opclass") if row[0] == operator_class_oid(part, method)
+    )
+    return str(next(row[2] for row in catalog_rows.builtin_rows("pg_opfamily") if row[0] == family))
+
+
 def extension_operator_classes(catalog: Catalog) -> Iterator[tuple[Extension, Row]]:
     """Yield (extension, pg_opclass row) for the operator classes of installed extensions.
 
@@ -531,7 +539,7 @@ def _pg_index(context: Context, objects: Objects) -> Iterator[Row]:
             item.unique,
             item.nulls_not_distinct,
             item.primary,
-            False,
+            bool(item.operators),
             constraint is None or not constraint.deferrable,
             table.clustered_on == item.oid,
             item.valid,
@@ -546,6 +554,14 @@ def _pg_index(context: Context, objects: Objects) -> Iterator[Row]:
             ", ".join(texts) if texts else None,
             item.predicate,
         )
+
+
+def _operator(name: str, part: KeyPart) -> int:
+    """Return the OID of the built-in operator that compares two values of a key part, or 0 if there is none."""
+    classes = {row[0]: row[6] for row in catalog_rows.builtin_rows("pg_opclass")}
+    operand = classes.get(default_operator_class(part.type), part.type)
+    operator = operator_named(name, operand, operand)
+    return 0 if operator is None else operator.oid
 
 
 def _equality(left: int, right: int) -> int:
@@ -574,7 +590,11 @@ def _is_partitioned(table: Table | Domain, constraint: Constraint) -> bool:
 def _constraint_row(catalog: Catalog, table: Table | Domain, constraint: Constraint) -> Row:
     is_foreign = constraint.kind == "f"
     keys: list[int] | None = list(constraint.columns)
-    primary_foreign = primary = foreign = None
+    primary_foreign = primary = foreign = operators = None
+    if constraint.kind == "x":
+        index = catalog.index(constraint.index)
+        keys = [part.number for part in index.key]
+        operators = [_operator(name, part) for name, part in zip(index.operators, index.key, strict=True)]
     if is_foreign:
         assert isinstance(table, Table)
         target = catalog.table(constraint.foreign_table)
@@ -611,7 +631,7 @@ def _constraint_row(catalog: Catalog, table: Table | Domain, constraint: Constra
         primary,
         foreign,
         list(constraint.on_delete_columns) or None,
-        None,
+        operators,
         constraint.expression,
     )
 
