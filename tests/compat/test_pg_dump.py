@@ -98,6 +98,37 @@ COMMENT ON POLICY tools ON kind IS 'tools only';
 """
 
 
+PARTITIONS = """
+CREATE SCHEMA parted;
+SET search_path = parted;
+CREATE TYPE stage AS ENUM ('new', 'done');
+CREATE TABLE shop (id int PRIMARY KEY, name text) PARTITION BY HASH (id);
+CREATE TABLE shop_0 PARTITION OF shop FOR VALUES WITH (MODULUS 2, REMAINDER 0);
+CREATE TABLE shop_1 PARTITION OF shop FOR VALUES WITH (MODULUS 2, REMAINDER 1);
+CREATE TABLE sale (
+    id serial, at timestamptz, stage stage, shop int REFERENCES shop, n int DEFAULT 1 CHECK (n > 0),
+    PRIMARY KEY (id, at, stage)
+) PARTITION BY RANGE (at);
+CREATE TABLE sale_old PARTITION OF sale FOR VALUES FROM (MINVALUE) TO ('2026-01-01 00:00+00') PARTITION BY LIST (stage);
+CREATE TABLE sale_old_done PARTITION OF sale_old (n NOT NULL DEFAULT 2, CHECK (n < 9)) FOR VALUES IN ('done');
+CREATE TABLE sale_rest (
+    n int CONSTRAINT sale_n_check CHECK (n > 0), shop int, stage stage NOT NULL, at timestamptz NOT NULL, id int NOT
+NULL );
+ALTER TABLE sale ATTACH PARTITION sale_rest DEFAULT;
+CREATE INDEX ON sale USING brin (at);
+CREATE INDEX ON sale ((n + 1)) WHERE shop > 0;
+CREATE TABLE word (text text) PARTITION BY LIST (lower(text) COLLATE "C");
+CREATE TABLE word_a PARTITION OF word FOR VALUES IN ('it''s', NULL);
+CREATE TABLE booking (
+    room int, during int4range, EXCLUDE USING gist (during WITH &&) WHERE (room > 0) DEFERRABLE,
+    CONSTRAINT one_room EXCLUDE ((room + 1) WITH =)
+);
+INSERT INTO shop SELECT n, n FROM generate_series(1, 9) n;
+INSERT INTO sale (at, stage, shop) VALUES ('2025-01-01 00:00+00', 'done', 1), ('2027-01-01 00:00+00', 'new', 3);
+INSERT INTO booking VALUES (1, '[1,2)'), (2, '[2,3)');
+"""
+
+
 PUBLICATIONS = """
 CREATE SCHEMA "Other one";
 CREATE TABLE item (id int PRIMARY KEY, label text, price numeric(8, 2));
@@ -140,6 +171,19 @@ def test_dump_and_restore(boreal: Server, oracle: Oracle) -> None:
     )
     for server in (oracle, boreal):  # Other tests list the contents of the whole database.
         run("psql", server, "--quiet", script="DROP SCHEMA dumped CASCADE")
+
+
+def test_partitions_and_exclusion_constraints(boreal: Server, oracle: Oracle) -> None:
+    """The dump is the same whether Boreal has run the original statements, or has restored PostgreSQL's dump."""
+    options, removal = ("--quiet", "--set=ON_ERROR_STOP=1"), "DROP SCHEMA parted CASCADE"
+    run("psql", oracle, *options, script=PARTITIONS)
+    original = dump(oracle, "--schema=parted")
+    run("psql", oracle, *options, script=removal)
+    for script in (PARTITIONS, original):
+        run("psql", boreal, *options, script=script)
+        assert dump(boreal, "--schema=parted").splitlines() == original.splitlines()
+        assert run("psql", boreal, "-Atc", "SELECT count(*) FROM pg_index WHERE NOT indisvalid") == "0\n"
+        run("psql", boreal, *options, script=removal)
 
 
 def test_publications(oracle: Oracle) -> None:

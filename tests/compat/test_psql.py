@@ -43,6 +43,10 @@ CREATE TABLE purchase (
     note char(10) DEFAULT 'none',
     UNIQUE (customer, placed)
 );
+CREATE TABLE visit (day date PRIMARY KEY, customer bigint REFERENCES customer) PARTITION BY RANGE (day);
+CREATE TABLE visit_old PARTITION OF visit FOR VALUES FROM (MINVALUE) TO ('2020-01-01');
+CREATE TABLE visit_new PARTITION OF visit DEFAULT;
+CREATE TABLE stay (days daterange, EXCLUDE USING gist (days WITH &&));
 CREATE INDEX purchase_placed ON purchase (placed DESC NULLS LAST, total);
 CREATE INDEX purchase_lower ON purchase (lower(note)) WHERE total > 10;
 CREATE UNIQUE INDEX purchase_including ON purchase (customer, id) INCLUDE (total);
@@ -126,7 +130,7 @@ DESCRIPTIONS = [
     r"\d+ purchase_lower", r"\d+ purchase_including", r"\df", r"\df lower",
     r"\dT", r"\dC", r"\dd", r"\dD", r"\db", r"\dc", r"\dE", r"\dm", r"\dO C", r"\des", r"\dew",
     r"\det", r"\deu", r"\dy", r"\dRp", r"\dRs", r"\dX", r"\drds", r"\ddp", r"\dA", r"\dAc btree int4", r"\sv recent",
-    r"\dP", r"\drg psql*",
+    r"\dP", r"\drg psql*", r"\d+ visit", r"\d+ visit_old", r"\d visit_new", r"\d+ visit_pkey", r"\d stay",
 ]  # fmt: skip
 
 

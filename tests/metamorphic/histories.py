@@ -65,6 +65,13 @@ _INDEXES = (
     "(a)", "(b)", "(g)", "(p)", "(u)", "(id)", "(s)", "(d)", "(ts)", "(n)", "(a, b)", "(g, a desc)",
     "(b desc nulls last, id)", "(lower(s))", "((a % 3))", "(b) where a is not null", "using gin (tags)",
 )  # fmt: skip
+_PARTITIONINGS = (
+    ("range (id)", *[f"for values from ({low}) to ({high})" for low, high in ((-9, 4), (4, 9), (12, 500))], "default"),
+    ("hash (id)", *[f"for values with (modulus 3, remainder {remainder})" for remainder in range(3)]),
+    ("list (g)", "for values in (0, 3)", "for values in (1, null)", "default"),
+    ("range (g, id)", "for values from (0, 5) to (1, maxvalue)", "for values from (2, minvalue) to (3, 7)", "default"),
+)  # fmt: skip
+"""Partition keys, each with the bounds of partitions that together accept every row."""
 
 Sizes = dict[str, int]
 
@@ -108,6 +115,7 @@ class Histories(Queries):
         self._indexes: list[str] = []
         self._savepoints: list[str] = []
         self._repeatable: list[tuple[Step, _Estimate]] = []
+        self._has_partitions = seed % 4 == 3
         self._large = self.pick(*TABLES) if self.chance(0.5) else ""
 
     def steps(self) -> Iterator[Step]:
@@ -133,7 +141,7 @@ class Histories(Queries):
             f"""select sizes.*, current_user = session_user, (
                 select string_agg(relname || coalesce('.' || attname, ''), ' ')
                 from pg_class left join pg_attribute on attrelid = pg_class.oid and attname = '{ADDED.sql}'
-                where relnamespace = current_schema::regnamespace and relkind in ('r', 'v')
+                where relnamespace = current_schema::regnamespace and relkind in ('r', 'p', 'v')
             ), (
                 select string_agg(relname || '.' || attname, ' ')
                 from pg_class join pg_index on indrelid = pg_class.oid
@@ -466,7 +474,15 @@ class Histories(Queries):
         parts = [f"{column.sql} {declared}" for column, declared in COLUMNS.items()]
         if self.chance(0.45):
             parts.append(f"primary key ({self.pick(*_PRIMARY_KEYS)})")
-        yield Step(f"create table {table} ({', '.join(parts)})")
+        key, *bounds = self.pick(*_PARTITIONINGS) if self._has_partitions and self.chance(0.7) else ("",)
+        yield Step(f"create table {table} ({', '.join(parts)}){key and ' partition by '}{key}")
+        for number, bound in enumerate(bounds):
+            reordered = [f"{column.sql} {declared}" for column, declared in reversed(COLUMNS.items())]
+            if number == 1 and len(parts) == len(COLUMNS):
+                yield Step(f"create table {table}_{number} ({', '.join(reordered)})")
+                yield Step(f"alter table {table} attach partition {table}_{number} {bound}")
+            else:
+                yield Step(f"create table {table}_{number} partition of {table} {bound}")
         yield Step(f"grant all on {table} to {ROLE}")
 
     def _populate(self, table: str) -> Iterator[Step]:

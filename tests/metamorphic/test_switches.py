@@ -39,6 +39,8 @@ create table u (id int primary key, a int not null, b int);
 insert into u select i, i, i % 3 from generate_series(1, 20) i;
 create table unread (id int primary key, b int);
 insert into unread select i, i from generate_series(1, 1000) i;
+create table p (id int) partition by list (id);
+create table p1 partition of p for values in (1); create table p2 partition of p default;
 analyze t; analyze u
 """
 
@@ -46,6 +48,7 @@ CHANGES_CODE = {
     "constant_folding": "select a + (1 + 2) from u",
     "boolean_simplification": "select a from u where b = 1 and b = 1",
     "or_to_in_list": "select a from u where b = 1 or b = 2",
+    "partition_pruning": "select id from p where id = 1",
     "or_factoring": "select a from u where (b = 1 and a > 5) or (b = 1 and a < 2)",
     "date_comparisons": "select id from t where d < timestamp '2024-01-05 12:00'",
     "cte_inlining": "with w as (select * from u) select a from w",

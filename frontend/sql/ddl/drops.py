@@ -14,7 +14,7 @@ from frontend.sql.ddl.dependencies import DropTarget, Removal
 from frontend.sql.ddl.environment import as_generator
 from frontend.sql.ddl.sequences import is_identity
 from frontend.sql.system_catalog import registry
-from storage.catalog.objects import Index, Relation, Sequence, Table
+from storage.catalog.objects import Index, Relation, Sequence, Table, is_temporary
 
 if TYPE_CHECKING:
     from frontend.sql.ddl.environment import DdlEnvironment
@@ -154,6 +154,7 @@ def _drop_relations(environment: DdlEnvironment, node: ast.Drop) -> None:
         if (
             node.concurrently
             and isinstance(found, Index)
+            and not is_temporary(found.oid)
             and environment.draft.catalog.table(found.table).partition_key
         ):
             raise SqlError("0A000", f'cannot drop partitioned index "{found.name}" concurrently')

@@ -140,6 +140,9 @@ def _table(table: Table, sequences: dict[str, int]) -> Iterator[Row]:
             if sequence is not None:
                 yield (ATTRDEF_OID, oid, 0, CLASS_OID, sequence, 0, "n")
     for constraint in table.constraints:
+        if constraint.parent and constraint.kind != "c":
+            yield (CONSTRAINT_OID, constraint.oid, 0, CONSTRAINT_OID, constraint.parent, 0, "P")
+            yield (CONSTRAINT_OID, constraint.oid, 0, CLASS_OID, table.oid, 0, "S")
         for number in constraint.columns:
             yield (CONSTRAINT_OID, constraint.oid, 0, CLASS_OID, table.oid, number, "a")
             if constraint.kind == "c":
