@@ -2,23 +2,14 @@
 
 from __future__ import annotations
 
-import json
-from functools import cache
-from importlib.resources import files
-
 from frontend.builtin.registry import scalar
+from frontend.evaluation.context import Context
+from frontend.sql.functions.text_search import lexize
+from frontend.sql.text_search.dictionaries import unaccent
+
+scalar("unaccent.unaccent(text)")(unaccent)
 
 
-@cache
-def _replacements() -> dict[int, str]:
-    """Load the translation table from code point to replacement text.
-
-    The file was recorded from PostgreSQL's result for each character, and is grouped by replacement: {"A": "ÀÁÂ…"}.
-    """
-    groups: dict[str, str] = json.loads(files("frontend.builtin").joinpath("unaccent.json").read_text("utf-8"))
-    return {ord(character): plain for plain, characters in groups.items() for character in characters}
-
-
-@scalar("unaccent.unaccent(text)")
-def unaccent(text: str) -> str:
-    return text if text.isascii() else text.translate(_replacements())
+@scalar("unaccent.unaccent(regdictionary,text)", context=True)
+def unaccent_by_dictionary(context: Context, dictionary: int, text: str) -> str:
+    return (lexize(context, dictionary, text) or [text])[0]

@@ -1,0 +1,148 @@
+"""ts_rank and ts_rank_cd (PostgreSQL manual, 12.3.3).
+
+Applications store ranks and page through results by them, so the arithmetic rounds to float4 wherever PostgreSQL's
+does. `weights` are those of D, C, B and A.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Iterator
+from functools import cache, lru_cache
+
+from frontend.sql.text_search.matching import entries_with, holds, needle
+from frontend.types.floats import round_to_float4 as single
+from frontend.types.tsquery import AND, PHRASE, Node, Operation, Term, terms, tree_of
+from frontend.types.tsvector import POSITION_MAX, START, entries, occurrences
+
+Weights = tuple[float, ...]
+DEFAULT_WEIGHTS = (single(0.1), single(0.2), single(0.4), 1.0)
+
+_BY_LOG_LENGTH, _BY_LENGTH, _BY_DISTANCE, _BY_LEXEMES, _BY_LOG_LEXEMES, _BELOW_ONE = 1, 2, 4, 8, 16, 32
+_NEAR_MAX = 100
+_NO_POSITIONS = [POSITION_MAX << 2]
+_SUM_OF_INVERSE_SQUARES = 1.64493406685
+
+
+def _normalized(rank: float, vector: bytes, method: int, log_base: float, rounded: Callable[[float], float]) -> float:
+    if method & (_BY_LOG_LENGTH | _BY_LENGTH):
+        length = sum([len(occurrences(encoded)) or 1 for _, encoded in entries(vector)])
+        if method & _BY_LOG_LENGTH:
+            rank = rounded(rank / math.log(length + 1, log_base))
+        if method & _BY_LENGTH:
+            rank = rounded(rank / length)
+    if method & _BY_LEXEMES:
+        rank = rounded(rank / vector.count(START))
+    if method & _BY_LOG_LEXEMES:
+        rank = rounded(rank / math.log(vector.count(START) + 1, 2))
+    return single(rank / rounded(rank + 1) if method & _BELOW_ONE else rank)
+
+
+@lru_cache(maxsize=64)
+def ranker(query: bytes, method: int = 0, weights: Weights = DEFAULT_WEIGHTS) -> Callable[[bytes], float]:
+    """Return the function that computes ts_rank of a tsvector."""
+    tree = tree_of(query)
+    distinct = {term.lexeme: term for term in reversed(terms(tree))}
+    needles = [needle(distinct[lexeme]) for lexeme in sorted(distinct)]
+    if isinstance(tree, Operation) and tree.operator in (AND, PHRASE) and len(needles) > 1:
+        rank = _by_proximity(needles, weights)
+    else:
+        rank = _by_frequency(needles, weights)
+    return (lambda vector: _normalized(rank(vector), vector, method, 2, single) if vector else 0.0) if method else rank
+
+
+def _by_frequency(needles: list[bytes], weights: Weights) -> Callable[[bytes], float]:
+    @lru_cache(maxsize=1024)
+    def score(encoded: bytes) -> float:
+        """Sum the weights of a lexeme's occurrences, the nth divided by n², and count the highest in full."""
+        found = [weights[each & 3] for each in occurrences(encoded) or _NO_POSITIONS]
+        total, highest = 0.0, max(found)
+        for number, weight in enumerate(found, 1):
+            total = single(total + single(weight / number**2))
+        counted = single(highest / (found.index(highest) + 1) ** 2)
+        return single(single(highest + total) - counted) / _SUM_OF_INVERSE_SQUARES
+
+    def rank(vector: bytes) -> float:
+        total = 0.0
+        for wanted in needles:
+            for encoded in entries_with(vector, wanted):
+                total = single(total + score(encoded))
+        return single(total / len(needles)) if len(needles) > 1 else total
+
+    return rank
+
+
+def _by_proximity(needles: list[bytes], weights: Weights) -> Callable[[bytes], float]:
+    @cache
+    def score(one: int, other: int, distance: int) -> float:
+        nearness = single(1e-30 if distance > _NEAR_MAX else 1 / (1.005 + 0.05 * math.exp(distance / 1.5 - 2)))
+        return single(math.sqrt(single(single(weights[one] * weights[other]) * nearness)))
+
+    def rank(vector: bytes) -> float:
+        total = -1.0
+        earlier: list[list[int]] = []
+        for wanted in needles:
+            own = None
+            for encoded in entries_with(vector, wanted):
+                own = occurrences(encoded) or _NO_POSITIONS
+                for others in earlier:
+                    for one in own:
+                        for other in others:
+                            distance = abs((one >> 2) - (other >> 2))
+                            if distance or own is _NO_POSITIONS or others is _NO_POSITIONS:
+                                pair = score(one & 3, other & 3, distance if 0 < distance <= _NEAR_MAX else POSITION_MAX)
+                                total = pair if total < 0 else single(1 - (1 - total) * (1 - pair))
+            if own is not None:
+                earlier.append(own)
+        return total if total >= 0 else single(1e-20) if vector else 0.0
+
+    return rank
+
+
+def cover_density(vector: bytes, query: bytes, method: int = 0, weights: Weights = DEFAULT_WEIGHTS) -> float:
+    """Compute ts_rank_cd: the sum over the query's covers of their mean weight, reduced by the other words in them."""
+    tree = tree_of(query)
+    matched: dict[tuple[int, bytes], list[Term]] = {}
+    for term in set(terms(tree)):
+        for part in vector.split(START + term.lexeme)[1:]:
+            rest, _, encoded = part.partition(START)[0].partition(b"\xff")
+            for each in occurrences(encoded) if term.is_prefix or not rest else ():
+                if (term.weights or 15) >> (each & 3) & 1:
+                    matched.setdefault((each, term.lexeme + rest), []).append(term)
+    if tree is None or not matched:
+        return 0.0
+    found = [(key[0], matched[key]) for key in sorted(matched)]
+    total = inverse_distances = previous = 0.0
+    count = 0
+    for first, last in _covers(tree, found):
+        begin, end = found[first][0] >> 2, found[last][0] >> 2
+        inverse = sum([1 / weights[each & 3] if weights[each & 3] else math.inf for each, _ in found[first : last + 1]])
+        noise = (end - begin) - (last - first)
+        total += (last - first + 1) / inverse / (1 + (noise if noise >= 0 else (last - first) // 2))
+        middle = (begin + end) / 2
+        if count and middle > previous:
+            inverse_distances += 1 / (middle - previous)
+        previous, count = middle, count + 1
+    if method & _BY_DISTANCE and inverse_distances:
+        total /= count / inverse_distances
+    return _normalized(total, vector, method, math.e, float)
+
+
+def _covers(tree: Node, found: list[tuple[int, list[Term]]]) -> Iterator[tuple[int, int]]:
+    """Yield the first and last index of each shortest range of occurrences that matches the query."""
+
+    def extend(indexes: range) -> int | None:
+        positions: dict[Term, set[int]] = {}
+        for index in indexes:
+            for term in found[index][1]:
+                positions.setdefault(term, set()).add(found[index][0] >> 2)
+            if holds(tree, lambda term: positions.get(term, ())):
+                return index
+        return None
+
+    start = 0
+    while (last := extend(range(start, len(found)))) is not None:
+        first = extend(range(last, start - 1, -1))
+        assert first is not None
+        yield first, last
+        start = first + 1
