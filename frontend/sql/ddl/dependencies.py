@@ -30,8 +30,9 @@ from frontend.sql.ddl.sequences import regclass_literal, regclass_literals
 from frontend.sql.ddl.stored_texts import names_type
 from frontend.sql.deparse.stored_text import parse_view, parsed_expression, walk
 from frontend.sql.parser import ast
+from frontend.sql.system_catalog.members import member_name
 from frontend.sql.system_catalog.publications import needed_columns
-from frontend.sql.system_catalog.relations import default_operator_class, operator_class_name
+from frontend.sql.system_catalog.relations import needs_btree_class, operator_class_name
 from storage.catalog.catalog import Catalog
 from storage.catalog.objects import (
     AnyView,
@@ -46,7 +47,9 @@ from storage.catalog.objects import (
     Policy,
     Publication,
     Relation,
+    Routine,
     Schema,
+    SchemaMember,
     Sequence,
     Table,
     UserRange,
@@ -70,7 +73,7 @@ class DropTarget:
     """
 
     # One of: relation, schema, type, attribute, extension, function, operator class, column, constraint, policy,
-    # default, publication entry.
+    # default, publication entry, member (any `SchemaMember`).
     kind: str
     oid: int
     part: int = 0
@@ -222,6 +225,8 @@ class Removal:
                         yield DropTarget("type", other.oid)
                     elif isinstance(other, Extension) and other.schema == item.oid:
                         yield DropTarget("extension", other.oid)
+                    elif isinstance(other, SchemaMember) and other.schema == item.oid:
+                        yield DropTarget("member", other.oid)
             case "type":
                 yield from self._type_users(item.oid)
             case "function":
@@ -282,9 +287,10 @@ class Removal:
         """Yield (index OID, key type OID) for each index key that needs an operator class of the extension."""
         name = self.catalog.objects[extension].name
         for other in self.catalog.objects.values():
-            for part in other.key if isinstance(other, Index) and other.method == "gin" else ():
-                is_extended = not part.operator_class and not default_operator_class(part.type, "gin")
-                if part.operator_class in EXTENSIONS[name].operator_classes or (name == "btree_gin" and is_extended):
+            for part in other.key if isinstance(other, Index) else ():
+                assert isinstance(other, Index)
+                is_extended = name == f"btree_{other.method}" and needs_btree_class(part.type, other.method)
+                if part.operator_class in EXTENSIONS[name].operator_classes if part.operator_class else is_extended:
                     yield other.oid, part.type
 
     def _publication_entries(self, table: Table, column: int) -> Iterator[DropTarget]:
@@ -366,6 +372,8 @@ class Removal:
             return f"schema {quote_identifier(self.catalog.objects[item.oid].name)}"
         if item.kind == "operator class":
             classes = EXTENSIONS[self.catalog.objects[item.oid].name].operator_classes
+            if self.catalog.objects[item.oid].name == "btree_gist":
+                return f"operator class gist_{operator_class_name(item.part)} for access method gist"
             return f"operator class {classes[0] if classes else operator_class_name(item.part)} for access method gin"
         if item.kind == "function":
             proc = proc_by_oid(item.part)
@@ -380,6 +388,8 @@ class Removal:
             if not isinstance(relation, CompositeType) or item.kind != "attribute":
                 return whole
             return f"column {quote_identifier(relation.attributes[item.part - 1].name)} of composite {whole}"
+        if isinstance(relation, SchemaMember):
+            return describe_relation(self.environment, relation)
         if isinstance(relation, Extension):
             return f"extension {quote_identifier(relation.name)}"
         if isinstance(relation, Publication):
@@ -448,7 +458,7 @@ class Removal:
         for item in self._chosen:
             if item.kind == "column" and not self._covered(item):
                 self._change_column(item, default=False)
-        gone = [item.oid for item in self._chosen if item.kind in ("relation", "schema", "type", "extension")]
+        gone = [item.oid for item in self._chosen if item.kind in ("relation", "schema", "type", "extension", "member")]
         for oid in gone:
             index = draft.catalog.objects.get(oid)
             if isinstance(index, Index) and index.table not in gone:
@@ -587,7 +597,8 @@ def callers(catalog: Catalog) -> dict[tuple[str, str], list[DropTarget]]:
 
 
 def describe_relation(
-    environment: DdlEnvironment, relation: Relation | Schema | Database | Publication | UserType | Extension
+    environment: DdlEnvironment,
+    relation: Relation | Schema | Database | Publication | UserType | Extension | SchemaMember,
 ) -> str:
     """Describe a relation or other catalog object for a message, such as "table t".
 
@@ -596,6 +607,9 @@ def describe_relation(
     if isinstance(relation, Schema | Database | Publication | Extension):
         return f"{type(relation).__name__.lower()} {quote_identifier(relation.name)}"
     catalog = environment.draft.catalog
+    if isinstance(relation, SchemaMember):
+        kind = "function" if isinstance(relation, Routine) else relation.kind_name
+        return f"{kind} {member_name(catalog, relation, environment.context.search_path)}"
     if isinstance(relation, UserType):
         return f"type {Types(catalog).written(relation.oid, environment.context.search_path)}"
     for name in environment.context.search_path:
