@@ -475,6 +475,10 @@ EFFECTIVE: tuple[Definition, ...] = (
         "The login role's budget on each node, beyond which its statements are delayed; 0 is no limit. The role's "
         "administrators set it with ALTER ROLE."
     )),
+    Definition(
+        "default_text_search_config", "pg_catalog.english", _string,
+        "The configuration of the text search functions that are not given one.",
+    ),
     Definition("bytea_output", "hex", _choice, "Text form of bytea.", values=("escape", "hex")),
     Definition(
         "client_connection_check_interval", "500ms", _integer,
@@ -592,7 +596,6 @@ _WITHOUT_EFFECT: tuple[Definition, ...] = (
         "Temporary tables are kept entirely in memory, limited by the node setting temporary_bytes_max.", unit="8kB",
     ),
     Definition("check_function_bodies", "on", _boolean, "There are no user-defined functions."),
-    Definition("default_text_search_config", "pg_catalog.english", _string, "There is no text search."),
     Definition("default_table_access_method", "heap", _choice, "There is one access method.", values=("heap",)),
     Definition("default_tablespace", "", _choice, "There are no tablespaces.", values=("", "pg_default")),
     Definition("default_transaction_deferrable", "off", _boolean, "No transaction waits for a safe snapshot."),

@@ -16,7 +16,7 @@ import msgspec
 from frontend.errors import SqlError
 from frontend.evaluation.context import Context
 from frontend.types.characters import decode_utf8
-from frontend.types.interface import TypeBehavior, malformed_binary
+from frontend.types.interface import BinaryReader, TypeBehavior
 
 Pairs = dict[str, str | None]
 
@@ -133,28 +133,16 @@ def json_text(value: str) -> str:
 
 
 def _receive(data: bytes, typmod: int, context: Context) -> str:
-    place = 0
-
-    def take(count: int) -> bytes:
-        nonlocal place
-        if place + count > len(data):
-            raise malformed_binary("insufficient data left in message")
-        place += count
-        return data[place - count : place]
-
-    def number() -> int:
-        return int(struct.unpack("!i", take(4))[0])
-
+    reader = BinaryReader(data)
     pairs: list[tuple[str, str | None]] = []
-    for _ in range(number()):
-        length = number()
+    for _ in range(reader.integer(4, signed=True)):
+        length = reader.integer(4, signed=True)
         if length < 0:
             raise SqlError("22004", "null value not allowed for hstore key")
-        name = decode_utf8(take(length))
-        length = number()
-        pairs.append((name, None if length < 0 else decode_utf8(take(length))))
-    if place != len(data):
-        raise malformed_binary()
+        name = decode_utf8(reader.take(length))
+        length = reader.integer(4, signed=True)
+        pairs.append((name, None if length < 0 else decode_utf8(reader.take(length))))
+    reader.finish()
     return hstore_of(pairs)
 
 

@@ -50,6 +50,37 @@ def malformed_binary(what: str = "incorrect binary data format") -> SqlError:
     return SqlError("08P01" if what.startswith("insufficient") else "22P03", what)
 
 
+class BinaryReader:
+    """Reads the fields of a value in binary format. Raises 08P01 if the data ends early."""
+
+    def __init__(self, data: bytes) -> None:
+        self._data = data
+        self._place = 0
+
+    def take(self, count: int) -> bytes:
+        """Read `count` bytes."""
+        if self._place + count > len(self._data):
+            raise malformed_binary("insufficient data left in message")
+        self._place += count
+        return self._data[self._place - count : self._place]
+
+    def integer(self, size_bytes: int, *, signed: bool = False) -> int:
+        """Read a big-endian integer."""
+        return int.from_bytes(self.take(size_bytes), signed=signed)
+
+    def string(self) -> bytes:
+        """Read a string that ends with a zero byte, and return it without that byte."""
+        end = self._data.find(0, self._place)
+        if end < 0:
+            raise SqlError("08P01", "invalid string in message")
+        return self.take(end + 1 - self._place)[:-1]
+
+    def finish(self) -> None:
+        """Raise 22P03 if any data is left."""
+        if self._place != len(self._data):
+            raise malformed_binary()
+
+
 @dataclass(frozen=True, slots=True)
 class TypeBehavior:
     """The functions that implement one data type: text and binary I/O, type modifiers and comparison keys.

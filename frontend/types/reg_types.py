@@ -12,7 +12,7 @@ from collections.abc import Callable
 
 from frontend.builtin import procs
 from frontend.builtin.installed_extensions import written_name
-from frontend.errors import SqlError, unsupported
+from frontend.errors import SqlError
 from frontend.evaluation.context import Context
 from frontend.types import oids
 from frontend.types.integers import parse_unsigned
@@ -62,8 +62,6 @@ def _behavior(oid: int) -> TypeBehavior:
         if text.isdigit() and text.isascii():
             return parse_unsigned(text, "oid", 32)
         resolver = _RESOLVERS.get(oid)
-        if oid in (oids.REGCONFIG, oids.REGDICTIONARY):
-            raise unsupported(f'full-text search ({name} "{text}")')
         if resolver is None:
             raise SqlError("42704", f'{name} "{text}" does not exist')
         return resolver[1](text, context)

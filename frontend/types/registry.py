@@ -31,12 +31,15 @@ from frontend.types import (
     hstore,
     integers,
     json_types,
+    jsonpath,
     network,
     numeric,
     oids,
     ranges,
     records,
     reg_types,
+    tsquery,
+    tsvector,
 )
 from frontend.types.aclitem import parse_access_item
 from frontend.types.interface import Decoder, Encoder, Input, Output, Receive, Send, TypeBehavior
@@ -147,6 +150,9 @@ _BEHAVIORS: dict[int, TypeBehavior] = {
     **reg_types.BEHAVIORS,
     **network.BEHAVIORS,
     **bits.BEHAVIORS,
+    oids.JSONPATH: jsonpath.BEHAVIOR,
+    oids.TSVECTOR: tsvector.BEHAVIOR,
+    oids.TSQUERY: tsquery.BEHAVIOR,
     oids.ACLITEM: replace(characters.BEHAVIORS[oids.CSTRING], input=parse_access_item, text_decoder=None),
 }
 _BEHAVIORS[type_oids.CASELESS_TEXT] = replace(

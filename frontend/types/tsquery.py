@@ -24,7 +24,7 @@ NOT, AND, OR, PHRASE = 1, 2, 3, 4
 DISTANCE_MAX = 16384
 _TERM, _OPERATION = 1, 2
 _PRIORITIES = {OR: 1, AND: 2, PHRASE: 3, NOT: 4}
-_OPERAND = rf"(?sa)(?:{QUOTED}|((?:[^\s'\\!&|()<:]|\\.)(?:[^\s\\!&|()<:]|\\.)*+))(?::([a-dA-D*]*+))?"
+_OPERAND = rf"(?sa)(?:{QUOTED}|((?:[^\s'\\!&|()<:]|\\.)(?>(?:[^\s\\!&|()<:]|\\.)*)))(?::([a-dA-D*]*+))?"
 _OPERATOR = r"[&|]|<(?:-|([0-9]++))>(?!\Z)"
 
 

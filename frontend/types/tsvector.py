@@ -30,10 +30,10 @@ VALUE_BYTES_MAX = (1 << 20) - 1
 WEIGHT_LETTERS = "DCBA"
 SPACE = " \t\n\r\f\v"
 
-QUOTED = r"'((?:[^'\\]|''|\\.)*+)'"
+QUOTED = r"'((?>(?:[^'\\]|''|\\.)*))'"
 """The pattern of a quoted lexeme, in tsvector and tsquery."""
 
-_ENTRY = rf"(?sa)\s*+(?:{QUOTED}|((?:[^\s'\\]|\\.)(?:[^\s:\\]|\\.)*+))(?::(\S*+))?"
+_ENTRY = rf"(?sa)\s*+(?:{QUOTED}|((?:[^\s'\\]|\\.)(?>(?:[^\s:\\]|\\.)*)))(?::(\S*+))?"
 _OCCURRENCE = r"([0-9]++)(?:[dD0-9]*+([a-cA-C*])[0-9]*+|[dD0-9]*+)"
 
 
@@ -165,7 +165,9 @@ def _receive(data: bytes, typmod: int, context: Context) -> bytes:
     found: dict[bytes, list[int]] = {}
     for _ in range(reader.integer(4)):
         lexeme = decode_utf8(reader.string()).encode()
-        own = [(each & POSITION_MAX) << 2 | each >> 14 for each in [reader.integer(2) for _ in range(reader.integer(2))]]
+        own = [
+            (each & POSITION_MAX) << 2 | each >> 14 for each in [reader.integer(2) for _ in range(reader.integer(2))]
+        ]
         if not 0 < len(lexeme) <= LEXEME_BYTES_MAX or own != _distinct(own):
             raise SqlError("22P03", "invalid tsvector: a lexeme has an invalid length or misordered positions")
         found.setdefault(lexeme, []).extend(own)

@@ -746,6 +746,26 @@ class Routine(SchemaMember, frozen=True, kw_only=True, tag="routine"):
         return tuple([parameter.type for parameter in self.inputs])
 
 
+class TextSearchDictionary(SchemaMember, frozen=True, kw_only=True, tag="text search dictionary"):
+    """A text search dictionary: the name of a template, and its options by their names in lower case."""
+
+    template: str
+    options: dict[str, str] = {}
+
+
+class TextSearchConfiguration(SchemaMember, frozen=True, kw_only=True, tag="text search configuration"):
+    """A text search configuration. `mappings` has (token type, OIDs of the dictionaries to try), by token type."""
+
+    mappings: tuple[tuple[int, tuple[int, ...]], ...] = ()
+
+    @property
+    def dictionaries(self) -> set[int]:
+        """Return the OIDs of all dictionaries that the configuration uses."""
+        return {oid for _, dictionaries in self.mappings for oid in dictionaries}
+
+
+TextSearchObject = TextSearchDictionary | TextSearchConfiguration
+
 CatalogObject = (
     Schema
     | Table
@@ -753,6 +773,7 @@ CatalogObject = (
     | View
     | Index
     | Sequence
+    | TextSearchObject
     | Role
     | Database
     | Publication

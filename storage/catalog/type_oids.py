@@ -44,6 +44,7 @@ _PAIRS: tuple[tuple[int, int], ...] = (
     (3904, 3905), (3906, 3907), (3908, 3909), (3910, 3911), (3912, 3913), (3926, 3927), (4451, 6150), (4532, 6151),
     (4533, 6152), (4534, 6153), (4535, 6155), (4536, 6157), (PLAIN_RANGE, PLAIN_RANGE + 1),
     (PLAIN_MULTIRANGE, PLAIN_MULTIRANGE + 1), (CASELESS_TEXT, CASELESS_TEXT + 1), (HSTORE, HSTORE + 1),
+    (3614, 3643), (3615, 3645),
 )  # fmt: skip
 
 _ALIKE: dict[int, int] = {

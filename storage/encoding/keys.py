@@ -266,6 +266,8 @@ _ENCODERS: dict[int, Callable[[Any], bytes]] = {
     2206: _encode_oid,
     2950: _encode_uuid,
     3220: _encode_lsn,
+    3734: _encode_oid,
+    3769: _encode_oid,
     3802: _encode_jsonb,
     4089: _encode_oid,
     4096: _encode_oid,

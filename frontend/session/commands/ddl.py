@@ -37,6 +37,7 @@ from frontend.sql.ddl import (
     schemas,
     sequences,
     tables,
+    text_search,
     truncate,
     user_types,
     vacuum_analyze,
@@ -146,6 +147,9 @@ _HANDLERS: dict[type[ast.Statement], Callable[[DdlEnvironment, Any], Steps]] = {
     ast.AlterPublication: publications.alter_publication,
     ast.CreateExtension: extensions.create_extension,
     ast.AlterExtension: extensions.alter_extension,
+    ast.CreateTextSearch: text_search.create,
+    ast.AlterTextSearchDictionary: text_search.alter_dictionary,
+    ast.AlterTextSearchMapping: text_search.alter_mapping,
     ast.CreateRole: roles.create_role,
     ast.AlterRole: roles.alter_role,
     ast.AlterRoleSetting: roles.alter_role_setting,
@@ -171,6 +175,8 @@ DDL_STATEMENTS: tuple[type[ast.Statement], ...] = tuple(_HANDLERS)
 
 def run_statement(environment: DdlEnvironment, statement: ast.Statement) -> Steps:
     """Run one DDL statement. Raises SqlError as PostgreSQL does."""
+    if isinstance(statement, text_search.Change) and statement.kind in text_search.KINDS:
+        return (yield from text_search.alter_object(environment, statement))
     return (yield from _HANDLERS[type(statement)](environment, statement))
 
 

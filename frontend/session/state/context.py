@@ -22,6 +22,7 @@ from frontend.settings import read_only
 from frontend.settings.privileges import require_examinable, require_settable
 from frontend.settings.settings import READ_ONLY_SESSION, TOKENS_VALID_FROM, split_identifiers
 from frontend.sql.system_catalog.registry import SYSTEM_SCHEMAS
+from frontend.sql.system_catalog.text_search import configuration_setting
 from frontend.wire.codec import messages
 from storage.catalog.objects import Role, is_temporary
 
@@ -401,6 +402,8 @@ class SessionContext:
             is_local = True  # a mode is reset at transaction end, however it was set
         elif lowered.startswith("default_transaction_") and block.in_block:
             block.pin_modes()
+        elif lowered == "default_text_search_config" and value is not None:
+            value = configuration_setting(self, value)
         if lowered == "role":
             return identity.set_role(self, value, local=is_local)
         if lowered == "session_authorization":

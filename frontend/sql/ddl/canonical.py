@@ -89,6 +89,7 @@ def qualify_functions(tree: ast.Node, schemas: Mapping[int, str]) -> None:
             node.names = [schemas[node.position], node.names[-1]]
 
 
+_NAMED_TYPES = frozenset({oids.REGCLASS, oids.REGCONFIG, oids.REGDICTIONARY})
 _DATETIME_TYPES = frozenset({oids.DATE, oids.TIME, oids.TIMETZ, oids.TIMESTAMP, oids.TIMESTAMPTZ, oids.INTERVAL})
 
 
@@ -108,7 +109,7 @@ def normalize_literals(
     typed = {
         position: kind
         for position, (kind, value) in values.items()
-        if (is_user_type(kind) or kind == oids.REGCLASS) and value is not None
+        if (is_user_type(kind) or kind in _NAMED_TYPES) and value is not None
     }
     if typed:
         _write_types(tree, typed, types)
@@ -119,6 +120,8 @@ def normalize_literals(
                 entry = type_by_oid(type_oid)
                 if type_oid == oids.REGCLASS:
                     node.value = _qualified(catalog, value) or node.value
+                elif type_oid in _NAMED_TYPES:
+                    node.value = entry.output(value, plain_context(catalog))
                 elif type_oid in _DATETIME_TYPES or entry.element in _DATETIME_TYPES:
                     node.value = entry.output(value, PLAIN_CONTEXT)
 
@@ -141,7 +144,7 @@ def _write_types(node: object, typed: Mapping[int, int], types: Types) -> None:
         if isinstance(child, ast.Constant) and child.kind == "string" and child.position in typed:
             oid = typed[child.position]
             element = element_of(oid)
-            names = ["regclass"] if oid == oids.REGCLASS else types.qualified_name(element or oid)
+            names = [type_by_oid(oid).name] if oid in _NAMED_TYPES else types.qualified_name(element or oid)
             name = ast.TypeName(names, dimensions=[-1] if element else [])
             return ast.Cast(child, name, position=child.position)
         _write_types(child, typed, types)

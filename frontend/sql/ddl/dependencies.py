@@ -20,7 +20,7 @@ import msgspec
 
 from frontend.builtin.extensions import EXTENSIONS
 from frontend.builtin.installed_extensions import installed_functions, written_name
-from frontend.builtin.keywords import quote_identifier
+from frontend.builtin.keywords import quote_identifier, quote_literal
 from frontend.builtin.procs import proc_by_oid
 from frontend.errors import SqlError
 from frontend.sql.binder.types import Types
@@ -33,9 +33,11 @@ from frontend.sql.parser import ast
 from frontend.sql.system_catalog.members import member_name
 from frontend.sql.system_catalog.publications import needed_columns
 from frontend.sql.system_catalog.relations import needs_btree_class, operator_class_name
+from frontend.sql.text_search import objects as text_search
 from storage.catalog.catalog import Catalog
 from storage.catalog.objects import (
     AnyView,
+    CatalogObject,
     Column,
     CompositeType,
     Constraint,
@@ -52,6 +54,7 @@ from storage.catalog.objects import (
     SchemaMember,
     Sequence,
     Table,
+    TextSearchConfiguration,
     UserRange,
     UserType,
     View,
@@ -216,6 +219,8 @@ class Removal:
     def _dependents(self, item: DropTarget) -> Iterator[DropTarget]:
         """Yield the objects that depend on `item` and are not part of it."""
         objects = self.catalog.objects
+        if item.kind in ("member", "extension"):
+            yield from self._text_search_users(objects[item.oid])
         match item.kind:
             case "schema":
                 for other in objects.values():
@@ -282,6 +287,20 @@ class Removal:
                             text = column.default or ""
                             if item.part in expressions.columns_of_text(self.environment, text, table):
                                 yield DropTarget("column", table.oid, column.number)
+
+    def _text_search_users(self, item: CatalogObject) -> Iterator[DropTarget]:
+        """Yield the objects that use `item`, if it is a text search object or the extension unaccent."""
+        is_unaccent = isinstance(item, Extension) and item.name == "unaccent"
+        oid = text_search.UNACCENT_OID if is_unaccent else item.oid
+        for other in text_search.outside_pg_catalog(self.catalog):
+            if other.oid == oid:
+                yield from callers(self.catalog).get(("", text_search.constant(self.catalog, other)), ())
+            elif (
+                oid in other.dictionaries
+                if isinstance(other, TextSearchConfiguration)
+                else (is_unaccent and other.template == "unaccent")
+            ):
+                yield DropTarget("member", other.oid)
 
     def _classed_indexes(self, extension: int) -> Iterator[tuple[int, int]]:
         """Yield (index OID, key type OID) for each index key that needs an operator class of the extension."""
@@ -561,7 +580,7 @@ def named_in_constants(catalog: Catalog) -> dict[str, list[DropTarget]]:
 def callers(catalog: Catalog) -> dict[tuple[str, str], list[DropTarget]]:
     """Map (schema, function name) to the objects whose stored text calls that function with a schema.
 
-    Stored text qualifies only functions outside pg_catalog.
+    Stored text qualifies only functions outside pg_catalog. A constant with a cast is listed as ("", its text).
     """
     found: dict[tuple[str, str], list[DropTarget]] = {}
 
@@ -569,6 +588,10 @@ def callers(catalog: Catalog) -> dict[tuple[str, str], list[DropTarget]]:
         for node in walk(tree):
             if isinstance(node, ast.FunctionCall) and len(node.names) == 2:
                 found.setdefault((node.names[0], node.names[1]), []).append(caller)
+            elif isinstance(node, ast.Cast) and isinstance(node.operand, ast.Constant):
+                found.setdefault(("", f"{quote_literal(str(node.operand.value))}::{node.type.names[-1]}"), []).append(
+                    caller
+                )
 
     for item in catalog.objects.values():
         if isinstance(item, AnyView):

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 from frontend.errors import SqlError, unsupported
 from frontend.sql.binder.types import Types
-from frontend.sql.ddl import extensions, names, policies, publications, user_types
+from frontend.sql.ddl import extensions, names, policies, publications, text_search, user_types
 from frontend.sql.ddl.dependencies import DropTarget, Removal
 from frontend.sql.ddl.environment import as_generator
 from frontend.sql.ddl.sequences import is_identity
@@ -53,6 +53,9 @@ def drop(environment: DdlEnvironment, node: ast.Drop) -> str:
         return tag
     if node.kind == "extension":
         extensions.drop_extensions(environment, node)
+        return tag
+    if node.kind in text_search.KINDS:
+        text_search.drop(environment, node)
         return tag
     if node.kind in _RELATIONS:
         _drop_relations(environment, node)

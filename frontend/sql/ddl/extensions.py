@@ -15,7 +15,7 @@ import msgspec
 from frontend.builtin.extensions import EXTENSIONS
 from frontend.builtin.keywords import quote_identifier
 from frontend.errors import SqlError, unsupported
-from frontend.sql.ddl import names, privileges, user_types, views
+from frontend.sql.ddl import names, privileges, text_search, user_types, views
 from frontend.sql.ddl.dependencies import DropTarget, Removal, callers
 from frontend.sql.ddl.environment import as_generator
 from frontend.sql.parser import ast
@@ -134,7 +134,9 @@ def alter_extension(environment: DdlEnvironment, node: ast.AlterExtension) -> st
             raise unsupported("ALTER EXTENSION … SET SCHEMA while views, defaults or constraints use its functions")
         for _, oid in EXTENSIONS[node.name].types:
             user_types.move(environment, oid, schema)
+        former = environment.draft.catalog
         environment.draft.put(msgspec.structs.replace(require_extension(environment, node.name), schema=schema.oid))
+        text_search.update_constants(environment, former)
     return "ALTER EXTENSION"
 
 

@@ -27,6 +27,7 @@ from frontend.sql.system_catalog.relations import (
 from frontend.types import oids
 from frontend.types.casts import is_binary_coercible
 from storage.catalog.objects import Index, IndexMethod, IndexStructure, KeyPart, Table, is_temporary
+from storage.catalog.type_oids import form_of
 from storage.encoding import keys
 
 if TYPE_CHECKING:
@@ -35,6 +36,7 @@ if TYPE_CHECKING:
     from frontend.sql.ddl.environment import DdlEnvironment, Steps, Work
 
 KEY_COLUMNS_MAX = 32
+_SEARCH_TYPES = (oids.TSVECTOR, oids.TSQUERY)
 
 
 def create_index(environment: DdlEnvironment, node: ast.CreateIndex) -> Steps:
@@ -198,7 +200,7 @@ def _structure(method: IndexMethod, parts: Sequence[KeyPart]) -> IndexStructure:
     """
     if method not in ("gist", "spgist"):
         return ""
-    if all(part.operator_class == "gist_trgm_ops" for part in parts):
+    if all(part.operator_class == "gist_trgm_ops" or form_of(part.type) == oids.TSVECTOR for part in parts):
         return "inverted"
     is_scalar = not parts[0].operator_class and not default_operator_class(parts[0].type, "gist")
     return "" if is_scalar and all(keys.is_indexable(part.type) for part in parts) else "none"
@@ -339,7 +341,7 @@ def _check_indexable(types: Types, type_oid: int, method: IndexMethod) -> None:
                 "You must specify an operator class for the index or define a default operator class for the data type."
             ),
         )
-    if not keys.is_indexable(type_oid):
+    if not keys.is_indexable(type_oid) and (method in ("btree", "hash") or form_of(type_oid) not in _SEARCH_TYPES):
         raise unsupported(f"an index on values of type {types.name(type_oid)}")
 
 

@@ -17,7 +17,7 @@ import msgspec
 
 from frontend.access.acl import owned_by
 from frontend.errors import SqlError, unsupported
-from frontend.sql.ddl import databases, names, policies, publications, user_types
+from frontend.sql.ddl import databases, names, policies, publications, text_search, user_types
 from frontend.sql.ddl.environment import as_generator
 from frontend.sql.ddl.roles import check_role_name, require_administrator
 from frontend.sql.ddl.sequences import regclass_literal, regclass_literals, renamed_in
@@ -319,7 +319,9 @@ def _rename_schema(environment: DdlEnvironment, node: ast.Rename) -> None:
                     )
             if text != view.query:
                 changes[view.oid] = msgspec.structs.replace(view, query=text)
+    before = draft.catalog
     draft.apply({**changes, schema.oid: msgspec.structs.replace(schema, name=node.new_name)})
+    text_search.update_constants(environment, before)
     renamed = [regclass_literal(environment, item) for item in relations]
     _replace_literals(environment, dict(zip(literals, renamed, strict=True)))
 

@@ -18,6 +18,7 @@ from hashlib import blake2b
 from typing import Any, NamedTuple, Protocol
 
 from frontend.sql.executor.key_ranges import INTEGER_RANGES
+from frontend.sql.text_search.matching import required_terms
 from frontend.types import oids
 from frontend.types.arrays import flatten
 from frontend.types.hstore import members
@@ -25,6 +26,8 @@ from frontend.types.json_types import JsonNumber, parse_json
 from frontend.types.numeric import parse_numeric
 from frontend.types.registry import element_type
 from frontend.types.trigrams import pattern_trigrams, trigrams
+from frontend.types.tsquery import tree_of
+from frontend.types.tsvector import lexemes
 from storage.catalog.objects import Index
 from storage.catalog.type_oids import HSTORE, form_of
 from storage.encoding.keys import KeyColumn, column_encoder, prefix, successor
@@ -194,6 +197,18 @@ _TRIGRAMS = OperatorClass(
 )
 
 
+def _lexeme_groups(query: bytes) -> Groups:
+    """Return the groups for `@@ query`. The item of a prefix has no terminator, so its scan covers all its lexemes."""
+    tree = tree_of(query)
+    groups = [[]] if tree is None else required_terms(tree)
+    return [{term.lexeme + (b"" if term.is_prefix else b"\0") for term in group} for group in groups] or None
+
+
+_LEXEMES = OperatorClass(
+    lambda vector: {lexeme + b"\0" for lexeme in lexemes(vector)}, {"@@": _lexeme_groups, "@@@": _lexeme_groups}
+)
+
+
 def _value_class(type_oid: int) -> OperatorClass:
     """Return the btree_gin operator class of a type, in which a value is its own only item."""
     encode = column_encoder(KeyColumn(type_oid, nullable=False))
@@ -213,6 +228,8 @@ def operator_class(name: str | None, type_oid: int) -> OperatorClass:
         return _TRIGRAMS
     if type_oid == oids.JSONB:
         return _JSONB_PATHS if name == "jsonb_path_ops" else _JSONB
+    if form_of(type_oid) == oids.TSVECTOR:
+        return _LEXEMES
     if form_of(type_oid) == HSTORE:
         return _HSTORE
     return _array_class(element) if element else _value_class(type_oid)

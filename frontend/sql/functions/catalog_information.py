@@ -76,8 +76,6 @@ for _function, _relation in {
     "pg_conversion_is_visible": "pg_conversion",
     "pg_statistics_obj_is_visible": "pg_statistic_ext",
     "pg_ts_parser_is_visible": "pg_ts_parser",
-    "pg_ts_dict_is_visible": "pg_ts_dict",
-    "pg_ts_config_is_visible": "pg_ts_config",
     "pg_ts_template_is_visible": "pg_ts_template",
 }.items():
     scalar(f"{_function}(oid)", context=True)(_built_in(_relation))

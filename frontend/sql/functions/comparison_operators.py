@@ -18,7 +18,7 @@ from frontend.builtin.registry import SCALARS, scalar
 from frontend.errors import SqlError
 from frontend.evaluation.context import Context
 from frontend.sql.binder.types import Types
-from frontend.types import oids
+from frontend.types import oids, tsquery, tsvector
 from frontend.types.characters import char_to_byte
 from frontend.types.datetime import (
     DATE_INFINITY,
@@ -102,6 +102,8 @@ _KEYS: dict[int, Callable[[Any], Any]] = {
     oids.TIMETZ: timetz_key,
     oids.JSONB: jsonb_key,
     oids.OIDVECTOR: _vector_key,
+    oids.TSVECTOR: tsvector.sort_key,
+    oids.TSQUERY: tsquery.sort_key,
 }
 _POLYMORPHIC = frozenset({oids.ANYARRAY, oids.ANYRANGE, oids.ANYMULTIRANGE, oids.RECORD})
 

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import re
 from dataclasses import dataclass, field
+from typing import Any
 
 from frontend.builtin.registry import scalar
 from frontend.errors import SqlError
@@ -25,6 +26,7 @@ from frontend.sql.functions.date_formatting import (
     first_iso_day,
     parse_template,
 )
+from frontend.types import oids
 from frontend.types.datetime import (
     check_timestamp,
     civil_from_days,
@@ -303,6 +305,28 @@ class _Reader:
         self.found.year_digits = width
 
 
+class _ExactReader(_Reader):
+    """A reader for the SQL standard's rules, under which the input must match the whole template exactly."""
+
+    def read(self) -> ParsedFields:
+        self.fixed = True
+        for place, node in enumerate(self.nodes):
+            if self.at >= len(self.text):
+                raise SqlError("22007", "input string is too short for datetime format")
+            if not node.key:
+                if self.peek() != node.literal:
+                    raise SqlError(
+                        "22007", f'unmatched format {"character" if node.quoted else "separator"} "{node.literal}"'
+                    )
+                self.at += 1
+            elif node.pattern != "FX":
+                self._field(place, node)
+                self.at += 2 * (node.suffix in ("TH", "th") and node.pattern not in _NOT_DIGITS)
+        if self.text[self.at :].strip(_SPACE):
+            raise SqlError("22007", "trailing characters remain in input string after datetime format")
+        return self.found
+
+
 # ── combining the fields ────────────────────────────────────────────────────────────────────────────────────────────
 
 
@@ -375,9 +399,9 @@ def _date_of(found: ParsedFields, text: str) -> int:
     return days_from_civil(year, month, day)
 
 
-def _parse(text: str, template: str) -> tuple[int, int, int | None]:
+def _parse(text: str, template: str, reader: type[_Reader] = _Reader) -> tuple[int, int, int | None]:
     """Return (days since 2000-01-01, microseconds since midnight, seconds east of UTC or None)."""
-    found = _Reader(text, template).read()
+    found = reader(text, template).read()
     hour, minute, second = found.get("hour"), found.get("minute"), found.get("second")
     if found.get("SSSS"):
         total = found.get("SSSS")
@@ -398,6 +422,30 @@ def _parse(text: str, template: str) -> tuple[int, int, int | None]:
 
 
 _DATE_MIN, _DATE_END = -2_451_545, 2_145_031_949
+
+
+def parse_exactly(text: str, template: str) -> tuple[int, Any, int]:
+    """Parse a date or time for jsonpath's .datetime(), whose type depends on the fields of the template.
+
+    Return the type OID, the value, and the zone in seconds east of UTC. Raises 22007, 22008 or 22009.
+    """
+    nodes = parse_template(template)
+    for node in nodes:
+        if not node.key and not node.quoted and node.literal not in "-./,':; ":
+            raise SqlError("22007", f'invalid datetime format separator: "{node.literal}"')
+    days, microseconds, offset = _parse(text, template, _ExactReader)
+    fields = {node.pattern for node in nodes if node.key} - {"FX", "TZH", "TZM"}
+    times = {name for name in fields if name.startswith(("HH", "MI", "SS", "MS", "US", "FF", "AM", "PM", "A.M", "P.M"))}
+    if not times and (offset is not None or not fields):
+        raise SqlError("22007", f"datetime format is {'zoned but' if fields else 'not dated and'} not timed")
+    if not times:
+        if not _DATE_MIN <= days < _DATE_END:
+            raise date_out_of_range()
+        return oids.DATE, days, 0
+    if fields == times:
+        return (oids.TIME, microseconds, 0) if offset is None else (oids.TIMETZ, (microseconds, -offset), offset)
+    value = days * MICROSECONDS_PER_DAY + microseconds - (offset or 0) * MICROSECONDS_PER_SECOND
+    return oids.TIMESTAMP if offset is None else oids.TIMESTAMPTZ, check_timestamp(value), offset or 0
 
 
 @scalar("to_date(text,text)")

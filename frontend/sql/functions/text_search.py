@@ -11,19 +11,22 @@ from typing import Any
 from frontend.builtin.registry import scalar, set_returning
 from frontend.errors import SqlError
 from frontend.evaluation.context import Context
+from frontend.evaluation.trigger_data import BUILTIN_TRIGGERS, Row, TriggerData
+from frontend.sql.binder.types import Types
 from frontend.sql.system_catalog.object_names import split_name
 from frontend.sql.text_search import analysis, matching, objects, ranking
 from frontend.sql.text_search.dictionaries import lexizer
 from frontend.sql.text_search.headlines import Headline, headline_options
 from frontend.sql.text_search.objects import TokenType
-from frontend.types import tsquery, tsvector
+from frontend.types import oids, tsquery, tsvector
 from frontend.types.arrays import flatten
+from frontend.types.casts import is_binary_coercible
 from frontend.types.json_types import parse_json
 from frontend.types.tsquery import Operation, tree_of, value_of
 from frontend.types.tsvector import POSITION_MAX, WEIGHT_LETTERS, encode_occurrences, entries, from_entries, occurrences
 from storage.catalog.objects import TextSearchConfiguration, TextSearchDictionary
 
-_JSON_TOKEN = r'("(?:[^"\\]|\\.)*+")(\s*+:)?|[^\s,]?[\w.+-]*+'
+_JSON_TOKEN = r'("(?>(?:[^"\\]|\\.)*)")(\s*+:)?|[^\s,]?[\w.+-]*+'
 
 
 @scalar("get_current_ts_config()", context=True)
@@ -110,6 +113,42 @@ def text_matches_words(context: Context, text: str, words: str) -> bool:
     return text_matches(context, text, analysis.to_tsquery(context, current_configuration(context), words, "plain"))
 
 
+def _update_trigger(context: Context, data: TriggerData, old: Row | None, new: Row | None, *, by_column: bool) -> Row:
+    """Set a tsvector column from text columns. The arguments are that column, the configuration and the others."""
+    if data.when != "BEFORE" or data.level != "ROW" or new is None or len(data.arguments) < 3:
+        raise SqlError(
+            "39P01",
+            "tsvector_update_trigger must be fired BEFORE INSERT or UPDATE for each row",
+            hint="Its arguments must be tsvector_field, ts_config, text_field1, ...",
+        )
+    columns = {column.name: column for column in data.relation.columns if not column.dropped}
+
+    def place(name: str, role: str, type_oid: int, described: str) -> int:
+        if name not in columns:
+            raise SqlError("42703", f'{role}column "{name}" does not exist')
+        if not is_binary_coercible(Types(context.catalog).base(columns[name].type)[0], type_oid):
+            raise SqlError("42804", f'column "{name}" is not of {described} type')
+        return columns[name].number - 1
+
+    target, name, *sources = data.arguments
+    result, target_place = list(new), place(target, "tsvector ", oids.TSVECTOR, "tsvector")
+    if by_column:
+        configuration = new[place(name, "configuration ", oids.REGCONFIG, "regconfig")]
+        if configuration is None:
+            raise SqlError("22004", f'configuration column "{name}" must not be null')
+    elif len(split_name(name)) < 2:
+        raise SqlError("22023", f'text search configuration name "{name}" must be schema-qualified')
+    else:
+        configuration = objects.require(context, TextSearchConfiguration, split_name(name)).oid
+    texts = [new[place(source, "", oids.TEXT, "a character")] for source in sources]
+    result[target_place] = analysis.to_tsvector(context, configuration, filter(None, texts), is_continuous=True)
+    return result
+
+
+BUILTIN_TRIGGERS["tsvector_update_trigger"] = partial(_update_trigger, by_column=False)
+BUILTIN_TRIGGERS["tsvector_update_trigger_column"] = partial(_update_trigger, by_column=True)
+
+
 # ── ranks and headlines ─────────────────────────────────────────────────────────────────────────────────────────────
 
 
@@ -161,7 +200,7 @@ def jsonb_headline(context: Context, configuration: int, document: str, query: b
 
 @_configured("ts_headline", "json,tsquery", "json,tsquery,text")
 def json_headline(context: Context, configuration: int, document: str, query: bytes, options: str = "") -> str:
-    compact = re.sub(r'("(?:[^"\\]|\\.)*+")|\s++', lambda found: found[1] or "", document)
+    compact = re.sub(r'("(?>(?:[^"\\]|\\.)*)")|\s++', lambda found: found[1] or "", document)
     return str(jsonb_headline(context, configuration, compact, query, options))
 
 
@@ -191,7 +230,6 @@ def _lexemes(texts: list[Any]) -> set[bytes]:
 @scalar("setweight(tsvector,char)", "setweight(tsvector,char,_text)")
 def set_weight(vector: bytes, letter: str, only: list[Any] | None = None) -> bytes:
     weight, chosen = _weight(letter), None if only is None else _lexemes(only)
-    # The weight is in the last byte of an occurrence, and `translate` cannot tell which byte that is.
     return from_entries(
         [
             (lexeme, encode_occurrences([each & ~3 | weight for each in occurrences(encoded)]))
@@ -251,7 +289,11 @@ def from_array(texts: list[Any]) -> bytes:
 def unnest(vector: bytes) -> Iterator[tuple[str, list[int] | None, list[str] | None]]:
     for lexeme, encoded in entries(vector):
         found = occurrences(encoded)
-        yield lexeme.decode(), [each >> 2 for each in found] or None, [WEIGHT_LETTERS[each & 3] for each in found] or None
+        yield (
+            lexeme.decode(),
+            [each >> 2 for each in found] or None,
+            [WEIGHT_LETTERS[each & 3] for each in found] or None,
+        )
 
 
 # ── tsquery ─────────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -305,9 +347,8 @@ def rewrite(query: bytes, target: bytes, substitute: bytes) -> bytes:
 
 
 def _require_parser(parser: int | str) -> None:
-    names = split_name(parser) if isinstance(parser, str) else [str(parser)]
-    if parser != objects.PARSER_OID and names not in (["default"], ["pg_catalog", "default"]):
-        raise SqlError("42704", f'text search parser "{".".join(names)}" does not exist')
+    if parser != objects.PARSER_OID:
+        objects.require_parser(split_name(str(parser)))
 
 
 @set_returning("ts_token_type(oid)", "ts_token_type(text)")
@@ -339,6 +380,27 @@ def debug(context: Context, configuration: int, text: str) -> Iterator[tuple[Any
     dictionaries = analysis.analyzer(context.catalog, configuration).dictionaries
     for kind, token in _tokens(context, text):
         own = dictionaries.get(kind, [])
-        results = [(oid, [found] if found else []) for oid, function, _ in own if (found := function(token)) is not None]
+        results = [
+            (oid, [found] if found else []) for oid, function, _ in own if (found := function(token)) is not None
+        ]
         oid, lexemes = results[0] if results else (None, None)
         yield kind.name.lower(), kind.description, token, [each for each, _, _ in own], oid, lexemes
+
+
+def _is_visible(kind: type[objects.Kind], context: Context, oid: int) -> bool | None:
+    item = objects.by_oid(context.catalog, kind, oid)
+    return None if item is None else objects.is_visible(context, item)
+
+
+@scalar("pg_ts_config_is_visible(oid)", context=True)
+def is_configuration_visible(context: Context, oid: int) -> bool | None:
+    return _is_visible(TextSearchConfiguration, context, oid)
+
+
+@scalar("pg_ts_dict_is_visible(oid)", context=True)
+def is_dictionary_visible(context: Context, oid: int) -> bool | None:
+    return _is_visible(TextSearchDictionary, context, oid)
+
+
+scalar("tsvectorsend(tsvector)", context=True)(lambda context, vector: tsvector.BEHAVIOR.send(vector, context))
+scalar("tsquerysend(tsquery)")(bytes)

@@ -528,7 +528,7 @@ def _either(
     return Candidate(path, cost + rows * ROW_COST, ())
 
 
-_COMMUTED = {"@>": "<@", "<@": "@>", "&&": "&&", "=": "=", "%": "%"}
+_COMMUTED = {"@>": "<@", "<@": "@>", "&&": "&&", "=": "=", "%": "%", "@@": "@@", "@@@": "@@@"}
 
 
 def _search(

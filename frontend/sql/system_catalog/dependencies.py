@@ -25,6 +25,7 @@ from frontend.sql.system_catalog.relations import (
     default_oid,
     rule_oid,
 )
+from frontend.sql.system_catalog.text_search import text_search_dependencies
 from storage.catalog.catalog import Catalog
 from storage.catalog.objects import (
     BOOTSTRAP_ROLE_OID,
@@ -60,6 +61,7 @@ def _sequences_by_text(catalog: Catalog) -> dict[str, int]:
 def _pg_depend(context: Context) -> Iterator[Row]:
     yield from extension_members(context)
     catalog = context.catalog
+    yield from text_search_dependencies(catalog)
     sequences = _sequences_by_text(catalog)
     for item in catalog.objects.values():
         if isinstance(item, Publication):

@@ -14,8 +14,9 @@ from frontend.access.acl import HISTORY
 from frontend.builtin import catalog_rows
 from frontend.builtin.extensions import EXTENSIONS
 from frontend.builtin.installed_extensions import extension_function
-from frontend.builtin.keywords import quote_identifier
+from frontend.builtin.keywords import quote_identifier, quote_literal
 from frontend.sql.parser.ast import FunctionCall
+from frontend.sql.text_search import objects as text_search
 from storage.catalog.catalog import Catalog
 from storage.catalog.objects import (
     AnyView,
@@ -115,6 +116,10 @@ def expression_text(context: Context, text: str) -> str:
 def _shortened(context: Context, text: str) -> str:
     """Remove unnecessary schemas from the types and regclass constants in an expression or query."""
     text = _with_short_types(context, text)
+    for made in text_search.outside_pg_catalog(context.catalog) if "'::reg" in text else ():
+        stored = text_search.constant(context.catalog, made)
+        shown = quote_literal(text_search.written_name(context, made))
+        text = text.replace(stored, shown + stored[stored.rindex("::") :])
     if "::regclass" not in text:
         return text
 

@@ -64,6 +64,7 @@ _ROW_MODULES = (
     "frontend.sql.system_catalog.roles",
     "frontend.sql.system_catalog.policies",
     "frontend.sql.system_catalog.publications",
+    "frontend.sql.system_catalog.text_search",
     "frontend.sql.system_catalog.views",
     "frontend.sql.system_catalog.statistics",
     "frontend.sql.system_catalog.sessions",

@@ -39,6 +39,8 @@ from storage.catalog.objects import (
     Role,
     Schema,
     Table,
+    TextSearchConfiguration,
+    TextSearchDictionary,
     UserMultirange,
     UserRange,
     View,
@@ -91,6 +93,8 @@ def class_of(item: CatalogObject) -> int:
             return AUTHID_OID
         case Extension():
             return EXTENSION_OID
+        case TextSearchDictionary() | TextSearchConfiguration():
+            return 3600 if isinstance(item, TextSearchDictionary) else 3602
         case Database():
             return DATABASE_CLASS_OID
     return CLASS_OID

@@ -113,20 +113,22 @@ def analyzer(catalog: Catalog, configuration: int) -> Analyzer:
     return _shared_analyzer(mappings, has_unicode_classes(catalog))
 
 
-def to_tsvector(context: Context, configuration: int, texts: Iterable[str]) -> bytes:
-    """Convert the parts of a document to a tsvector. One position stays free between parts, so no phrase spans two."""
+def to_tsvector(context: Context, configuration: int, texts: Iterable[str], *, is_continuous: bool = False) -> bytes:
+    """Convert the parts of a document to a tsvector. Unless `is_continuous`, a free position separates the parts."""
     lexemes_of = analyzer(context.catalog, configuration).lexemes
     lexemes: list[bytes] = []
     for text in texts:
         own = lexemes_of(context, text)
-        lexemes += [*own, b""] if any(own) else own
+        lexemes += [*own, b""] if any(own) and not is_continuous else own
     found: dict[bytes, str] = {}
     for occurrence, lexeme in zip(range(4, POSITION_MAX << 2, 4), lexemes, strict=False):
         if lexeme:
             found[lexeme] = found[lexeme] + chr(occurrence) if lexeme in found else chr(occurrence)
     for lexeme in set(lexemes[POSITION_MAX - 1 :]) - {b""}:
         found[lexeme] = found.get(lexeme, "") + chr(POSITION_MAX << 2)
-    pairs = [(lexeme, found[lexeme][: OCCURRENCES_MAX - 1].encode("utf-8", "surrogatepass")) for lexeme in sorted(found)]
+    pairs = [
+        (lexeme, found[lexeme][: OCCURRENCES_MAX - 1].encode("utf-8", "surrogatepass")) for lexeme in sorted(found)
+    ]
     return tsvector.checked(tsvector.from_entries(pairs))
 
 
@@ -153,7 +155,10 @@ def to_tsquery(context: Context, configuration: int, text: str, syntax: str) -> 
     if syntax == "operators":
         tokens = tsquery.tokens(text, operand)
     elif syntax == "web":
-        tokens = [operand(token) if isinstance(token, str) else token for token in _web_tokens(text)]
+        tokens = [
+            operand(token) if isinstance(token, str) else token
+            for token in _web_tokens(text, has_unicode_classes(context.catalog))
+        ]
     else:
         tokens = [operand(text)] if text else []
     trees = tsquery.parse(tokens)
@@ -165,10 +170,10 @@ def to_tsquery(context: Context, configuration: int, text: str, syntax: str) -> 
     return tsquery.value_of(tree)
 
 
-def _web_tokens(text: str) -> Iterator[str | tuple[int, int]]:
+def _web_tokens(text: str, is_unicode: bool) -> Iterator[str | tuple[int, int]]:
     """Yield the operands and operators of websearch_to_tsquery's syntax, which has no errors."""
     operand = re.compile(r'(?a)([-\s!&|()<]*+)(?:"([^"]*+)"?|([^\s][^\s!&|()<:"]*+))?')
-    operator = re.compile(r"(?si)[ \t-\r!&|()<]*+(or(?=[^\w-][ \t-\r]*+.))?")
+    operator = re.compile(r"(?si)[ \t-\r!&|()<]*+(or(?=[^\w-][ \t-\r]*+.))?", re.UNICODE if is_unicode else re.ASCII)
     place = 0
     while text.strip(tsvector.SPACE):
         found = operand.match(text, place)

@@ -65,7 +65,7 @@ def lexizer(template: str, options: Mapping[str, str], is_unicode: bool) -> Lexi
 
 def _lower(token: str) -> str:
     """Convert to lower case character by character, as the C library does."""
-    return token.replace("İ", "i").replace("Σ", "σ").lower()  # noqa: RUF001
+    return token.replace("İ", "i").replace("Σ", "σ").lower()
 
 
 def _stemmer(options: Mapping[str, str]) -> Callable[[str], str]:

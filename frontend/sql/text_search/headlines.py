@@ -25,7 +25,9 @@ from frontend.types.tsvector import POSITION_MAX
 _WHOLES = frozenset({TokenType.URL, TokenType.NUMHWORD, TokenType.ASCIIHWORD, TokenType.HWORD})
 """Tokens that are followed by their parts, and are therefore not printed."""
 _NOT_WORDS = _WHOLES | {TokenType.BLANK, TokenType.TAG}
-_POOR_ENDS = _WHOLES | NOT_INDEXED | {TokenType.SFLOAT, TokenType.VERSION, TokenType.FLOAT, TokenType.INT, TokenType.UINT}
+_POOR_ENDS = (
+    _WHOLES | NOT_INDEXED | {TokenType.SFLOAT, TokenType.VERSION, TokenType.FLOAT, TokenType.INT, TokenType.UINT}
+)
 
 
 @dataclass(slots=True)
@@ -220,7 +222,11 @@ class Headline:
                 while first < begin and self._is_poor_end(first):
                     first += 1
                 words += self._words(first, begin - 1)
-                while last + 1 < len(self._tokens) and words + self._words(end + 1, last) < most and self._is_free(last + 1):
+                while (
+                    last + 1 < len(self._tokens)
+                    and words + self._words(end + 1, last) < most
+                    and self._is_free(last + 1)
+                ):
                     last += 1
                 while last > end and self._is_poor_end(last):
                     last -= 1

@@ -200,6 +200,8 @@ def _binary(node: Node) -> Node:
     if isinstance(node, Term):
         return node
     *others, last = [_binary(each) for each in node.operands]
-    return reduce(lambda right, left: node._replace(operands=(left, right)), others[-1:] + others[:-1], last) if (
-        others
-    ) else node._replace(operands=(last,))
+    return (
+        reduce(lambda right, left: node._replace(operands=(left, right)), others[-1:] + others[:-1], last)
+        if (others)
+        else node._replace(operands=(last,))
+    )

@@ -12,7 +12,7 @@ from enum import IntEnum
 from functools import cache
 from typing import TypeVar
 
-from frontend.builtin.keywords import quote_identifier
+from frontend.builtin.keywords import quote_identifier, quote_literal
 from frontend.errors import SqlError
 from frontend.evaluation.context import Context, is_plain
 from storage.catalog.catalog import Catalog
@@ -112,7 +112,8 @@ def _built_in_names() -> dict[tuple[type, str], TextSearchObject]:
 
 def outside_pg_catalog(catalog: Catalog) -> Iterator[TextSearchObject]:
     """Yield the dictionaries and configurations that users and extensions have created."""
-    yield from catalog.text_search_objects
+    yield from catalog.all_members(TextSearchDictionary)
+    yield from catalog.all_members(TextSearchConfiguration)
     if (extension := catalog.extensions.get("unaccent")) is not None:
         yield TextSearchDictionary(
             oid=UNACCENT_OID,
@@ -147,15 +148,22 @@ def find(context: Context, kind: type[Kind], names: Sequence[str]) -> Kind | Non
         elif (schema := context.catalog.schema(schema_name)) is not None:
             if len(names) > 1 and not is_plain(context):
                 context.principal.require_schema(schema, "U")
-            wanted = (kind, schema.oid, names[-1])
-            item = next((one for one in outside_pg_catalog(context.catalog) if wanted == _identity(one)), None)
+            item = in_schema(context.catalog, kind, schema.oid, names[-1])
         if isinstance(item, kind):
             return item
     return None
 
 
-def _identity(item: TextSearchObject) -> tuple[type, int, str]:
-    return type(item), item.schema, item.name
+def in_schema(catalog: Catalog, kind: type[Kind], schema: int, name: str) -> Kind | None:
+    """Return the object with this name in the user schema with the OID `schema`, or None."""
+    found = (item for item in outside_pg_catalog(catalog) if item.schema == schema and item.name == name)
+    return next((item for item in found if isinstance(item, kind)), None)
+
+
+def require_parser(names: Sequence[str]) -> None:
+    """Raise 42704 unless the name is that of the default parser, the only one."""
+    if list(names) not in (["default"], ["pg_catalog", "default"]):
+        raise SqlError("42704", f'text search parser "{".".join(names)}" does not exist')
 
 
 def require(context: Context, kind: type[Kind], names: Sequence[str]) -> Kind:
@@ -177,6 +185,12 @@ def qualified_name(catalog: Catalog, item: TextSearchObject) -> str:
     return f"{quote_identifier(schema)}.{quote_identifier(item.name)}"
 
 
+def constant(catalog: Catalog, item: TextSearchObject) -> str:
+    """Return the constant by which stored SQL text names an object outside pg_catalog."""
+    type_name = "regconfig" if isinstance(item, TextSearchConfiguration) else "regdictionary"
+    return f"{quote_literal(qualified_name(catalog, item))}::{type_name}"
+
+
 def written_name(context: Context, item: TextSearchObject) -> str:
     """Return the object's name as the session would write it."""
     return quote_identifier(item.name) if is_visible(context, item) else qualified_name(context.catalog, item)
@@ -184,10 +198,10 @@ def written_name(context: Context, item: TextSearchObject) -> str:
 
 def parse_options(text: str) -> Iterator[tuple[str, str]]:
     """Yield the (name, value) pairs of an option list such as `MaxWords=9, StartSel='<b>'`. Raises 42601."""
-    double_quoted = r'"((?:[^"]|"")*+)"'
+    double_quoted = r'"((?>(?:[^"]|"")*))"'
     option = re.compile(
         rf"""(?sa)[\s,]*+(?:{double_quoted}|([^\s"][^\s=]*+))\s*+=\s*+"""
-        rf"""(?:E?'((?:[^']|'')*+)'|{double_quoted}|(?!E')([^\s'"][^\s,]*+))"""
+        rf"""(?:E?'((?>(?:[^']|'')*))'|{double_quoted}|(?!E')([^\s'"][^\s,]*+))"""
     )
     place = 0
     while found := option.match(text, place):

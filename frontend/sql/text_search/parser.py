@@ -4,6 +4,8 @@ The patterns work on the document's *shape*: a string of the same length in whic
 non-ASCII characters. In the locale C, all of those are letters. Where several types of token begin at the same place,
 the first pattern that matches wins, not the longest.
 
+Repeated groups are atomic rather than possessive, because Python before 3.11.5 matches those wrongly.
+
 Hot path: `words` finds a whole run of ordinary words with two calls of `re`, and no Python code per word.
 """
 
@@ -32,31 +34,31 @@ def _first_of(**alternatives: str) -> re.Pattern[str]:
     return _pattern("|".join([f"(?P<{name}>{text})" for name, text in alternatives.items()]))
 
 
-_NAME = r"\w[\w-]*+(?:\.\w[\w-]*+)*+"
+_NAME = r"\w[\w-]*+(?>(?:\.\w[\w-]*+)*)"
 _STEPS = r"/(?:\.\.?/|~/)*"
 _PARENT = r"\.\.(?=[/%space]|\Z)"
-_PATH = rf"(?:(?:{_STEPS}[.~]?{_NAME})++(?:{_STEPS}{_PARENT})?|{_STEPS}{_PARENT})"
+_PATH = rf"(?:(?>(?:{_STEPS}[.~]?{_NAME})+)(?:{_STEPS}{_PARENT})?|{_STEPS}{_PARENT})"
 _NUMBERED = r"(?:[%letter][%word]*+\d|\d++[%word])[%part]*+"
 _PART = r"(?:[%letter]|\d++[%word])[%part]*+"
-_ATTRIBUTES = r"""(?:[\w=#/:.&?%~%space-]|"(?:[^"\\]|\\.)*+"|'(?:[^'\\]|\\.)*+')*+>"""
+_ATTRIBUTES = r"""(?>(?:[\w=#/:.&?%~%space-]|"(?>(?:[^"\\]|\\.)*)"|'(?>(?:[^'\\]|\\.)*)')*)>"""
 
 _TOKEN = _first_of(
     tag=rf"<(?:(?:/[A-Za-z]|[A-Za-z:_])[%alnum:_.-]*+(?:/?>|[%space]{_ATTRIBUTES})|(?:\?x|![dD]){_ATTRIBUTES}|!--.*?-->)",
     entity=r"&(?:[A-Za-z:_][%alnum:_.-]*+|#\d++|#[xX][0-9A-Fa-f]++);",
-    version=r"\d++(?:\.\d++){2,}+",
+    version=r"\d++(?>(?:\.\d++){2,})",
     sfloat=r"[+-]?\d++(?:\.\d++)?[eE][+-]?\d++",
     float=r"[+-]?\d++\.\d++(?!\.\d)",
     int=r"[+-]\d++(?!\.\d)",
     protocol=r"[A-Za-z]++://",
     file=rf"(?:(?:[A-Za-z]++|{_NUMBERED})\.|~){_NAME}{_PATH}?|(?:[A-Za-z]++|{_NUMBERED}|\d++|\.\.?|~)?{_PATH}|{_PARENT}",
-    compound=rf"{_PART}(?:-{_PART})++",
+    compound=rf"{_PART}(?>(?:-{_PART})+)",
     numword=_NUMBERED,
     word=r"[%letter][%word]*+",
     uint=r"\d++",
     blank=r".[^%alnum<&/+-]*+",
 )
 _TYPES = {kind.name.lower(): kind for kind in TokenType}
-_LABELS = _pattern(r"(?!\d++[eE][+-]?\d)[A-Za-z0-9]++(?:[._-][A-Za-z0-9]++)*+")
+_LABELS = _pattern(r"(?!\d++[eE][+-]?\d)[A-Za-z0-9]++(?>(?:[._-][A-Za-z0-9]++)*)")
 _HOST = _pattern(r".*\.[A-Za-z]{2,}+(?![0-9])")
 _PORT = _pattern(r"(?::\d++)?")
 _URL_PATH = _pattern(r"/[!#-;=?-\[\]_a-z~]++")
@@ -64,7 +66,7 @@ _MAILBOX = _pattern(rf"(?!\d++[eE][+-]?\d){_NUMBERED}@")
 _COMPOUND_PART = _pattern(rf"{_PART}|-(?=[%part])")
 _SCRIPT = _pattern(r"(?i)<(/?)(?:script|style)[>%space]")
 _IGNORED = _pattern(r".[^<]*+")
-_RUN = _pattern(r"(?:[%letter][%word]{0,99}+(?:[%pause]|[.:][ \n])[%pause.:]{0,99}+(?=[%letter])){1,1000}+")
+_RUN = _pattern(r"(?>(?:[%letter][%word]{0,99}+(?:[%pause]|[.:][ \n])[%pause.:]{0,99}+(?=[%letter])){1,1000})")
 _RUN_WORD = _pattern(r"[^%pause.:]++")
 
 _WORDS = (TokenType.ASCIIWORD, TokenType.WORD, TokenType.NUMWORD)
@@ -158,7 +160,10 @@ def _scan(text: str, is_unicode: bool, *, joins_runs: bool) -> Iterator[tuple[To
                 yield _by_content(_COMPOUNDS, found[0]), text[start : found.end()]
                 while part := _COMPOUND_PART.match(shape, place):
                     place = part.end()
-                    yield TokenType.BLANK if part[0] == "-" else _by_content(_PARTS, part[0]), text[part.start() : place]
+                    yield (
+                        TokenType.BLANK if part[0] == "-" else _by_content(_PARTS, part[0]),
+                        text[part.start() : place],
+                    )
             else:
                 place = found.end()
                 name = found.lastgroup or ""

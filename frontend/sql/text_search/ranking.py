@@ -90,7 +90,9 @@ def _by_proximity(needles: list[bytes], weights: Weights) -> Callable[[bytes], f
                         for other in others:
                             distance = abs((one >> 2) - (other >> 2))
                             if distance or own is _NO_POSITIONS or others is _NO_POSITIONS:
-                                pair = score(one & 3, other & 3, distance if 0 < distance <= _NEAR_MAX else POSITION_MAX)
+                                pair = score(
+                                    one & 3, other & 3, distance if 0 < distance <= _NEAR_MAX else POSITION_MAX
+                                )
                                 total = pair if total < 0 else single(1 - (1 - total) * (1 - pair))
             if own is not None:
                 earlier.append(own)

@@ -183,6 +183,7 @@ from frontend.sql.parser.ast.tables import (
     SequenceOption,
     TableLike,
 )
+from frontend.sql.parser.ast.text_search import AlterTextSearchDictionary, AlterTextSearchMapping, CreateTextSearch
 from frontend.sql.parser.ast.transactions import (
     Lock,
     SetConstraints,
@@ -228,3 +229,4 @@ __all__ = [
     "Transaction", "TransactionModes", "Truncate", "TypeName", "Unlisten", "UnsupportedStatement", "Update", "Vacuum",
     "VacuumTarget", "When", "WindowDefinition", "With", "has_star", "is_transaction_exit", "nodes", "same",
 ]  # fmt: skip
+__all__ += ["AlterTextSearchDictionary", "AlterTextSearchMapping", "CreateTextSearch"]

@@ -42,8 +42,6 @@ UNSUPPORTED_KINDS = (
     ("subscription",),
     ("system",),
     ("tablespace",),
-    ("text", "search", "configuration"),
-    ("text", "search", "dictionary"),
     ("text", "search", "parser"),
     ("text", "search", "template"),
     ("transform",),

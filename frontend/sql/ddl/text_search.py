@@ -1,0 +1,220 @@
+"""CREATE, ALTER, DROP and COMMENT for text search configurations and dictionaries.
+
+Stored SQL text names them in constants such as `'public.docs'::regconfig`, which a rename edits. As in PostgreSQL,
+altering a configuration does not rebuild the indexes and generated columns that use it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from typing import TYPE_CHECKING, Any
+
+from msgspec.structs import replace
+
+from frontend.access.acl import owned_by
+from frontend.access.privileges import Principal
+from frontend.errors import SqlError, unsupported
+from frontend.sql.ddl import names
+from frontend.sql.ddl.dependencies import DropTarget, Removal
+from frontend.sql.ddl.environment import as_generator
+from frontend.sql.ddl.stored_texts import with_texts
+from frontend.sql.parser import ast
+from frontend.sql.system_catalog.object_names import split_name
+from frontend.sql.system_catalog.registry import SYSTEM_SCHEMAS
+from frontend.sql.text_search import objects
+from frontend.sql.text_search.dictionaries import lexizer
+from frontend.sql.text_search.objects import TokenType
+from storage.catalog.catalog import Catalog
+from storage.catalog.objects import TextSearchConfiguration, TextSearchDictionary, TextSearchObject, is_temporary
+
+if TYPE_CHECKING:
+    from frontend.sql.ddl.environment import DdlEnvironment
+
+KINDS: dict[str, Any] = {name: kind for kind, name in objects.KIND_NAMES.items()}
+"""The record classes by the names that statements use."""
+Change = ast.Rename | ast.SetSchema | ast.SetOwner | ast.Comment
+
+
+def _owned(environment: DdlEnvironment, kind: type[objects.Kind], parts: Sequence[str]) -> objects.Kind:
+    """Return an object that the current role may change. Raises 42704, 42501, or 0A000 for a built-in object."""
+    item = objects.require(environment.context, kind, parts)
+    names.require_owner(environment, item)
+    if item.oid not in environment.draft.catalog.objects:
+        raise unsupported(
+            f'changing the built-in {item.kind_name} "{item.name}"', hint="Create a copy and change that."
+        )
+    return item
+
+
+def _require_free_name(environment: DdlEnvironment, item: TextSearchObject, sqlstate: str) -> None:
+    if is_temporary(item.schema):
+        raise unsupported(f"a temporary {item.kind_name}")
+    schema = environment.draft.catalog.objects[item.schema].name
+    if objects.in_schema(environment.draft.catalog, type(item), item.schema, item.name):  # type: ignore[type-var]
+        raise SqlError(sqlstate, f'{item.kind_name} "{item.name}" already exists in schema "{schema}"')
+    environment.draft.rely_on(item.schema)
+
+
+def _option_values(options: Sequence[ast.Option]) -> dict[str, str]:
+    found: dict[str, str] = {}
+    for option in options:
+        name = option.name.lower()
+        if not isinstance(option.value, str):
+            raise SqlError("42601", f"{option.name} requires a parameter")
+        if name in found:
+            raise SqlError("22023", f"multiple {option.name} parameters")
+        found[name] = option.value
+    return found
+
+
+@as_generator
+def create(environment: DdlEnvironment, node: ast.CreateTextSearch) -> str:
+    """Execute CREATE TEXT SEARCH CONFIGURATION or DICTIONARY."""
+    schema = names.creation_schema(environment, names.relation_name(node.names))
+    common: dict[str, Any] = {
+        "oid": environment.draft.new_oid(), "name": node.names[-1], "schema": schema.oid,
+        "owner": names.current_role_oid(environment),
+    }  # fmt: skip
+    options = _option_values(node.options)
+    item: TextSearchObject
+    if KINDS[node.kind] is TextSearchDictionary:
+        template = _template(environment, options.pop("template", None))
+        lexizer(template, options, is_unicode=False)
+        item = TextSearchDictionary(**common, template=template, options=options)
+    else:
+        item = TextSearchConfiguration(**common, mappings=_first_mappings(environment, options))
+    _require_free_name(environment, item, "23505")
+    environment.draft.put(item)
+    return f"CREATE {node.kind.upper()}"
+
+
+def _parts(written: str) -> list[str]:
+    """Split an option value that names an object. The parser has removed the quotes only from a simple name."""
+    return split_name(written) if "." in written else [written]
+
+
+def _template(environment: DdlEnvironment, written: str | None) -> str:
+    if written is None:
+        raise SqlError("42P17", "text search template is required")
+    name = _parts(written)[-1]
+    extension = environment.draft.catalog.extensions.get(name)
+    if name not in objects.TEMPLATES or (name == "unaccent" and extension is None):
+        raise SqlError("42704", f'text search template "{written}" does not exist')
+    if extension is not None:
+        environment.draft.rely_on(extension.oid)
+    return name
+
+
+def _first_mappings(environment: DdlEnvironment, options: dict[str, str]) -> tuple[tuple[int, tuple[int, ...]], ...]:
+    for name in options.keys() - {"parser", "copy"}:
+        raise SqlError("42601", f'text search configuration parameter "{name}" not recognized')
+    if len(options) > 1:
+        raise SqlError("42601", "cannot specify both PARSER and COPY options")
+    if "parser" in options:
+        objects.require_parser(_parts(options["parser"]))
+        return ()
+    source = objects.require(environment.context, TextSearchConfiguration, _parts(options["copy"]))
+    _rely_on(environment, source.dictionaries)
+    return source.mappings
+
+
+def _rely_on(environment: DdlEnvironment, dictionaries: Iterable[int]) -> None:
+    """Make a concurrent DROP of these dictionaries conflict with this transaction."""
+    catalog = environment.draft.catalog
+    for oid in set(dictionaries) - objects.built_in().keys():
+        environment.draft.rely_on(catalog.extensions["unaccent"].oid if oid == objects.UNACCENT_OID else oid)
+
+
+@as_generator
+def alter_dictionary(environment: DdlEnvironment, node: ast.AlterTextSearchDictionary) -> str:
+    """Execute ALTER TEXT SEARCH DICTIONARY with options."""
+    item = _owned(environment, TextSearchDictionary, node.names)
+    named = {option.name.lower() for option in node.options}
+    options = {name: value for name, value in item.options.items() if name not in named}
+    options |= _option_values([option for option in node.options if option.value is not None])
+    lexizer(item.template, options, is_unicode=False)
+    environment.draft.put(replace(item, options=options))
+    return "ALTER TEXT SEARCH DICTIONARY"
+
+
+@as_generator
+def alter_mapping(environment: DdlEnvironment, node: ast.AlterTextSearchMapping) -> str:
+    """Execute ALTER TEXT SEARCH CONFIGURATION … MAPPING."""
+    context = environment.context
+    item = _owned(environment, TextSearchConfiguration, node.names)
+    aliases = {kind.name.lower(): int(kind) for kind in TokenType}
+    for alias in node.token_types:
+        if alias not in aliases:
+            raise SqlError("22023", f'token type "{alias}" does not exist')
+    given = tuple([objects.require(context, TextSearchDictionary, parts).oid for parts in node.dictionaries])
+    _rely_on(environment, given)
+    mappings = dict(item.mappings)
+    for alias in dict.fromkeys(node.token_types or aliases):
+        kind = aliases[alias]
+        if node.action == "replace":
+            mappings[kind] = tuple([given[1] if oid == given[0] else oid for oid in mappings.get(kind, ())])
+        elif node.action == "add" and kind in mappings:
+            raise SqlError("23505", f'mapping for token type "{alias}" already exists')
+        elif node.action == "drop" and kind not in mappings:
+            if not node.if_exists:
+                raise SqlError("42704", f'mapping for token type "{alias}" does not exist')
+            context.notice("00000", f'mapping for token type "{alias}" does not exist, skipping')
+        else:
+            mappings[kind] = given
+    environment.draft.put(replace(item, mappings=tuple(sorted([pair for pair in mappings.items() if pair[1]]))))
+    return "ALTER TEXT SEARCH CONFIGURATION"
+
+
+@as_generator
+def alter_object(environment: DdlEnvironment, node: Change) -> str:
+    """Execute RENAME TO, SET SCHEMA, OWNER TO or COMMENT ON."""
+    draft, principal = environment.draft, environment.context.principal
+    before, item = draft.catalog, _owned(environment, KINDS[node.kind], node.names)
+    if isinstance(node, ast.Comment):
+        draft.put(replace(item, comment=node.text or None))
+        return "COMMENT"
+    schema = names.find_schema(
+        environment, node.schema if isinstance(node, ast.SetSchema) else before.objects[item.schema].name
+    )
+    if isinstance(node, ast.SetOwner):
+        owner = names.resolve_role(environment, node.role).oid
+        if owner != item.owner and not principal.is_superuser:
+            names.require_settable(environment, owner)
+            Principal(principal.catalog, owner).require_schema(schema, "C")
+        draft.put(owned_by(item, owner))
+    elif isinstance(node, ast.Rename) or schema.oid != item.schema:
+        principal.require_schema(schema, "C")
+        moved = replace(item, schema=schema.oid, name=node.new_name if isinstance(node, ast.Rename) else item.name)
+        _require_free_name(environment, moved, "42710")
+        draft.put(moved)
+        update_constants(environment, before)
+    return f"ALTER {node.kind.upper()}"
+
+
+def update_constants(environment: DdlEnvironment, before: Catalog) -> None:
+    """Edit stored text for the objects whose name or schema has changed since the catalog `before`."""
+    draft = environment.draft
+    old = {item.oid: objects.constant(before, item) for item in objects.outside_pg_catalog(before)}
+    for item in list(objects.outside_pg_catalog(draft.catalog)):
+        if old[item.oid] != (new := objects.constant(draft.catalog, item)):
+
+            def edited(text: str, old: str = old[item.oid], new: str = new) -> str:
+                return text.replace(old, new)
+
+            draft.put(*[with_texts(other, edited, edited) for other in draft.catalog.objects.values()])
+
+
+def drop(environment: DdlEnvironment, node: ast.Drop) -> None:
+    """Execute DROP TEXT SEARCH CONFIGURATION or DICTIONARY."""
+    context, kind = environment.context, KINDS[node.kind]
+    removal = Removal(environment, cascade=node.cascade)
+    for parts in node.objects:
+        has_schema = len(parts) == 1 or parts[-2] in SYSTEM_SCHEMAS or context.catalog.schema(parts[-2]) is not None
+        if not has_schema and not node.if_exists:
+            raise SqlError("3F000", f'schema "{parts[-2]}" does not exist')
+        if node.if_exists and objects.find(context, kind, parts) is None:
+            missing = f'{node.kind} "{".".join(parts)}"' if has_schema else f'schema "{parts[-2]}"'
+            context.notice("00000", f"{missing} does not exist, skipping")
+        else:
+            removal.add(DropTarget("member", _owned(environment, kind, parts).oid))
+    removal.run()

@@ -1,0 +1,356 @@
+"""The jsonpath type: the SQL/JSON path language of PostgreSQL 16 (manual, 9.16.2).
+
+A value is the text that PostgreSQL would print. `parse_path` converts it to a tree, which
+`frontend/sql/functions/json_paths.py` evaluates.
+
+    strict $.a[*] ? (@ > 1)      Node("chain", ($, .a, [*], ? (…)))
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from decimal import Decimal
+from functools import lru_cache
+from json.encoder import encode_basestring
+from typing import Any, NamedTuple
+
+from frontend.errors import SqlError
+from frontend.evaluation.context import Context
+from frontend.evaluation.large_values import check_value_size
+from frontend.types.characters import decode_utf8
+from frontend.types.interface import BinaryReader, TypeBehavior, invalid_syntax
+from frontend.types.json_types import JsonNumber, dump_json
+from frontend.types.numeric import format_numeric, parse_numeric
+
+LAST_LEVEL = 2**32 - 1
+COMPARISONS = ("==", "!=", "<", "<=", ">", ">=")
+PREDICATES = frozenset({*COMPARISONS, "&&", "||", "!", "is unknown", "exists", "starts with", "like_regex"})
+
+_METHODS = ("abs", "size", "type", "floor", "double", "ceiling", "keyvalue", "datetime")
+_PRIORITIES = {
+    "||": 0, "&&": 1, **dict.fromkeys((*COMPARISONS, "starts with"), 2), "+": 3, "-": 3, "*": 4, "/": 4, "%": 4,
+    "sign": 5,
+}  # fmt: skip
+_CONSTANTS = {"null": None, "true": True, "false": False}
+_REGEX_FLAGS = "ismxq"
+_ESCAPES = dict(zip("bfnrtv", "\b\f\n\r\t\v", strict=True))
+
+_LETTER = r'[^?%$.\[\]{}()|&!=<>@#,*:+/\\" \t\n\r\f-]'
+_DIGITS = r"[0-9](?:_?[0-9])*"
+_STRING = r'"(?>(?:[^"\\]|\\[^\n])*)"'
+_TOKEN = (
+    r"(?s)(?P<space>[ \t\n\r\f]+|/\*.*?\*/)"
+    r"|(?P<number>(?>0[xX][0-9A-Fa-f](?:_?[0-9A-Fa-f])*|0[oO][0-7](?:_?[0-7])*|0[bB][01](?:_?[01])*"
+    rf"|(?:(?:0|[1-9](?:_?[0-9])*)(?:\.(?:{_DIGITS})?)?|\.{_DIGITS})(?:[eE][+-]?{_DIGITS})?))(?P<junk>{_LETTER})?"
+    rf"|(?P<string>{_STRING})|\$(?P<variable>{_STRING}|{_LETTER}+)|(?P<word>(?>(?:{_LETTER}|\\[^\n])+))"
+    r'|&&|\|\||\*\*|[<>=!]=|<>|(?!/\*)[^"\\]'
+)
+
+
+class Node(NamedTuple):
+    """A node of a path.
+
+    kind                    parts
+    constant, variable      the JSON value; the name
+    $, @, last, .*, [*]     none
+    chain                   a node, then the accessors that are applied to its items
+    key                     the name
+    []                      a (first, last or None) pair for each subscript
+    **                      the first and last level
+    method                  the name, and the template of datetime if there is one
+    sign                    + or -, and the operand
+    like_regex              the operand, the pattern and the flags
+    ?, all other operators  the operands
+    """
+
+    kind: str
+    parts: tuple[Any, ...] = ()
+
+
+class Path(NamedTuple):
+    """A parsed path."""
+
+    is_lax: bool
+    root: Node
+
+
+def _syntax_error(near: str, what: str = "syntax error") -> SqlError:
+    return SqlError(
+        "42601", f'{what} at or near "{near}" of jsonpath input' if near else f"{what} at end of jsonpath input"
+    )
+
+
+def _unescaped(text: str) -> str:
+    def replacement(found: re.Match[str]) -> str:
+        digits = found[1] or found[2] or found[3]
+        if digits is None:
+            if found[4] in "ux":
+                raise _syntax_error(
+                    found[0], f"invalid {'Unicode escape' if found[4] == 'u' else 'hexadecimal character'} sequence"
+                )
+            return _ESCAPES.get(found[4], found[4])
+        if not int(digits, 16):
+            raise SqlError(
+                "22P05", "unsupported Unicode escape sequence", detail="\\u0000 cannot be converted to text."
+            )
+        if int(digits, 16) > 0x10FFFF:
+            raise SqlError("42601", "invalid Unicode code point")
+        return chr(int(digits, 16))
+
+    if "\\" not in text:
+        return text
+    text = re.sub(r"(?i)\\(?:(?-i:u)(?:([0-9a-f]{4})|\{([0-9a-f]{1,6})\})|(?-i:x)([0-9a-f]{2})|(.))", replacement, text)
+    try:
+        return text.encode("utf-16", "surrogatepass").decode("utf-16")
+    except UnicodeDecodeError:
+        detail = "Unicode low surrogate must follow a high surrogate."
+        raise SqlError("22P02", "invalid input syntax for type jsonpath", detail=detail) from None
+
+
+def _tokens(text: str) -> Iterator[tuple[str, str]]:
+    """Yield (kind, text) for each token. The kind of an operator is the operator; the end has the kind ""."""
+    match, place = re.compile(_TOKEN).match, 0
+    while place < len(text):
+        found = match(text, place)
+        if found is None:
+            raise _syntax_error("", "unexpected end of comment" if text[place] == "/" else "unterminated quoted string")
+        place, kind = found.end(), found.lastgroup
+        if kind == "junk":
+            raise _syntax_error(found[0], "trailing junk after numeric literal")
+        if kind is None:
+            yield "!=" if found[0] == "<>" else found[0], found[0]
+        elif kind != "space":
+            yield kind, _unescaped(found[kind][1:-1] if found[kind][0] == '"' else found[kind])
+    yield "", ""
+
+
+class _Parser:
+    """A precedence parser. Predicates and expressions share it, and each operator checks which its operands are."""
+
+    def __init__(self, text: str) -> None:
+        self._tokens = _tokens(text)
+        self.kind, self.text = next(self._tokens)
+        self._filter_depth = self._subscript_depth = 0
+
+    def accept(self, token: str) -> bool:
+        """Consume an operator, or a keyword in any case, if it comes next."""
+        is_next = self.kind == "word" and self.text.lower() == token if token.isidentifier() else self.kind == token
+        if is_next:
+            self._take(self.kind)
+        return is_next
+
+    def _expect(self, token: str) -> None:
+        if not self.accept(token):
+            raise _syntax_error(self.text)
+
+    def _take(self, *kinds: str) -> str:
+        """Consume a token of one of these kinds, and return its text."""
+        text = self.text
+        if self.kind not in kinds:
+            raise _syntax_error(text)
+        self.kind, self.text = next(self._tokens, ("", ""))
+        return text
+
+    def _checked(self, node: Node, *, is_predicate: bool) -> Node:
+        if (node.kind in PREDICATES) != is_predicate:
+            raise _syntax_error(self.text)
+        return node
+
+    def _value(self, priority: int = 3) -> Node:
+        return self._checked(self.operation(priority), is_predicate=False)
+
+    def _enclosed(self, *, is_predicate: bool) -> Node:
+        self._expect("(")
+        node = self._checked(self.operation(0), is_predicate=is_predicate)
+        self._expect(")")
+        return node
+
+    def operation(self, priority: int) -> Node:
+        """Parse operands that are joined by operators of at least this priority."""
+        left = self._operand()
+        while True:
+            if (own := _PRIORITIES.get(self.kind, -1)) >= priority:
+                self._checked(left, is_predicate=own < 2)
+                kind = self.kind
+                self._take(kind)
+                left = Node(kind, (left, self._checked(self.operation(own + 1), is_predicate=own < 2)))
+            elif priority <= 2 and self.accept("starts"):
+                self._expect("with")
+                start = Node("variable" if self.kind == "variable" else "constant", (self._take("string", "variable"),))
+                left = Node("starts with", (self._checked(left, is_predicate=False), start))
+            elif priority <= 2 and self.accept("like_regex"):
+                pattern = self._take("string")
+                flags = _regex_flags(self._take("string") if self.accept("flag") else "")
+                left = Node("like_regex", (self._checked(left, is_predicate=False), pattern, flags))
+            else:
+                return left
+
+    def _operand(self) -> Node:
+        if self.kind in ("+", "-"):
+            sign, operand = self._take(self.kind), self._value(_PRIORITIES["sign"])
+            if operand.kind == "constant" and isinstance(operand.parts[0], JsonNumber):
+                return (
+                    operand
+                    if sign == "+"
+                    else Node("constant", (json_number(Decimal(operand.parts[0]).copy_negate()),))
+                )
+            return Node("sign", (sign, operand))
+        is_negated = self.accept("!")
+        if self.accept("exists"):
+            node = Node("exists", (self._enclosed(is_predicate=False),))
+            return Node("!", (node,)) if is_negated else node
+        if is_negated:
+            return Node("!", (self._enclosed(is_predicate=True),))
+        if self.accept("("):
+            node = self.operation(0)
+            self._expect(")")
+            if node.kind in PREDICATES and self.accept("is"):
+                self._expect("unknown")
+                return Node("is unknown", (node,))
+        else:
+            node = self._primary()
+        chain = list(node.parts) if node.kind == "chain" else [node]
+        while self.kind in (".", "[", "?"):
+            chain.append(self._accessor())
+        return Node("chain", tuple(chain)) if len(chain) > 1 else node
+
+    def _primary(self) -> Node:
+        kind = self.kind
+        if self.accept("last"):
+            if not self._subscript_depth:
+                raise SqlError("42601", "LAST is allowed only in array subscripts")
+            return Node("last")
+        if kind == "@" and not self._filter_depth:
+            raise SqlError("42601", "@ is not allowed in root expressions")
+        if kind == "word" and self.text in _CONSTANTS:
+            return Node("constant", (_CONSTANTS[self._take(kind)],))
+        text = self._take("$", "@", "string", "number", "variable")
+        if kind == "number":
+            return Node("constant", (json_number(parse_numeric(text)),))
+        return Node(kind) if kind in ("$", "@") else Node("constant" if kind == "string" else kind, (text,))
+
+    def _accessor(self) -> Node:
+        if self.accept("?"):
+            self._filter_depth += 1
+            node = Node("?", (self._enclosed(is_predicate=True),))
+            self._filter_depth -= 1
+            return node
+        if self.accept("["):
+            node = Node("[*]") if self.accept("*") else self._subscripts()
+            self._expect("]")
+            return node
+        self._expect(".")
+        if self.accept("*"):
+            return Node(".*")
+        if self.accept("**"):
+            if not self.accept("{"):
+                return Node("**", (0, LAST_LEVEL))
+            first = self._level()
+            last = self._level() if self.accept("to") else first
+            self._expect("}")
+            return Node("**", (first, last))
+        is_word, name = self.kind == "word", self._take("word", "string")
+        if not (is_word and name.lower() in _METHODS and self.accept("(")):
+            return Node("key", (name,))
+        template = (self._take("string"),) if name.lower() == "datetime" and self.kind == "string" else ()
+        self._expect(")")
+        return Node("method", (name.lower(), *template))
+
+    def _subscripts(self) -> Node:
+        self._subscript_depth += 1
+        found: list[tuple[Node, Node | None]] = []
+        while not found or self.accept(","):
+            found.append((self._value(), self._value() if self.accept("to") else None))
+        self._subscript_depth -= 1
+        return Node("[]", tuple(found))
+
+    def _level(self) -> int:
+        if self.accept("last"):
+            return LAST_LEVEL
+        text = self._take("number")
+        if "." in text or ("e" in text.lower() and "x" not in text.lower()):
+            raise _syntax_error(text)
+        if (level := parse_numeric(text)) >= 2**31:
+            raise SqlError("22003", f'value "{text}" is out of range for type integer')
+        return int(level)
+
+
+def _regex_flags(flags: str) -> str:
+    for flag in flags:
+        if flag not in _REGEX_FLAGS:
+            detail = f'Unrecognized flag character "{flag}" in LIKE_REGEX predicate.'
+            raise SqlError("42601", "invalid input syntax for type jsonpath", detail=detail)
+    if "x" in flags and "q" not in flags:
+        raise SqlError("0A000", 'XQuery "x" flag (expanded regular expressions) is not implemented')
+    return "".join([flag for flag in _REGEX_FLAGS if flag in flags])
+
+
+def json_number(value: Decimal) -> JsonNumber:
+    """Convert a finite numeric to a JSON number."""
+    return JsonNumber(format_numeric(value if value else value.copy_abs()))
+
+
+@lru_cache(maxsize=256)
+def parse_path(text: str) -> Path:
+    """Parse a path. Raises 42601 for a syntax error, or 22P02 if it is empty."""
+    check_value_size(len(text))
+    parser = _Parser(text)
+    if not parser.kind:
+        raise invalid_syntax("jsonpath", text)
+    is_lax = parser.accept("lax") or not parser.accept("strict")
+    root = parser.operation(0)
+    if parser.kind:
+        raise _syntax_error(parser.text)
+    return Path(is_lax, root)
+
+
+def _text(node: Node, outer_priority: int = -1) -> str:
+    """Print a node, in parentheses unless its operator binds more tightly than `outer_priority`."""
+    kind, parts = node
+    priority = _PRIORITIES.get(kind, 6)
+    match kind:
+        case "chain":
+            first = parts[0]
+            is_number = first.kind == "constant" and isinstance(first.parts[0], JsonNumber)
+            is_operation = first.kind in PREDICATES or first.kind in _PRIORITIES
+            return (f"({_text(first)})" if is_number or is_operation else _text(first)) + "".join(map(_text, parts[1:]))
+        case "constant":
+            return dump_json(parts[0])
+        case "variable" | "key":
+            return ("." if kind == "key" else "$") + encode_basestring(parts[0])
+        case "[]":
+            return f"[{','.join([' to '.join([_text(bound) for bound in pair if bound]) for pair in parts])}]"
+        case "**":
+            levels = ["last" if level == LAST_LEVEL else str(level) for level in dict.fromkeys(parts)]
+            return ".**" if parts == (0, LAST_LEVEL) else f".**{{{' to '.join(levels)}}}"
+        case "method":
+            return f".{parts[0]}({''.join(map(encode_basestring, parts[1:]))})"
+        case "?" | "!" | "exists":
+            return f"{kind}{' ' * (kind == 'exists')}({_text(parts[0])})"
+        case "is unknown":
+            return f"({_text(parts[0])}) is unknown"
+        case "sign":
+            text = parts[0] + _text(parts[1], priority)
+        case "like_regex":
+            text = f"{_text(parts[0], priority)} like_regex {encode_basestring(parts[1])}"
+            text += parts[2] and f' flag "{parts[2]}"'
+        case _ if parts:
+            text = f"{_text(parts[0], priority)} {kind} {_text(parts[1], priority)}"
+        case _:
+            return kind
+    return f"({text})" if priority <= outer_priority else text
+
+
+def _input(text: str, typmod: int, context: Context) -> str:
+    is_lax, root = parse_path(text)
+    return ("" if is_lax else "strict ") + _text(root, 6)
+
+
+def _receive(data: bytes, typmod: int, context: Context) -> str:
+    if (version := BinaryReader(data).integer(1)) != 1:
+        raise SqlError("22P03", f"unsupported jsonpath version number: {version}")
+    return _input(decode_utf8(data[1:]), typmod, context)
+
+
+BEHAVIOR = TypeBehavior(_input, lambda value, context: value, _receive, lambda value, context: b"\x01" + value.encode())
