@@ -43,7 +43,8 @@ _TOKEN = (
     r"(?s)(?P<space>[ \t\n\r\f]+|/\*.*?\*/)"
     r"|(?P<number>(?>0[xX][0-9A-Fa-f](?:_?[0-9A-Fa-f])*|0[oO][0-7](?:_?[0-7])*|0[bB][01](?:_?[01])*"
     rf"|(?:(?:0|[1-9](?:_?[0-9])*)(?:\.(?:{_DIGITS})?)?|\.{_DIGITS})(?:[eE][+-]?{_DIGITS})?))(?P<junk>{_LETTER})?"
-    rf"|(?P<string>{_STRING})|\$(?P<variable>{_STRING}|{_LETTER}+)|(?P<word>(?>(?:{_LETTER}|\\[^\n])+))"
+    rf"|(?P<string>{_STRING})|\$(?P<variable>{_STRING}|{_LETTER}+)"
+    rf"|(?P<word>(?>(?:{_LETTER}|\\u\{{\w*\}}|\\[^\n])+))"
     r'|&&|\|\||\*\*|[<>=!]=|<>|(?!/\*)[^"\\]'
 )
 

@@ -62,7 +62,7 @@ _LABELS = _pattern(r"(?!\d++[eE][+-]?\d)[A-Za-z0-9]++(?>(?:[._-][A-Za-z0-9]++)*)
 _HOST = _pattern(r".*\.[A-Za-z]{2,}+(?![0-9])")
 _PORT = _pattern(r"(?::\d++)?")
 _URL_PATH = _pattern(r"/[!#-;=?-\[\]_a-z~]++")
-_MAILBOX = _pattern(rf"(?!\d++[eE][+-]?\d){_NUMBERED}@")
+_MAILBOX = _pattern(rf"{_LABELS.pattern}@|(?!\d++[eE][+-]?\d){_NUMBERED}@")
 _COMPOUND_PART = _pattern(rf"{_PART}|-(?=[%part])")
 _SCRIPT = _pattern(r"(?i)<(/?)(?:script|style)[>%space]")
 _IGNORED = _pattern(r".[^<]*+")
@@ -107,23 +107,19 @@ def _by_content(kinds: tuple[TokenType, ...], shape: str) -> TokenType:
     return kinds[2 if re.search("[0-9]", shape) else 0 if shape.isascii() else 1]
 
 
+def _host_end(shape: str, start: int) -> int | None:
+    labels = _LABELS.match(shape, start)
+    host = labels and _HOST.match(shape, start, labels.end())
+    port = host and _PORT.match(shape, host.end())
+    return port.end() if port else None
+
+
 def _address(shape: str, start: int) -> tuple[TokenType, int] | None:
     """Return the type and end of the e-mail address or host name at `start`, or None if there is neither."""
-    labels = _LABELS.match(shape, start)
-    if labels is not None and shape.startswith("@", labels.end()):
-        domain = _address(shape, labels.end() + 1)
-        if domain is not None and domain[0] is TokenType.HOST:
-            return TokenType.EMAIL, domain[1]
-    if labels is not None and (host := _HOST.match(shape, start, labels.end())):
-        port = _PORT.match(shape, host.end())
-        assert port is not None
-        return TokenType.HOST, port.end()
     mailbox = _MAILBOX.match(shape, start)
-    if mailbox is not None and not mailbox[0].isascii():
-        domain = _address(shape, mailbox.end())
-        if domain is not None and domain[0] is TokenType.HOST:
-            return TokenType.EMAIL, domain[1]
-    return None
+    if mailbox is not None and (end := _host_end(shape, mailbox.end())):
+        return TokenType.EMAIL, end
+    return (TokenType.HOST, end) if (end := _host_end(shape, start)) else None
 
 
 def _scan(text: str, is_unicode: bool, *, joins_runs: bool) -> Iterator[tuple[TokenType | None, str]]:
