@@ -58,6 +58,8 @@ class Switches:
         implied_predicates: a partial index serves conditions that do not repeat its predicate. They imply it.
         inverted_index_scans: a GIN index proposes rows. Its operator class knows the operator; the condition is tested
             again.
+        skipped_rechecks: a text search by an expression index does not compute the expression again. The query has only
+            & and | of lexemes without weights, and all their posting lists were read.
         or_scans: an OR reads the union of several paths. Each arm has a path; the condition is tested again.
         ordered_scans: an index supplies a sort order. Directions and NULL placement agree, forward or in reverse.
         incremental_sort: under a LIMIT, a sort stops reading early. The input is ordered by the leading sort keys.
@@ -178,6 +180,7 @@ class Switches:
     compound_bounds: bool = True
     implied_predicates: bool = True
     inverted_index_scans: bool = True
+    skipped_rechecks: bool = True
     or_scans: bool = True
     ordered_scans: bool = True
     incremental_sort: bool = True

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from storage.catalog.type_oids import CITEXT_OID, HSTORE_OID
+from storage.catalog.type_oids import CITEXT_OID, HALFVEC_OID, HSTORE_OID, VECTOR_OID
 
 
 class ExtensionFunction(NamedTuple):
@@ -342,6 +342,78 @@ _UNACCENT = (
     ExtensionFunction(15791, "unaccent(regdictionary,text)", "text", "s"),
 )
 
+_VECTOR_TYPES = {"vector": "halfvec", "halfvec": "vector"}
+"""Each type of pgvector, and the other."""
+_VECTOR_OPERATORS = {
+    "<->": ("l2_distance", "float8"), "<#>": ("{0}_negative_inner_product", "float8"),
+    "<=>": ("cosine_distance", "float8"), "<+>": ("l1_distance", "float8"), "+": ("{0}_add", "{0}"),
+    "-": ("{0}_sub", "{0}"), "*": ("{0}_mul", "{0}"), "||": ("{0}_concat", "{0}"), "=": ("{0}_eq", "bool"),
+    "<>": ("{0}_ne", "bool"), "<": ("{0}_lt", "bool"), "<=": ("{0}_le", "bool"), ">": ("{0}_gt", "bool"),
+    ">=": ("{0}_ge", "bool"),
+}  # fmt: skip
+_VECTOR_CASTS = (
+    *[(array, "{0}", f"array_to_{{0}}({array})") for array in ("_int4", "_float4", "_float8", "_numeric")],
+    ("{0}", "_float4", "{0}_to_float4({0})"),
+    ("{0}", "{1}", "{0}_to_{1}({0})"),
+)
+_VECTOR_FUNCTIONS = (
+    *[(name + "({0},{0})", result) for name, result in _VECTOR_OPERATORS.values()],
+    *[(function, target) for _, target, function in _VECTOR_CASTS],
+    ("inner_product({0},{0})", "float8"), ("{0}_l2_squared_distance({0},{0})", "float8"), ("{0}_cmp({0},{0})", "int4"),
+    ("vector_dims({0})", "int4"), ("l2_normalize({0})", "{0}"), ("binary_quantize({0})", "bit"),
+    ("subvector({0},int4,int4)", "{0}"),
+)  # fmt: skip
+
+VECTOR_METHODS = {"hnsw": 15300, "ivfflat": 15301}
+"""The OIDs of pgvector's access methods."""
+VECTOR_CLASSES = {
+    key: 15310 + place
+    for place, key in enumerate(
+        [
+            (method, f"{name}_{metric}_ops")
+            for method in VECTOR_METHODS
+            for name in _VECTOR_TYPES
+            for metric in ("l2", "ip", "cosine")
+        ]
+        + [("hnsw", name) for name in ("vector_l1_ops", "halfvec_l1_ops", "bit_hamming_ops", "bit_jaccard_ops")]
+        + [("ivfflat", "bit_hamming_ops")]
+    )
+}
+"""The OIDs of pgvector's operator classes, by access method and name. A name begins with that of its type."""
+
+
+def _pgvector() -> AvailableExtension:
+    functions = [
+        ExtensionFunction(15000, "vector_norm(vector)", "float8"),
+        ExtensionFunction(15001, "l2_norm(halfvec)", "float8"),
+        ExtensionFunction(15002, "hamming_distance(bit,bit)", "float8"),
+        ExtensionFunction(15003, "jaccard_distance(bit,bit)", "float8"),
+    ]
+    operators = [
+        ExtensionOperator(15200, "<~>", "hamming_distance", "", "bit", "bit"),
+        ExtensionOperator(15201, "<%>", "jaccard_distance", "", "bit", "bit"),
+    ]
+    casts: list[ExtensionCast] = []
+    for name, other in _VECTOR_TYPES.items():
+        for signature, result in _VECTOR_FUNCTIONS:
+            oid = 15000 + len(functions)
+            functions.append(ExtensionFunction(oid, signature.format(name, other), result.format(name, other)))
+        for signature in (f"sum({name})", f"avg({name})"):
+            functions.append(ExtensionFunction(15000 + len(functions), signature, name, strict=False, kind="a"))
+        for symbol, (function, _) in _VECTOR_OPERATORS.items():
+            operators.append(ExtensionOperator(15200 + len(operators), symbol, function.format(name), "", name, name))
+        for parts in _VECTOR_CASTS:
+            source, target, function = (part.format(name, other) for part in parts)
+            casts.append(
+                ExtensionCast(15250 + len(casts), source, target, "i" if source == "vector" else "a", function)
+            )
+    return AvailableExtension(
+        "vector", "0.8.7", "vector data type and ivfflat and hnsw access methods", tuple(functions), tuple(operators),
+        operator_classes=tuple(dict.fromkeys([name for _, name in VECTOR_CLASSES])),
+        types=(("vector", VECTOR_OID), ("halfvec", HALFVEC_OID)), casts=tuple(casts),
+    )  # fmt: skip
+
+
 EXTENSIONS = {
     fact.name: fact
     for fact in (
@@ -368,6 +440,7 @@ EXTENSIONS = {
         AvailableExtension("plpgsql", "1.0", "PL/pgSQL procedural language", relocatable=False, schema="pg_catalog"),
         AvailableExtension("unaccent", "1.1", "text search dictionary that removes accents", _UNACCENT),
         AvailableExtension("uuid-ossp", "1.1", "generate universally unique identifiers (UUIDs)", _UUID_OSSP),
+        _pgvector(),
     )
 }  # fmt: skip
 """Available extensions by name.

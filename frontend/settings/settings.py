@@ -571,6 +571,7 @@ OF_CONNECTION = (
 """The parameters that are passed to `frontend.wire.session_contract.Connection.tune`."""
 
 _PLANNER = "The planner ignores this setting; query results do not depend on it."
+_EXACT = "A search for the nearest vectors is always exact."
 _STRONGER = "Every commit is durable before it is acknowledged, regardless of this setting."
 
 _WITHOUT_EFFECT: tuple[Definition, ...] = (
@@ -607,6 +608,12 @@ _WITHOUT_EFFECT: tuple[Definition, ...] = (
     Definition("synchronize_seqscans", "on", _boolean, "Scans are in key order."),
     Definition("gin_fuzzy_search_limit", "0", _integer, "All rows are found."),
     Definition("gin_pending_list_limit", "4MB", _integer, "There are no pending lists.", unit="kB"),
+    Definition("hnsw.ef_search", "40", _integer, _EXACT, minimum=1, maximum=1000),
+    Definition("hnsw.iterative_scan", "off", _choice, _EXACT, values=("off", "relaxed_order", "strict_order")),
+    Definition("hnsw.max_scan_tuples", "20000", _integer, _EXACT, minimum=1),
+    Definition("ivfflat.iterative_scan", "off", _choice, _EXACT, values=("off", "relaxed_order")),
+    Definition("ivfflat.max_probes", "32768", _integer, _EXACT, minimum=1, maximum=32768),
+    Definition("ivfflat.probes", "1", _integer, _EXACT, minimum=1, maximum=32768),
     Definition("vacuum_cost_delay", "0", _real, "There is no vacuum."),
     Definition("standard_conforming_strings", "on", _fixed_boolean, "Always on.", True, values=("on",)),
     Definition("default_with_oids", "off", _without_oids, "Tables have no OIDs."),

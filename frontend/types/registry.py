@@ -35,6 +35,7 @@ from frontend.types import (
     network,
     numeric,
     oids,
+    pgvector,
     ranges,
     records,
     reg_types,
@@ -159,6 +160,8 @@ _BEHAVIORS[type_oids.CASELESS_TEXT] = replace(
     characters.BEHAVIORS[oids.TEXT], sort_key=lower_ascii, hash_key=lower_ascii
 )
 _BEHAVIORS[type_oids.HSTORE] = hstore.BEHAVIOR
+_BEHAVIORS[type_oids.VECTOR] = pgvector.VECTOR.behavior()
+_BEHAVIORS[type_oids.HALFVEC] = pgvector.HALFVEC.behavior()
 _PLAIN_BOUND = replace(characters.BEHAVIORS[oids.TEXT], hash_key=ranges.plain_key)
 for _kind in ranges.RANGE_FORMS.values():
     _BEHAVIORS[_kind.oid] = ranges.range_behavior(_kind, _BEHAVIORS.get(_kind.subtype, _PLAIN_BOUND))
@@ -174,6 +177,8 @@ LIKE_BUILT_IN = {
     type_oids.CASELESS_TEXT + 1: 1009,
     type_oids.HSTORE: oids.JSONB,
     type_oids.HSTORE + 1: 3807,
+    **dict.fromkeys((type_oids.VECTOR, type_oids.HALFVEC), oids.BYTEA),
+    **dict.fromkeys((type_oids.VECTOR + 1, type_oids.HALFVEC + 1), 1001),
 }
 """Maps storage forms that are not PostgreSQL types to the built-in type whose pg_type row they borrow."""
 _ARRAY_SUBSCRIPT_HANDLER = 6179  # pg_proc.oid
@@ -215,7 +220,9 @@ def _behavior_of(oid: int) -> TypeBehavior:
     if element:
         return arrays.array_behavior(element, ",", _behavior_of(element))
     if type_oids.is_user_type(oid):
-        return user_behavior(oid, _behavior_of, _behavior_of(type_oids.form_of(oid)))
+        form = _behavior_of(type_oids.form_of(oid))
+        # The type of an extension has no definition that could change.
+        return user_behavior(oid, _behavior_of, form) if type_oids.number_of(oid) else form
     if oid >= oids.FIRST_USER_OID:
         return _row_type_behavior(oid)
     if oid == oids.RECORD:

@@ -130,7 +130,7 @@ class Column(msgspec.Struct, frozen=True, kw_only=True):
     fields: tuple[Field, ...] = ()
 
 
-IndexMethod = Literal["btree", "hash", "gin", "gist", "spgist", "brin"]
+IndexMethod = Literal["btree", "hash", "gin", "gist", "spgist", "hnsw", "ivfflat", "brin"]
 IndexStructure = Literal["", "inverted", "none"]
 
 

@@ -128,7 +128,7 @@ REFUSED = [
     *_unsupported("function pg_try_advisory_lock not supported", "SELECT * FROM pg_try_advisory_lock(1)"),
     *_unsupported("function pg_notify not supported", "SELECT pg_notify('c', '')"),
     Refused("CREATE TABLE x (id uuid DEFAULT uuidv7())", "42883", "function uuidv7 does not exist"),
-    Refused("SELECT to_tsvector('english', 'a')", "42704", 'text search configuration "english" does not exist', False),
+    Refused("SELECT to_tsvector('english', 'a')", "42704", 'text search configuration "english" does not exist'),
     Refused("SELECT sys.wait_for_job(s) FROM t WHERE false", "42809", "sys.wait_for_job(text) is a procedure"),
     # Tables
     *_unsupported("TEMPORARY or TEMP table not supported for CREATE TABLE", "CREATE TEMP TABLE x (a int)",
@@ -148,8 +148,8 @@ REFUSED = [
     *[
         Refused(f"CREATE TABLE x (a {name})", "0A000", f"datatype {name} not supported", is_supported)
         for is_supported, names in (
-            (True, ("text[]", "integer[]", "inet", "cidr", "macaddr", "int4range", "bit", "pg_lsn")),
-            (False, ("money", "xml", "point", "tsvector")),
+            (True, ("text[]", "integer[]", "inet", "cidr", "macaddr", "int4range", "bit", "pg_lsn", "tsvector")),
+            (False, ("money", "xml", "point")),
         )
         for name in names
     ],

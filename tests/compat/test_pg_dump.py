@@ -47,6 +47,15 @@ COMMENT ON MATERIALIZED VIEW stock IS 'as it was';
 CREATE MATERIALIZED VIEW over_stock AS SELECT count(*) AS number FROM stock WITH NO DATA;
 CREATE VIEW over_both AS SELECT number FROM over_stock;
 CREATE UNLOGGED TABLE scratch (id serial PRIMARY KEY);
+CREATE TEXT SEARCH DICTIONARY stems (TEMPLATE = snowball, Language = german, StopWords = german);
+CREATE TEXT SEARCH CONFIGURATION pages (COPY = english);
+ALTER TEXT SEARCH CONFIGURATION pages ALTER MAPPING FOR word, hword WITH stems, simple;
+COMMENT ON TEXT SEARCH CONFIGURATION pages IS 'mixed';
+CREATE TABLE page (body text, words tsvector GENERATED ALWAYS AS (to_tsvector('pages', body)) STORED, \
+asked tsquery DEFAULT 'a & !b:*', language regconfig DEFAULT 'german', path jsonpath DEFAULT '$.a ? (@ > 1)');
+CREATE INDEX page_words ON page USING gist (words);
+CREATE INDEX page_body ON page USING gin (to_tsvector('english', body));
+INSERT INTO page VALUES ('The Häuser''s owners');
 CREATE TABLE empty ();
 INSERT INTO empty DEFAULT VALUES;
 CREATE TYPE mood AS ENUM ('sad', 'so so', 'it''s fine');
@@ -132,7 +141,7 @@ def dump(target: Oracle | Server, *arguments: str) -> str:
 def test_dump_and_restore(boreal: Server, oracle: Oracle) -> None:
     run("psql", oracle, "--quiet", "--set=ON_ERROR_STOP=1", script=SCHEMA)
     original = dump(oracle, "--schema=dumped")
-    assert original.count("\nCOPY ") == 6
+    assert original.count("\nCOPY ") == 7
     run("psql", boreal, "--quiet", "--set=ON_ERROR_STOP=1", script=f"DROP SCHEMA IF EXISTS dumped CASCADE;\n{original}")
     restored = dump(boreal, "--schema=dumped")
     assert not "\n".join(

@@ -72,7 +72,6 @@ REFUSED: dict[str, list[str]] = {
         "REINDEX TABLE pg_am",
     ],
     "Locale-based collations": [f"SELECT 'a' COLLATE \"{name}\"" for name in ("C.utf8", "de_DE", "und-x-icu")],
-    "`jsonpath`": ["SELECT '$.a'::jsonpath"],
     "Triggers": ["CREATE TRIGGER x BEFORE INSERT ON page_t FOR EACH ROW EXECUTE FUNCTION f()"],
     "In `DO`: variables, loops, `RETURN`, `RAISE … USING`, `RAISE` with a condition name, and transaction control": [
         "DO $$ DECLARE i int; BEGIN i := 1; END $$",
@@ -111,7 +110,16 @@ REFUSED: dict[str, list[str]] = {
     "Extensions other than those [listed below](#extensions)": ["CREATE EXTENSION postgis", "CREATE EXTENSION ltree"],
     "Large objects": ["SELECT lo_create(0)"],
     "Two-phase commit (`PREPARE TRANSACTION`)": ["BEGIN; PREPARE TRANSACTION 'x'"],
-    "Full-text search": ["SELECT to_tsvector('a b')"],
+    "Text search parsers and templates, and dictionaries that read files (Ispell, synonym, thesaurus)": [
+        "CREATE TEXT SEARCH TEMPLATE x (LEXIZE = dsimple_lexize)",
+        "CREATE TEXT SEARCH DICTIONARY x (TEMPLATE = synonym, SYNONYMS = synonym_sample)",
+    ],
+    "Changes to the built-in text search configurations and dictionaries": [
+        "ALTER TEXT SEARCH CONFIGURATION english DROP MAPPING FOR email"
+    ],
+    "B-tree and hash indexes on `tsvector`, `tsquery` and `vector`": [
+        "CREATE INDEX ON page_t (to_tsvector('simple', 'a' || a::text))"
+    ],
     "Rules": ["CREATE RULE page_r AS ON INSERT TO page_t DO INSTEAD NOTHING"],
     "`CREATE STATISTICS`": ["CREATE STATISTICS page_s ON a, b FROM page_t"],
     "`pg_reload_conf()`, `pg_stat_reset()` and similar functions": [

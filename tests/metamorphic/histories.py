@@ -64,6 +64,7 @@ _UNIQUE_INDEXES = (
 _INDEXES = (
     "(a)", "(b)", "(g)", "(p)", "(u)", "(id)", "(s)", "(d)", "(ts)", "(n)", "(a, b)", "(g, a desc)",
     "(b desc nulls last, id)", "(lower(s))", "((a % 3))", "(b) where a is not null", "using gin (tags)",
+    "using gin (to_tsvector('simple', s))",
 )  # fmt: skip
 
 Sizes = dict[str, int]

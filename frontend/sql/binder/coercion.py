@@ -22,7 +22,7 @@ from frontend.types import oids
 from frontend.types.casts import CastPath, find_cast
 from frontend.types.pg_type import pg_type_rows
 from storage.catalog.objects import Domain
-from storage.catalog.type_oids import element_of, is_user_type
+from storage.catalog.type_oids import element_of, is_user_type, number_of
 
 CoercionContext = Literal["i", "a", "e"]
 
@@ -262,8 +262,8 @@ def apply_typmod(expression: logical.Expression, typmod: int, explicit: bool) ->
     """Truncate, pad or round a value to `typmod`, unless it is already known to conform."""
     if typmod < 0 or expression.typmod == typmod:
         return expression
-    fact = pg_type_rows().get(expression.type)
-    if fact is None:
+    is_of_extension = is_user_type(expression.type) and not number_of(expression.type)
+    if expression.type not in pg_type_rows() and not is_of_extension:
         return expression
     return logical.ApplyTypmod(
         type=expression.type, typmod=typmod, operand=expression, explicit=explicit, position=expression.position

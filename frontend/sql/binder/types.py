@@ -116,7 +116,11 @@ class Types:
         if isinstance(record, ExtensionType):
             like = pg_type_rows()[LIKE_BUILT_IN[type_oids.form_of(record.oid)]]
             return like._replace(
-                oid=record.oid, name=record.name, preferred=False, array=type_oids.array_of(record.oid)
+                oid=record.oid,
+                name=record.name,
+                preferred=False,
+                array=type_oids.array_of(record.oid),
+                has_modifier=type_by_oid(record.oid).behavior.typmod_in is not None,
             )
         base = self.fact(record.type)
         return base._replace(
@@ -256,7 +260,11 @@ class Types:
             return format_type(oid, typmod)
         record = self._catalog.user_type(oid)
         if record is not None:
-            return quote_identifier(record.name) + ("" if record.oid == oid else "[]")
+            return (
+                quote_identifier(record.name)
+                + self._modifier_text(record.oid, typmod)
+                + ("" if record.oid == oid else "[]")
+            )
         relation = self._catalog.relation_of_type(oid)
         if relation is None:
             return "???"
@@ -279,7 +287,11 @@ class Types:
         name = quote_identifier(item.name)
         if self.lookup([item.name], search_path) != own:
             name = f"{quote_identifier(self._catalog.objects[item.schema].name)}.{name}"
-        return name if own == oid else name + "[]"
+        return name + self._modifier_text(own, typmod) + ("" if own == oid else "[]")
+
+    def _modifier_text(self, oid: int, typmod: int | None) -> str:
+        """Return the modifier of a type that is not built in, such as the dimensions of a vector."""
+        return f"({typmod})" if typmod is not None and typmod >= 0 and self.fact(oid).has_modifier else ""
 
     def input(self, oid: int, text: str, typmod: int, context: Context) -> Any:
         """Parse a literal as the given type. Raise the type's input errors."""
@@ -327,6 +339,8 @@ class Types:
         written = ".".join(node.names)
         if oid is None and _is_catalog_type(node.names):
             raise unsupported(f'the type "{written}" of the system catalog', position=node.position or None)
+        if oid is None and node.names[-1] == "sparsevec" and "vector" in self._catalog.extensions:
+            raise unsupported("the type sparsevec", position=node.position or None, hint="Use vector or halfvec.")
         if oid is None:
             raise SqlError("42704", f'type "{written}" does not exist', position=node.position or None)
         if node.setof:
@@ -364,8 +378,7 @@ class Types:
                 raise SqlError(
                     "42601", "type modifiers must be simple constants or identifiers", position=node.position or None
                 )
-        fact = pg_type_rows().get(oid)
-        if fact is None or not fact.has_modifier:
+        if not self.fact(oid).has_modifier:
             raise SqlError(
                 "42601",
                 f'type modifier is not allowed for type "{self.name(oid)}"',

@@ -90,6 +90,8 @@ class Expressions:
         self.in_scan_filter = False
         self.known: dict[logical.Expression, Binding] = {}
         """Expressions whose values are already computed for the current row at this point of the generated code."""
+        self.proven: dict[logical.Expression, str] = {}
+        """Conditions that a scan's filter need not evaluate if the given local is true. `test` uses each once."""
 
     # ── value, test and fails ──────────────────────────────────────────────────────────────────────────────────────
 
@@ -107,6 +109,8 @@ class Expressions:
 
     def test(self, expression: logical.Expression, scope: Scope) -> str:
         """Return Python source that is true exactly when the expression is TRUE."""
+        if self.proven and has_hash(expression) and expression in self.proven:
+            return f"({self.proven.pop(expression)} or {self.test(expression, scope)})"
         if isinstance(expression, logical.BooleanOperation):
             parts = [self.test(expression.arguments[0], scope)]
             self._lazy += 1

@@ -17,6 +17,7 @@ from frontend.sql.executor import gin, key_ranges, operators, prefetching, row_h
 from frontend.sql.executor.numeric_cache import stored_numbers
 from frontend.sql.functions import key_conversions
 from frontend.sql.plan import logical
+from frontend.sql.plan.hashing import has_hash
 from frontend.sql.plan.physical import AccessPath, Bound, Conversion
 from frontend.sql.plan.walk import is_repeatable, references
 from frontend.types import oids
@@ -235,11 +236,25 @@ def _search(reader: _Reader, path: AccessPath, scope: Scope) -> None:
     pipe.row_goal = None
     classes = gin.index_classes(index)
     wants = [(item.part, classes[item.part].wants[item.operator]) for item in path.search]
-    search = module.bind(gin.Search(reader.table.storage, index.index_id, wants), "search")
+    # The recheck of an indexed expression costs more than the rest of the search, and the index can make it needless.
+    decided = {
+        condition: f"{module.bind(decides, 'decides')}({pipe.code(item.operand, scope)})"
+        for item, condition in zip(path.search, path.conditions, strict=True)
+        if (decides := classes[item.part].decides)
+        and index.key[item.part].expression
+        and ENABLED.skipped_rechecks
+        and has_hash(condition)
+    }
+    row_entries = gin.EXPRESSION_ENTRIES if decided else gin.ROW_ENTRIES
+    search = module.bind(gin.Search(reader.table.storage, index.index_id, wants, row_entries), "search")
     operands = "".join([pipe.code(item.operand, scope) + ", " for item in path.search])
     rows = module.bind(prefix(reader.table.storage, 0), "rows_at")
     chunk, entry, value = module.fresh("c"), module.fresh("e"), module.fresh("v")
     with function.block(f"for {chunk} in {search}({reader.reads}, ({operands})):"):
+        proven = pipe.expressions.proven
+        for condition, test in decided.items():
+            proven[condition] = module.fresh("proven")
+            function.line(f"{proven[condition]} = type({chunk}) is {module.bind(gin.Complete, 'Complete')} and {test}")
         with function.block(
             f"for {entry} in {_prefetching_rows(reader, chunk, f'[{rows} + each for each in batch]')}:"
         ):
@@ -248,6 +263,7 @@ def _search(reader: _Reader, path: AccessPath, scope: Scope) -> None:
             function.line(f"if {value} is None: continue")
             reader.decode_value(value)
             reader.emit(scope)
+        proven.clear()
         function.yield_point()
 
 

@@ -391,6 +391,8 @@ class Removal:
             return f"schema {quote_identifier(self.catalog.objects[item.oid].name)}"
         if item.kind == "operator class":
             classes = EXTENSIONS[self.catalog.objects[item.oid].name].operator_classes
+            if self.catalog.objects[item.oid].name == "vector":
+                return "an operator class of extension vector"
             if self.catalog.objects[item.oid].name == "btree_gist":
                 return f"operator class gist_{operator_class_name(item.part)} for access method gist"
             return f"operator class {classes[0] if classes else operator_class_name(item.part)} for access method gin"

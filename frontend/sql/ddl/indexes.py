@@ -12,9 +12,10 @@ from typing import TYPE_CHECKING, cast
 import msgspec
 
 from frontend.builtin import catalog_rows as system_facts
+from frontend.builtin.extensions import VECTOR_METHODS
 from frontend.errors import SqlError, unsupported
 from frontend.sql.binder.types import Types
-from frontend.sql.ddl import expressions, index_jobs, names, table_rewrite
+from frontend.sql.ddl import expressions, index_jobs, names, table_rewrite, vector_indexes
 from frontend.sql.ddl.columns import resolve_collation
 from frontend.sql.ddl.options import INDEX_OPTIONS, checked_options
 from frontend.sql.parser import ast
@@ -56,6 +57,8 @@ def create_index(environment: DdlEnvironment, node: ast.CreateIndex) -> Steps:
     names.require_no_pending(environment, found, "CREATE INDEX")
     if node.tablespace not in (None, "pg_default"):
         raise SqlError("42704", f'tablespace "{node.tablespace}" does not exist')
+    if node.method in VECTOR_METHODS and "vector" not in environment.draft.catalog.extensions:
+        raise SqlError("42704", f'access method "{node.method}" does not exist')
     check_method(node.method, unique=node.unique)
     method = cast(IndexMethod, node.method or "btree")
     if method != "btree":
@@ -125,7 +128,7 @@ def _check_simple(method: IndexMethod, node: ast.CreateIndex) -> None:
     refused = None
     if node.including and method not in ("gist", "spgist"):
         refused = "included columns"
-    elif len(node.elements) > 1 and method in ("hash", "spgist"):
+    elif len(node.elements) > 1 and method in ("hash", "spgist", *VECTOR_METHODS):
         refused = "multicolumn indexes"
     elif any(element.descending for element in node.elements):
         refused = "ASC/DESC options"
@@ -199,7 +202,7 @@ def _structure(method: IndexMethod, parts: Sequence[KeyPart]) -> IndexStructure:
     pattern searches. Nothing speeds up the search for overlapping ranges or networks, so such an index has no entries.
     """
     if method not in ("gist", "spgist"):
-        return ""
+        return "none" if method in VECTOR_METHODS else ""
     if all(part.operator_class == "gist_trgm_ops" or form_of(part.type) == oids.TSVECTOR for part in parts):
         return "inverted"
     is_scalar = not parts[0].operator_class and not default_operator_class(parts[0].type, "gist")
@@ -312,8 +315,12 @@ def _key_part(environment: DdlEnvironment, table: Table, element: ast.IndexEleme
     collation = resolve_collation(name or "expr", type_oid, element.collation, types)
     extensions = environment.draft.catalog.extensions
     has_extended_class = f"btree_{method}" in extensions and needs_btree_class(type_oid, method)
-    if not element.opclass or not keys.is_indexable(type_oid):
-        _check_indexable(types, type_oid, "btree" if has_extended_class else method)
+    if method in VECTOR_METHODS:
+        operator_class = vector_indexes.checked_class(environment.draft.catalog, element, method, type_oid, typmod)
+    else:
+        if not element.opclass or not keys.is_indexable(type_oid):
+            _check_indexable(types, type_oid, "btree" if has_extended_class else method)
+        operator_class = _operator_class(element, type_oid, types, method, extensions)
     return KeyPart(
         number=number,
         expression=expression,
@@ -321,7 +328,7 @@ def _key_part(environment: DdlEnvironment, table: Table, element: ast.IndexEleme
         typmod=typmod,
         descending=element.descending,
         nulls_first=element.descending if element.nulls_first is None else element.nulls_first,
-        operator_class=_operator_class(element, type_oid, types, method, extensions),
+        operator_class=operator_class,
         collation=collation if element.collation and collation != own else 0,
     )
 

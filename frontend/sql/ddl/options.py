@@ -54,6 +54,8 @@ INDEX_OPTIONS: dict[str, dict[str, str | _Range]] = {
     "gin": {"fastupdate": _BOOLEAN, "gin_pending_list_limit": (64, 2**31 - 1)},
     "gist": {"fillfactor": (10, 100), "buffering": "auto"},
     "spgist": {"fillfactor": (10, 100)},
+    "hnsw": {"m": (2, 100), "ef_construction": (4, 1000)},
+    "ivfflat": {"lists": (1, 32768)},
     "brin": {"pages_per_range": (1, 131072), "autosummarize": _BOOLEAN},
 }
 """Index options by access method."""

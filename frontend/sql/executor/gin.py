@@ -18,7 +18,7 @@ from hashlib import blake2b
 from typing import Any, NamedTuple, Protocol
 
 from frontend.sql.executor.key_ranges import INTEGER_RANGES
-from frontend.sql.text_search.matching import required_terms
+from frontend.sql.text_search.matching import needs_only_lexemes, required_terms
 from frontend.types import oids
 from frontend.types.arrays import flatten
 from frontend.types.hstore import members
@@ -41,6 +41,8 @@ match.
 CHUNK_ENTRIES = 512
 ROW_ENTRIES = 4
 """Cost of reading one row, in index entries."""
+EXPRESSION_ENTRIES = 100
+"""Cost of computing an indexed expression such as to_tsvector again, in index entries."""
 
 _text = column_encoder(KeyColumn(oids.TEXT, nullable=False))
 _number = column_encoder(KeyColumn(oids.NUMERIC, nullable=False))
@@ -53,10 +55,16 @@ class OperatorClass(NamedTuple):
         items: Extracts the items (the GIN keys) of an indexed value.
         wants: For each operator, a function from the other operand to a list of item sets. A matching row has at least
             one item of each set. A result of None means that any row may match.
+        decides: Checks whether, for this other operand, every row that has an item of each set does match.
     """
 
     items: Callable[[Any], Items]
     wants: dict[str, Callable[[Any], Groups]]
+    decides: Callable[[Any], bool] | None = None
+
+
+class Complete(list[bytes]):
+    """A chunk of candidates that have an item of every group, because all posting lists were read to their ends."""
 
 
 def _all(items: Items) -> Groups:
@@ -205,7 +213,9 @@ def _lexeme_groups(query: bytes) -> Groups:
 
 
 _LEXEMES = OperatorClass(
-    lambda vector: {lexeme + b"\0" for lexeme in lexemes(vector)}, {"@@": _lexeme_groups, "@@@": _lexeme_groups}
+    lambda vector: {lexeme + b"\0" for lexeme in lexemes(vector)},
+    {"@@": _lexeme_groups, "@@@": _lexeme_groups},
+    needs_only_lexemes,
 )
 
 
@@ -278,9 +288,17 @@ class Search:
     Args:
         wants: For each condition, (0-based index column, function from the operand to a list of item sets). A matching
             row has at least one item of each set.
+        row_entries: The cost of reading and rechecking a candidate, in index entries.
     """
 
-    def __init__(self, storage: int, index_id: int, wants: Sequence[tuple[int, Callable[[Any], Groups]]]) -> None:
+    def __init__(
+        self,
+        storage: int,
+        index_id: int,
+        wants: Sequence[tuple[int, Callable[[Any], Groups]]],
+        row_entries: int = ROW_ENTRIES,
+    ) -> None:
+        self._row_entries = row_entries
         self._rows = prefix(storage, 0)
         self._start = prefix(storage, index_id)
         self._wants = wants
@@ -305,7 +323,7 @@ class Search:
         best = min([one for one in lists if one.done], key=lambda one: len(one.found))
         candidates = best.found
         rest = [one for one in lists if one is not best]
-        budget = len(candidates) * ROW_ENTRIES
+        budget = len(candidates) * self._row_entries
         while rest and budget > 0:
             budget -= CHUNK_ENTRIES
             one = rest[0]
@@ -317,7 +335,7 @@ class Search:
                 rest.pop(0)
         ordered = sorted(candidates)
         for place in range(0, len(ordered), CHUNK_ENTRIES):
-            yield ordered[place : place + CHUNK_ENTRIES]
+            yield (list if rest else Complete)(ordered[place : place + CHUNK_ENTRIES])
 
     def _everything(self, reader: Reader) -> Iterator[list[bytes]]:
         """Yield the key suffixes of all rows, for conditions that require no item."""

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 
 from frontend.builtin import catalog_rows
+from frontend.builtin.extensions import VECTOR_METHODS
 from frontend.builtin.installed_extensions import installed_functions
 from frontend.builtin.procs import QUALIFIED_PROCS, newer_procs
 from frontend.evaluation.context import Context
@@ -18,7 +19,7 @@ from frontend.sql.system_catalog.relations import with_changed_acls
 PLPGSQL = 12760
 
 _WHOLE = (
-    "pg_aggregate", "pg_am", "pg_amop", "pg_amproc", "pg_cast", "pg_collation", "pg_operator", "pg_tablespace",
+    "pg_aggregate", "pg_amop", "pg_amproc", "pg_cast", "pg_collation", "pg_operator", "pg_tablespace",
 )  # fmt: skip
 
 
@@ -31,6 +32,12 @@ def _builtin(name: str) -> Callable[[Context], Iterable[Row]]:
 
 for _name in _WHOLE:
     rows_of("pg_catalog", _name)(_builtin(_name))
+
+
+@rows_of("pg_catalog", "pg_am")
+def _pg_am(context: Context) -> Iterable[Row]:
+    added = VECTOR_METHODS if "vector" in context.catalog.extensions else {}
+    return [*catalog_rows.builtin_rows("pg_am"), *[(oid, name, 0, "i") for name, oid in added.items()]]
 
 
 @rows_of("pg_catalog", "pg_language")

@@ -11,6 +11,7 @@ from functools import cache
 from typing import NamedTuple
 
 from frontend.builtin import catalog_rows
+from frontend.builtin.extensions import EXTENSIONS, VECTOR_CLASSES, VECTOR_METHODS
 from frontend.builtin.procs import operator_named
 from frontend.errors import SqlError
 from frontend.evaluation.context import Context
@@ -64,7 +65,7 @@ TYPE_OID = 1247
 INT4_ARRAY_OID = 1007
 EXTENSION_OID = 3079
 HEAP = 2
-ACCESS_METHODS = {"btree": 403, "hash": 405, "gist": 783, "gin": 2742, "brin": 3580, "spgist": 4000}
+ACCESS_METHODS = {"btree": 403, "hash": 405, "gist": 783, "gin": 2742, "brin": 3580, "spgist": 4000} | VECTOR_METHODS
 """The OID of each access method in pg_am."""
 FIRST_USER_OID = 16384
 OPERATOR_CLASS_OID = 2616
@@ -452,6 +453,8 @@ def operator_class_name(type_oid: int) -> str:
 
 def operator_class_oid(part: KeyPart, method: str = "btree") -> int:
     """Return the OID of an index key column's operator class."""
+    if method in VECTOR_METHODS:
+        return VECTOR_CLASSES[method, part.operator_class or "vector_l2_ops"]
     if part.operator_class:
         return _operator_classes(method)[1].get(part.operator_class) or TRIGRAM_CLASSES[part.operator_class][1]
     return default_operator_class(part.type, method) or _EXTENDED_CLASSES[method] + default_operator_class(part.type)
@@ -467,6 +470,11 @@ def extension_operator_classes(catalog: Catalog) -> Iterator[tuple[Extension, Ro
         place = extension.schema, extension.owner
         for name, (method, oid) in TRIGRAM_CLASSES.items():
             yield extension, (oid, ACCESS_METHODS[method], name, *place, oid, 25, False, 23)
+    if (extension := catalog.extensions.get("vector")) is not None:
+        types = dict(EXTENSIONS["vector"].types, bit=1560)
+        for (method, name), oid in VECTOR_CLASSES.items():
+            own = (oid, types[name.partition("_")[0]], (method, name) == ("ivfflat", "vector_l2_ops"), 0)
+            yield extension, (oid, ACCESS_METHODS[method], name, extension.schema, extension.owner, *own)
     for method, offset in _EXTENDED_CLASSES.items():
         extension = catalog.extensions.get(f"btree_{method}")
         for row in () if extension is None else catalog_rows.builtin_rows("pg_opclass"):

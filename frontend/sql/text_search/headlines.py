@@ -14,6 +14,7 @@ from itertools import accumulate
 
 from frontend.errors import SqlError
 from frontend.evaluation.context import Context
+from frontend.evaluation.large_values import check_value_size
 from frontend.sql.text_search.analysis import Analyzer
 from frontend.sql.text_search.matching import Matches, Positions, holds, phrase_matches
 from frontend.sql.text_search.objects import NOT_INDEXED, TokenType, parse_options
@@ -22,6 +23,7 @@ from frontend.types.registry import type_by_oid
 from frontend.types.tsquery import AND, NOT, PHRASE, Node, Term, terms
 from frontend.types.tsvector import POSITION_MAX
 
+_OPTION_BYTES_MAX = 32_767
 _WHOLES = frozenset({TokenType.URL, TokenType.NUMHWORD, TokenType.ASCIIHWORD, TokenType.HWORD})
 """Tokens that are followed by their parts, and are therefore not printed."""
 _NOT_WORDS = _WHOLES | {TokenType.BLANK, TokenType.TAG}
@@ -51,6 +53,8 @@ def headline_options(context: Context, text: str) -> Options:
         field = name.lower()
         if field not in Options.__dataclass_fields__:
             raise SqlError("22023", f'unrecognized headline parameter: "{name}"')
+        if len(value.encode()) > _OPTION_BYTES_MAX:
+            raise SqlError("22023", f'value for "{name}" is too long')
         if field == "highlightall":
             options.highlightall = value.lower() in ("1", "on", "true", "t", "y", "yes")
         else:
@@ -136,8 +140,9 @@ class Headline:
                 if kind is TokenType.TAG and not options.highlightall:
                     parts.append(" ")
                 elif kind not in _WHOLES:
-                    parts.append(f"{options.startsel}{token}{options.stopsel}" if is_hit else token)
+                    parts += (options.startsel, token, options.stopsel) if is_hit else (token,)
             is_inside = index in self._shown
+        check_value_size(sum(map(len, parts)))
         return "".join(parts)
 
     def _words(self, first: int, last: int) -> int:

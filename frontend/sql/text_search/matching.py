@@ -9,6 +9,7 @@ Hot path: `matcher` compiles a query to closures, in which a term without weight
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Collection
 from functools import lru_cache, reduce
 from typing import Any, NamedTuple
@@ -135,6 +136,21 @@ def required_terms(node: Node) -> list[list[Term]]:
     if node.operator != OR:
         return left + right
     return [one + other for one in left[:_GROUPS_MAX] for other in right[:_GROUPS_MAX]][:_GROUPS_MAX]
+
+
+def needs_only_lexemes(query: bytes) -> bool:
+    """Check whether every document matches that has a term of each group of `required_terms`."""
+
+    def group_count(node: Node) -> float:
+        if isinstance(node, Term):
+            return math.inf if node.weights else 1
+        if node.operator in (NOT, PHRASE):
+            return math.inf
+        left, right = map(group_count, node.operands)
+        return left + right if node.operator == AND else left * right if left * right <= _GROUPS_MAX else math.inf
+
+    tree = tree_of(query)
+    return tree is not None and group_count(tree) < math.inf
 
 
 def without_negations(node: Node) -> Node | None:

@@ -51,7 +51,6 @@ SELECT '{a: 1}'::jsonb;
 SELECT * FROM jsonb_each('{"a": 1, "b": "x"}'), jsonb_array_elements_text('["p", "q"]');
 SELECT key, value FROM json_each_text('{"a": 1, "b": "x"}');
 SELECT jsonb_build_object('a', 1, 'b', ARRAY[1, 2], 'c', NULL), json_build_array(1, 'x', true), to_json('x'::text), to_jsonb(1.50), jsonb_object('{a,1,b,2}'), jsonb_pretty('{"a": [1]}'), jsonb_strip_nulls('{"a": null}'), jsonb_insert('{"a": [1]}', '{a,0}', '0');
--- diverges: jsonpath is not supported yet
 SELECT jsonb_path_query_array('{"a": [1, 2, 3]}', '$.a[*] ? (@ > 1)'), jsonb_path_exists('{"a": 1}', '$.a');
 SELECT * FROM jsonb_to_recordset('[{"a": 1, "b": "x"}, {"a": 2}]') AS r (a int, b text);
 SELECT jsonb_object_keys('{"b": 1, "a": 2}');

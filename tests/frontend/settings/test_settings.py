@@ -136,7 +136,10 @@ DIFFERENT = {
     "client_encoding": "compared by the conversions of all characters",
     "disable_sync_create_index": "PostgreSQL has none",
     "default_tablespace": "there are none",
-    "default_text_search_config": "there is no text search",
+    "default_text_search_config": "checked by the session, and compared in tests/compat/sql/text_search.sql",
+    **{
+        name: "PostgreSQL has none without pgvector" for name in definitions() if name.startswith(("hnsw.", "ivfflat."))
+    },
     "escape_string_warning": "no warning either way",
     "vacuum_cost_delay": "without unit",
     "pg_stat_statements.track": "of an extension that the tests' PostgreSQL does not have",
