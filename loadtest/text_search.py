@@ -55,11 +55,11 @@ def load(connection: Connection, count: int) -> None:
 
 def queries() -> list[Query]:
     """Return the benchmark's queries."""
-    asked = "websearch_to_tsquery('english', %(text)s)"
+    asked = "websearch_to_tsquery('english', %s)"
     count = f"SELECT count(*) FROM documents WHERE words @@ {asked}"
     best = f"FROM documents WHERE words @@ {asked} ORDER BY ts_rank(words, {asked}) DESC, id LIMIT 10"
     return [
-        Query("search", name, text, {"text": search})
+        Query("search", name, text, (search,) * text.count("%s"))
         for name, text, search in (
             ("best 10 of a rare word", f"SELECT id, title {best}", word(10_000)),
             ("best 10 of 400", f"SELECT id, title {best}", word(1000)),

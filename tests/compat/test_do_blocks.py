@@ -53,7 +53,7 @@ def test_concurrent_blocks_lose_no_updates(boreal: Server) -> None:
 UNSUPPORTED = [
     "CREATE FUNCTION f() RETURNS int RETURN 1",
     "EXECUTE 'CREATE TABLE heir () INHERITS (t)'",
-    "PERFORM '<a/>'::xml",
+    "PERFORM '1'::money",
     "PERFORM pg_input_is_valid('[0:1]={1,2}', 'int[]')",
     "ALTER TABLE t ADD s text COLLATE unicode",
     "PERFORM 'a' COLLATE unicode",

@@ -297,6 +297,7 @@ class Queries:
             (0.5, lambda: row(lambda other: f"{operator} ({value()}, {self.value(other.kind)})")),
             (4 * (kind == "text"), lambda: f"{left} {negation}like '{self.pick('a%', 'a1%', 'A_', '%1', 'b2')}'"),
             (kind == "text", lambda: f"lower({left}) = {value()}"),
+            (kind == "text", lambda: f"to_tsvector('simple', {left}) @@ '{self.pick('a1:*', 'a2 | b2', 'a:* & !a3')}'"),
             (kind == "timestamp", lambda: f"{left} {operator} {value()}::timestamptz - interval '1 day'"),
             (0.5 * bool(arrays), lambda: f"{arrays[0].sql} {self.pick('@>', '&&', '<@')} {self.constant('array')}"),
             (2 * nests, lambda: f"{left} {operator} {self.scalar(scope, kind)}"),

@@ -61,6 +61,10 @@ PRODUCTS = (
     Product(
         "langgraph", "langgraph_threads.py", ("langgraph", "langgraph-checkpoint-postgres", "psycopg[binary,pool]")
     ),
+    Product("langchain", "langchain_vectors.py", ("langchain-postgres", "psycopg[binary]")),
+    Product("llamaindex", "llamaindex_vectors.py", ("llama-index-vector-stores-postgres",)),
+    Product("wagtail", "wagtail_search.py", ("wagtail", "psycopg[binary]")),
+    Product("miniflux", "miniflux_feeds.py", ("miniflux",), on_path="miniflux"),
     Product("pgadmin", "pgadmin_browser.py", ("pgadmin4",)),
     Product("postgres_exporter", "exporter_scrape.py", ("psycopg[binary]",), on_path="prometheus-postgres-exporter"),
     Product("postgraphile", "postgraphile_api.mjs", ("postgraphile@4", "pg")),
@@ -130,7 +134,7 @@ def _run(command: list[str | Path], directory: Path | None = None) -> str:
 
 def _version(product: Product, directory: Path) -> str:
     if product.on_path:
-        return _run([product.on_path, "--version"]).partition("version ")[2].split()[0]
+        return str(re.findall(r"\d+\.\d[\w.+-]*", _run([product.on_path, "--version"]))[0])
     package = re.sub(r"(?<=.)@.*", "", product.packages[0])  # a scoped npm package starts with @
     if product.is_python:
         ask = f"import importlib.metadata as m; print(m.version({package!r}))"

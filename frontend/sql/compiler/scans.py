@@ -17,7 +17,7 @@ from frontend.sql.executor import gin, key_ranges, operators, prefetching, row_h
 from frontend.sql.executor.numeric_cache import stored_numbers
 from frontend.sql.functions import key_conversions
 from frontend.sql.plan import logical
-from frontend.sql.plan.hashing import has_hash
+from frontend.sql.plan.equivalence import has_hash
 from frontend.sql.plan.physical import AccessPath, Bound, Conversion
 from frontend.sql.plan.walk import is_repeatable, references
 from frontend.types import oids

@@ -190,10 +190,14 @@ def headline(context: Context, configuration: int, text: str, query: bytes, opti
 
 @_configured("ts_headline", "jsonb,tsquery", "jsonb,tsquery,text")
 def jsonb_headline(context: Context, configuration: int, document: str, query: bytes, options: str = "") -> str:
+    analyzer, parsed = analysis.analyzer(context.catalog, configuration), headline_options(context, options)
+
     def replaced(found: re.Match[str]) -> str:
         if not found[1] or found[2]:
             return found[0]
-        return json.dumps(headline(context, configuration, parse_json(found[1]), query, options), ensure_ascii=False)
+        return json.dumps(
+            Headline(context, analyzer, parse_json(found[1]), tree_of(query), parsed).text(), ensure_ascii=False
+        )
 
     return re.sub(_JSON_TOKEN, replaced, document)
 
