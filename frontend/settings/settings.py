@@ -610,7 +610,7 @@ _WITHOUT_EFFECT: tuple[Definition, ...] = (
     Definition("gin_pending_list_limit", "4MB", _integer, "There are no pending lists.", unit="kB"),
     Definition("hnsw.ef_search", "40", _integer, _EXACT, minimum=1, maximum=1000),
     Definition("hnsw.iterative_scan", "off", _choice, _EXACT, values=("off", "relaxed_order", "strict_order")),
-    Definition("hnsw.max_scan_tuples", "20000", _integer, _EXACT, minimum=1),
+    Definition("hnsw.max_scan_tuples", str(20_000), _integer, _EXACT, minimum=1),
     Definition("ivfflat.iterative_scan", "off", _choice, _EXACT, values=("off", "relaxed_order")),
     Definition("ivfflat.max_probes", "32768", _integer, _EXACT, minimum=1, maximum=32768),
     Definition("ivfflat.probes", "1", _integer, _EXACT, minimum=1, maximum=32768),

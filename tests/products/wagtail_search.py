@@ -1,4 +1,4 @@
-"""Wagtail with its PostgreSQL search backend: several editors publish pages, and visitors find them."""
+"""Wagtail with its PostgreSQL search backend: several editors publish pages, and readers find them."""
 
 import os
 import subprocess

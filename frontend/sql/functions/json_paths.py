@@ -269,17 +269,17 @@ def _truth(node: Node, scope: _Scope) -> bool | None:
     try:
         if kind == "exists":
             return _exists(parts[0], scope)
-        lefts = _operands(parts[0], scope)
+        items = _operands(parts[0], scope)
         if kind == "like_regex":
-            test, rights = partial(_matches_pattern, parts[2]), [parts[1]]
+            test, others = partial(_matches_pattern, parts[2]), [parts[1]]
         elif kind == "starts with":
-            test, rights = _starts_with, list(_items(parts[1], scope))
+            test, others = _starts_with, list(_items(parts[1], scope))
         else:
-            test, rights = partial(_compare, kind, scope.session), _operands(parts[1], scope)
+            test, others = partial(_compare, kind, scope.session), _operands(parts[1], scope)
     except _PathError:
         return None
     found: bool | None = False
-    for pair in product(lefts, rights):
+    for pair in product(items, others):
         outcome = test(*pair)
         if outcome is (True if scope.is_lax else None):
             return outcome
