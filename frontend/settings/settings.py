@@ -612,7 +612,7 @@ _WITHOUT_EFFECT: tuple[Definition, ...] = (
     Definition("hnsw.iterative_scan", "off", _choice, _EXACT, values=("off", "relaxed_order", "strict_order")),
     Definition("hnsw.max_scan_tuples", str(20_000), _integer, _EXACT, minimum=1),
     Definition("ivfflat.iterative_scan", "off", _choice, _EXACT, values=("off", "relaxed_order")),
-    Definition("ivfflat.max_probes", "32768", _integer, _EXACT, minimum=1, maximum=32768),
+    Definition("ivfflat.max_probes", str(2**15), _integer, _EXACT, minimum=1, maximum=32768),
     Definition("ivfflat.probes", "1", _integer, _EXACT, minimum=1, maximum=32768),
     Definition("vacuum_cost_delay", "0", _real, "There is no vacuum."),
     Definition("standard_conforming_strings", "on", _fixed_boolean, "Always on.", True, values=("on",)),
