@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING, cast
 import msgspec
 
 from frontend.builtin import catalog_rows as system_facts
-from frontend.builtin.procs import proc_by_oid
 from frontend.builtin.extensions import VECTOR_METHODS
+from frontend.builtin.procs import proc_by_oid
 from frontend.errors import SqlError, unsupported
 from frontend.sql.binder.operations import make_operator
 from frontend.sql.binder.statement import StatementBinding
