@@ -34,11 +34,13 @@ create table t (id int primary key, a int, b int, s text, d date, n numeric, tag
 insert into t select i, i % 500, i % 7, 'v' || i, date '2024-01-01' + i, i % 3, array[i] \
 from generate_series(1, 3000) i;
 create index on t (a); create index on t (s); create index on t using gin (tags);
-create index on t (d) where b > 3;
+create index on t (d) where b > 3; create index on t using gin (to_tsvector('simple', s));
 create table u (id int primary key, a int not null, b int);
 insert into u select i, i, i % 3 from generate_series(1, 20) i;
 create table unread (id int primary key, b int);
 insert into unread select i, i from generate_series(1, 1000) i;
+create table p (id int) partition by list (id);
+create table p1 partition of p for values in (1); create table p2 partition of p default;
 analyze t; analyze u
 """
 
@@ -46,6 +48,7 @@ CHANGES_CODE = {
     "constant_folding": "select a + (1 + 2) from u",
     "boolean_simplification": "select a from u where b = 1 and b = 1",
     "or_to_in_list": "select a from u where b = 1 or b = 2",
+    "partition_pruning": "select id from p where id = 1",
     "or_factoring": "select a from u where (b = 1 and a > 5) or (b = 1 and a < 2)",
     "date_comparisons": "select id from t where d < timestamp '2024-01-05 12:00'",
     "cte_inlining": "with w as (select * from u) select a from w",
@@ -73,6 +76,7 @@ CHANGES_CODE = {
     "list_scans": "select a from t where id in (1, 2)",
     "prefix_scans": "select a from t where s like 'v123%'",
     "inverted_index_scans": "select a from t where tags @> array[1]",
+    "skipped_rechecks": "select a from t where to_tsvector('simple', s) @@ 'v7'",
     "or_scans": "select b from t where id = 7 or a = 1",
     "ordered_scans": "select id from t order by id desc limit 2",
     "incremental_sort": "select a, b from t order by a, b limit 2",

@@ -20,7 +20,7 @@ import msgspec
 
 from frontend.builtin.extensions import EXTENSIONS
 from frontend.builtin.installed_extensions import installed_functions, written_name
-from frontend.builtin.keywords import quote_identifier
+from frontend.builtin.keywords import quote_identifier, quote_literal
 from frontend.builtin.procs import proc_by_oid
 from frontend.errors import SqlError
 from frontend.sql.binder.types import Types
@@ -33,9 +33,11 @@ from frontend.sql.parser import ast
 from frontend.sql.system_catalog.members import member_name
 from frontend.sql.system_catalog.publications import needed_columns
 from frontend.sql.system_catalog.relations import needs_btree_class, operator_class_name
+from frontend.sql.text_search import objects as text_search
 from storage.catalog.catalog import Catalog
 from storage.catalog.objects import (
     AnyView,
+    CatalogObject,
     Collation,
     Column,
     CompositeType,
@@ -53,6 +55,7 @@ from storage.catalog.objects import (
     SchemaMember,
     Sequence,
     Table,
+    TextSearchConfiguration,
     UserRange,
     UserType,
     View,
@@ -184,7 +187,7 @@ class Removal:
                 yield DropTarget("operator class", item.oid, type_oid)
         elif item.kind == "constraint":
             constraint = self._constraint(item)
-            if constraint.kind in "pu":
+            if constraint.kind in "pux":
                 yield DropTarget("relation", constraint.index)
             owner = objects[item.oid]
             for child in partitions_of(self.catalog, owner) if isinstance(owner, Table) else ():
@@ -199,11 +202,11 @@ class Removal:
                 return
             yield from self._owned(table.oid, item.part)
             for constraint in table.constraints:
-                if item.part in constraint.columns:
+                if item.part in constraint.columns and constraint.kind != "x":
                     yield DropTarget("constraint", table.oid, constraint.oid)
             for index in self.catalog.indexes_of(table):
-                used = {part.number for part in index.key} | set(index.include) | self._expression_columns(table, index)
-                if item.part in used:
+                used = {part.number for part in index.key} | set(index.include)
+                if item.part in used or (not index.operators and item.part in self._expression_columns(table, index)):
                     yield DropTarget("relation", index.oid)
             yield DropTarget("default", table.oid, item.part)
 
@@ -236,6 +239,8 @@ class Removal:
     def _dependents(self, item: DropTarget) -> Iterator[DropTarget]:
         """Yield the objects that depend on `item` and are not part of it."""
         objects = self.catalog.objects
+        if item.kind in ("member", "extension"):
+            yield from self._text_search_users(objects[item.oid])
         match item.kind:
             case "schema":
                 for other in objects.values():
@@ -292,6 +297,9 @@ class Removal:
                                 yield DropTarget("policy", other.oid, policy.oid)
                 if isinstance(table, Table):
                     yield from self._publication_entries(table, item.part)
+                    for constraint in table.constraints:
+                        if constraint.kind == "x" and item.part in constraint.columns:
+                            yield DropTarget("constraint", table.oid, constraint.oid)
                     if item.part in partition_keys.key_columns(self.environment, table):
                         yield DropTarget("relation", table.oid)
                     for oid in table.referenced_by:
@@ -305,6 +313,20 @@ class Removal:
                             text = column.default or ""
                             if item.part in expressions.columns_of_text(self.environment, text, table):
                                 yield DropTarget("column", table.oid, column.number)
+
+    def _text_search_users(self, item: CatalogObject) -> Iterator[DropTarget]:
+        """Yield the objects that use `item`, if it is a text search object or the extension unaccent."""
+        is_unaccent = isinstance(item, Extension) and item.name == "unaccent"
+        oid = text_search.UNACCENT_OID if is_unaccent else item.oid
+        for other in text_search.outside_pg_catalog(self.catalog):
+            if other.oid == oid:
+                yield from callers(self.catalog).get(("", text_search.constant(self.catalog, other)), ())
+            elif (
+                oid in other.dictionaries
+                if isinstance(other, TextSearchConfiguration)
+                else (is_unaccent and other.template == "unaccent")
+            ):
+                yield DropTarget("member", other.oid)
 
     def _classed_indexes(self, extension: int) -> Iterator[tuple[int, int]]:
         """Yield (index OID, key type OID) for each index key that needs an operator class of the extension."""
@@ -414,6 +436,8 @@ class Removal:
             return f"schema {quote_identifier(self.catalog.objects[item.oid].name)}"
         if item.kind == "operator class":
             classes = EXTENSIONS[self.catalog.objects[item.oid].name].operator_classes
+            if self.catalog.objects[item.oid].name == "vector":
+                return "an operator class of extension vector"
             if self.catalog.objects[item.oid].name == "btree_gist":
                 return f"operator class gist_{operator_class_name(item.part)} for access method gist"
             return f"operator class {classes[0] if classes else operator_class_name(item.part)} for access method gin"
@@ -607,7 +631,8 @@ def named_in_constants(catalog: Catalog) -> dict[str, list[DropTarget]]:
 def callers(catalog: Catalog) -> dict[tuple[str, str], list[DropTarget]]:
     """Map (schema, function name) to the objects whose stored text calls that function with a schema.
 
-    Stored text qualifies only functions outside pg_catalog. A collation is listed like a function "COLLATE name".
+    Stored text qualifies only functions outside pg_catalog. A constant with a cast is listed as ("", its text), and a
+    collation like a function "COLLATE name".
     """
     found: dict[tuple[str, str], list[DropTarget]] = {}
 
@@ -617,6 +642,10 @@ def callers(catalog: Catalog) -> dict[tuple[str, str], list[DropTarget]]:
                 found.setdefault((node.names[0], node.names[1]), []).append(caller)
             elif len(written := ast.collation_of(node)) == 2:
                 found.setdefault((written[0], f"COLLATE {written[1]}"), []).append(caller)
+            elif isinstance(node, ast.Cast) and isinstance(node.operand, ast.Constant):
+                found.setdefault(("", f"{quote_literal(str(node.operand.value))}::{node.type.names[-1]}"), []).append(
+                    caller
+                )
 
     for item in catalog.objects.values():
         if isinstance(item, AnyView):

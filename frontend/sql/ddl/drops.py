@@ -9,12 +9,12 @@ from typing import TYPE_CHECKING
 
 from frontend.errors import SqlError, unsupported
 from frontend.sql.binder.types import Types
-from frontend.sql.ddl import collations, extensions, names, policies, publications, user_types
+from frontend.sql.ddl import collations, extensions, names, policies, publications, text_search, user_types
 from frontend.sql.ddl.dependencies import DropTarget, Removal
 from frontend.sql.ddl.environment import as_generator
 from frontend.sql.ddl.sequences import is_identity
 from frontend.sql.system_catalog import registry
-from storage.catalog.objects import Index, Relation, Sequence, Table
+from storage.catalog.objects import Index, Relation, Sequence, Table, is_temporary
 
 if TYPE_CHECKING:
     from frontend.sql.ddl.environment import DdlEnvironment
@@ -55,6 +55,9 @@ def drop(environment: DdlEnvironment, node: ast.Drop) -> str:
         return tag
     if node.kind == "extension":
         extensions.drop_extensions(environment, node)
+        return tag
+    if node.kind in text_search.KINDS:
+        text_search.drop(environment, node)
         return tag
     if node.kind in _RELATIONS:
         _drop_relations(environment, node)
@@ -156,6 +159,7 @@ def _drop_relations(environment: DdlEnvironment, node: ast.Drop) -> None:
         if (
             node.concurrently
             and isinstance(found, Index)
+            and not is_temporary(found.oid)
             and environment.draft.catalog.table(found.table).partition_key
         ):
             raise SqlError("0A000", f'cannot drop partitioned index "{found.name}" concurrently')

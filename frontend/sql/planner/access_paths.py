@@ -181,7 +181,7 @@ def shapes(scan: logical.Scan, catalog: Catalog | None, *, inverted: bool = Fals
         index = catalog.objects.get(oid)
         if not isinstance(index, Index) or index.holds_rows or not index.valid:
             continue
-        if not (index.is_inverted if inverted else index.is_ordered):
+        if not (index.is_inverted if inverted else index.is_searchable):
             continue
         bound = bound_parts(table, index, catalog)
         if bound is None:
@@ -554,7 +554,7 @@ def _either(
     return Candidate(path, cost + rows * ROW_COST, ())
 
 
-_COMMUTED = {"@>": "<@", "<@": "@>", "&&": "&&", "=": "=", "%": "%"}
+_COMMUTED = {"@>": "<@", "<@": "@>", "&&": "&&", "=": "=", "%": "%", "@@": "@@", "@@@": "@@@"}
 
 
 def _search(

@@ -66,6 +66,7 @@ _ROW_MODULES = (
     "frontend.sql.system_catalog.partitions",
     "frontend.sql.system_catalog.policies",
     "frontend.sql.system_catalog.publications",
+    "frontend.sql.system_catalog.text_search",
     "frontend.sql.system_catalog.views",
     "frontend.sql.system_catalog.statistics",
     "frontend.sql.system_catalog.sessions",

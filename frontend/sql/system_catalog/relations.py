@@ -11,6 +11,7 @@ from functools import cache
 from typing import NamedTuple
 
 from frontend.builtin import catalog_rows
+from frontend.builtin.extensions import EXTENSIONS, VECTOR_CLASSES, VECTOR_METHODS
 from frontend.builtin.procs import operator_named
 from frontend.errors import SqlError
 from frontend.evaluation.context import Context
@@ -40,6 +41,8 @@ from storage.catalog.objects import (
     Role,
     Schema,
     Table,
+    TextSearchConfiguration,
+    TextSearchDictionary,
     UserMultirange,
     UserRange,
     View,
@@ -64,7 +67,7 @@ TYPE_OID = 1247
 INT4_ARRAY_OID = 1007
 EXTENSION_OID = 3079
 HEAP = 2
-ACCESS_METHODS = {"btree": 403, "hash": 405, "gist": 783, "gin": 2742, "brin": 3580, "spgist": 4000}
+ACCESS_METHODS = {"btree": 403, "hash": 405, "gist": 783, "gin": 2742, "brin": 3580, "spgist": 4000} | VECTOR_METHODS
 """The OID of each access method in pg_am."""
 FIRST_USER_OID = 16384
 OPERATOR_CLASS_OID = 2616
@@ -95,6 +98,8 @@ def class_of(item: CatalogObject) -> int:
             return AUTHID_OID
         case Extension():
             return EXTENSION_OID
+        case TextSearchDictionary() | TextSearchConfiguration():
+            return 3600 if isinstance(item, TextSearchDictionary) else 3602
         case Database():
             return DATABASE_CLASS_OID
     return CLASS_OID
@@ -465,9 +470,19 @@ def operator_class_name(type_oid: int) -> str:
 
 def operator_class_oid(part: KeyPart, method: str = "btree") -> int:
     """Return the OID of an index key column's operator class."""
+    if method in VECTOR_METHODS:
+        return VECTOR_CLASSES[method, part.operator_class or "vector_l2_ops"]
     if part.operator_class:
         return _operator_classes(method)[1].get(part.operator_class) or TRIGRAM_CLASSES[part.operator_class][1]
     return default_operator_class(part.type, method) or _EXTENDED_CLASSES[method] + default_operator_class(part.type)
+
+
+def operator_family_name(part: KeyPart, method: str) -> str:
+    """Return the name of the family of an index key column's operator class, which must be a built-in one."""
+    family = next(
+        row[5] for row in catalog_rows.builtin_rows("pg_opclass") if row[0] == operator_class_oid(part, method)
+    )
+    return str(next(row[2] for row in catalog_rows.builtin_rows("pg_opfamily") if row[0] == family))
 
 
 def extension_operator_classes(catalog: Catalog) -> Iterator[tuple[Extension, Row]]:
@@ -480,6 +495,11 @@ def extension_operator_classes(catalog: Catalog) -> Iterator[tuple[Extension, Ro
         place = extension.schema, extension.owner
         for name, (method, oid) in TRIGRAM_CLASSES.items():
             yield extension, (oid, ACCESS_METHODS[method], name, *place, oid, 25, False, 23)
+    if (extension := catalog.extensions.get("vector")) is not None:
+        types = dict(EXTENSIONS["vector"].types, bit=1560)
+        for (method, name), oid in VECTOR_CLASSES.items():
+            own = (oid, types[name.partition("_")[0]], (method, name) == ("ivfflat", "vector_l2_ops"), 0)
+            yield extension, (oid, ACCESS_METHODS[method], name, extension.schema, extension.owner, *own)
     for method, offset in _EXTENDED_CLASSES.items():
         extension = catalog.extensions.get(f"btree_{method}")
         for row in () if extension is None else catalog_rows.builtin_rows("pg_opclass"):
@@ -535,7 +555,7 @@ def _pg_index(context: Context, objects: Objects) -> Iterator[Row]:
             item.unique,
             item.nulls_not_distinct,
             item.primary,
-            False,
+            bool(item.operators),
             constraint is None or not constraint.deferrable,
             table.clustered_on == item.oid,
             item.valid,
@@ -550,6 +570,14 @@ def _pg_index(context: Context, objects: Objects) -> Iterator[Row]:
             ", ".join(texts) if texts else None,
             item.predicate,
         )
+
+
+def _operator(name: str, part: KeyPart) -> int:
+    """Return the OID of the built-in operator that compares two values of a key part, or 0 if there is none."""
+    classes = {row[0]: row[6] for row in catalog_rows.builtin_rows("pg_opclass")}
+    operand = classes.get(default_operator_class(part.type), part.type)
+    operator = operator_named(name, operand, operand)
+    return 0 if operator is None else operator.oid
 
 
 def _equality(left: int, right: int) -> int:
@@ -578,7 +606,11 @@ def _is_partitioned(table: Table | Domain, constraint: Constraint) -> bool:
 def _constraint_row(catalog: Catalog, table: Table | Domain, constraint: Constraint) -> Row:
     is_foreign = constraint.kind == "f"
     keys: list[int] | None = list(constraint.columns)
-    primary_foreign = primary = foreign = None
+    primary_foreign = primary = foreign = operators = None
+    if constraint.kind == "x":
+        index = catalog.index(constraint.index)
+        keys = [part.number for part in index.key]
+        operators = [_operator(name, part) for name, part in zip(index.operators, index.key, strict=True)]
     if is_foreign:
         assert isinstance(table, Table)
         target = catalog.table(constraint.foreign_table)
@@ -615,7 +647,7 @@ def _constraint_row(catalog: Catalog, table: Table | Domain, constraint: Constra
         primary,
         foreign,
         list(constraint.on_delete_columns) or None,
-        None,
+        operators,
         constraint.expression,
     )
 

@@ -184,6 +184,7 @@ from frontend.sql.parser.ast.tables import (
     SequenceOption,
     TableLike,
 )
+from frontend.sql.parser.ast.text_search import AlterTextSearchDictionary, AlterTextSearchMapping, CreateTextSearch
 from frontend.sql.parser.ast.transactions import (
     Lock,
     SetConstraints,
@@ -234,3 +235,4 @@ __all__ = [
     "VacuumTarget", "When", "WindowDefinition", "With", "has_star", "collation_of",
     "is_transaction_exit", "nodes", "same",
 ]  # fmt: skip
+__all__ += ["AlterTextSearchDictionary", "AlterTextSearchMapping", "CreateTextSearch"]
