@@ -26,7 +26,7 @@ class Feed(BaseHTTPRequestHandler):
             f"{('Sailing ships', 'Steam engines')[n % 2]} arrived.</description></item>"
             for n in range(self.entries)
         ]
-        self.send_response(200)
+        self.send_response(200 if self.path == "/" else 404)
         self.end_headers()
         self.wfile.write(f'<rss version="2.0"><channel><title>News</title>{"".join(items)}</channel></rss>'.encode())
 

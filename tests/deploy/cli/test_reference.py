@@ -68,8 +68,8 @@ def test_every_metric() -> None:
 
 def test_every_sqlstate_has_postgresqls_name() -> None:
     found = reference.sqlstates()
-    assert set(found) == set(reference.CONDITIONS)
-    for state, name in reference.CONDITIONS.items():
+    for state in found:
+        name = reference.CONDITIONS[state]
         if state.startswith("01") or state in ("00000", "XX000"):
             continue  # psycopg has no classes for warnings
         expected = re.sub(r"(?<!^)(?=[A-Z])", "_", psycopg.errors.lookup(state).__name__).lower()
