@@ -1,0 +1,248 @@
+"""A new cluster has the locale en_US.UTF-8, and keeps the locale that it began with.
+
+Method: the wheel's PostgreSQL has no linguistic locale, so `make test` compares with results that follow from the
+Unicode Collation Algorithm: letters decide first, then accents, then case. The soak runs the scripts in icu/ and
+100,000 random strings on a PostgreSQL with ICU too.
+"""
+
+from __future__ import annotations
+
+import subprocess
+from collections.abc import Iterator
+from pathlib import Path
+from random import Random
+from typing import Any
+
+import psycopg
+import pytest
+from psycopg import errors
+
+from tests.compat.differential import differences
+from tests.oracle import Oracle, client, icu_oracle, needs_icu
+from tests.server import Server
+from tests.soak import needs_full_node, soak
+
+SCRIPTS = sorted((Path(__file__).parent / "icu").glob("*.sql"))
+ORDERED = ["_x", "10", "9", "Äpfel", "apple", "Apple", "eclair", "éclair", "Ölung", "zebra", "Zoo", "яблоко"]
+CASELESS = "CREATE COLLATION caseless (provider = icu, locale = 'und-u-ks-level2', deterministic = false)"
+
+Connection = psycopg.Connection[Any]
+
+
+def column(connection: Connection, sql: str, *parameters: object) -> list[Any]:
+    return [row[0] for row in connection.execute(sql, parameters or None)]
+
+
+@pytest.fixture(scope="module")
+def node() -> Iterator[Server]:
+    with Server(locale="") as server, server.connect() as connection:
+        connection.execute(CASELESS)
+        connection.execute(
+            'CREATE TABLE words (k text PRIMARY KEY, indexed varchar UNIQUE, plain text, c text COLLATE "C")'
+        )
+        connection.execute("INSERT INTO words SELECT w, w, w, w FROM unnest(%s::text[]) w", [sorted(ORDERED)])
+        connection.execute("CREATE TABLE many (k text PRIMARY KEY, s text, caseless text COLLATE caseless UNIQUE)")
+        connection.execute("INSERT INTO many SELECT 'é' || i, 'É' || i, 'Ü' || i FROM generate_series(1000, 2999) i")
+        connection.execute("CREATE INDEX ON many (s DESC, k DESC); ANALYZE many")
+        yield server
+
+
+@pytest.fixture
+def connection(node: Server) -> Iterator[Connection]:
+    with node.connect() as opened:
+        yield opened
+
+
+@pytest.mark.parametrize("name", ["k", "indexed", "plain", 'c COLLATE "en-US-x-icu"'])
+def test_text_is_ordered_linguistically(connection: Connection, name: str) -> None:
+    assert column(connection, f"SELECT k FROM words ORDER BY {name}") == ORDERED
+    assert column(connection, f"SELECT k FROM words ORDER BY {name} DESC LIMIT 3") == ORDERED[:-4:-1]
+    assert column(connection, f"SELECT k FROM words ORDER BY ARRAY[{name}]") == ORDERED
+    assert column(connection, f"SELECT k FROM words ORDER BY ROW({name}, 1)") == ORDERED
+    assert column(connection, f"SELECT k FROM words ORDER BY to_jsonb({name})") == ORDERED
+    assert column(connection, f"SELECT k FROM words WHERE {name} BETWEEN 'a' AND 'F' ORDER BY k") == ORDERED[3:8]
+    assert column(connection, f"SELECT array_agg(DISTINCT {name}) FROM words") == [ORDERED]
+    assert column(connection, f"SELECT max({name}) FROM words WHERE {name} < 'b'") == ["Apple"]
+    assert column(connection, f"SELECT rank() OVER (ORDER BY {name}) FROM words ORDER BY k") == [*range(1, 13)]
+
+
+def test_c_is_the_order_of_the_bytes(connection: Connection) -> None:
+    for key in ("c", 'k COLLATE "C"', 'indexed COLLATE "C.utf8"', "k::name"):
+        expected = ORDERED if key == "k::name" else sorted(ORDERED)  # A cast keeps the collation of its operand.
+        assert column(connection, f"SELECT k FROM words ORDER BY {key} LIMIT 20") == expected
+    assert column(connection, "SELECT k FROM words WHERE k < 'Zoo' COLLATE \"C\" ORDER BY c") == ["10", "9", "Apple"]
+    assert column(connection, "SELECT relname < 'Z' FROM pg_class WHERE relname = 'words'") == [False]
+
+
+def test_all_letters_have_case(connection: Connection) -> None:
+    found = connection.execute(
+        "SELECT upper('müller'), initcap('élan VITAL'), 'MÜLLER' ILIKE '%üll%', 'MÜLLER' ~* '^müller$', "
+        r"substring('¡olé!' FROM '\w+'), upper('müller' COLLATE ucs_basic), '٣' ~ '\d'"
+    )
+    assert found.fetchone() == ("MÜLLER", "Élan Vital", True, True, "olé", "MüLLER", False)
+    connection.execute("CREATE EXTENSION citext")
+    for definition in ("text, UNIQUE (email)", "citext PRIMARY KEY", "text COLLATE caseless PRIMARY KEY"):
+        connection.execute(f"CREATE TABLE users (email {definition})")
+        if "UNIQUE" in definition:
+            connection.execute("CREATE UNIQUE INDEX ON users (lower(email))")
+        connection.execute("INSERT INTO users VALUES ('jürgen'), ('jurgen')")
+        with pytest.raises(errors.UniqueViolation):
+            connection.execute("INSERT INTO users VALUES ('JÜRGEN')")
+        connection.execute("DROP TABLE users")
+
+
+def test_a_nondeterministic_collation_decides_equality(connection: Connection) -> None:
+    words = "(SELECT k COLLATE caseless AS k FROM words)"
+    assert column(connection, f"SELECT count(*) FROM {words} w GROUP BY k HAVING count(*) > 1") == [2]
+    assert column(connection, f"SELECT count(DISTINCT k) FROM {words} w") == [11]
+    assert column(connection, f"SELECT count(*) FROM {words} a JOIN {words} b USING (k)") == [14]
+    assert column(connection, f"SELECT count(*) FROM ({words} EXCEPT SELECT 'ZOO') w") == [10]
+
+
+@pytest.mark.parametrize(
+    ("clauses", "count"),
+    [
+        ("WHERE k = 'é1234'", 1),
+        ("WHERE k LIKE 'é123%'", 10),
+        ("WHERE s LIKE 'É123_'", 10),
+        ("WHERE s ~ '^É123'", 10),
+        ("WHERE k >= 'e1230' AND k < 'e1240'", 10),
+        ("ORDER BY k LIMIT 5", 5),
+        ("WHERE (s, k) > ('É2', '') ORDER BY s, k LIMIT 5", 5),
+        ("WHERE caseless = 'ü1234'", 1),
+        ("WHERE caseless IN ('ü1234', 'Ü1234', 'ü1235')", 2),
+        ("WHERE caseless = ANY ('{ü1234}')", 1),
+        ("ORDER BY caseless LIMIT 5", 5),
+    ],
+)
+def test_indexes_are_used(connection: Connection, clauses: str, count: int) -> None:
+    plan = "\n".join(column(connection, f"EXPLAIN SELECT * FROM many {clauses}"))
+    assert "Sort" not in plan
+    assert ("Index Cond" in plan) == ("WHERE" in clauses)
+    assert len(column(connection, f"SELECT * FROM many {clauses}")) == count
+
+
+def test_a_forked_worker_can_be_the_first_to_use_icu() -> None:
+    with Server(locale="", slice_ms_max="0") as server, server.connect() as connection:
+        query = "SELECT w FROM unnest(%s::text[]) w ORDER BY w"
+        assert column(connection, query, sorted(ORDERED)) == ORDERED
+        connection.execute("CREATE TABLE t (k text PRIMARY KEY)")  # Now the node has imported it.
+        assert column(connection, query, sorted(ORDERED)) == ORDERED
+
+
+def test_databases_have_their_own_locales_and_survive_a_dump(node: Server, connection: Connection) -> None:
+    with pytest.raises(errors.InvalidParameterValue, match="incompatible with the collation of the template"):
+        connection.execute("CREATE DATABASE bytewise LOCALE 'C'")
+    with pytest.raises(errors.WrongObjectType, match="invalid LC_COLLATE locale name"):
+        connection.execute("CREATE DATABASE bytewise LOCALE 'xx_XX'")
+    connection.execute("CREATE DATABASE bytewise TEMPLATE template0 LC_COLLATE 'C' LC_CTYPE 'C'")
+    connection.execute("CREATE DATABASE swedish TEMPLATE template0 LOCALE_PROVIDER icu ICU_LOCALE 'sv'")
+    dump = subprocess.run([client("pg_dump"), "--schema-only", node.dsn], capture_output=True, check=True).stdout
+    assert b"COLLATE public.caseless" in dump
+    for name, expected in (("bytewise", ("C", True, True)), ("swedish", ("en_US.UTF-8", False, True))):
+        restore = [client("psql"), "-v", "ON_ERROR_STOP=1", f"{node.dsn} dbname={name}"]
+        subprocess.run(restore, input=dump, capture_output=True, check=True)
+        with node.connect(dbname=name) as other:
+            found = other.execute("SELECT current_setting('lc_collate'), 'Z' < 'a', 'z' < 'ö'").fetchone()
+            assert found == expected
+            assert column(other, "SELECT 'a' = 'A' COLLATE caseless") == [True]
+    connection.execute("CREATE DATABASE copied TEMPLATE swedish")
+    with node.connect(dbname="copied") as other:
+        other.execute("INSERT INTO many VALUES ('a', 'a', 'a')")
+        assert column(other, "SELECT caseless = 'A' AND 'z' < 'ö' FROM many") == [True]
+
+
+@pytest.mark.parametrize(("first", "later"), [pytest.param("C", "", marks=soak), ("", "C")])
+def test_the_first_ddl_fixes_the_locale(first: str, later: str) -> None:
+    with Server(locale=first) as server:
+        with server.connect() as connection:
+            connection.execute("BEGIN; CREATE TABLE undone (); ROLLBACK; CREATE TABLE t (k text PRIMARY KEY)")
+        server.stop()
+        server.settings["locale"] = later
+        server.start()
+        with server.connect() as connection:
+            assert column(connection, "SELECT datcollate FROM pg_database") == [first or "en_US.UTF-8"] * 3
+
+
+@needs_full_node("the test replaces the node's ICU version")
+def test_another_icu_version_is_refused_until_reindex() -> None:
+    server = Server(locale="")
+    server.module = "tests.other_icu"
+    with server:
+        with server.connect() as connection:
+            connection.execute("CREATE TABLE t (k text PRIMARY KEY, s text UNIQUE); INSERT INTO t VALUES ('b', 'B')")
+            connection.execute("CREATE DATABASE d")
+        server.stop()
+        server.module = "deploy.cli"
+        server.start()
+        with server.connect() as connection:
+            for statement in ("INSERT INTO t VALUES ('a', 'A')", "SELECT * FROM t WHERE k = 'b'", "DELETE FROM t"):
+                with pytest.raises(errors.ObjectNotInPrerequisiteState, match="collation version mismatch"):
+                    connection.execute(statement)
+            assert column(connection, "SELECT k FROM t") == ["b"]
+            connection.execute("REINDEX DATABASE")
+            connection.execute("INSERT INTO t VALUES ('a', 'A')")
+            assert column(connection, "SELECT k FROM t WHERE s = 'B' OR k = 'a' ORDER BY k") == ["a", "b"]
+            stale = "SELECT datname FROM pg_database WHERE datcollversion <> pg_database_collation_actual_version(oid)"
+            assert column(connection, stale) == ["d"]
+            connection.execute("ALTER DATABASE d REFRESH COLLATION VERSION")
+            assert column(connection, stale) == []
+        server.stop()
+        assert server.verify()["ok"]
+
+
+# ── against a PostgreSQL with ICU ───────────────────────────────────────────────────────────────────────────────────
+
+
+@pytest.fixture(scope="module")
+def with_icu() -> Iterator[Oracle]:
+    with icu_oracle() as server:
+        yield server
+
+
+@soak
+@needs_icu
+@pytest.mark.parametrize("script", SCRIPTS, ids=lambda path: path.stem)
+def test_scripts(with_icu: Oracle, script: Path) -> None:
+    with Server(locale="") as server:
+        found = differences(script, server.dsn, with_icu.dsn, "simple")
+    assert not found, "\n".join(found)
+
+
+ALPHABETS = (
+    "aAbBcChHiIsSzZ", "aAáÀäÄåÅæçÇéÉèñÑöÖøßüÜœŁłčČıİǆǅ", "eEaAoO\u0301\u0308\u0323\u0306", "aB019 _-.,'@/€",
+    "αΑάσςΣωΩϊΐ", "аАеЕёЁиИйЙяЯїґ", "אבגדשת", "ابتجلمءأآي", "कखगिीाे्", "กขเแาำ่้",
+    "あアかカがガーっッ", "中文字日本語一二", "가각나한글", "😀👍🏽❤\ufe0f\u200d",
+)  # fmt: skip
+
+
+@soak
+@needs_icu
+@pytest.mark.timeout(900)
+def test_100000_strings(node: Server, with_icu: Oracle) -> None:
+    random = Random(35)
+    alphabets = ["".join(random.sample(ALPHABETS, random.choice([1, 1, 2]))) for _ in range(100_000)]
+    strings = ["".join(random.choices(alphabet, k=random.randint(1, 9))) for alphabet in alphabets]
+    answers = []
+    for dsn in (node.dsn, with_icu.dsn):
+        with psycopg.connect(dsn, autocommit=True) as connection:
+            connection.execute(CASELESS.replace("caseless", "IF NOT EXISTS caseless"))
+            connection.execute("CREATE TABLE strings (n int PRIMARY KEY, s text)")
+            with connection.cursor().copy("COPY strings FROM STDIN") as copy:
+                for row in enumerate(strings):
+                    copy.write_row(row)
+            found = {
+                "order": column(connection, "SELECT n FROM strings ORDER BY s, n"),
+                "comparison": column(connection, "SELECT s < lag(s) OVER (ORDER BY n) FROM strings ORDER BY n"),
+                "case": column(connection, "SELECT upper(s) || '|' || lower(s) FROM strings ORDER BY n"),
+                "initcap": column(connection, 'SELECT initcap(s COLLATE "en-US-x-icu") FROM strings ORDER BY n'),
+                "groups": column(connection, "SELECT min(n) FROM strings GROUP BY s COLLATE caseless ORDER BY 1"),
+            }
+            for key in ("s", "lower(s)", "s COLLATE caseless"):
+                connection.execute(f"CREATE TABLE kept (n int, s text); CREATE UNIQUE INDEX ON kept (({key}))")
+                connection.execute("INSERT INTO kept SELECT * FROM strings ORDER BY n ON CONFLICT DO NOTHING")
+                found[key] = column(connection, f"SELECT n FROM kept ORDER BY {key}")
+                found[f"first by {key}"] = column(connection, f"SELECT n FROM kept ORDER BY {key} LIMIT 3000")
+                connection.execute("DROP TABLE kept")
+            answers.append(found)
+    assert [name for name, values in answers[0].items() if values != answers[1][name]] == []
