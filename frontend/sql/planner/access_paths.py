@@ -408,7 +408,11 @@ def _match_call(condition: logical.Call, key: logical.Expression, own: frozenset
     operator = condition.operator
     if condition.signature.startswith("starts_with("):
         operator = "^@"
-    if operator in OF_PATTERNS and stripped(left) == key:
+    if (
+        operator in OF_PATTERNS
+        and stripped(left) == key
+        and (condition.collator is None or condition.collator.is_exact)
+    ):
         if operator == "~~" and isinstance(right, logical.Constant) and right.value and "\\" not in right.value:
             return _match_like(condition, key, right.value)
         if key.type in _STRINGS and right.type == oids.TEXT and _independent(right, own) and ENABLED.converted_keys:
