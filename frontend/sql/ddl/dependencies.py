@@ -164,8 +164,9 @@ class Removal:
                 for partition in relation.partitions:
                     yield DropTarget("relation", partition.table)
             elif isinstance(relation, Index):
-                if relation.constraint:
-                    yield DropTarget("constraint", relation.table, relation.constraint)
+                owning = DropTarget("constraint", relation.table, relation.constraint)
+                if relation.constraint and not (relation.operators and owning in self._causes):
+                    yield owning
                 for child in partitions_of(self.catalog, self.catalog.table(relation.table)):
                     copies = [index for index in self.catalog.indexes_of(child) if index.parent == item.oid]
                     yield from [DropTarget("relation", index.oid) for index in copies]
@@ -295,7 +296,8 @@ class Removal:
                 if isinstance(table, Table):
                     yield from self._publication_entries(table, item.part)
                     for constraint in table.constraints:
-                        if constraint.kind == "x" and item.part in constraint.columns:
+                        parts = self.catalog.index(constraint.index).key if constraint.kind == "x" else ()
+                        if parts and item.part in set(constraint.columns) - {part.number for part in parts}:
                             yield DropTarget("constraint", table.oid, constraint.oid)
                     if item.part in partition_keys.key_columns(self.environment, table):
                         yield DropTarget("relation", table.oid)
