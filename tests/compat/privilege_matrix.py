@@ -58,6 +58,7 @@ CREATE TABLE rm_closed.hidden (x int);
 CREATE TYPE mood AS ENUM ('sad', 'ok');
 CREATE DOMAIN positive AS int CHECK (VALUE > 0);
 CREATE TYPE pair AS (x int, y int);
+CREATE COLLATION bytes FROM "C";
 REVOKE USAGE ON TYPE mood FROM PUBLIC;
 RESET ROLE;
 CREATE VIEW foreign_view AS SELECT a FROM t;
@@ -274,6 +275,13 @@ ALTER TYPE mood SET SCHEMA rm_empty
 CREATE TABLE rm_empty.new (x mood[])
 CREATE DOMAIN rm_empty.good AS mood
 CREATE DOMAIN rm_empty.small AS positive
+CREATE COLLATION rm_empty.bytes FROM "C"
+ALTER COLLATION bytes REFRESH VERSION
+ALTER COLLATION bytes RENAME TO octets
+ALTER COLLATION bytes SET SCHEMA rm_empty
+ALTER COLLATION bytes OWNER TO rm_outsider
+COMMENT ON COLLATION bytes IS 'x'
+DROP COLLATION bytes
 ALTER DOMAIN positive SET NOT NULL
 ALTER DOMAIN positive OWNER TO rm_outsider
 SELECT 'ok'::mood

@@ -17,6 +17,7 @@ from frontend.builtin.procs import Proc, aggregate_by_oid, procs_by_name
 from frontend.errors import SqlError
 from frontend.sql.binder.clauses import LATERAL_HINT, check_aggregate, check_set_returning
 from frontend.sql.binder.coercion import apply_typmod, cast_path, coerce, coerce_to, to_boolean
+from frontend.sql.binder.collations import inherit, name_of_collation, with_collation
 from frontend.sql.binder.expressions import bind, binds
 from frontend.sql.binder.operations import call, call_by_name, require_equality, signature
 from frontend.sql.binder.polymorphism import unify
@@ -52,6 +53,7 @@ def place_set_returning(query: Query, bound: logical.SetReturningCall, name: str
         if existing == bound:
             return reference(column, bound.position)
     column = query.column(name, bound.type, bound.typmod, bound.columns or None)
+    inherit(query.binding, column, [bound], is_call=True)
     query.set_returning.append((bound, column))
     return reference(column, bound.position)
 
@@ -139,13 +141,15 @@ def bind_any_call(
         return logical.SetReturningCall(
             type=result,
             proc_oid=proc.oid,
-            signature=signature(proc.oid),
+            signature=with_collation(binding, signature(proc.oid), converted),
             arguments=tuple(converted),
             strict=proc.is_strict,
             volatile=proc.volatility,  # type: ignore[arg-type]
             columns=output_columns(binding.types, proc, declared),
             position=position,
         )
+    if proc.name == "pg_collation_for":
+        converted = [name_of_collation(binding, converted[0])]
     return call(binding, proc, result, converted, variadic=node.variadic, position=position)
 
 

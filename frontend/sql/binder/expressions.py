@@ -7,7 +7,6 @@ calls in `calls.py` and for queries in `queries.py`; they register in the same t
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any, TypeVar
@@ -23,12 +22,14 @@ from frontend.sql.binder.coercion import (
     to_boolean,
     to_common,
 )
+from frontend.sql.binder.collations import collator_for, standing_for
 from frontend.sql.binder.operations import call_by_name, comparison_between, leftmost, make_operator
 from frontend.sql.binder.statement import Query
 from frontend.sql.parser import ast
 from frontend.sql.plan import logical
 from frontend.types import oids
 from frontend.types.arrays import DIMENSIONS_MAX
+from frontend.types.collations import DEFAULT_COLLATION, require_collation
 from frontend.types.integers import saturating_int
 from storage.catalog.type_oids import is_user_type
 
@@ -235,7 +236,7 @@ def bind_boolean(query: Query, node: ast.BooleanExpression) -> logical.Expressio
 
 @binds(ast.Collate)
 def bind_collate(query: Query, node: ast.Collate) -> logical.Expression:
-    """Validate COLLATE and return its operand. Boreal has one collation, which has several names."""
+    """Bind COLLATE."""
     operand = bind(query, node.operand)
     binding = query.binding
     if operand.type == oids.UNKNOWN:
@@ -247,26 +248,10 @@ def bind_collate(query: Query, node: ast.Collate) -> logical.Expression:
             f"collations are not supported by type {binding.types.name(operand.type)}",
             position=node.position or None,
         )
-    check_collation(node.names, node.position)
-    return operand
-
-
-_LOCALE_COLLATION = re.compile(r"unicode|C\.(?i:utf-?8)|.+-x-icu|[a-z]{2,3}_[A-Z]{2}([.@].+)?")
-"""Matches the collation names that PostgreSQL gets from ICU or from the operating system's locales."""
-
-
-def check_collation(names: Sequence[str], position: int) -> None:
-    """Accept the C collation under any of its names.
-
-    Raises 0A000 for a locale-based collation and 42704 for any other name.
-    """
-    if len(names) == 1 or names[-2] == "pg_catalog":
-        if names[-1] in ("C", "POSIX", "default", "ucs_basic"):
-            return
-        if _LOCALE_COLLATION.fullmatch(names[-1]):
-            raise unsupported(f'collation "{names[-1]}"', position=position or None, hint='Use the collation "C".')
-    message = f'collation "{".".join(names)}" for encoding "UTF8" does not exist'
-    raise SqlError("42704", message, position=position or None)
+    collation = require_collation(binding.catalog, binding.search_path, node.names, node.position)
+    return logical.Collate(
+        type=operand.type, typmod=operand.typmod, collation=collation.oid, operand=operand, position=node.position
+    )
 
 
 # ── casts ───────────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -310,6 +295,7 @@ def bind_case(query: Query, node: ast.Case) -> logical.Expression:
             if operand.type == oids.UNKNOWN:
                 operand = coerce(binding, operand, oids.TEXT, "i")
             placeholder = logical.CaseValue(type=operand.type, typmod=operand.typmod, position=operand.position)
+            placeholder = standing_for(binding, placeholder, operand)
         conditions: list[logical.Expression] = []
         results: list[logical.Expression] = []
         for when in node.whens:
@@ -366,6 +352,7 @@ def bind_min_max(query: Query, node: ast.MinMax) -> logical.Expression:
         typmod=common_typmod(converted, target),
         greatest=node.kind == "greatest",
         arguments=converted,
+        collator=collator_for(query.binding, converted),
         position=node.position,
     )
 
@@ -603,9 +590,16 @@ def select_field(query: Query, operand: logical.Expression, name: str, position:
 def field_at(operand: logical.Expression, place: int, column: logical.Column, position: int) -> logical.Expression:
     """Select a field of a row value by 0-based index. For ROW(…), return the field's own expression."""
     if isinstance(operand, logical.RowConstructor):
-        return operand.fields[place]
+        value = operand.fields[place]
+        if column.collation in (0, DEFAULT_COLLATION) or isinstance(value, logical.ColumnRef):
+            return value
     return logical.FieldSelect(
-        type=column.type, typmod=column.typmod, operand=operand, index=place, position=position or operand.position
+        type=column.type,
+        typmod=column.typmod,
+        collation=column.collation,
+        operand=operand,
+        index=place,
+        position=position or operand.position,
     )
 
 

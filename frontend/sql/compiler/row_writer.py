@@ -38,6 +38,7 @@ from frontend.sql.compiler.expressions import Expressions, is_atom
 from frontend.sql.compiler.partition_routing import bound_test
 from frontend.sql.executor import key_ranges
 from frontend.sql.executor.gin import entry_maker, index_classes
+from frontend.sql.executor.key_types import part_column, row_key_columns
 from frontend.sql.executor.prefetching import prefetch_keys
 from frontend.sql.plan import logical
 from frontend.sql.plan.walk import references
@@ -55,7 +56,7 @@ from frontend.transaction.transaction import (
     UPDATE,
 )
 from frontend.types.registry import type_by_oid
-from storage.catalog.objects import Index, Table
+from storage.catalog.objects import Index
 from storage.catalog.partitions import row_converter
 from storage.encoding.keys import PREFIX_LENGTH, KeyColumn, column_encoder, prefix, successor
 from storage.encoding.rows import heads_decoder, row_encoder, table_decoder
@@ -90,15 +91,7 @@ _writers: OrderedDict[tuple[int, ...], tuple[tuple[object, ...], RowWriter]] = O
 
 def index_columns(bound: logical.BoundIndex) -> list[KeyColumn]:
     """Return the encoding of each key column of an index."""
-    return [
-        KeyColumn(key.type, True, part.descending, part.nulls_first)
-        for key, part in zip(bound.keys, bound.index.key, strict=True)
-    ]
-
-
-def primary_columns(table: Table) -> list[KeyColumn]:
-    """Return the encoding of each primary key column; empty if the table uses hidden row ids."""
-    return [KeyColumn(table.columns[number - 1].type, nullable=False) for number in table.row_key]
+    return [part_column(key.type, part) for key, part in zip(bound.keys, bound.index.key, strict=True)]
 
 
 def row_writer(target: logical.WriteTarget) -> RowWriter:
@@ -471,7 +464,7 @@ class _WriterSource:
 
     def _row_key(self, row: str, row_id: str = "transaction.next_row_id()") -> str:
         """Return the source of the row's key: the encoded primary key, or a hidden row id."""
-        columns = primary_columns(self.table)
+        columns = row_key_columns(self.table)
         if not columns:
             pack = self.module.bind(_ROW_ID.pack, "pack")
             return f"{pack}({self.storage}, 0, {row_id})"

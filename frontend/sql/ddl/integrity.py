@@ -27,10 +27,10 @@ from frontend.evaluation.context import Context, plain_context
 from frontend.sql import functions
 from frontend.sql.compiler.domains import domains_of, value_row
 from frontend.sql.compiler.foreign_keys import ParentFinder
-from frontend.sql.compiler.row_writer import primary_columns, value_text
+from frontend.sql.compiler.row_writer import value_text
 from frontend.sql.ddl import expressions
 from frontend.sql.ddl.table_rewrite import Row, entries_maker, index_key_text, table_writer
-from frontend.sql.executor.key_types import in_parent_types, types_of
+from frontend.sql.executor.key_types import in_parent_types, row_key_columns, types_of
 from frontend.transaction.transaction import Transaction
 from frontend.types import oids
 from storage.catalog.catalog import Catalog
@@ -295,7 +295,7 @@ class _TableCheck:
 
     def _row_key_check(self, index: Index) -> RowCheck:
         """Return a check that a row is stored under its own primary key values, which rules out duplicates."""
-        encode = keys.key_encoder(keys.prefix(self._table.storage, 0), primary_columns(self._table))
+        encode = keys.key_encoder(keys.prefix(self._table.storage, 0), row_key_columns(self._table))
 
         def check(key: bytes, row: Row) -> None:
             values = [row[number - 1] for number in self._table.row_key]

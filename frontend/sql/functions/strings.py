@@ -22,6 +22,7 @@ from frontend.evaluation.context import Context
 from frontend.evaluation.large_values import VALUE_BYTES_MAX, check_value_size
 from frontend.sql.functions.size_limits import TEXT_BYTES_MAX, check_result_size
 from frontend.sql.functions.text_output import cast_to_text, element_type, output_function, output_text, types_for
+from frontend.types.character_types import ASCII
 from frontend.types.integers import parse_integer, saturating_int
 from storage.encoding.ascii_case import lower_ascii, upper_ascii
 
@@ -93,13 +94,7 @@ def bit_length(text: str) -> int:
 
 scalar("lower(text)", "casefold(text)")(lower_ascii)
 scalar("upper(text)")(upper_ascii)
-
-_WORD = re.compile("[a-zA-Z0-9]+")
-
-
-@scalar("initcap(text)")
-def initcap(text: str) -> str:
-    return _WORD.sub(lambda word: upper_ascii(word[0][0]) + lower_ascii(word[0][1:]), text)
+scalar("initcap(text)")(ASCII.initcap)
 
 
 # ── parts ───────────────────────────────────────────────────────────────────────────────────────────────────────────
