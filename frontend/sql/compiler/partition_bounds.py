@@ -14,11 +14,13 @@ from itertools import pairwise, product
 from math import prod
 from typing import Any, NamedTuple
 
+from frontend.sql.executor.key_types import part_column
 from frontend.sql.functions.partition_hashing import key_hasher
 from frontend.types import oids
-from storage.catalog.objects import MAXVALUE, MINVALUE, Partition, Table
+from frontend.types.collators import Collator, collator_of, same_order
+from storage.catalog.objects import MAXVALUE, MINVALUE, KeyPart, Partition, Table
 from storage.catalog.type_oids import form_of
-from storage.encoding.keys import KeyColumn, column_encoder, successor
+from storage.encoding.keys import column_encoder, successor
 from storage.encoding.rows import decode_value
 
 COMBINATIONS_MAX = 10_000
@@ -33,10 +35,12 @@ class Restriction(NamedTuple):
     """A condition on one part of a partition key.
 
     `operator` is <, <=, >, >=, "in" with a list as `value`, or "null" with True for IS NULL and False for IS NOT NULL.
+    `collator` is that of a comparison.
     """
 
     operator: str
     value: Any
+    collator: Collator | None = None
 
 
 class Bounds:
@@ -53,7 +57,8 @@ class Bounds:
         self.default = next((each.table for each in table.partitions if each.is_default), 0)
         self._key = key
         self._hash = key_hasher(key) if key.strategy == "h" else None
-        self._encoders = [_encoder(part.type) for part in key.parts]
+        self._encoders = [_encoder(part) for part in key.parts]
+        self._collators = [collator_of(part.locale) for part in key.parts]
         self._by_remainder: dict[int, dict[int, int]] = {}
         for each in table.partitions if self._hash else ():
             self._by_remainder.setdefault(each.modulus, {})[each.remainder] = each.table
@@ -98,8 +103,9 @@ class Bounds:
         """Return the OIDs of the partitions that can hold rows which satisfy the restrictions on each key part."""
         equal: list[dict[bytes, Any]] = []
         low, high = _LOWEST, successor(_NULL)
-        for encode, some in zip(self._encoders, restrictions, strict=True):
-            points, low, high = _allowed(encode, some)
+        for encode, collator, some in zip(self._encoders, self._collators, restrictions, strict=True):
+            usable = [each for each in some if each.operator[0] not in "<>" or same_order(each.collator, collator)]
+            points, low, high = _allowed(encode, usable)
             if points is None or prod(map(len, equal)) * len(points) > COMBINATIONS_MAX:
                 break
             equal.append(points)
@@ -120,9 +126,9 @@ class Bounds:
         return found - {0}
 
 
-def _encoder(type_oid: int) -> Callable[[Any], bytes]:
-    is_integer = form_of(type_oid) in (oids.INT2, oids.INT4)  # such a key may be compared with any bigint
-    encode = column_encoder(KeyColumn(oids.INT8 if is_integer else type_oid, nullable=False))
+def _encoder(part: KeyPart) -> Callable[[Any], bytes]:
+    is_integer = form_of(part.type) in (oids.INT2, oids.INT4)  # such a key may be compared with any bigint
+    encode = column_encoder(part_column(oids.INT8 if is_integer else part.type, part)._replace(nullable=False))
     return lambda value: _NULL if value is None else _VALUE + encode(value)
 
 
@@ -132,7 +138,7 @@ def _allowed(
     """Combine restrictions into (the allowed values by their encoding or None for any, low, high)."""
     points: dict[bytes, Any] | None = None
     low, high = _LOWEST, successor(_NULL)
-    for operator, value in restrictions:
+    for operator, value, _ in restrictions:
         if operator == "null" and value:
             points = {_NULL: None} if points is None or _NULL in points else {}
             continue

@@ -46,6 +46,7 @@ from storage.catalog.objects import (
     Domain,
     Extension,
     Index,
+    KeyPart,
     MaterializedView,
     Policy,
     Publication,
@@ -89,9 +90,15 @@ def _oldest_first(item: DropTarget) -> int:
     return item.part if item.kind in ("constraint", "policy", "publication entry") else item.oid
 
 
+def _key_parts(item: CatalogObject) -> tuple[KeyPart, ...]:
+    """Return the key of an index or of a partitioned table."""
+    if isinstance(item, Table) and item.partition_key is not None:
+        return item.partition_key.parts
+    return item.key if isinstance(item, Index) else ()
+
+
 def _key_expressions(table: Table) -> list[str]:
-    parts = () if table.partition_key is None else table.partition_key.parts
-    return [part.expression for part in parts if part.expression is not None]
+    return [part.expression for part in _key_parts(table) if part.expression is not None]
 
 
 class Removal:
@@ -369,7 +376,7 @@ class Removal:
                 yield from [DropTarget("relation", other.oid)] * bool(numbers)
             elif isinstance(other, Domain | UserRange) and other.collation == collation.oid:
                 yield DropTarget("type", other.oid)
-            elif isinstance(other, Index) and any(part.collation == collation.oid for part in other.key):
+            elif any(part.collation == collation.oid for part in _key_parts(other)):
                 yield DropTarget("relation", other.oid)
             else:
                 kind = "attribute" if isinstance(other, CompositeType) else "column"

@@ -5,14 +5,18 @@ from __future__ import annotations
 from bisect import insort
 from typing import TYPE_CHECKING, Literal
 
+from msgspec.structs import replace
+
 from frontend.errors import SqlError, unsupported
 from frontend.sql.binder.types import Types
 from frontend.sql.compiler.partition_bounds import bounds_of
 from frontend.sql.ddl import expressions, indexes, names
 from frontend.sql.ddl.columns import SYSTEM_COLUMN_NAMES
+from frontend.sql.executor.key_types import has_same_equality
 from frontend.sql.functions.partition_hashing import HASHES
 from frontend.sql.parser import ast
 from frontend.sql.system_catalog.partitions import STRATEGIES, values_text
+from frontend.types.collators import collator_of
 from storage.catalog.objects import MAXVALUE, MINVALUE, Column, Index, KeyPart, Partition, PartitionKey, Table
 from storage.catalog.type_oids import form_of
 from storage.encoding.rows import encode_value
@@ -37,11 +41,11 @@ def partition_key(environment: DdlEnvironment, table: Table, node: ast.Partition
         raise SqlError("54011", f"cannot partition using more than {KEY_PARTS_MAX} columns")
     if strategy == "l" and len(node.elements) > 1:
         raise SqlError("42P17", 'cannot use "list" partition strategy with more than one column')
-    parts = [_key_part(environment, table, element, is_hashed=strategy == "h") for element in node.elements]
+    parts = [_key_part(environment, table, element, strategy) for element in node.elements]
     return PartitionKey(strategy=strategy, parts=tuple(parts))
 
 
-def _key_part(environment: DdlEnvironment, table: Table, node: ast.PartitionElement, *, is_hashed: bool) -> KeyPart:
+def _key_part(environment: DdlEnvironment, table: Table, node: ast.PartitionElement, strategy: str) -> KeyPart:
     expression, collation, position = node.expression, node.collation, node.position or None
     while isinstance(expression, ast.Collate):
         collation, expression = collation or expression.names, expression.operand
@@ -53,12 +57,15 @@ def _key_part(environment: DdlEnvironment, table: Table, node: ast.PartitionElem
             raise SqlError("42703", f'column "{name}" named in partition key does not exist', position=position)
     element = ast.IndexElement(expression=expression, collation=collation, opclass=node.opclass)
     try:
-        part = indexes.key_part(environment, table, element, "hash" if is_hashed else "btree")
+        part = indexes.key_part(environment, table, element, "hash" if strategy == "h" else "btree")
     except SqlError as error:
         error.message = error.message.replace("index expression", "partition key expression")
         raise
-    if part.locale is not None:
-        raise unsupported("a partition key with a collation other than C", hint='Add COLLATE "C" to the key.')
+    collator = collator_of(part.locale)
+    if strategy != "r" and (collator is None or collator.is_exact):
+        part = replace(part, locale=None)  # Equality is all that routing needs, and no version of ICU changes it.
+    if strategy == "h" and part.locale is not None:
+        raise unsupported("hash partitioning with a nondeterministic collation")
     used = part_columns(environment, table, part)
     if not used:
         raise SqlError("42P17", "cannot use constant expression as partition key")
@@ -66,7 +73,7 @@ def _key_part(environment: DdlEnvironment, table: Table, node: ast.PartitionElem
         if column.generated:
             detail = f'Column "{column.name}" is a generated column.'
             raise SqlError("42P17", "cannot use generated column in partition key", detail=detail, position=position)
-    if is_hashed and form_of(part.type) not in HASHES:
+    if strategy == "h" and form_of(part.type) not in HASHES:
         raise unsupported(f"hash partitioning by type {Types(environment.draft.catalog).name(part.type)}")
     return part
 
@@ -96,7 +103,7 @@ def check_unique_index(table: Table, index: Index) -> None:
                 f"unsupported {kind} constraint with partition key definition",
                 detail=f"{kind} constraints cannot be used when partition keys include expressions.",
             )
-        if not any(each.number == part.number and each.collation == part.collation for each in index.key):
+        if not any(each.number == part.number and has_same_equality(each.locale, part.locale) for each in index.key):
             column = table.columns[part.number - 1].name
             raise SqlError(
                 "0A000",

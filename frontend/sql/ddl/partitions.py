@@ -19,13 +19,15 @@ from frontend.sql.ddl import inherited, names, partition_keys, table_rewrite
 from frontend.sql.ddl.columns import DefinedColumn, define_column
 from frontend.sql.executor.key_types import in_parent_types
 from frontend.sql.parser import ast
-from storage.catalog.objects import Column, Index, MaterializedView, Table, is_temporary
+from storage.catalog.objects import Column, Index, MaterializedView, PartitionKey, Table, is_temporary
 from storage.catalog.partitions import column_numbers, leaves, references_to, subtree
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
     from frontend.sql.ddl.environment import DdlEnvironment, Work
+
+_VIOLATED = 'partition constraint of relation "{}" is violated by some row'
 
 
 def parent_of_new(environment: DdlEnvironment, name: ast.RelationName, child: Table) -> Table:
@@ -89,10 +91,21 @@ def attach(
     )
     yield from inherited.inherit_all(environment, parent.oid, child.oid, fresh=fresh)
     if not fresh:
-        yield from _validate(environment, child.oid, 'partition constraint of relation "{}" is violated by some row')
+        yield from _validate(environment, child.oid, _VIOLATED)
     if default:
         message = 'updated partition constraint for default partition "{}" would be violated by some row'
         yield from _validate(environment, default, message)
+
+
+def replace_key(environment: DdlEnvironment, oid: int, key: PartitionKey) -> Work:
+    """Give a table's partition key the collations of another ICU version. Raise 23514 if rows would have to move."""
+    before = environment.draft.catalog.table(oid)
+    table = replace(before, partition_key=key, partitions=())
+    for partition in before.partitions:
+        table = replace(table, partitions=partition_keys.with_partition(table, partition))
+    environment.draft.put(table)
+    for partition in table.partitions:
+        yield from _validate(environment, partition.table, _VIOLATED)
 
 
 def _validate(environment: DdlEnvironment, oid: int, message: str) -> Work:

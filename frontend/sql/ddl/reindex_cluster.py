@@ -16,7 +16,7 @@ import msgspec
 
 from frontend.access.privileges import not_owner
 from frontend.errors import SqlError, unsupported
-from frontend.sql.ddl import names, table_rewrite
+from frontend.sql.ddl import names, partitions, table_rewrite
 from frontend.sql.ddl.indexes import rebuild_index
 from frontend.sql.ddl.storage_options import own_index, require_valid
 from frontend.sql.ddl.utility_options import boolean_option
@@ -67,6 +67,10 @@ def reindex(environment: DdlEnvironment, node: ast.Reindex) -> Steps:
 
 def _renew_keys(environment: DdlEnvironment, node: ast.Reindex, tables: Sequence[Table]) -> Work:
     """Rewrite those tables, with all their indexes, that have a locale with another ICU version than this node's."""
+    for table in tables:
+        key = table.partition_key
+        if key is not None and (parts := _with_versions(key.parts)) != key.parts:
+            yield from partitions.replace_key(environment, table.oid, msgspec.structs.replace(key, parts=parts))
     for oid in [table.oid for table in tables]:
         table = environment.draft.catalog.table(oid)
         indexes = environment.draft.catalog.indexes_of(table)

@@ -448,7 +448,7 @@ class Append(Plan):
         tables: The OID of each arm's partition.
         select: If set, a function from the results of `values` to the OIDs of the partitions that must be read.
         is_single: At most one arm is selected.
-        sorted_by: An expression whose values in each arm are less than those in the next, or None.
+        sorted_by: A key by which the rows of each arm precede those of the next, or None.
     """
 
     arms: tuple[Plan, ...]
@@ -456,7 +456,7 @@ class Append(Plan):
     values: tuple[Expression, ...] = ()
     select: Any = None
     is_single: bool = False
-    sorted_by: Expression | None = field(default=None, metadata={"evaluated": False})
+    sorted_by: SortKey | None = field(default=None, metadata={"evaluated": False})
 
 
 @plan_node

@@ -58,6 +58,7 @@ from frontend.sql.planner.rewrite import push, rewrite
 from frontend.sql.planner.specialization import fold_optional_filters, match_index_expressions
 from frontend.sql.planner.statistics import NoStatistics, TableStatistics
 from frontend.types import oids
+from frontend.types.collators import same_order
 from storage import optimizations
 from storage.catalog.catalog import Catalog
 from storage.optimizations import ENABLED
@@ -450,7 +451,9 @@ class Planner(JoinPlanner):
         self, node: logical.Append, keys: Sequence[logical.SortKey], wanted: float | None
     ) -> logical.Plan | None:
         """Order the rows of each partition, if only one is read or the partitions themselves are in order."""
-        if not node.is_single and node.sorted_by != keys[0].expression:
+        own, first = node.sorted_by, keys[0]
+        is_sorted = own is not None and own.expression == first.expression and same_order(own.collator, first.collator)
+        if not (node.is_single or is_sorted):
             return None
         if keys[0].descending:
             node = replace(node, arms=node.arms[::-1], tables=node.tables[::-1])

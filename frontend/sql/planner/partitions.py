@@ -21,6 +21,7 @@ from frontend.sql.planner.access_paths import filtered, has_subquery, stripped
 from frontend.sql.planner.leakproof import is_leakproof
 from frontend.types import oids
 from frontend.types.casts import find_cast
+from frontend.types.collators import Collator, collator_of
 from storage.catalog.objects import Table
 from storage.catalog.partitions import column_numbers, row_layout
 from storage.catalog.type_oids import form_of
@@ -76,13 +77,16 @@ def _may_copy(condition: logical.Expression) -> bool:
     return not has_subquery(condition) or isinstance(condition, logical.Call | logical.Quantified)
 
 
-def _sorted_by(scan: logical.PartitionedScan, kept: set[int]) -> logical.Expression | None:
+def _sorted_by(scan: logical.PartitionedScan, kept: set[int]) -> logical.SortKey | None:
     key = scan.table.partition_key
     assert key is not None
-    if key.strategy != "r" or len(key.parts) > 1 or key.parts[0].collation:
+    if key.strategy != "r" or len(key.parts) > 1:
         return None
     direct = {each.table for each in scan.table.partitions if not each.is_default}
-    return scan.keys[0].parts[0] if kept <= direct else None
+    part = scan.keys[0].parts[0]
+    if part is None or not kept <= direct:
+        return None
+    return logical.SortKey(expression=part, collator=collator_of(key.parts[0].locale))
 
 
 class _Test(NamedTuple):
@@ -91,6 +95,7 @@ class _Test(NamedTuple):
     key: int
     operator: str  # a comparison, "array", "null" or "not null"; "=" has any number of values
     slots: tuple[int, ...] = ()
+    collator: Collator | None = None
 
 
 class _Clause(NamedTuple):
@@ -111,18 +116,13 @@ class _Pruning:
         self._own = walk.produced_columns(scan)
         self._root = scan.table.oid
         self._keys: list[logical.Expression] = []
-        self._levels = {
-            key.table.oid: (bounds_of(key.table), [self._number(key, place) for place in range(len(key.parts))])
-            for key in scan.keys
-        }
+        self._levels = {key.table.oid: (bounds_of(key.table), [*map(self._number, key.parts)]) for key in scan.keys}
         self.values: list[logical.Expression] = []
         self._clause = self._clause_of(conditions)
 
-    def _number(self, key: logical.BoundKey, place: int) -> int:
+    def _number(self, part: logical.Expression | None) -> int:
         """Return the index of a key part in `_keys`, or -1 if no condition can restrict it."""
-        part = key.parts[place]
-        assert key.table.partition_key is not None
-        if part is None or key.table.partition_key.parts[place].collation:
+        if part is None:
             return -1
         if _plain(part) not in self._keys:
             self._keys.append(_plain(part))
@@ -142,7 +142,8 @@ class _Pruning:
     def _test_of(self, condition: logical.Expression) -> _Test | None:
         match condition:
             case logical.Call(operator=operator, arguments=(left, right)) if operator in _COMMUTED:
-                return self._compared(left, operator, [right]) or self._compared(right, _COMMUTED[operator], [left])
+                test = self._compared(left, operator, [right]) or self._compared(right, _COMMUTED[operator], [left])
+                return test and test._replace(collator=condition.collator)
             case logical.InList(negated=False) if _is_equality(condition.comparison):
                 return self._compared(condition.operand, "=", condition.items)
             case logical.Quantified(all=False, comparison=logical.Call(arguments=(_, element))):
@@ -178,10 +179,10 @@ class _Pruning:
 
     def _selected(self, clause: _Clause, values: Sequence[Any], outer: dict[int, list[Restriction]]) -> set[int]:
         known = dict(outer)
-        for key, operator, slots in clause.tests:
+        for key, operator, slots, collator in clause.tests:
             given = [values[slot] for slot in slots]
             if not any(value is _UNKNOWN for value in given):
-                known[key] = [*known.get(key, ()), _restriction(operator, given)]
+                known[key] = [*known.get(key, ()), _restriction(operator, given)._replace(collator=collator)]
         found: set[int] = set()
         waiting = [self._root]
         while waiting:

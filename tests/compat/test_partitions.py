@@ -1,7 +1,7 @@
-"""Goal: publications of partitioned tables send the same messages as PostgreSQL's.
+"""Partitioned tables, where a script cannot compare them (see sql/partitions.sql): publications and collations.
 
-Method: the same changes are made on both servers, and pgoutput's messages are read through the SQL interface. The
-comparison leaves out what identifies a server (OIDs, LSNs, times) and the order of one transaction's rows.
+For publications, the same changes are made on both servers, and pgoutput's messages are read through the SQL interface.
+The comparison leaves out what identifies a server (OIDs, LSNs, times) and the order of the messages.
 """
 
 from __future__ import annotations
@@ -67,3 +67,30 @@ def test_messages(boreal: Server, oracle: Oracle) -> None:
         expected = published(theirs)
         assert all(expected.values())
         assert published(ours) == expected
+
+
+def test_keys_with_a_linguistic_collation(boreal: Server) -> None:
+    """The oracle has no ICU. Here "apple" < "M" < "Zoo" and, ignoring case, "a" equals "A"."""
+    with boreal.connect() as connection, connection.transaction(force_rollback=True):
+        connection.execute("""
+            CREATE TABLE word (w text COLLATE "en-x-icu") PARTITION BY RANGE (w);
+            CREATE TABLE early PARTITION OF word FOR VALUES FROM (MINVALUE) TO ('M');
+            CREATE TABLE late PARTITION OF word FOR VALUES FROM ('M') TO (MAXVALUE);
+            INSERT INTO word VALUES ('Zoo'), ('apple'), ('Bee'), ('nut');
+            CREATE COLLATION caseless (provider = icu, locale = 'und-u-ks-level2', deterministic = false);
+            CREATE TABLE letter (l text COLLATE caseless, EXCLUDE (l WITH =));
+            CREATE TABLE letters (LIKE letter) PARTITION BY LIST (l);
+            ALTER TABLE letters ATTACH PARTITION letter FOR VALUES IN ('a');
+            INSERT INTO letters VALUES ('A'), ('a') ON CONFLICT DO NOTHING
+        """)
+        for query, expected in (
+            ("SELECT w FROM early ORDER BY w", ["apple", "Bee"]),
+            ("SELECT w FROM word WHERE w > 'c' ORDER BY w LIMIT 5", ["nut", "Zoo"]),
+            (
+                """SELECT w FROM word WHERE w COLLATE "C" > 'Z' ORDER BY w COLLATE "C" LIMIT 5""",
+                ["Zoo", "apple", "nut"],
+            ),
+            ("SELECT w FROM word WHERE w = 'ZOO' COLLATE caseless", ["Zoo"]),
+            ("SELECT l FROM letters WHERE l IN ('a', 'b')", ["A"]),
+        ):
+            assert [value for (value,) in connection.execute(query.encode())] == expected, query
