@@ -32,6 +32,7 @@ from frontend.sql.parser.commands import (
     policies,
     publications,
     roles,
+    routines,
     session,
     settings,
     tables,
@@ -84,6 +85,7 @@ STATEMENTS: dict[str, Callable[[Parser], Statement]] = {
     "alter type": user_types.parse_alter_type,
     "create domain": user_types.parse_create_domain,
     "alter domain": user_types.parse_alter_domain,
+    "alter function, alter procedure, alter routine, alter aggregate": routines.parse_alter_routine,
     "create extension": extensions.parse_create_extension,
     "alter extension": extensions.parse_alter_extension,
     "create publication": publications.parse_create_publication,
@@ -306,6 +308,11 @@ def parse_expression(text: str) -> Expression:
     if parser.type != "EOF":
         raise parser.error()
     return result
+
+
+def parse_standard_body(text: str) -> list[Statement]:
+    """Parse the SQL-standard body of a routine, `RETURN …` or `BEGIN ATOMIC … END`. Raise 42601 for a syntax error."""
+    return routines.parse_standard_body(_StatementParser(tokenize(text)))
 
 
 def parse_type(text: str) -> TypeName:

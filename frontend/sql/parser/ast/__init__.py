@@ -142,6 +142,16 @@ from frontend.sql.parser.ast.roles import (
     Privilege,
     ReassignOwned,
 )
+from frontend.sql.parser.ast.routines import (
+    AggregateOption,
+    AlterRoutine,
+    CreateAggregate,
+    CreateRoutine,
+    ProcedureArguments,
+    RoutineOptions,
+    RoutineParameter,
+    SetFromCurrent,
+)
 from frontend.sql.parser.ast.session import (
     Call,
     CloseCursor,
@@ -217,6 +227,8 @@ __all__ = [
     "FrameBound", "FrameBoundKind", "FromItem", "FunctionCall", "FunctionItem", "FunctionItemCall", "FunctionSignature",
     "Grant", "GrantRole", "Grouping", "GroupingSet", "IamGrant", "In", "Index", "IndexElement", "Insert",
     "InsertColumn",
+    "AggregateOption", "AlterRoutine", "CreateAggregate", "CreateRoutine", "ProcedureArguments", "RoutineOptions",
+    "RoutineParameter", "SetFromCurrent",
     "IntoTable", "IsTest", "JoinItem", "JsonConstructor", "JsonFormat", "JsonTest", "LiftedKind", "Like", "Listen",
     "Lock", "Locking", "Merge", "MergeWhen", "MinMax", "NamedArgument", "Node", "Notify", "NullIf", "OnConflict",
     "Operator", "OperatorName", "Option", "Parameter", "PartitionBound", "PartitionBy", "PartitionElement",

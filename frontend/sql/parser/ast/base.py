@@ -112,7 +112,7 @@ class RoleName(Node):
 class FunctionSignature(Node):
     """A function name with argument types.
 
-    `arguments` is None if no list was written, and [] for an aggregate's `(*)`.
+    `arguments` is None if no list was written, and [] for an aggregate's `(*)`. It omits OUT arguments.
     """
 
     names: list[str]
@@ -122,7 +122,7 @@ class FunctionSignature(Node):
 class UnsupportedStatement(Statement):
     """A PostgreSQL statement that Boreal does not support.
 
-    `name`, such as "CREATE FUNCTION", is used in the error message "... is not supported".
+    `name`, such as "CREATE RULE", is used in the error message "... is not supported".
     """
 
     name: str

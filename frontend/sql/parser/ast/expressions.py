@@ -18,13 +18,11 @@ LiftedKind = Literal["i4", "i8", "numeric", "string"]
 class ColumnReference(Expression):
     """A possibly qualified column name or star: `a`, `t.a`, `s.t.a`, `t.*` or `*`.
 
-    A bare `*` has empty `names` and `star` set. `variable` is the value of the PL/pgSQL variable with this name, if
-    there is one.
+    A bare `*` has empty `names` and `star` set.
     """
 
     names: list[str]
     star: bool = False
-    variable: Expression | None = None
 
 
 class Constant(Expression):

@@ -188,14 +188,19 @@ def parse_alter_named(parser: Parser, kind: str, names: list[str], position: int
     return ast.SetOwner(kind, names, parse_role(parser), position=position)
 
 
-def parse_function_signature(parser: Parser, *, aggregate: bool = False) -> ast.FunctionSignature:
-    """Parse `name [([mode] [name] type, ...)]`. An aggregate without arguments is written `name(*)`."""
-    position = parser.position
+def parse_function_name(parser: Parser) -> list[str]:
+    """Parse the possibly qualified name of a routine (`func_name` in gram.y)."""
     named_as_function = parser.type in TYPE_FUNCTION_NAMES or parser.ahead() == "."
     names = parser.qualified_name() if parser.type in COLUMN_NAMES else [parser.type_function_name()]
     if parser.type == "(" and not named_as_function:
         raise parser.error()
-    result = ast.FunctionSignature(names, position=position)
+    return names
+
+
+def parse_function_signature(parser: Parser, *, aggregate: bool = False) -> ast.FunctionSignature:
+    """Parse `name [([mode] [name] type, ...)]`. An aggregate without arguments is written `name(*)`."""
+    position = parser.position
+    result = ast.FunctionSignature(parse_function_name(parser), position=position)
     if not aggregate and parser.type != "(":
         return result
     parser.expect("(")
@@ -204,35 +209,42 @@ def parse_function_signature(parser: Parser, *, aggregate: bool = False) -> ast.
         parser.advance()
     elif aggregate or parser.type != ")":
         while True:
-            argument = _parse_function_argument(parser)
-            if argument is not None:
-                result.arguments.append(argument)
+            parameter = parse_parameter(parser)
+            if parameter.mode != "o":
+                result.arguments.append(parameter.type)
             if not parser.accept(","):
                 break
     parser.expect(")")
     return result
 
 
-def _parse_function_argument(parser: Parser) -> ast.TypeName | None:
-    """Parse `[mode] [name] type`. Return None for an OUT argument, which is not part of the signature."""
-    mode = parser.type if parser.type in ("in", "out", "inout", "variadic") else ""
-    if mode:
+_MODES: dict[str, Literal["i", "o", "b", "v"]] = {"in": "i", "out": "o", "inout": "b", "variadic": "v"}
+_AFTER_TYPE_NAME = frozenset({",", ")", "(", ".", "[", "%", "=", "EOF", "precision", "array", "default", "order"})
+
+
+def parse_parameter(parser: Parser) -> ast.RoutineParameter:
+    """Parse `[mode] [name] type` or `name mode type` (`func_arg` in gram.y)."""
+    position = parser.position
+    mode, name = _parse_mode(parser), ""
+    if parser.type in TYPE_FUNCTION_NAMES and parser.ahead() not in _AFTER_TYPE_NAME:
+        name = parser.type_function_name()
+        mode = mode or _parse_mode(parser)
+    return ast.RoutineParameter(name, parse_function_type(parser), mode or "i", position=position)
+
+
+def _parse_mode(parser: Parser) -> Literal["i", "o", "b", "v"] | None:
+    if parser.accept("in", "out"):
+        return "b"
+    mode = _MODES.get(parser.type)
+    if mode is not None:
         parser.advance()
-    following = parser.ahead()
-    if parser.type in TYPE_FUNCTION_NAMES and following not in (
-        ",",
-        ")",
-        "(",
-        ".",
-        "[",
-        "%",
-        "EOF",
-        "precision",
-        "array",
-    ):
-        parser.advance()
+    return mode
+
+
+def parse_function_type(parser: Parser) -> ast.TypeName:
+    """Parse a type name or `table.column%TYPE` (`func_type` in gram.y)."""
     name = parser.type_name()
-    if parser.type == "%":
+    if parser.type == "%" and len(name.names) > 1:
         parser.expect("%", "type")
         name.percent_type = True
-    return None if mode == "out" else name
+    return name

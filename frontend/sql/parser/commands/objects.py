@@ -1,6 +1,6 @@
 """Parser for schemas, DROP, COMMENT, and the forms of CREATE and ALTER that their first keywords do not identify.
 
-Statements that Boreal recognizes but does not support, such as CREATE FUNCTION and ALTER OPERATOR, become an
+Statements that Boreal recognizes but does not support, such as CREATE RULE and ALTER OPERATOR, become an
 `UnsupportedStatement`. Their text is skipped up to the semicolon, so syntax errors inside them are not reported.
 """
 
@@ -9,6 +9,7 @@ from __future__ import annotations
 from frontend.errors import SqlError, unsupported
 from frontend.sql.parser import ast
 from frontend.sql.parser.commands.clauses import parse_alter_named, parse_function_signature, parse_role
+from frontend.sql.parser.commands.routines import parse_create_routine
 from frontend.sql.parser.commands.tables import parse_create_sequence, parse_create_table
 from frontend.sql.parser.commands.views import parse_create_view
 from frontend.sql.parser.queries import Parser
@@ -17,7 +18,6 @@ from frontend.sql.parser.token_stream import COLUMN_NAMES
 # The keywords after CREATE, ALTER or DROP that identify an unsupported statement.
 UNSUPPORTED_KINDS = (
     ("access", "method"),
-    ("aggregate",),
     ("cast",),
     ("collation",),
     ("conversion",),
@@ -25,7 +25,6 @@ UNSUPPORTED_KINDS = (
     ("event", "trigger"),
     ("foreign", "data", "wrapper"),
     ("foreign", "table"),
-    ("function",),
     ("large", "object"),
     ("language",),
     ("trusted", "procedural", "language"),
@@ -34,8 +33,6 @@ UNSUPPORTED_KINDS = (
     ("operator", "class"),
     ("operator", "family"),
     ("operator",),
-    ("procedure",),
-    ("routine",),
     ("rule",),
     ("server",),
     ("statistics",),
@@ -52,7 +49,7 @@ UNSUPPORTED_KINDS = (
     ("user", "mapping"),
 )
 REPLACEABLE = frozenset(
-    ("aggregate", "function", "procedure", "language", "trusted", "procedural", "rule", "transform")
+    ("language", "trusted", "procedural", "rule", "transform")
 )
 REPLACEABLE |= {"trigger", "constraint"}
 
@@ -98,6 +95,8 @@ def parse_create(parser: Parser) -> ast.Statement:
         parser.expect("or", "replace")
         replace = True
     kind = parser.type
+    if kind in ("function", "procedure", "aggregate"):
+        return parse_create_routine(parser, position, replace)
     persistence, written = parser.persistence()
     if parser.type in ("view", "recursive"):
         return parse_create_view(parser, position, replace, persistence)
