@@ -17,7 +17,7 @@ from typing import Literal, NamedTuple, TypeVar
 import msgspec
 
 from frontend.errors import SqlError
-from storage.catalog.objects import AclEntry, CatalogObject, Database, Schema, Sequence, UserType
+from storage.catalog.objects import AclEntry, CatalogObject, Database, Routine, Schema, Sequence, UserType
 
 PUBLIC = 0
 """The grantee OID of the PUBLIC pseudo-role, which includes every role."""
@@ -84,6 +84,8 @@ def acl_kind(item: CatalogObject) -> AclKind:
         return "database"
     if isinstance(item, UserType):
         return "type"
+    if isinstance(item, Routine):
+        return "function"
     return "sequence" if isinstance(item, Sequence) else "table"
 
 

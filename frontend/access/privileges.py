@@ -35,6 +35,7 @@ from frontend.access.acl import (
     parse_privileges,
 )
 from frontend.builtin import catalog_rows
+from frontend.builtin.lookup import is_routine
 from frontend.errors import SqlError
 from storage.catalog.catalog import Catalog
 from storage.catalog.objects import (
@@ -50,7 +51,9 @@ from storage.catalog.objects import (
     Index,
     Relation,
     Role,
+    Routine,
     Schema,
+    SchemaMember,
     Sequence,
     Table,
     UserType,
@@ -259,6 +262,17 @@ class Principal:
         """Return the role's privileges on a built-in object."""
         return self.held(builtin_access(self.catalog, kind, oid))
 
+    def function_privileges(self, oid: int) -> frozenset[str]:
+        """Return the role's privileges on a function, built in or user-defined. It has none on one that is dropped."""
+        routine = self.catalog.objects.get(oid)
+        if isinstance(routine, Routine):
+            return self.held(access_of(routine))
+        return frozenset() if is_routine(oid) and not self.is_superuser else self.builtin_privileges("function", oid)
+
+    def may_execute(self, oid: int) -> bool:
+        """Check whether the role may call the function with this pg_proc OID."""
+        return "X" in self.function_privileges(oid)
+
     def type_privileges(self, oid: int) -> frozenset[str]:
         """Return the role's privileges on a type. An array type has the privileges of its element type."""
         made = self.catalog.user_type(oid)
@@ -422,6 +436,8 @@ def object_kind(item: CatalogObject | BuiltinRelation) -> str:
     """Return the object's kind as named in messages: table, view, index, sequence, schema, role, database, or type."""
     if isinstance(item, UserType):
         return "type"
+    if isinstance(item, SchemaMember):
+        return item.kind_name
     if isinstance(item, CatalogObject):
         return str(type(item).__struct_config__.tag)
     return "view" if item.oid in catalog_rows.system_view_oids() else "table"

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
+from frontend.builtin.lookup import is_routine
 from frontend.builtin.procs import Proc, proc_by_oid
 
 WITH_EFFECTS = frozenset({
@@ -59,8 +60,11 @@ def is_declared_harmless(proc: Proc) -> bool:
 
 
 def first_with_effects(functions: Iterable[int], *, is_rollback_only: bool = False) -> str | None:
-    """Return "name()" for one of these functions (pg_proc OIDs) that may have effects, or None if none may."""
-    for proc in map(proc_by_oid, sorted(functions)):
+    """Return "name()" for one of these functions (pg_proc OIDs) that may have effects, or None if none may.
+
+    User-defined routines are ignored, because each statement and expression in their bodies is checked.
+    """
+    for proc in [proc_by_oid(oid) for oid in sorted(functions) if not is_routine(oid)]:
         if is_rollback_only and proc.name in ("nextval", "setval"):  # such a session has private sequences
             continue
         if proc.name in WITH_EFFECTS or (proc.volatility == "v" and not is_declared_harmless(proc)):

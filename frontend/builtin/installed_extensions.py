@@ -48,12 +48,3 @@ def schema_of(catalog: Catalog, key: str) -> str:
     `key` is the extension's name, or `extension.function` for one of its functions.
     """
     return catalog.objects[catalog.extensions[key.partition(".")[0]].schema].name
-
-
-def written_name(catalog: Catalog, proc: Proc) -> tuple[str | None, str]:
-    """Return the (schema, name) that identifies a function under any search path.
-
-    The schema is None for functions in pg_catalog.
-    """
-    owner, _, name = proc.name.rpartition(".")
-    return (schema_of(catalog, owner) if owner in catalog.extensions else owner or None), name

@@ -26,8 +26,11 @@ import msgspec
 
 from frontend.builtin.extensions import EXTENSIONS
 from frontend.builtin.newer_functions import LATER_FUNCTIONS
+from storage.catalog.objects import FIRST_USER_OID
 
 Row = TypeVar("Row")
+
+ROUTINE_PREFIX = "routine."
 
 
 class Proc(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -354,8 +357,11 @@ def procs_by_name(name: str) -> list[Proc]:
 def signature_of(proc: Proc) -> str:
     """Return the function's registry key, such as "array_length(anyarray,int4)".
 
-    The format is `name(type,type)`, with the internal type names of pg_type.
+    The format is `name(type,type)`, with the internal type names of pg_type. A user-defined routine has no entry in the
+    registry, and its key matches none.
     """
+    if proc.oid >= FIRST_USER_OID:
+        return f"{ROUTINE_PREFIX}{proc.name}()"
     names = _type_names()
     return f"{proc.name}({','.join([names[oid] for oid in proc.argument_types])})"
 
@@ -401,3 +407,10 @@ def cast_between(source: int, target: int) -> Cast | None:
 def type_name(oid: int) -> str:
     """Return pg_type.typname of a built-in type, or raise KeyError."""
     return _type_names()[oid]
+
+
+def builtin_element(oid: int) -> int:
+    """Return the element type of a built-in array type, or 0 for any other type."""
+    names = _type_names()
+    name = names.get(oid, "")
+    return next((other for other in names if f"_{names[other]}" == name), 0) if name.startswith("_") else 0

@@ -19,6 +19,7 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
     from contextlib import AbstractContextManager
 
+    from frontend.evaluation.routines import Routines
     from frontend.evaluation.system_information import SystemInformation
     from storage.catalog.catalog import Catalog
 
@@ -73,10 +74,10 @@ class Context(Protocol):
         or at an older snapshot.
         """
 
-    def acting_as(self, role: int, schema: str) -> AbstractContextManager[None]:
+    def acting_as(self, role: int, schema: str = "") -> AbstractContextManager[None]:
         """Return a context manager that switches to `role` and searches `schema` before all other schemas.
 
-        Objects that a statement creates inside the context belong to `role`.
+        Objects that a statement creates inside the context belong to `role`, and SET ROLE is refused.
         """
 
     @property
@@ -155,6 +156,10 @@ class Context(Protocol):
     @property
     def system(self) -> SystemInformation:
         """Return the runtime state that the system catalog shows, such as settings, sessions, and sizes."""
+
+    @property
+    def routines(self) -> Routines:
+        """Return the part of the session that runs user-defined routines."""
 
     def notice(
         self,

@@ -152,6 +152,7 @@ _BEHAVIORS: dict[int, TypeBehavior] = {
 _BEHAVIORS[type_oids.CASELESS_TEXT] = replace(
     characters.BEHAVIORS[oids.TEXT], sort_key=lower_ascii, hash_key=lower_ascii
 )
+_BEHAVIORS[oids.REFCURSOR] = characters.BEHAVIORS[oids.TEXT]
 _BEHAVIORS[type_oids.HSTORE] = hstore.BEHAVIOR
 _PLAIN_BOUND = replace(characters.BEHAVIORS[oids.TEXT], hash_key=ranges.plain_key)
 for _kind in ranges.RANGE_FORMS.values():

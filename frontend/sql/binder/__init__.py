@@ -14,6 +14,7 @@ follow the structure of PostgreSQL's parse analysis:
 - `expressions`: dispatch by node type, literals, CASE, arrays and so on.
 - `predicates`: IN, LIKE, BETWEEN, row comparisons, ANY.
 - `calls`, `aggregates`, `windows`: function calls, GROUP BY, OVER.
+- `variables`, `procedures`: the variables of a routine; the arguments of CALL.
 - `operations`: construction of call nodes.
 - `targets`, `frontend.sql.binder.column_names`: select lists, and the names of columns without AS.
 - `sorting`: ORDER BY.
@@ -40,11 +41,11 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Literal
 
 from frontend.errors import unsupported
-from frontend.sql.binder import calls, json_syntax, predicates
+from frontend.sql.binder import calls, json_syntax, predicates, procedures
 from frontend.sql.binder.dml import bind_modification
 from frontend.sql.binder.merge import bind_merge
 from frontend.sql.binder.queries import bind_query
-from frontend.sql.binder.statement import StatementBinding
+from frontend.sql.binder.statement import StatementBinding, Variables
 from frontend.sql.binder.stored_expressions import BoundExpression, bind_expression
 from frontend.sql.binder.types import Types
 from frontend.sql.parser import ast
@@ -65,7 +66,7 @@ __all__ = [
 ]
 
 # Importing these modules registers their binding functions in the expression dispatch table.
-_RULES = (calls, json_syntax, predicates)
+_RULES = (calls, json_syntax, predicates, procedures)
 
 
 def _with_base_type(column: logical.Column, types: Types) -> logical.Column:
@@ -83,6 +84,7 @@ def bind(
     context: Context,
     lifted: bool = False,
     stored: bool = False,
+    variables: Variables | None = None,
 ) -> logical.BoundStatement:
     """Resolve the names and types of a SELECT, VALUES, INSERT, UPDATE, DELETE or MERGE into a logical plan.
 
@@ -95,11 +97,12 @@ def bind(
         lifted: Whether the statement's Parameter nodes stand for literals that were extracted for plan caching.
         stored: Whether the statement comes from the catalog. Such a statement was checked when it was created, so its
             names require no schema privileges.
+        variables: For a statement in a routine's body, its variables, which replace `parameter_types`.
 
     Raises:
         SqlError: The errors of PostgreSQL's parse analysis, or 0A000 for a feature that Boreal does not support.
     """
-    binding = StatementBinding(catalog, search_path, system, context, parameter_types, lifted)
+    binding = StatementBinding(catalog, search_path, system, context, parameter_types, lifted, variables)
     binding.view_depth = int(stored)
     command: Literal["SELECT", "INSERT", "UPDATE", "DELETE", "MERGE"]
     columns: tuple[logical.Column, ...]

@@ -49,7 +49,7 @@ def bind_aggregate(
                 )
     call = logical.AggregateCall(
         proc_oid=proc.oid,
-        signature=signature(proc.oid),
+        signature=signature(proc),
         arguments=tuple(arguments),
         type=result,
         distinct=node.distinct,
@@ -133,7 +133,7 @@ def bind_ordered_set(
     )
     call = logical.AggregateCall(
         proc_oid=proc.oid,
-        signature=signature(proc.oid),
+        signature=signature(proc),
         arguments=tuple([key.expression for key in keys]),
         type=result,
         filter=bind_filter(query, node),

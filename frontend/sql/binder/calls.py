@@ -10,25 +10,25 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from dataclasses import replace
-from functools import cache
+from functools import lru_cache
+from typing import Any
 
-from frontend.builtin.installed_extensions import extension_function, schema_of
-from frontend.builtin.procs import Proc, aggregate_by_oid, procs_by_name
-from frontend.errors import SqlError
+from frontend.builtin.lookup import is_routine, written_name
+from frontend.builtin.procs import Proc, aggregate_by_oid
+from frontend.errors import SqlError, unsupported
 from frontend.sql.binder.clauses import LATERAL_HINT, check_aggregate, check_set_returning
 from frontend.sql.binder.coercion import apply_typmod, cast_path, coerce, coerce_to, to_boolean
 from frontend.sql.binder.expressions import bind, binds
 from frontend.sql.binder.operations import call, call_by_name, require_equality, signature
 from frontend.sql.binder.polymorphism import unify
 from frontend.sql.binder.range_constructors import construct
-from frontend.sql.binder.resolution import Candidate, exact_function, find_function, missing_function
+from frontend.sql.binder.resolution import Candidate, call_signature, find_function, missing_function, visible_functions
 from frontend.sql.binder.statement import Query, StatementBinding, reference
-from frontend.sql.binder.types import Types
+from frontend.sql.binder.types import POLYMORPHIC
 from frontend.sql.parser import ast
 from frontend.sql.plan import logical
-from frontend.sql.plan.walk import free_columns
+from frontend.sql.plan.walk import free_columns, map_children
 from frontend.types import oids
-from storage.catalog.objects import ExtensionType
 
 ARGUMENTS_MAX = 100
 
@@ -72,7 +72,7 @@ def bind_any_call(
             "54023", f"cannot pass more than {ARGUMENTS_MAX} arguments to a function", position=position or None
         )
     sets_before = len(query.set_returning)
-    arguments, argument_names = _bind_arguments(query, node.arguments)
+    arguments, argument_names = bind_arguments(query, node.arguments)
     if not argument_names:
         # JDBC's {? = call f(?)} passes its OUT parameter as a void argument. PostgreSQL also ignores it.
         arguments = [item for item in arguments if item.type != oids.VOID or not isinstance(item, logical.ParameterRef)]
@@ -81,25 +81,14 @@ def bind_any_call(
     if named_by is not None:
         name = named_by(given)
     names: Sequence[str] = node.names if named_by is None else ["pg_catalog", name]
-    if len(names) > 1 and names[-2] in ("sys", "information_schema"):
-        names = [f"{names[-2]}.{name}"]
-    elif binding.catalog.extensions or (len(names) > 1 and names[-2] != "pg_catalog"):
-        constructed = _constructed_range(query, node, arguments, argument_names) if len(names) > 1 else None
-        if constructed is not None:
-            return constructed
-        names = _outside_of_catalog(query, node, names, given, argument_names)
-    if (
-        not node.within_group
-        and not node.star
-        and not argument_names
-        and not node.variadic
-        and len(given) == 1
-        and names is node.names
-    ):
-        as_cast = _function_style_cast(binding, name, arguments[0], position)
-        if as_cast is not None and not (node.distinct or node.order_by or node.filter or node.over):
+    procs = visible_functions(binding, names, position)
+    is_plain = not (node.within_group or node.star or node.distinct or node.order_by or node.filter or node.over)
+    if is_plain and not (argument_names or node.variadic) and len(given) == 1 and names is node.names:
+        is_exact = any(proc.argument_types == tuple(given) for proc in procs)
+        as_cast = None if is_exact else _function_style_cast(binding, names, arguments[0], position)
+        if as_cast is not None:
             return as_cast
-    candidate = find_function(binding, names, given, argument_names, node.variadic, position)
+    candidate = find_function(binding, names, given, argument_names, node.variadic, position, procs)
     if candidate is None:
         if len(arguments) == 1 and not argument_names and not node.star:
             field = _field_of(query, arguments[0], name, position)
@@ -110,14 +99,19 @@ def bind_any_call(
             return constructed
         raise missing_function(binding, node.names, given, argument_names, position)
     proc = candidate.proc
-    binding.functions.add(proc.oid)
+    binding.use_function(proc)
+    if proc.kind == "p":
+        shown = call_signature(binding, node.names, given, argument_names)
+        hint = "To call a procedure, use CALL."
+        raise SqlError("42809", f"{shown} is a procedure", hint=hint, position=position or None)
     _check_decoration(node, proc, name)
-    declared, result = unify(binding, given, candidate.arguments, proc.result_type)
     if proc.kind == "a" and node.within_group:
         from frontend.sql.binder.aggregates import bind_ordered_set
 
+        declared, result = unify(binding, given, candidate.arguments, proc.result_type)
         return bind_ordered_set(query, node, proc, arguments, sort_arguments, declared, result)
-    converted = _convert(binding, candidate, arguments, declared, node.variadic, given)
+    converted, result = convert_arguments(binding, candidate, arguments, node.variadic)
+    note_call(binding, candidate, given, position)
     if node.over is not None and proc.kind in "aw":
         from frontend.sql.binder.windows import bind_window_call
 
@@ -133,20 +127,33 @@ def bind_any_call(
         from frontend.sql.binder.aggregates import bind_aggregate
 
         return bind_aggregate(query, node, proc, converted, result)
+    columns = output_columns(binding, proc, [item.type for item in converted])
     if proc.returns_set:
-        if proc.volatility == "v":
-            binding.volatile = True
         return logical.SetReturningCall(
             type=result,
             proc_oid=proc.oid,
-            signature=signature(proc.oid),
+            signature=signature(proc),
             arguments=tuple(converted),
             strict=proc.is_strict,
             volatile=proc.volatility,  # type: ignore[arg-type]
-            columns=output_columns(binding.types, proc, declared),
+            columns=columns,
             position=position,
         )
-    return call(binding, proc, result, converted, variadic=node.variadic, position=position)
+    bound = call(binding, proc, result, converted, variadic=node.variadic, position=position)
+    return replace(bound, columns=columns) if columns else bound
+
+
+def note_call(binding: StatementBinding, candidate: Candidate, given: Sequence[int], position: int) -> None:
+    """Record how a call was resolved, if the statement will be stored as text."""
+    spelling, proc = binding.spelling, candidate.proc
+    schema = None if spelling is None or binding.view_depth else written_name(binding.catalog, proc)[0]
+    if spelling is None or schema is None:
+        return
+    spelling.functions[position] = schema
+    if is_routine(proc.oid):
+        pairs = zip(given, candidate.arguments, strict=True)
+        casts = [0 if wanted == oid or binding.types.fact(wanted).kind == "p" else wanted for oid, wanted in pairs]
+        spelling.routines[position] = proc.oid, casts
 
 
 def _constructed_range(
@@ -157,50 +164,27 @@ def _constructed_range(
     return construct(query.binding, node.names, arguments, node.variadic, node.position)
 
 
-def output_columns(types: Types, proc: Proc, declared: Sequence[int]) -> tuple[logical.Column, ...]:
-    """Return the result columns of a function with several OUT arguments, otherwise ().
+def output_columns(binding: StatementBinding, proc: Proc, given: Sequence[int]) -> tuple[logical.Column, ...]:
+    """Return the result columns of a procedure, or of a function with several OUT parameters; otherwise ().
 
-    Polymorphic types are resolved to concrete types. All column ids are 0.
+    Polymorphic types are resolved for the argument types `given`. All column ids are 0.
     """
     columns = proc.output_columns
-    if len(columns) < 2:
+    if len(columns) < (1 if proc.kind == "p" else 2):
         return ()
-    concrete = dict(zip(proc.argument_types, declared, strict=False))
-    if oids.ANYARRAY in concrete:
-        concrete.setdefault(oids.ANYELEMENT, types.element(concrete[oids.ANYARRAY]))
-    return tuple([logical.Column(id=0, name=name, type=concrete.get(oid, oid), typmod=-1) for name, oid in columns])
+    return tuple(
+        logical.Column(id=0, name=name, type=concrete_type(binding, proc.argument_types, given, oid))
+        for name, oid in columns
+    )
 
 
-def _outside_of_catalog(
-    query: Query, node: ast.FunctionCall, names: Sequence[str], given: Sequence[int], argument_names: Sequence[str]
-) -> Sequence[str]:
-    """Return the lookup name for a function that may belong to an extension."""
-    binding = query.binding
-    if names[-2:-1] == ["pg_catalog"]:
-        return names
-    is_known = len(names) == 1 and bool(procs_by_name(names[0]))
-    if is_known and not any(isinstance(binding.catalog.user_type(oid), ExtensionType) for oid in given):
-        return names
-    key = extension_function(binding.catalog, binding.search_path, names)
-    if is_known and (key is None or not any(set(given) & set(proc.argument_types) for proc in procs_by_name(key))):
-        return names  # an extension's overload of this name, if any, applies only to its own types
-    if key is not None:
-        if binding.spelling is not None and not binding.view_depth:
-            binding.spelling.functions[node.position] = schema_of(binding.catalog, key)
-        return [key]
-    if len(names) > 1:
-        _check_schema(query, node)
-        raise missing_function(binding, names, given, argument_names, node.position)
-    return names
+def concrete_type(binding: StatementBinding, declared: Sequence[int], given: Sequence[int], oid: int) -> int:
+    """Resolve a possibly polymorphic type for a call whose arguments, converted, have the types `given`."""
+    return unify(binding, given, declared, oid)[1] if oid in POLYMORPHIC else oid
 
 
-def _check_schema(query: Query, node: ast.FunctionCall) -> None:
-    schema = node.names[-2]
-    if schema not in ("pg_catalog", "information_schema", "sys") and query.binding.catalog.schema(schema) is None:
-        raise SqlError("3F000", f'schema "{schema}" does not exist', position=node.position or None)
-
-
-def _bind_arguments(query: Query, nodes: Sequence[ast.Expression]) -> tuple[list[logical.Expression], list[str]]:
+def bind_arguments(query: Query, nodes: Sequence[ast.Expression]) -> tuple[list[logical.Expression], list[str]]:
+    """Bind the arguments of a call, and return (their values, the names of the trailing named ones)."""
     values: list[logical.Expression] = []
     names: list[str] = []
     for node in nodes:
@@ -219,16 +203,14 @@ def _bind_arguments(query: Query, nodes: Sequence[ast.Expression]) -> tuple[list
 
 
 def _function_style_cast(
-    binding: StatementBinding, name: str, argument: logical.Expression, position: int
+    binding: StatementBinding, names: Sequence[str], argument: logical.Expression, position: int
 ) -> logical.Expression | None:
     """Bind `type(value)` as a cast, or return None if the call is not one.
 
-    The call is a cast if no function matches exactly, and the argument is an untyped literal or converts without a cast
-    function.
+    The call is a cast if the argument is an untyped literal or converts without a cast function. The caller has found
+    no function that matches exactly.
     """
-    if exact_function(name, (argument.type,)):
-        return None
-    target = binding.types.lookup([name], ("pg_catalog",))
+    target = binding.types.lookup(names[-1:], ("pg_catalog",)) if names[-2:-1] in ([], ["pg_catalog"]) else None
     if target is None or binding.types.fact(target).kind == "p":
         return None
     if argument.type != oids.UNKNOWN:
@@ -253,13 +235,13 @@ def _field_of(query: Query, argument: logical.Expression, name: str, position: i
 def call_on_value(query: Query, name: str, operand: logical.Expression, position: int) -> logical.Expression | None:
     """Bind `(value).name` as the call `name(value)`, or return None if there is no such function."""
     binding = query.binding
-    if not procs_by_name(name):
-        return None
-    candidate = find_function(binding, [name], [operand.type])
+    procs = visible_functions(binding, [name], position)
+    candidate = find_function(binding, [name], [operand.type], procs=procs)
     if candidate is None or candidate.proc.kind != "f" or candidate.proc.returns_set:
         return None
-    declared, result = unify(binding, [operand.type], candidate.arguments, candidate.proc.result_type)
-    converted = _convert(binding, candidate, [operand], declared, False, [operand.type])
+    if binding.spelling is not None and not binding.view_depth and written_name(binding.catalog, candidate.proc)[0]:
+        raise unsupported(f"a call of {name}() in field notation in a stored definition", position=position or None)
+    converted, result = convert_arguments(binding, candidate, [operand])
     return call(binding, candidate.proc, result, converted, position=position)
 
 
@@ -272,8 +254,7 @@ def call_resolved(
     candidate = find_function(binding, names, given, position=position)
     if candidate is None:
         raise missing_function(binding, names, given, (), position)
-    declared, result = unify(binding, given, candidate.arguments, candidate.proc.result_type)
-    converted = _convert(binding, candidate, arguments, declared, False, given)
+    converted, result = convert_arguments(binding, candidate, arguments)
     return call(binding, candidate.proc, result, converted, position=position)
 
 
@@ -281,8 +262,6 @@ def _check_decoration(node: ast.FunctionCall, proc: Proc, name: str) -> None:
     """Raise an error if the call's clauses (DISTINCT, FILTER, OVER, …) do not suit the function's kind."""
     position = node.position or None
     shown = ".".join(node.names[-1:]) if node.syntax or len(node.names) == 1 else ".".join(node.names)
-    if proc.kind == "p":
-        raise SqlError("42809", f"{shown} is a procedure", hint="To call a procedure, use CALL.", position=position)
     if proc.kind == "w" and node.over is None:
         raise SqlError("42809", f"window function {shown} requires an OVER clause", position=position)
     if proc.kind == "w" and node.within_group:
@@ -312,7 +291,7 @@ def _check_decoration(node: ast.FunctionCall, proc: Proc, name: str) -> None:
 
 def _check_aggregate_kind(node: ast.FunctionCall, proc: Proc, shown: str) -> None:
     position = node.position or None
-    kind = aggregate_by_oid(proc.oid).kind
+    kind = "n" if is_routine(proc.oid) else aggregate_by_oid(proc.oid).kind
     if kind != "n" and not node.within_group:
         raise SqlError("42809", f"WITHIN GROUP is required for ordered-set aggregate {shown}", position=position)
     if kind != "n" and node.over is not None:
@@ -327,19 +306,25 @@ def _check_aggregate_kind(node: ast.FunctionCall, proc: Proc, shown: str) -> Non
         )
 
 
-def _convert(
+def convert_arguments(
     binding: StatementBinding,
     candidate: Candidate,
     arguments: Sequence[logical.Expression],
-    declared: Sequence[int],
-    explicit_variadic: bool,
-    given: Sequence[int],
-) -> list[logical.Expression]:
-    """Coerce and order the arguments, collect variadic ones into an array, and fill in defaults."""
-    proc = candidate.proc
-    if explicit_variadic and proc.variadic == oids.ANY and not binding.types.element(given[-1]):
+    explicit_variadic: bool = False,
+) -> tuple[list[logical.Expression], int]:
+    """Order the arguments, fill in defaults, convert them and collect variadic ones into an array.
+
+    Return (the arguments, the result type).
+    """
+    proc, declared = candidate.proc, candidate.arguments
+    if explicit_variadic and proc.variadic == oids.ANY and not binding.types.element(arguments[-1].type):
         raise SqlError("42804", "VARIADIC argument must be an array", position=arguments[-1].position or None)
-    converted = [coerce(binding, argument, wanted, "i") for argument, wanted in zip(arguments, declared, strict=True)]
+    if candidate.order is not None or len(arguments) < proc.argument_count:
+        given = dict(zip(candidate.order or range(len(arguments)), arguments, strict=True))
+        declared = proc.argument_types
+        arguments = [given.get(place) or _default_argument(binding, proc, place) for place in range(len(declared))]
+    wanted, result = unify(binding, [item.type for item in arguments], declared, proc.result_type)
+    converted = [coerce(binding, argument, oid, "i") for argument, oid in zip(arguments, wanted, strict=True)]
     if candidate.variadic_count and proc.variadic != oids.ANY:
         fixed = len(converted) - candidate.variadic_count
         members = converted[fixed:]
@@ -347,26 +332,11 @@ def _convert(
         if not array:
             name = binding.types.name(members[0].type)
             raise SqlError("42704", f"could not find array type for data type {name}")
-        gathered = logical.ArrayConstructor(type=array, elements=tuple(members), position=members[0].position)
-        return [*converted[:fixed], gathered]
-    if candidate.order is not None:
-        slots: list[logical.Expression | None] = [None] * proc.argument_count
-        for place, value in zip(candidate.order, converted, strict=True):
-            slots[place] = value
-        first = proc.argument_count - proc.default_count
-        return [
-            value if value is not None else default_argument(binding, proc, place - first)
-            for place, value in enumerate(slots)
-        ]
-    if len(converted) < proc.argument_count and not candidate.variadic_count:
-        first = proc.argument_count - proc.default_count
-        converted.extend(
-            default_argument(binding, proc, place - first) for place in range(len(converted), proc.argument_count)
-        )
-    return converted
+        converted[fixed:] = [logical.ArrayConstructor(type=array, elements=tuple(members), position=members[0].position)]
+    return converted, result
 
 
-@cache
+@lru_cache(1000)
 def _parsed_defaults(text: str) -> tuple[ast.Expression, ...]:
     from frontend.sql.parser.statements import parse_expression
 
@@ -375,12 +345,20 @@ def _parsed_defaults(text: str) -> tuple[ast.Expression, ...]:
     return tuple(parsed.elements)
 
 
-def default_argument(binding: StatementBinding, proc: Proc, place: int) -> logical.Expression:
-    """Bind a default argument. `place` is a 0-based index among the arguments that have defaults."""
+def _default_argument(binding: StatementBinding, proc: Proc, place: int) -> logical.Expression:
+    """Bind the default of the parameter with the 0-based index `place`."""
     assert proc.default_expressions is not None
-    wanted = proc.argument_types[proc.argument_count - proc.default_count + place]
-    value = bind(Query(binding), _parsed_defaults(proc.default_expressions)[place])
-    return replace(coerce(binding, value, wanted, "i"), position=0)
+    with binding.inside_view(proc.name):
+        value = bind(Query(binding), _parsed_defaults(proc.default_expressions)[place - proc.argument_count])
+        if (wanted := proc.argument_types[place]) not in POLYMORPHIC:
+            value = coerce(binding, value, wanted, "a")
+    without_positions: logical.Expression = _without_positions(value)
+    return without_positions
+
+
+def _without_positions(node: Any) -> Any:
+    node = map_children(node, _without_positions)
+    return replace(node, position=0) if isinstance(node, logical.Expression) else node
 
 
 # ── functions without parentheses ───────────────────────────────────────────────────────────────────────────────────

@@ -13,6 +13,7 @@ from dataclasses import replace
 from functools import cache
 from typing import Literal
 
+from frontend.builtin.lookup import may_call_routine
 from frontend.builtin.procs import proc_by_signature
 from frontend.errors import SqlError
 from frontend.sql.binder.statement import StatementBinding
@@ -184,6 +185,8 @@ def _depend_on_domain(binding: StatementBinding, oid: int) -> None:
     record = binding.catalog.user_type(oid)
     while isinstance(record, Domain):
         binding.use_relation(record.oid, record.version)
+        if any(may_call_routine(binding.catalog, check.expression) for check in record.constraints):
+            binding.calls_routines = True
         record = binding.catalog.user_type(record.type) if not element_of(record.type) else None
 
 

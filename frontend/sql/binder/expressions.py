@@ -25,6 +25,7 @@ from frontend.sql.binder.coercion import (
 )
 from frontend.sql.binder.operations import call_by_name, comparison_between, leftmost, make_operator
 from frontend.sql.binder.statement import Query
+from frontend.sql.binder.variables import find_variable, variable_or_column
 from frontend.sql.parser import ast
 from frontend.sql.plan import logical
 from frontend.types import oids
@@ -76,7 +77,14 @@ def without_sets(query: Query, construct: str) -> Iterator[None]:
 
 @binds(ast.ColumnReference)
 def bind_column(query: Query, node: ast.ColumnReference) -> logical.Expression:
-    """Bind a possibly qualified name as a column or a whole-row reference."""
+    """Bind a possibly qualified name as a column, a whole-row reference or a routine's variable."""
+    binding = query.binding
+    if binding.variables is not None and not binding.view_depth and tuple(node.names) in binding.variables.references:
+        return variable_or_column(query, node, _bind_column)
+    return _bind_column(query, node)
+
+
+def _bind_column(query: Query, node: ast.ColumnReference) -> logical.Expression:
     if query.kind == "DEFAULT":
         raise SqlError("0A000", "cannot use column reference in DEFAULT expression", position=node.position or None)
     names = node.names
@@ -85,12 +93,6 @@ def bind_column(query: Query, node: ast.ColumnReference) -> logical.Expression:
         return _bind_star(query, node)
     if len(names) == 1:
         found = scopes.find_column(query, names[0], position)
-        if node.variable is not None:
-            if found is not None:
-                detail = "It could refer to either a PL/pgSQL variable or a table column."
-                message = f'column reference "{names[0]}" is ambiguous'
-                raise SqlError("42702", message, detail=detail, position=position or None)
-            return bind(query, node.variable)
         if found is not None:
             spelling = query.binding.spelling
             if spelling is not None and not query.binding.view_depth:
@@ -168,7 +170,7 @@ def _parsed(query: Query, type_oid: int, text: str, position: int) -> logical.Co
 @binds(ast.Parameter)
 def bind_parameter(query: Query, node: ast.Parameter) -> logical.Expression:
     """Bind $n, or a literal that was replaced by a parameter for plan caching."""
-    return query.binding.parameter(node)
+    return find_variable(query, (f"${node.number}",), node.position) or query.binding.parameter(node)
 
 
 @binds(ast.SetToDefault)

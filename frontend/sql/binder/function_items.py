@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import replace
 
-from frontend.builtin.procs import proc_by_oid
+from frontend.builtin.lookup import function_by_oid
 from frontend.errors import SqlError, unsupported
-from frontend.sql.binder.calls import bind_any_call, output_columns
+from frontend.sql.binder.calls import bind_any_call
 from frontend.sql.binder.coercion import coerce
 from frontend.sql.binder.column_names import label
 from frontend.sql.binder.expressions import bind, check_collation
@@ -108,7 +108,7 @@ def _bind_one(
     name = label(node, binding.subquery_labels)
     outputs: list[logical.Column] = []
     if isinstance(bound, logical.SetReturningCall | logical.Call):
-        proc = proc_by_oid(bound.proc_oid)
+        proc = function_by_oid(binding.catalog, bound.proc_oid)
         outputs = [
             logical.Column(id=0, name=output_name, type=output_type) for output_name, output_type in proc.output_columns
         ]
@@ -118,11 +118,8 @@ def _bind_one(
     if row_fields is not None:
         return _as_rows(bound, row_fields), [(item.name, item.type, item.typmod) for item in row_fields], False
     if bound.type == oids.RECORD:
-        if isinstance(bound, logical.SetReturningCall) and bound.columns:
+        if isinstance(bound, logical.SetReturningCall | logical.Call) and bound.columns:
             columns: Sequence[logical.Column] = bound.columns
-        elif isinstance(bound, logical.Call) and len(outputs) > 1:
-            proc = proc_by_oid(bound.proc_oid)
-            columns = output_columns(binding.types, proc, [item.type for item in bound.arguments])
         else:
             raise SqlError(
                 "42601",
@@ -130,7 +127,7 @@ def _bind_one(
                 position=node.position or None,
             )
         return _as_rows(bound, columns), [(item.name, item.type, item.typmod) for item in columns], False
-    if len(outputs) == 1:
+    if len(outputs) == 1 and outputs[0].name in (proc.argument_names or ()):
         name = outputs[0].name
     elif alias is not None:
         name = alias.name

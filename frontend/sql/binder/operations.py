@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from functools import cache
 from typing import Literal, cast
 
+from frontend.builtin.lookup import is_routine
 from frontend.builtin.procs import Proc, proc_by_oid, procs_by_name, signature_of
 from frontend.errors import SqlError
 from frontend.sql.binder.coercion import coerce
@@ -18,9 +19,13 @@ from frontend.types.pg_type import UNEQUAL, UNORDERED
 Volatility = Literal["i", "s", "v"]
 
 
+def signature(proc: Proc) -> str:
+    """Return the signature under which a function is registered, such as "abs(int4)"."""
+    return signature_of(proc) if is_routine(proc.oid) else _builtin_signature(proc.oid)
+
+
 @cache
-def signature(oid: int) -> str:
-    """Return the signature under which the function with this pg_proc OID is registered, such as "abs(int4)"."""
+def _builtin_signature(oid: int) -> str:
     return signature_of(proc_by_oid(oid))
 
 
@@ -36,14 +41,12 @@ def call(
     typmod: int = -1,
 ) -> logical.Call:
     """Build a call of `proc`. The arguments must already have the declared types."""
-    binding.functions.add(proc.oid)
-    if proc.volatility == "v":
-        binding.volatile = True
+    binding.use_function(proc)
     return logical.Call(
         type=result,
         typmod=typmod,
         proc_oid=proc.oid,
-        signature=signature(proc.oid),
+        signature=signature(proc),
         arguments=tuple(arguments),
         strict=proc.is_strict,
         volatile=cast(Volatility, proc.volatility),

@@ -12,10 +12,11 @@ second time costs one dictionary lookup.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import TypeVar
 
 from frontend.builtin.installed_extensions import extension_operators
+from frontend.builtin.lookup import functions_named, is_routine, written_name
 from frontend.builtin.procs import Operator, Proc, operator_named, operators_by_name, proc_by_oid, procs_by_name
 from frontend.errors import SqlError
 from frontend.sql.binder.coercion import can_coerce
@@ -33,12 +34,14 @@ class Candidate:
         arguments: The declared type for each actual argument.
         variadic_count: The number of trailing arguments that are collected into the variadic array.
         order: For named notation, the parameter position of each actual argument. None for positional notation.
+        is_ambiguous: Another function of the same schema takes the same arguments, because of defaults or VARIADIC.
     """
 
     proc: Proc
     arguments: tuple[int, ...]
     variadic_count: int = 0
     order: tuple[int, ...] | None = None
+    is_ambiguous: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -261,59 +264,77 @@ def find_function(
     argument_names: Sequence[str] = (),
     variadic: bool = False,
     position: int = 0,
+    procs: Sequence[Proc] | None = None,
 ) -> Candidate | None:
-    """Resolve a call to a pg_catalog function, or return None. Raise 42725 if it is ambiguous."""
-    given = [binding.types.plain(oid) for oid in given]
-    name = names[-1]
-    key = (name, tuple(given), variadic)
-    if not argument_names:
-        known = _function_cache.get(key)
-        if known is not None:
-            return known
-    candidates = _candidates(name, len(given), argument_names, variadic)
+    """Resolve a call, or return None if no function matches. Raise 42725 if it is ambiguous.
+
+    Args:
+        procs: The functions to choose from (`visible_functions`). None means those of pg_catalog.
+    """
+    given = [binding.types.plain(oid) for oid in given] if procs is None else _argument_types(binding, procs, given)
+    builtin = procs_by_name(names[-1])
+    is_cached = not argument_names and (procs is None or procs == builtin)
+    key = (names[-1], tuple(given), variadic)
+    if is_cached and (known := _function_cache.get(key)) is not None:
+        return known
+    candidates = _candidates(binding, builtin if procs is None else procs, len(given), argument_names, variadic)
     chosen = next((item for item in candidates if item.arguments == tuple(given)), None)
     if chosen is None:
+        given = [binding.types.plain(oid) for oid in given]
         matching = [(item, item.arguments) for item in candidates if _matches(binding, given, item.arguments)]
         if not matching:
             return None
         chosen = select_candidate(binding, given, matching)
-        if chosen is None:
-            raise ambiguous_function(binding, names, given, argument_names, position)
+    if chosen is None or chosen.is_ambiguous:
+        raise ambiguous_function(binding, names, given, argument_names, position)
     facts = pg_type_rows()
-    if not argument_names and all(oid in facts for oid in given):
+    if is_cached and all(oid in facts for oid in given):
         _function_cache[key] = chosen
     return chosen
 
 
-def exact_function(name: str, given: Sequence[int]) -> bool:
-    """Check whether a function with this name has exactly these argument types."""
-    return any(proc.argument_types == tuple(given) for proc in procs_by_name(name))
+def _argument_types(binding: StatementBinding, procs: Sequence[Proc], given: Sequence[int]) -> list[int]:
+    """Return the argument types with domains replaced by their base types, unless a function takes exactly them."""
+    is_exact = any(proc.argument_types == tuple(given) for proc in procs)
+    return list(given) if is_exact else [binding.types.plain(oid) for oid in given]
 
 
-def _candidates(name: str, count: int, argument_names: Sequence[str], variadic: bool) -> list[Candidate]:
+def visible_functions(binding: StatementBinding, names: Sequence[str], position: int) -> list[Proc]:
+    """Return the functions that a name can mean. Raise 3F000 for an unknown schema, 42501 without USAGE on it."""
+    if len(names) > 1 and names[-2] not in ("pg_catalog", "information_schema", "sys"):
+        schema = binding.catalog.schema(names[-2])
+        if schema is None:
+            raise SqlError("3F000", f'schema "{names[-2]}" does not exist', position=position or None)
+        if not binding.view_depth:
+            binding.context.principal.require_schema(schema, "U")
+    return functions_named(binding.catalog, binding.search_path, names)
+
+
+def _candidates(
+    binding: StatementBinding, procs: Sequence[Proc], count: int, argument_names: Sequence[str], variadic: bool
+) -> list[Candidate]:
     found: dict[tuple[int, ...], Candidate] = {}
-    for proc in procs_by_name(name):
+    for proc in procs:
         candidate = (
-            _named_candidate(proc, count, argument_names)
+            _named_candidate(proc, count, argument_names, variadic)
             if argument_names
             else _positional_candidate(proc, count, variadic)
         )
-        if candidate is None:
-            continue
-        rival = found.get(candidate.arguments)
-        if rival is None or _better(candidate, rival):
-            found[candidate.arguments] = candidate
+        if candidate is not None:
+            rival = found.get(candidate.arguments)
+            found[candidate.arguments] = candidate if rival is None else _preferred(binding, rival, candidate)
     return list(found.values())
 
 
-def _better(one: Candidate, other: Candidate) -> bool:
-    """Check whether `one` is preferable to another candidate with the same argument types.
-
-    A non-variadic candidate wins, then the one that needs fewer defaults.
-    """
-    if bool(one.variadic_count) != bool(other.variadic_count):
-        return not one.variadic_count
-    return one.proc.argument_count < other.proc.argument_count
+def _preferred(binding: StatementBinding, first: Candidate, second: Candidate) -> Candidate:
+    """Choose between candidates with the same argument types: by the search path, then the one that is not variadic."""
+    if written_name(binding.catalog, first.proc)[0] != written_name(binding.catalog, second.proc)[0]:
+        return first
+    if bool(first.variadic_count) != bool(second.variadic_count):
+        return second if first.variadic_count else first
+    if is_routine(second.proc.oid):
+        return replace(first, is_ambiguous=True)
+    return second if second.proc.argument_count < first.proc.argument_count else first
 
 
 def _positional_candidate(proc: Proc, count: int, variadic: bool) -> Candidate | None:
@@ -330,7 +351,7 @@ def _positional_candidate(proc: Proc, count: int, variadic: bool) -> Candidate |
     return None
 
 
-def _named_candidate(proc: Proc, count: int, argument_names: Sequence[str]) -> Candidate | None:
+def _named_candidate(proc: Proc, count: int, argument_names: Sequence[str], variadic: bool) -> Candidate | None:
     """Match a call in named notation: positional arguments first, then names, then defaults."""
     if proc.argument_names is None or count > proc.argument_count:
         return None
@@ -343,6 +364,8 @@ def _named_candidate(proc: Proc, count: int, argument_names: Sequence[str]) -> C
             return None
         order.append(inputs.index(name))
     first_default = proc.argument_count - proc.default_count
+    if proc.variadic and not variadic and proc.argument_count - 1 in order:
+        return None
     if any(place not in order and place < first_default for place in range(proc.argument_count)):
         return None
     return Candidate(proc, tuple(proc.argument_types[place] for place in order), 0, tuple(order))

@@ -6,6 +6,7 @@ filter depends on no session, clock or other table, since a change may be filter
 
 from __future__ import annotations
 
+from frontend.builtin.lookup import is_routine
 from frontend.builtin.procs import proc_by_signature
 from frontend.errors import SqlError
 from frontend.sql.plan import logical
@@ -61,6 +62,8 @@ def _objection(item: object) -> str | None:
         proc = None if path.signature is None else proc_by_signature(path.signature)
         volatile = "i" if proc is None else proc.volatility
     elif isinstance(item, _SIMPLE):
+        if isinstance(item, logical.Call) and is_routine(item.proc_oid):
+            return mutable
         volatile = item.volatile if isinstance(item, logical.Call) else "i"
     else:
         return ONLY_SIMPLE

@@ -10,11 +10,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
-from typing import TYPE_CHECKING, Any, Literal, cast
+from typing import TYPE_CHECKING, Any, Literal, NamedTuple, cast
 
+from frontend.builtin.lookup import is_routine
+from frontend.builtin.procs import Proc
 from frontend.errors import SqlError
 from frontend.settings.settings import parse_boolean, split_identifiers
 from frontend.sql.binder.types import Types
@@ -95,7 +97,9 @@ class ResolvedShorthand:
         columns: (node, name of the FROM item, referencing query level) for each unqualified column name.
         natural: (join, compared columns) for each NATURAL join.
         literals: (type, value) of each string literal converted to another type, by text position.
-        functions: The schema of each extension function, by the text position of its call.
+        functions: The schema of each function outside pg_catalog, by the text position of its call.
+        routines: The OID of each user-defined routine, and the type that each argument is converted to (0 for none),
+            by the text position of its call.
         stars: (query level, output columns) for each `*` in a select list, by the `id` of its syntax node.
     """
 
@@ -103,7 +107,28 @@ class ResolvedShorthand:
     natural: list[tuple[ast.JoinItem, list[str]]] = field(default_factory=list)
     literals: dict[int, tuple[int, Any]] = field(default_factory=dict)
     functions: dict[int, str] = field(default_factory=dict)
+    routines: dict[int, tuple[int, list[int]]] = field(default_factory=dict)
     stars: dict[int, tuple[Query, list[tuple[str, logical.Expression]]]] = field(default_factory=dict)
+
+
+class Variables(NamedTuple):
+    """The variables that a statement in a routine's body can use. They are its parameters.
+
+    Attributes:
+        columns: The name and type of each parameter.
+        references: For each dotted name in the statement that begins with a variable, and each "$n", the number of its
+            parameter and the field names that follow.
+        shapes: The current fields of record variables, by parameter number.
+        conflict: What a name means that is also a column: "error", "use_variable" or "use_column".
+        relation, transition_tables: In a trigger function, the OID of the relation and the names of those tables.
+    """
+
+    columns: Sequence[logical.Column]
+    references: Mapping[tuple[str, ...], tuple[int, tuple[str, ...]]]
+    shapes: Mapping[int, tuple[logical.Column, ...]]
+    conflict: str = "use_column"
+    relation: int = 0
+    transition_tables: tuple[str, ...] = ()
 
 
 class LiteralContext:
@@ -137,6 +162,7 @@ class StatementBinding:
             Keys used inside views are excluded.
         row_security: Whether policies and view restrictions apply. False when a definition is only being inspected.
         securing: OIDs of the tables whose policies are being bound.
+        shapes: The fields of anonymous records, by column id or negated parameter number.
 
     Args:
         parameter_types: Declared type OIDs of $1, $2, and so on. 0 means unspecified.
@@ -153,6 +179,7 @@ class StatementBinding:
         context: Context,
         parameter_types: Sequence[int] = (),
         lifted: bool = False,
+        variables: Variables | None = None,
     ) -> None:
         self.catalog = catalog
         self.search_path = tuple(search_path) if "pg_catalog" in search_path else ("pg_catalog", *search_path)
@@ -182,6 +209,18 @@ class StatementBinding:
         self.securing: list[int] = []
         self.spelling: ResolvedShorthand | None = None
         self._last_id = 0
+        self.variables = variables
+        if variables is not None:
+            self.parameters = [column.type for column in variables.columns]
+            self.shapes.update({-number: fields for number, fields in variables.shapes.items()})
+
+    def use_function(self, proc: Proc) -> None:
+        """Record that the statement calls a function."""
+        self.functions.add(proc.oid)
+        if proc.volatility == "v":
+            self.volatile = True
+        if is_routine(proc.oid):
+            self.calls_routines = True
 
     def literal(self, type_oid: int, text: str, typmod: int = -1) -> Any:
         """Parse a literal as the given type. Raise the type's input errors."""
@@ -301,7 +340,7 @@ class StatementBinding:
             self._extend_parameters(node.number)
             if declared:
                 self.parameters[node.number - 1] = declared
-        elif self.view_depth or self.lifted or node.number > 65535 or node.number < 1:
+        elif self.view_depth or self.lifted or self.variables or node.number > 65535 or node.number < 1:
             raise SqlError("42P02", f"there is no parameter ${node.number}", position=node.position)
         else:
             self._extend_parameters(node.number)

@@ -34,6 +34,11 @@ if TYPE_CHECKING:
 ExpressionKind = Literal[
     "DEFAULT", "CHECK", "GENERATED AS", "index expression", "index predicate", "USING", "PUBLICATION WHERE"
 ]
+STORED_PATH = ("pg_catalog",)
+"""The search path for binding stored text, in which all names outside pg_catalog are schema-qualified. With this very
+object as the path, names need no USAGE privilege, because that was checked when the text was stored.
+"""
+
 _CONDITIONS: dict[str, str] = {"CHECK": "CHECK", "index predicate": "WHERE", "PUBLICATION WHERE": "PUBLICATION WHERE"}
 """The expression kinds that must be boolean, each with the construct name used in error messages."""
 
@@ -164,6 +169,7 @@ def bind_expression(
             function; 42P17 if an index or generation expression is not immutable; or any other expression error.
     """
     binding = StatementBinding(catalog, search_path, system or NoSystemRelations(), context)
+    binding.view_depth = int(search_path is STORED_PATH)
     columns = () if table is None else table.columns
     ids = column_ids if column_ids is not None else {column.number: column.number for column in columns}
     for _ in range(max(ids.values(), default=0)):

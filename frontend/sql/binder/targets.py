@@ -11,6 +11,7 @@ from frontend.sql.binder.coercion import coerce
 from frontend.sql.binder.column_names import label
 from frontend.sql.binder.expressions import bind, field_at
 from frontend.sql.binder.statement import Query
+from frontend.sql.binder.variables import fields_of, find_variable
 from frontend.sql.parser import ast
 from frontend.sql.plan import logical
 from frontend.types import oids
@@ -90,6 +91,12 @@ def expand_star(query: Query, node: ast.ColumnReference) -> list[tuple[str, logi
     if node.names:
         schema = node.names[-2] if len(node.names) >= 2 else None
         found = scopes.find_item(query, schema, node.names[-1], node.position)
+        if found is None and (value := find_variable(query, tuple(node.names), node.position)) is not None:
+            types, shapes = query.binding.types, query.binding.shapes
+            if isinstance(value, logical.ParameterRef) and types.is_row(value.type):
+                fields_of(query.binding, value)
+            if (fields := types.shape_of(value, shapes)) is not None:
+                return [(field.name, field_at(value, at, field, node.position)) for at, field in enumerate(fields)]
         if found is None:
             raise scopes.missing_relation(query, node.names[-1], schema, node.position)
         return [(column.name, column.reference(node.position)) for column in found[0].columns]

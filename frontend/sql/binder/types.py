@@ -11,7 +11,6 @@ from typing import TYPE_CHECKING, Any
 
 from frontend.builtin import catalog_rows
 from frontend.builtin.keywords import quote_identifier
-from frontend.builtin.procs import proc_by_oid
 from frontend.errors import SqlError, unsupported
 from frontend.sql.parser import ast
 from frontend.sql.plan import logical
@@ -240,10 +239,10 @@ class Types:
                 )
             case logical.ColumnRef(id=identifier):
                 return shapes.get(identifier)
-            case logical.SetReturningCall(columns=columns) if columns:
+            case logical.ParameterRef(number=number):
+                return shapes.get(-number)
+            case logical.SetReturningCall(columns=columns) | logical.Call(columns=columns) if columns:
                 return columns
-            case logical.Call(proc_oid=oid) if len(outputs := proc_by_oid(oid).output_columns) > 1:
-                return tuple(logical.Column(id=0, name=name, type=kind, typmod=-1) for name, kind in outputs)
             case logical.CaseExpression(otherwise=otherwise) if isinstance(otherwise, logical.RowConstructor):
                 return self.shape_of(otherwise, shapes)
             case logical.ScalarSubquery(plan=plan):
@@ -322,7 +321,7 @@ class Types:
     def resolve(self, node: ast.TypeName, search_path: Sequence[str]) -> tuple[int, int]:
         """Resolve a type name to (type OID, typmod). Raise 42704 if the type does not exist."""
         if node.percent_type:
-            raise unsupported("%TYPE", position=node.position or None)
+            return self._column_type(node, search_path)
         oid = self.lookup(node.names, search_path)
         written = ".".join(node.names)
         if oid is None and _is_catalog_type(node.names):
@@ -344,6 +343,25 @@ class Types:
                 )
             return array, typmod
         return oid, typmod
+
+    def relation_fields(self, names: Sequence[str], search_path: Sequence[str]) -> tuple[logical.Column, ...]:
+        """Return the columns of a relation or composite type. Raise 42P01 if there is none with this name."""
+        oid = self.lookup(names, search_path)
+        fields = None if oid is None else self.fields(oid)
+        if fields is not None:
+            return fields
+        if _is_catalog_type(names):
+            raise unsupported(f'the type "{".".join(names)}" of the system catalog')
+        raise SqlError("42P01", f'relation "{".".join(names)}" does not exist')
+
+    def _column_type(self, node: ast.TypeName, search_path: Sequence[str]) -> tuple[int, int]:
+        """Resolve `table.column%TYPE`."""
+        if len(node.names) < 2:
+            raise SqlError("42704", f'variable "{node.names[0]}" does not exist')
+        for field in self.relation_fields(node.names[:-1], search_path):
+            if field.name == node.names[-1]:
+                return field.type, field.typmod
+        raise SqlError("42703", f'column "{node.names[-1]}" of relation "{node.names[-2]}" does not exist')
 
     def modifier(self, oid: int, node: ast.TypeName) -> int:
         """Return the typmod written in a type name, or -1 if there is none."""

@@ -63,7 +63,7 @@ def bind_window_call(
     window = _window_for(query, node.over)
     call = logical.WindowCall(
         proc_oid=proc.oid,
-        signature=signature(proc.oid),
+        signature=signature(proc),
         arguments=tuple(arguments),
         type=result,
         aggregate=proc.kind == "a",

@@ -16,8 +16,10 @@ from functools import partial
 from typing import Any, NamedTuple
 
 from frontend.builtin import registry
+from frontend.builtin.lookup import is_routine
 from frontend.builtin.procs import aggregate_by_oid
 from frontend.errors import unsupported
+from frontend.evaluation.routines import CallSite
 from frontend.sql.compiler.codegen import Binding, Scope
 from frontend.sql.compiler.expressions import instantiate, is_atom
 from frontend.sql.compiler.ordering import row_key_code, sort_key_code
@@ -35,16 +37,24 @@ input early.
 """
 
 
+def implementation_of(call: logical.AggregateCall | logical.WindowCall) -> registry.AggregateImplementation:
+    """Return the implementation of a built-in or user-defined aggregate. Raise 0A000 if Boreal has none."""
+    if is_routine(call.proc_oid):
+        site = CallSite(call.proc_oid, tuple([argument.type for argument in call.arguments]), call.type)
+        return registry.AggregateImplementation(lambda context: context.routines.accumulator(site), False, context=True)
+    implementation = registry.AGGREGATES.get(call.signature)
+    if implementation is None:
+        raise unsupported(f"aggregate {call.signature}")
+    return implementation
+
+
 class _Call:
     """Code generator for one aggregate call: its initial state, its per-row transition and its final result."""
 
     def __init__(self, pipe: Pipeline, call: logical.AggregateCall) -> None:
         self.pipe = pipe
         self.call = call
-        implementation = registry.AGGREGATES.get(call.signature)
-        if implementation is None:
-            raise unsupported(f"aggregate {call.signature}")
-        self.implementation = implementation
+        implementation = self.implementation = implementation_of(call)
         self.gathers = call.distinct or bool(call.order_by) or call.within_group
         self.keeps = self.gathers or call.signature.startswith(_KEEPERS)
         self.counter = self.newest = ""  # Names of the locals used for memory accounting.

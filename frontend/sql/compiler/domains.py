@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from frontend.errors import SqlError
 from frontend.evaluation.context import PLAIN_CONTEXT
-from frontend.sql.binder.stored_expressions import bind_expression, parse_stored
+from frontend.sql.binder.stored_expressions import STORED_PATH, bind_expression, parse_stored
 from frontend.sql.binder.types import Types
 from frontend.sql.compiler.row_functions import row_values
 from frontend.sql.plan.required_privileges import check_functions
@@ -22,8 +22,6 @@ from storage.catalog.objects import Column, Domain, Table
 
 if TYPE_CHECKING:
     from frontend.evaluation.context import Context
-
-STORED_PATH = ("pg_catalog",)
 
 
 class _Compiled(NamedTuple):

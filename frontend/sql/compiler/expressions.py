@@ -24,7 +24,9 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from frontend.builtin import registry
+from frontend.builtin.lookup import is_routine
 from frontend.errors import SqlError, unsupported
+from frontend.evaluation.routines import CallSite
 from frontend.sql.compiler.codegen import Binding, Function, Scope
 from frontend.sql.executor import array_assignment, values
 from frontend.sql.functions.json_assignment import assign_member
@@ -227,6 +229,8 @@ class Expressions:
     def _builder(self, expression: logical.Call) -> tuple[Callable[[Sequence[str]], str], list[int]]:
         """Return (function from argument sources to the call's source, use count of each argument)."""
         count = len(expression.arguments)
+        if is_routine(expression.proc_oid):
+            return partial(self.routine_call, "call", expression), [1] * count
         implementation = registry.SCALARS.get(expression.signature)
         if implementation is None:
             raise unsupported(f"function {expression.signature}")
@@ -248,6 +252,15 @@ class Expressions:
         )
         lead = [function.need("context")] if implementation.context else []
         return (lambda codes: f"{name}({', '.join([*lead, *codes])})"), [1] * count
+
+    def routine_call(
+        self, method: str, call: logical.Call | logical.SetReturningCall, codes: Sequence[str]
+    ) -> str:
+        """Return the source that runs a user-defined function through a method of `Context.routines`."""
+        columns = tuple([(column.name, column.type, column.typmod) for column in call.columns])
+        site = CallSite(call.proc_oid, tuple([argument.type for argument in call.arguments]), call.type, columns)
+        arguments = "".join([f"{code}, " for code in codes])
+        return f"{self.function.need('context')}.routines.{method}({self.module.bind(site, 'site')}, ({arguments}))"
 
     def _precompiled(self, expression: logical.Call, implementation: Any) -> str | None:
         """Return the name of a one-argument function specialized for the call's other, constant arguments.

@@ -12,6 +12,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
+from functools import partial
 from typing import Any, cast
 
 from frontend.builtin import registry
@@ -78,9 +79,11 @@ def compile_plan(
         instrument: Count rows and measure time for EXPLAIN ANALYZE.
         is_remote: The plan will read from a store whose reads may wait.
     """
-    inline = ENABLED.inline_plans and not instrument and can_run_inline(statement.plan)
+    inline = ENABLED.inline_plans and not (instrument or statement.calls_routines) and can_run_inline(statement.plan)
     compiler = PlanCompiler(Module(inline, is_remote=is_remote), instrument)
     function = compiler.statement(statement)
+    if statement.calls_routines:
+        function = partial(_with_routines, function)
     run: Callable[[ExecutionState], Iterator[Any]] = function
     run_inline = cast("Callable[[ExecutionState], Batch]", function)
     if inline:
@@ -98,6 +101,10 @@ def compile_plan(
     return CompiledPlan(
         inline, run_inline, run, statement.columns, compiler.module.source(), statement, compiler.instruments
     )
+
+
+def _with_routines(run: Callable[[ExecutionState], Iterator[Any]], state: ExecutionState) -> Iterator[Any]:
+    return state.context.routines.steps(run, state)
 
 
 def compile_new_row(insert: logical.Insert) -> Callable[[ExecutionState], list[Any]]:

@@ -10,6 +10,7 @@ from functools import partial
 from typing import Any
 
 from frontend.builtin import registry
+from frontend.builtin.lookup import is_routine
 from frontend.errors import unsupported
 from frontend.sql.compiler.codegen import Binding, Scope
 from frontend.sql.compiler.pipeline import SOME, Consume, Needed, Pipeline
@@ -214,6 +215,8 @@ def rows_of_call(pipe: Pipeline, call: logical.Expression, scope: Scope) -> str:
     module = pipe.module
     if not isinstance(call, logical.SetReturningCall):
         return f"({pipe.code(call, scope)},)"
+    if is_routine(call.proc_oid):
+        return pipe.expressions.routine_call("rows", call, [pipe.code(argument, scope) for argument in call.arguments])
     implementation = registry.SET_RETURNING.get(call.signature) or registry.SCALARS.get(call.signature)
     if implementation is None:
         raise unsupported(f"function {call.signature}")
@@ -306,7 +309,7 @@ def produce_project_set(
         for column, expression in zip(node.columns, node.expressions, strict=True):
             if isinstance(expression, logical.SetReturningCall):
                 rows = rows_of_call(pipe, expression, inner)
-                if expression.columns:
+                if expression.columns and not is_routine(expression.proc_oid):
                     fields = [(item.type, item.name) for item in expression.columns]
                     types, names = zip(*fields, strict=True)
                     rows = f"{module.bind(map, 'map')}({module.bind(record_class(types, names), 'record')}, {rows})"

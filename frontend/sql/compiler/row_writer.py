@@ -30,6 +30,7 @@ from struct import Struct
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from frontend.builtin.keywords import quote_identifier
+from frontend.builtin.lookup import is_routine
 from frontend.errors import SqlError
 from frontend.sql.binder.stored_expressions import is_immutable
 from frontend.sql.compiler.codegen import Binding, Function, Module, Scope
@@ -82,7 +83,7 @@ _LOCK_OLD_ROW = f"transaction.lock(key, {EXCLUSIVE}); "
 which case there is nothing to update.
 """
 
-_writers: OrderedDict[tuple[int, ...], tuple[tuple[object, ...], RowWriter]] = OrderedDict()
+_writers: OrderedDict[tuple[Hashable, ...], tuple[tuple[object, ...], RowWriter]] = OrderedDict()
 
 
 def index_columns(bound: logical.BoundIndex) -> list[KeyColumn]:
@@ -101,7 +102,7 @@ def primary_columns(table: Table) -> list[KeyColumn]:
 def row_writer(target: logical.WriteTarget) -> RowWriter:
     """Return the cached `RowWriter` for this version of the table and its indexes."""
     parts: tuple[object, ...] = (target.table, *[bound.index for bound in target.indexes])
-    identity = tuple([id(part) for part in parts])
+    identity = (*[id(part) for part in parts], *_routine_calls(target))
     found = _writers.get(identity)
     if found is not None:
         _writers.move_to_end(identity)
@@ -111,6 +112,13 @@ def row_writer(target: logical.WriteTarget) -> RowWriter:
     if len(_writers) > WRITERS_MAX:
         _writers.popitem(last=False)
     return writer
+
+
+def _routine_calls(target: logical.WriteTarget) -> Iterator[Hashable]:
+    """Yield what can change in the target's calls of user-defined functions while the table stays the same."""
+    for item in walk.walk((target.generated, target.checks, target.indexes)):
+        if isinstance(item, logical.Call) and is_routine(item.proc_oid):
+            yield item.proc_oid, item.strict, *[argument for argument in item.arguments if not argument.position]
 
 
 class RowWriter:

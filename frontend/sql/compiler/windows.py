@@ -13,6 +13,7 @@ from typing import Any
 
 from frontend.builtin import registry
 from frontend.errors import unsupported
+from frontend.sql.compiler.aggregates import implementation_of
 from frontend.sql.compiler.codegen import Binding, Function, Scope
 from frontend.sql.compiler.ordering import row_key_code, sort_key_code
 from frontend.sql.compiler.pipeline import Consume, Needed, Pipeline
@@ -111,9 +112,7 @@ def _call_plan(pipe: Pipeline, call: logical.WindowCall, places: tuple[int, ...]
         if function is None:
             raise unsupported(f"window function {call.signature}")
         return WindowCallPlan(function, None, places, condition, False)
-    implementation = registry.AGGREGATES.get(call.signature)
-    if implementation is None:
-        raise unsupported(f"aggregate {call.signature}")
+    implementation = implementation_of(call)
     create: Any = implementation.create
     if implementation.typed:
         kinds = tuple([argument.type for argument in call.arguments])

@@ -12,9 +12,9 @@ from copy import deepcopy
 from decimal import Decimal
 from typing import Any
 
-from frontend.builtin.installed_extensions import written_name
 from frontend.builtin.keywords import quote_identifier, quote_literal
-from frontend.builtin.procs import proc_by_oid, procs_by_name
+from frontend.builtin.lookup import function_by_oid, is_routine, written_name
+from frontend.builtin.procs import procs_by_name
 from frontend.evaluation.context import PLAIN_CONTEXT, plain_context
 from frontend.sql.binder.types import Types
 from frontend.sql.deparse.statements import deparse_expression
@@ -74,7 +74,7 @@ def _as_written(
     constants = [item for item in walk_bound(expression) if isinstance(item, logical.Constant)]
     normalize_literals(tree, {item.position: (item.type, item.value) for item in constants}, catalog, search_path)
     calls = [item for item in walk_bound(expression) if isinstance(item, logical.Call) and not item.operator]
-    schemas = {item.position: written_name(catalog, proc_by_oid(item.proc_oid))[0] for item in calls}
+    schemas = {item.position: written_name(catalog, function_by_oid(catalog, item.proc_oid))[0] for item in calls}
     qualify_functions(tree, {position: schema for position, schema in schemas.items() if schema is not None})
     for item in walk(tree):
         if isinstance(item, ast.ColumnReference) and not item.star:
@@ -83,7 +83,7 @@ def _as_written(
 
 
 def qualify_functions(tree: ast.Node, schemas: Mapping[int, str]) -> None:
-    """Schema-qualify calls of extension functions in place. `schemas` maps call positions to schemas."""
+    """Schema-qualify calls of functions outside pg_catalog in place. `schemas` maps call positions to schemas."""
     for node in walk(tree) if schemas else ():
         if isinstance(node, ast.FunctionCall) and node.position in schemas:
             node.names = [schemas[node.position], node.names[-1]]
@@ -252,13 +252,15 @@ class _Printer:
                 return f"({node.operator} {self.text(node.arguments[0])})"
             left, right = node.arguments
             return f"({self.text(left)} {node.operator} {self.text(right)})"
-        proc = proc_by_oid(node.proc_oid)
+        proc = function_by_oid(self.catalog, node.proc_oid)
         schema, name = written_name(self.catalog, proc)
         if proc.name in _SPECIAL_FUNCTIONS or node.variadic or proc.variadic:
             raise _NotPrinted
+        if is_routine(proc.oid) and not all(argument.position for argument in node.arguments):
+            raise _NotPrinted  # An omitted argument must follow later changes of its default.
         if not name.isidentifier():
             raise _NotPrinted
-        if is_user_type(node.type) and is_known_type(proc.result_type):  # The constructor of a user-defined range type.
+        if is_user_type(node.type) and schema is None and is_known_type(proc.result_type):  # A range constructor.
             return f"{self.types.written(node.type)}({self.list(node.arguments)})"
         qualifier = "" if schema is None else f"{quote_identifier(schema)}."
         return f"{qualifier}{quote_identifier(name)}({self.list(node.arguments)})"

@@ -33,7 +33,7 @@ _KINDS: dict[str, tuple[ObjectKind, AclKind]] = {
     "type": ("T", "type"),
     "schema": ("n", "schema"),
 }
-_ACL_KINDS: dict[ObjectKind, AclKind] = {"r": "table", "S": "sequence", "n": "schema", "T": "type"}
+_ACL_KINDS: dict[ObjectKind, AclKind] = {"r": "table", "S": "sequence", "n": "schema", "T": "type", "f": "function"}
 
 
 def initial_acl(catalog: Catalog, kind: ObjectKind, owner: int, schema: int = 0) -> Acl | None:

@@ -19,8 +19,9 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from frontend.builtin.extensions import EXTENSIONS
-from frontend.builtin.installed_extensions import installed_functions, written_name
+from frontend.builtin.installed_extensions import installed_functions
 from frontend.builtin.keywords import quote_identifier
+from frontend.builtin.lookup import written_name
 from frontend.builtin.procs import proc_by_oid
 from frontend.errors import SqlError
 from frontend.sql.binder.types import Types

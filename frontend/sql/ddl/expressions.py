@@ -17,6 +17,7 @@ from frontend.sql.binder.queries import bind_query
 from frontend.sql.binder.scopes import TableSource
 from frontend.sql.binder.statement import ResolvedShorthand, StatementBinding
 from frontend.sql.binder.stored_expressions import (
+    STORED_PATH,
     BoundExpression,
     ExpressionKind,
     bind_expression,
@@ -37,9 +38,6 @@ from storage.catalog.objects import Column, Table
 
 if TYPE_CHECKING:
     from frontend.sql.ddl.environment import DdlEnvironment
-
-STORED_PATH = ("pg_catalog",)
-"""The search path for binding stored text, in which all names outside pg_catalog are schema-qualified."""
 
 
 class BoundText(NamedTuple):

@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
 from frontend.builtin.keywords import quote_identifier, quote_literal
+from frontend.builtin.procs import ROUTINE_PREFIX
 from frontend.sql.binder.types import Types
 from frontend.sql.plan import logical, walk
 from frontend.sql.plan.walk import references
@@ -124,17 +125,17 @@ class ExpressionFormatter:
 
     def _call(self, signature: str, arguments: Sequence[logical.Expression], star: bool = False) -> str:
         inner = "*" if star else ", ".join([self._text(item) for item in arguments])
-        return f"{signature.split('(', 1)[0]}({inner})"
+        return f"{function_name(signature)}({inner})"
 
     def _aggregate(self, call: logical.AggregateCall) -> str:
         inner = "*" if call.star else ", ".join([self._text(item) for item in (*call.direct, *call.arguments)])
         if call.distinct:
             inner = f"DISTINCT {inner}"
         order = ", ".join([self._text(key.expression) + (" DESC" if key.descending else "") for key in call.order_by])
-        text = f"{call.signature.split('(', 1)[0]}({inner}"
+        text = f"{function_name(call.signature)}({inner}"
         if call.within_group:
             text = (
-                f"{call.signature.split('(', 1)[0]}({', '.join([self._text(item) for item in call.direct])}) WITHIN "
+                f"{function_name(call.signature)}({', '.join([self._text(item) for item in call.direct])}) WITHIN "
                 f"GROUP (ORDER BY {order}"
             )
         elif order:
@@ -154,7 +155,7 @@ class ExpressionFormatter:
                 return f"({arguments[0]} {expression.operator} {arguments[1]})"
             if expression.operator:
                 return f"({expression.operator} {arguments[0]})"
-            return f"{expression.signature.split('(', 1)[0]}({', '.join(arguments)})"
+            return f"{function_name(expression.signature)}({', '.join(arguments)})"
         if isinstance(expression, logical.Cast):
             operand = self._text(expression.operand)
             if expression.implicit and expression.path.method != "binary":
@@ -293,3 +294,8 @@ def _items(value: Any) -> list[logical.Expression]:
     if isinstance(value, tuple):
         return [item for part in value for item in _items(part)]
     return []
+
+
+def function_name(signature: str) -> str:
+    """Return the name in the signature of a call."""
+    return signature.partition("(")[0].removeprefix(ROUTINE_PREFIX)

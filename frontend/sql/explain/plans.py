@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
 from frontend.evaluation.context import PLAIN_CONTEXT
-from frontend.sql.explain.expressions import ExpressionFormatter
+from frontend.sql.explain.expressions import ExpressionFormatter, function_name
 from frontend.sql.plan import logical, walk
 from frontend.sql.plan.physical import (
     AccessPath,
@@ -225,7 +225,7 @@ class PlanDescriber:
         if isinstance(plan, logical.FunctionScan):
             call = plan.calls[0]
             signature = getattr(call, "signature", "")
-            name = signature.split("(", 1)[0] or plan.alias
+            name = function_name(signature) or plan.alias
             return {"Node Type": "Function Scan", "Function Name": name, "Alias": plan.alias}
         if isinstance(plan, logical.VirtualScan):
             return self._virtual_scan(plan)

@@ -106,6 +106,7 @@ class Call(Expression):
     volatile: Literal["i", "s", "v"]
     operator: str = ""  # the operator's name if written as one; for EXPLAIN, access paths and column names
     variadic: bool = False  # the call passed an array with the VARIADIC keyword
+    columns: tuple[Column, ...] = ()  # the fields of the result, if the function has several OUT parameters
 
 
 @plan_node

@@ -29,6 +29,7 @@ from frontend.access.privileges import (
     restricted_functions,
 )
 from frontend.builtin.effects import first_with_effects
+from frontend.builtin.lookup import is_routine
 from frontend.builtin.procs import proc_by_oid
 from frontend.errors import SqlError
 from frontend.evaluation.context import Context, is_plain
@@ -144,9 +145,13 @@ def denial_message(asking: Principal, required: Iterable[RequiredPrivileges], fu
 
 def _function_denial(asking: Principal, functions: Set[int]) -> SqlError | None:
     if not asking.is_superuser and functions:
-        for oid in sorted(functions & restricted_functions(asking.catalog)):
-            if "X" not in asking.builtin_privileges("function", oid):
-                return denied("function", proc_by_oid(oid).name)
+        restricted = restricted_functions(asking.catalog)
+        for oid in sorted(functions):
+            if (oid in restricted or is_routine(oid)) and not asking.may_execute(oid):
+                routine = asking.catalog.objects.get(oid)
+                if routine is not None:
+                    return denied(object_kind(routine), routine.name)
+                return denied("function", f"with OID {oid}" if is_routine(oid) else proc_by_oid(oid).name)
     return None
 
 
@@ -165,7 +170,7 @@ def check_functions(context: Context, functions: Set[int], role: int | None = No
         function := first_with_effects(functions, is_rollback_only=context.is_rollback_only)
     ):
         raise read_only.refused(f"execute {function}")
-    if functions.isdisjoint(restricted_functions(context.authority)):
+    if functions.isdisjoint(restricted_functions(context.authority)) and not any(map(is_routine, functions)):
         return
     error = _function_denial(context.principal if role is None else Principal(context.authority, role), functions)
     if error is not None:
@@ -207,7 +212,7 @@ def history_denial(
         if not principal.is_superuser and not may_read(principal, one, snapshot):
             return history_denied(object_kind(one.relation), one.relation.name)
     if snapshot.is_historical and not asking.reads_all_history and earlier_principal(asking, snapshot.catalog) is None:
-        names = [proc_by_oid(oid).name for oid in functions]
+        names = [proc_by_oid(oid).name for oid in functions if not is_routine(oid)]
         if any(name.startswith("pg_get_") or name.endswith("_description") for name in names):
             return history_denied("schema", "pg_catalog")
     return None

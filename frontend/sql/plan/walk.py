@@ -20,6 +20,7 @@ import re
 from collections.abc import Callable, Iterator
 from typing import Any, TypeVar
 
+from frontend.builtin.procs import ROUTINE_PREFIX
 from frontend.sql.plan import logical
 from frontend.sql.plan.nodes import NODE_CLASSES
 
@@ -196,8 +197,8 @@ def is_volatile(node: object) -> bool:
 
 
 def changes_settings(node: object) -> bool:
-    """Check whether the tree calls set_config, which can change the results of stable functions."""
-    return any(isinstance(item, logical.Call) and item.signature.startswith("set_config(") for item in walk(node))
+    """Check whether the tree calls set_config or a volatile routine, which can change what stable functions return."""
+    return any(is_volatile_call(item) and item.signature.startswith(("set_config(", ROUTINE_PREFIX)) for item in walk(node))
 
 
 def has_effects(node: object) -> bool:

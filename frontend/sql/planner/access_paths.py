@@ -261,12 +261,12 @@ def _bind_parts(
 
 def _expression_binder(table: Table, catalog: Catalog) -> Callable[[str, Any], logical.Expression]:
     def bind(text: str, kind: Any) -> logical.Expression:
-        from frontend.sql.binder.stored_expressions import bind_expression, parse_stored
+        from frontend.sql.binder.stored_expressions import STORED_PATH, bind_expression, parse_stored
 
         bound = bind_expression(
             parse_stored(text),
             catalog,
-            ("pg_catalog",),
+            STORED_PATH,
             plain_context(catalog),
             kind,
             table=table,

@@ -455,6 +455,8 @@ def _report(kind: bytes, error: SqlError, severity: str) -> bytes:
         ("D", error.detail),
         ("H", error.hint),
         ("P", None if error.position is None else str(error.position)),
+        ("p", None if error.internal_position is None else str(error.internal_position)),
+        ("q", error.internal_query),
         ("W", error.context),
         ("s", error.schema),
         ("t", error.table),

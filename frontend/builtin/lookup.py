@@ -1,0 +1,107 @@
+"""Lookup of the functions of one database: built in, from its extensions, and user-defined.
+
+All are described as `Proc`s. Those of user-defined routines are built on each lookup, and must not be cached by name or
+OID, because they belong to one version of one catalog.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from frontend.builtin.installed_extensions import schema_of
+from frontend.builtin.keywords import quote_identifier
+from frontend.builtin.procs import Proc, builtin_element, proc_by_oid, procs_by_name
+from storage.catalog.catalog import Catalog
+from storage.catalog.objects import FIRST_USER_OID, Routine, is_temporary
+from storage.catalog.type_oids import element_of
+
+_VARIADIC_ELEMENTS = {2276: 2276, 2277: 2283, 5078: 5077}
+"""The element types of the pseudo-types that can be VARIADIC: "any", anyarray and anycompatiblearray."""
+
+
+def is_routine(oid: int) -> bool:
+    """Check whether a pg_proc OID belongs to a user-defined routine."""
+    return oid >= FIRST_USER_OID
+
+
+def functions_named(catalog: Catalog, search_path: Sequence[str], names: Sequence[str]) -> list[Proc]:
+    """Return the functions that a possibly qualified name can mean, in the order of the search path.
+
+    As in PostgreSQL, the temporary schema is searched only if the name specifies it.
+    """
+    name = names[-1]
+    found: list[Proc] = []
+    for schema_name in names[-2:-1] or search_path:
+        if schema_name == "pg_catalog":
+            found += procs_by_name(name) if "." not in name else ()
+        elif schema_name in ("sys", "information_schema") and len(names) > 1:
+            found += procs_by_name(f"{schema_name}.{name}")
+        elif (schema := catalog.schema(schema_name)) is not None and (len(names) > 1 or not is_temporary(schema.oid)):
+            for extension in catalog.extensions.values():
+                if extension.schema == schema.oid:
+                    found += procs_by_name(f"{extension.name}.{name}")
+            found += [proc_of(catalog, routine) for routine in catalog.members(Routine, schema.oid, name)]
+    return found
+
+
+def function_by_oid(catalog: Catalog, oid: int) -> Proc:
+    """Return the function with this pg_proc OID. Raise KeyError if there is none."""
+    routine = catalog.objects.get(oid)
+    return proc_of(catalog, routine) if isinstance(routine, Routine) else proc_by_oid(oid)
+
+
+def written_name(catalog: Catalog, proc: Proc) -> tuple[str | None, str]:
+    """Return the (schema, name) that identifies a function under any search path.
+
+    The schema is None for functions in pg_catalog.
+    """
+    routine = catalog.objects.get(proc.oid)
+    if isinstance(routine, Routine):
+        return catalog.objects[routine.schema].name, routine.name
+    owner, _, name = proc.name.rpartition(".")
+    return (schema_of(catalog, owner) if owner in catalog.extensions else owner or None), name
+
+
+def proc_of(catalog: Catalog, routine: Routine, *, with_outputs: bool = False) -> Proc:
+    """Describe a routine as a row of pg_proc.
+
+    Args:
+        with_outputs: Describe OUT parameters as inputs, because CALL takes an argument for each.
+    """
+    every = routine.parameters
+    inputs = every if with_outputs else routine.inputs
+    defaults = [parameter.default for parameter in inputs if parameter.default is not None]
+    has_modes = not with_outputs and any(parameter.mode != "i" for parameter in every)
+    return Proc(
+        routine.oid,
+        routine.name,
+        routine.kind,
+        variadic_element(catalog, inputs[-1].type) if inputs and inputs[-1].mode == "v" else 0,
+        routine.is_strict,
+        routine.returns_set,
+        routine.volatility,
+        len(inputs),
+        len(defaults),
+        routine.type,
+        tuple([parameter.type for parameter in inputs]),
+        tuple([parameter.type for parameter in every]) if has_modes else None,
+        tuple([parameter.mode for parameter in every]) if has_modes else None,
+        tuple([parameter.name for parameter in every]) if any(parameter.name for parameter in every) else None,
+        routine.body,
+        ", ".join(defaults) or None,
+    )
+
+
+def variadic_element(catalog: Catalog, oid: int) -> int:
+    """Return the type of the separate arguments of a VARIADIC parameter of type `oid`, or 0 if it is not an array."""
+    relation = catalog.relation_of_type(oid)
+    if relation is not None:
+        return relation.type if relation.array_type == oid else 0
+    return _VARIADIC_ELEMENTS.get(oid) or element_of(oid) or builtin_element(oid)
+
+
+def may_call_routine(catalog: Catalog, text: str | None) -> bool:
+    """Return False if stored SQL text certainly calls no user-defined routine. This does not parse the text."""
+    return text is not None and any(
+        f".{quote_identifier(routine.name)}(" in text for routine in catalog.all_members(Routine)
+    )

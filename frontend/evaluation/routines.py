@@ -1,0 +1,71 @@
+"""The interface through which compiled plans call user-defined routines (`Context.routines`)."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
+from typing import TYPE_CHECKING, Any, Protocol
+
+if TYPE_CHECKING:
+    from frontend.builtin.registry import Accumulator
+    from frontend.evaluation.trigger_data import Row, TriggerData
+    from storage.catalog.objects import Table, View
+
+ResultColumn = tuple[str, int, int]
+"""(name, type OID, typmod)."""
+
+
+class CallSite:
+    """A call of a routine, with all that its compiled body depends on besides the session's scope.
+
+    Attributes:
+        argument_types, result_type: Type OIDs, with polymorphic types resolved.
+        columns: The fields that the caller expects in a result of type record; empty if it takes any.
+        relation: For a trigger function, the OID of the table or view.
+        transition_tables: For a trigger function, the names of its transition tables.
+        latest: The scope of the latest call and the body compiled for it, which saves a lookup in the node's cache.
+    """
+
+    __slots__ = ("argument_types", "columns", "latest", "oid", "relation", "result_type", "transition_tables")
+
+    def __init__(
+        self,
+        oid: int,
+        argument_types: tuple[int, ...],
+        result_type: int,
+        columns: tuple[ResultColumn, ...] = (),
+        relation: int = 0,
+        transition_tables: tuple[str, ...] = (),
+    ) -> None:
+        self.oid = oid
+        self.argument_types = argument_types
+        self.result_type = result_type
+        self.columns = columns
+        self.relation = relation
+        self.transition_tables = transition_tables
+        self.latest: tuple[int, Any] = 0, None
+
+    @property
+    def key(self) -> Hashable:
+        """Return a value that is equal for the calls that can share a compiled body."""
+        return self.oid, self.argument_types, self.result_type, self.columns, self.relation, self.transition_tables
+
+
+class Routines(Protocol):
+    """Runs routines in a session. Each method raises the errors of the routine, with PostgreSQL's CONTEXT."""
+
+    def call(self, site: CallSite, arguments: Sequence[Any]) -> Any:
+        """Run a function and return its value. The caller has handled NULL arguments of a strict function."""
+
+    def rows(self, site: CallSite, arguments: Sequence[Any]) -> Iterable[Any]:
+        """Run a function to completion and return its rows. One that does not return a set has one row."""
+
+    def accumulator(self, site: CallSite) -> Accumulator:
+        """Return the initial state of a user-defined aggregate."""
+
+    def trigger_function(
+        self, oid: int, relation: Table | View
+    ) -> Callable[[Any, TriggerData, Row | None, Row | None], Row | None]:
+        """Return a function from (execution state, data, OLD, NEW) to the row that the trigger function returns."""
+
+    def steps(self, run: Callable[[Any], Iterator[Any]], state: Any) -> Iterator[Any]:
+        """Yield the batches of `run(state)`, a plan that calls routines, while they run nested in it."""

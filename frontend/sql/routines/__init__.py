@@ -1,0 +1,1 @@
+"""Compilation of user-defined functions, procedures and aggregates into Python functions."""

@@ -1,0 +1,67 @@
+"""User-defined aggregates: a state value, a function that adds a row to it, and perhaps one that gives the result."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING, Any
+
+from frontend.builtin.lookup import function_by_oid
+from frontend.sql.binder.calls import concrete_type, convert_arguments
+from frontend.sql.binder.operations import call
+from frontend.sql.binder.resolution import Candidate
+from frontend.sql.compiler.row_writer import expression_function
+from frontend.sql.plan import logical
+
+if TYPE_CHECKING:
+    from frontend.evaluation.context import Context
+    from frontend.sql.routines.signatures import Body, CallTypes
+    from storage.catalog.objects import Routine
+
+
+class _Accumulator:
+    """The state of one group, with PostgreSQL's rules for a strict transition function.
+
+    Such a function is not called for rows with a NULL. Without an initial value, the first value becomes the state.
+    """
+
+    __slots__ = ("_context", "_final", "_is_strict", "_needs_first", "_state", "_step")
+
+    def __init__(
+        self, context: Context, step: Callable[..., Any], final: Callable[..., Any] | None, is_strict: bool, state: Any
+    ) -> None:
+        self._context = context
+        self._step = step
+        self._final = final
+        self._is_strict = is_strict
+        self._needs_first = is_strict and state is None
+        self._state = state
+
+    def add(self, *arguments: Any) -> None:
+        if self._is_strict and None in arguments:
+            return
+        self._state = arguments[0] if self._needs_first else self._step(self._context, self._state, *arguments)
+        self._needs_first = False
+
+    def result(self) -> Any:
+        return self._state if self._final is None else self._final(self._context, self._state)
+
+
+def compile_body(context: Context, routine: Routine, types: CallTypes, scope: int) -> Body:
+    """Compile an aggregate into a function that returns a new accumulator."""
+    binding, support, options = types.binding, dict(routine.support), dict(routine.options)
+    given = [column.type for column in types.parameters]
+    state_type = concrete_type(binding, routine.signature, given, dict(routine.state_types)["stype"])
+    columns = [logical.ColumnRef(type=oid, id=number) for number, oid in enumerate([state_type, *given])]
+
+    def compiled(name: str, parameters: Sequence[logical.ColumnRef], extra: Sequence[int] = ()) -> Callable[..., Any]:
+        proc = function_by_oid(context.catalog, support[name])
+        arguments = [*parameters, *[logical.Constant(type=oid, value=None) for oid in extra]]
+        converted, result = convert_arguments(binding, Candidate(proc, proc.argument_types), arguments)
+        return expression_function(call(binding, proc, result, converted), *parameters)
+
+    step = compiled("sfunc", columns)
+    extra = given if "finalfunc_extra" in options else ()
+    final = compiled("finalfunc", columns[:1], extra) if "finalfunc" in support else None
+    is_strict = function_by_oid(context.catalog, support["sfunc"]).is_strict
+    initial = binding.literal(state_type, options["initcond"]) if "initcond" in options else None
+    return lambda session, context, arguments: _Accumulator(context, step, final, is_strict, initial)

@@ -1,0 +1,197 @@
+"""PL/pgSQL's conversions: of a value that is assigned to a variable or a part of one, and of a returned row.
+
+PL/pgSQL converts any type to any other: by an assignment cast if there is one, and otherwise through text. A row is
+converted field by field, with NULL for missing fields.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING, Any
+
+from frontend.errors import SqlError
+from frontend.sql.binder.assignments import assign_part
+from frontend.sql.binder.coercion import coerce, coerce_to
+from frontend.sql.binder.expressions import bind_index, field_at
+from frontend.sql.binder.types import Types
+from frontend.sql.binder.variables import fields_of, find_field, parameter_value
+from frontend.sql.parser import ast
+from frontend.sql.plan import logical
+from frontend.sql.routines.sites import UnknownFields
+from frontend.types import oids
+from frontend.types.casts import CastPath
+from frontend.types.records import field_types
+from storage.catalog.objects import Column
+from storage.encoding.records import record_class
+
+if TYPE_CHECKING:
+    from frontend.evaluation.context import Context
+    from frontend.sql.binder.statement import Query
+    from frontend.sql.parser.ast.plpgsql import Target
+
+NULL = logical.Constant(type=oids.UNKNOWN, value=None)
+Fields = Sequence[logical.Column]
+
+
+def assigned(query: Query, value: logical.Expression, type_oid: int, typmod: int = -1) -> logical.Expression:
+    """Convert a value to the type of a variable. Raise 42804 if that is `record` and the value is not a row."""
+    binding, types = query.binding, query.binding.types
+    if type_oid == oids.RECORD:
+        if value != NULL and not types.is_row(value.type):
+            raise SqlError("42804", "cannot assign non-composite value to a record variable")
+        return value
+    fields = types.fields(type_oid)
+    if fields is not None and types.is_row(value.type) and types.base(value.type)[0] != types.base(type_oid)[0]:
+        return by_fields(query, value, lambda values: assigned_row(query, values, type_oid))
+    is_rows = value.type == oids.RECORDARRAY and not isinstance(value, logical.ArrayConstructor)
+    converted = None if is_rows and type_oid != value.type else coerce_to(binding, value, type_oid, typmod, "a")
+    if converted is None:
+        converted = coerce_to(binding, _through_text(query, value, types.plain(type_oid)), type_oid, typmod, "a")
+    assert converted is not None
+    return converted
+
+
+def _through_text(query: Query, value: logical.Expression, target: int) -> logical.Expression:
+    source = query.binding.types.plain(value.type)
+    return logical.Cast(type=target, operand=value, path=CastPath(source, target, "io", "e"))
+
+
+def as_text(query: Query, value: logical.Expression) -> logical.Expression:
+    """Convert a value to text with its type's output function, as RAISE does."""
+    return _through_text(query, typed(query, value), oids.TEXT)
+
+
+def typed(query: Query, value: logical.Expression) -> logical.Expression:
+    """Return the value, as text if it is an untyped literal."""
+    return coerce(query.binding, value, oids.TEXT, "i") if value.type == oids.UNKNOWN else value
+
+
+def with_type(query: Query, value: logical.Expression) -> logical.Expression:
+    """Wrap a value in a record with the single field f1, so that it carries its type at run time."""
+    return logical.RowConstructor(type=oids.RECORD, fields=(typed(query, value),), names=("f1",))
+
+
+def field_values(query: Query, row: logical.Expression) -> list[logical.Expression]:
+    """Return an expression for each field of a row. Raise `UnknownFields` if they are not known."""
+    fields = query.binding.types.shape_of(row, query.binding.shapes)
+    if fields is None:
+        raise UnknownFields
+    return [field_at(row, place, field, 0) for place, field in enumerate(fields)]
+
+
+def by_fields(
+    query: Query, row: logical.Expression, build: Callable[[list[logical.Expression]], logical.Expression]
+) -> logical.Expression:
+    """Return what `build` makes of a row's fields, or NULL if the row is NULL. The row is computed once."""
+    fields = query.binding.types.shape_of(row, query.binding.shapes)
+    if fields is None or isinstance(row, logical.RowConstructor):
+        return build(field_values(query, row))
+    operand = logical.CaseValue(type=row.type)
+    built = build([field_at(operand, place, field, 0) for place, field in enumerate(fields)])
+    is_null = logical.NullTest(type=oids.BOOL, operand=operand, negated=False)
+    null = coerce(query.binding, NULL, built.type, "a")
+    return logical.CaseExpression(type=built.type, operand=row, branches=((is_null, null),), otherwise=built)
+
+
+def new_row(query: Query, values: Sequence[logical.Expression], fields: Fields, type_oid: int) -> logical.Expression:
+    """Build a row of a composite type, a domain over one or `record`, from values that have the fields' types."""
+    names = tuple([field.name for field in fields])
+    row = logical.RowConstructor(type=query.binding.types.base(type_oid)[0], fields=tuple(values), names=names)
+    return coerce(query.binding, row, type_oid, "a")
+
+
+def assigned_row(query: Query, values: Sequence[logical.Expression], type_oid: int) -> logical.Expression:
+    """Convert values to the fields of a composite type. Extra values are dropped, and missing ones are NULL."""
+    fields = query.binding.types.fields(type_oid) or ()
+    padded = zip([*values, *[NULL] * len(fields)], fields, strict=False)
+    return new_row(query, [assigned(query, value, field.type, field.typmod) for value, field in padded], fields, type_oid)
+
+
+def stored(query: Query, targets: Sequence[Target], values: Sequence[logical.Expression]) -> list[logical.Expression]:
+    """Assign each value to its target, and return the new values of the targets' variables, in order of first use.
+
+    Those variables must be the first parameters of the site.
+    """
+    variables = dict.fromkeys([target.variable for target in targets])
+    wholes: dict[object, logical.Expression] = {
+        variable: parameter_value(query.binding, number) for number, variable in enumerate(variables, 1)
+    }
+    for target, value in zip(targets, [*values, *[NULL] * len(targets)], strict=False):
+        wholes[target.variable] = _with_part(query, target.variable.name, wholes[target.variable], target.steps, value)
+    return list(wholes.values())
+
+
+def _with_part(
+    query: Query,
+    name: str,
+    whole: logical.Expression,
+    steps: Sequence[str | list[ast.Index]],
+    value: logical.Expression,
+) -> logical.Expression:
+    """Return `whole` with the part at the path `steps` replaced by `value`."""
+    binding, types = query.binding, query.binding.types
+    if not steps:
+        return assigned(query, value, whole.type, whole.typmod)
+    step, column = steps[0], Column(number=1, name=name, type=whole.type, typmod=whole.typmod)
+    if isinstance(step, list):
+        is_slice, element = any(index.slice for index in step), types.element(whole.type)
+        part = logical.Subscript(
+            type=types.base(whole.type)[0] if is_slice or not element else element,
+            typmod=whole.typmod,
+            operand=whole,
+            subscripts=tuple([bind_index(query, index, is_slice) for index in step]) if steps[1:] else (),
+            slice=is_slice,
+        )
+        changed = _with_part(query, name, part, steps[1:], value)
+        return assign_part(query, column, name, ast.InsertColumn(name, list(step)), changed, whole)
+    if isinstance(whole, logical.ParameterRef) and types.is_row(whole.type):
+        find_field(binding, whole, step)
+        fields: Fields = fields_of(binding, whole)
+    else:
+        fields = types.shape_of(whole, binding.shapes) or ()
+    if all(field.name != step for field in fields):
+        return assign_part(query, column, name, ast.InsertColumn(name, [step]), value, whole)  # It raises the error.
+    parts = [
+        _with_part(query, step, _field(whole, place, field), steps[1:], value)
+        if field.name == step
+        else field_at(whole, place, field, 0)
+        for place, field in enumerate(fields)
+    ]
+    return new_row(query, parts, fields, whole.type)
+
+
+def _field(row: logical.Expression, place: int, field: logical.Column) -> logical.Expression:
+    return logical.FieldSelect(type=field.type, typmod=field.typmod, operand=row, index=place)
+
+
+class RowType:
+    """The structure that a function's result rows must have. PL/pgSQL does not convert their fields.
+
+    Attributes:
+        record: The class of the rows.
+    """
+
+    def __init__(self, fields: Fields) -> None:
+        self.record = record_class(tuple([field.type for field in fields]), tuple([field.name for field in fields]))
+        self._accepted = {self.record.types}
+
+    def require(self, context: Context, given: tuple[int, ...], message: str) -> None:
+        """Raise 42804 with this message unless the types `given` are those of the fields."""
+        if given in self._accepted:
+            return
+        types, wanted = Types(context.catalog), self.record.types
+        for place, (one, other) in enumerate(zip(given, wanted, strict=False), 1):
+            if types.base(one)[0] != types.base(other)[0]:
+                detail = f"Returned type {types.name(one)} does not match expected type {types.name(other)}"
+                raise SqlError("42804", message, detail=f"{detail} in column {place}.")
+        if len(given) != len(wanted):
+            detail = f"Number of returned columns ({len(given)}) does not match expected column count ({len(wanted)})."
+            raise SqlError("42804", message, detail=detail)
+        self._accepted.add(given)
+
+    def conform(self, context: Context, row: Any, message: str) -> Any:
+        """Return a row, or None, as an instance of `record`. Raise 42804 if it has another structure."""
+        if row is None or type(row) is self.record:
+            return row
+        self.require(context, field_types(row), message)
+        return self.record(row)

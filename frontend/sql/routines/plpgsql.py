@@ -1,0 +1,594 @@
+"""Compiles a PL/pgSQL body into one Python function.
+
+Variables are Python locals, and loops and conditions are Python's. An expression that can be bound now and needs no
+table is compiled in place. Every other expression and every statement becomes a site (`sites.py`), which is bound when
+it first runs, so that errors appear when PostgreSQL would report them.
+
+    FOR i IN 1..n LOOP           for v3 in counted(session, numbers_of(1, v0, 1, False)):
+      total := total + i;            v2 = None if v2 is None else int8_checked(v2 + v3)
+      UPDATE t SET …;                count = require_no_rows(query.run(session, (v3,)), False)
+    END LOOP;
+
+Python allows 20 nested loops and `try` statements, of which a block with handlers takes two. Deeper bodies raise 54001.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
+from typing import TYPE_CHECKING, Any
+
+from frontend.errors import SqlError, unsupported
+from frontend.sql.binder.statement import Query
+from frontend.sql.binder.types import POLYMORPHIC
+from frontend.sql.compiler.codegen import Binding, Function, Module
+from frontend.sql.compiler.expressions import Expressions
+from frontend.sql.compiler.plan import PlanCompiler
+from frontend.sql.parser import ast
+from frontend.sql.parser.ast import plpgsql as tree
+from frontend.sql.parser.plpgsql import STACKED_ITEMS, parse_body
+from frontend.sql.plan import logical
+from frontend.sql.plan.required_privileges import check_functions
+from frontend.sql.routines import conversions, sites, statements
+from frontend.sql.routines.stack import PLACES
+from frontend.sql.system_catalog import registry
+from frontend.sql.system_catalog.members import member_name
+from frontend.types import oids
+from frontend.types.user_types import checked_in_domain
+
+if TYPE_CHECKING:
+    from frontend.evaluation.context import Context
+    from frontend.evaluation.routines import CallSite
+    from frontend.sql.routines.signatures import Body, CallTypes
+    from storage.catalog.objects import Routine
+
+TRIGGER_VARIABLES = {
+    "new": oids.RECORD, "old": oids.RECORD, "tg_name": oids.NAME, "tg_when": oids.TEXT, "tg_level": oids.TEXT,
+    "tg_op": oids.TEXT, "tg_relid": oids.OID, "tg_relname": oids.NAME, "tg_table_name": oids.NAME,
+    "tg_table_schema": oids.NAME, "tg_nargs": oids.INT4, "tg_argv": oids.TEXTARRAY,
+}  # fmt: skip
+"""The variables of a trigger function, which are its arguments in this order, and their types."""
+
+_WRITES = (ast.Insert, ast.Update, ast.Delete, ast.Merge)
+_WRONG_QUERY = "structure of query does not match function result type"
+
+
+def _parse(routine: Routine) -> tree.Body:
+    special = tuple(TRIGGER_VARIABLES) if routine.type == oids.TRIGGER else ()
+    if routine.type in POLYMORPHIC and not routine.outputs:
+        special = ("$0",)
+    signature = tree.Signature(
+        routine.name,
+        tuple([parameter.name for parameter in routine.parameters]),
+        special,
+        "procedure"
+        if routine.kind == "p"
+        else "outputs"
+        if routine.outputs
+        else "void"
+        if routine.type == oids.VOID
+        else "value",
+        routine.returns_set,
+    )
+    return parse_body(routine.body, signature)
+
+
+def validate(context: Context, routine: Routine, types: CallTypes) -> None:
+    """Check the syntax of a new routine's body, and the types of its variables."""
+    _variable_columns(context, routine, _parse(routine), types, oids.RECORD)
+
+
+def compile_body(context: Context, routine: Routine, types: CallTypes, scope: int, site: CallSite) -> Body:
+    """Compile a PL/pgSQL routine for one scope and one combination of types."""
+    relation = context.catalog.objects.get(site.relation)
+    try:
+        body = _parse(routine)
+        columns = _variable_columns(context, routine, body, types, getattr(relation, "type", 0) or oids.RECORD)
+    except SqlError as error:
+        if error.position is not None:
+            error.internal_query, error.internal_position, error.position = routine.body, error.position, None
+        raise
+    conflict = body.conflict or context.get_setting("plpgsql.variable_conflict") or "error"
+    layout = sites.Layout(columns, scope, conflict, site.relation, site.transition_tables)
+    if relation is not None:
+        types = types._replace(result=oids.RECORD, fields=types.binding.types.fields(columns[0].type))
+    return _Compiler(context, routine, body, types, layout).compile()
+
+
+def _variable_columns(
+    context: Context, routine: Routine, body: tree.Body, types: CallTypes, row_type: int
+) -> list[logical.Column]:
+    """Return the name and type of each variable. `row_type` is that of NEW and OLD."""
+    declared = {**TRIGGER_VARIABLES, "new": row_type, "old": row_type, "found": oids.BOOL, "$0": types.result}
+    columns: list[logical.Column] = []
+    for variable in body.variables:
+        if variable.number < len(types.parameters):
+            type_oid, typmod = types.parameters[variable.number].type, -1
+        elif variable.type is None:
+            type_oid, typmod = declared[variable.name], -1
+        else:
+            try:
+                type_oid, typmod = _declared_type(context, types, variable, columns)
+            except SqlError as error:
+                if error.position is None:
+                    error.context = f'compilation of PL/pgSQL function "{routine.name}" near line {variable.line}'
+                raise
+        columns.append(logical.Column(id=0, name=variable.name, type=type_oid, typmod=typmod))
+    return columns
+
+
+def _declared_type(
+    context: Context, call: CallTypes, variable: tree.Variable, columns: Sequence[logical.Column]
+) -> tuple[int, int]:
+    types, path, node = call.binding.types, context.search_path, variable.type
+    assert node is not None
+    if variable.collation is not None:
+        raise unsupported("COLLATE in the declaration of a variable", hint="Use COLLATE where the variable is compared.")
+    if variable.type_of is not None:
+        column, fields = columns[variable.type_of[0].number], variable.type_of[1]
+        found = [each for each in types.fields(column.type) or () if [each.name] == list(fields)] if fields else [column]
+        if found:
+            return found[0].type, found[0].typmod
+    names = node.names if variable.is_row_type else node.names[:-1] if node.percent_type else []
+    systems = [registry.find(schema, names[-1]) for schema in names[-2:-1] or path] if names else []
+    for system in filter(None, systems):
+        if variable.is_row_type:
+            return oids.RECORD, -1
+        return next(((oid, typmod) for name, oid, typmod in system.columns if name == node.names[-1]), None) or types.resolve(node, path)
+    if variable.is_row_type:
+        types.relation_fields(names, path)
+    type_oid, typmod = types.resolve(node, path)
+    if types.fact(type_oid).kind == "p" and type_oid != oids.RECORD:
+        raise SqlError("0A000", f'variable "{variable.name}" has pseudo-type {types.name(type_oid)}')
+    return type_oid, typmod
+
+
+class _Loop:
+    """A Python loop that is being generated.
+
+    Attributes:
+        jumps: The EXIT and CONTINUE statements in it whose targets enclose it, as (target, whether it is EXIT).
+    """
+
+    def __init__(self, node: tree.Labeled) -> None:
+        self.node = node
+        self.jumps: set[tuple[tree.Labeled, bool]] = set()
+
+
+class _Compiler:
+    """Generates the function for one body. A method that returns a string returns the source of an expression."""
+
+    def __init__(
+        self, context: Context, routine: Routine, body: tree.Body, types: CallTypes, layout: sites.Layout
+    ) -> None:
+        self.context, self.routine, self.body, self.types, self.layout = context, routine, body, types, layout
+        self.module = Module(plain=True)
+        self.function = Function(self.module, "routine", ["session", "context", "arguments"], "plain")
+        self.line = self.function.line
+        self.expressions = Expressions(self.function, PlanCompiler(self.module, False))
+        self.scope = {variable.number: Binding(f"v{variable.number}") for variable in body.variables}
+        self.found = next(f"v{each.number}" for each in body.variables[len(routine.parameters) :] if each.name == "found")
+        self.is_row = types.binding.types.is_row(types.result)
+        self.row_type = None if types.fields is None else conversions.RowType(types.fields)
+        name = member_name(context.catalog, routine, context.search_path) if routine.oid else routine.name
+        self.title = f"PL/pgSQL function {name}"
+        self.places: list[str] = [self.title] * 2  # Python numbers lines from 1, and the first is the `def`.
+        self.place = self.title
+        self.loops: list[_Loop] = []
+        self.jump_numbers: dict[tuple[tree.Labeled, bool], int] = {}
+        self.caught: str | None = None
+
+    def compile(self) -> Body:
+        routine, variables = self.routine, self.body.variables
+        inputs = [each for each, parameter in zip(variables, routine.parameters, strict=False) if parameter.mode in "ibv"]
+        if routine.type == oids.TRIGGER:
+            inputs = variables[: len(TRIGGER_VARIABLES)]
+        self.line(" = ".join([*[f"v{each.number}" for each in variables if each not in inputs], "None"]))
+        self.line(f"{self.values(inputs)} = arguments")
+        self.line(f"{self.found} = False; count = jump = 0")
+        if routine.returns_set:
+            self.line("output = session.new_rows()")
+        self.statement(self.body.block)
+        self.at(self.title)
+        if routine.returns_set or routine.outputs or routine.type == oids.VOID:
+            self.return_statement(tree.Return(None))
+        else:
+            what = "trigger procedure" if routine.type == oids.TRIGGER else "function"
+            self.fail("2F005", f"control reached end of {what} without RETURN")
+        self.at(self.title)
+        self.function.finish()
+        self.module.names[PLACES] = self.places
+        body: Body = self.module.execute("routine")["routine"]
+        return body
+
+    # ── pieces of source ───────────────────────────────────────────────────────────────────────────────────────────
+
+    def at(self, place: str) -> None:
+        """Make `place` the line of CONTEXT for the code that follows."""
+        self.places += [self.place] * (len(self.function.lines) + 2 - len(self.places))
+        self.place = place
+
+    def name(self, value: Any) -> str:
+        return self.module.bind(value, getattr(value, "__name__", "k").strip("<>"))
+
+    def call(self, function: Callable[..., Any], *arguments: object) -> str:
+        return f"{self.name(function)}({', '.join(map(str, arguments))})"
+
+    def fail(self, sqlstate: str, message: str, hint: str | None = None) -> None:
+        self.line(f"raise {self.call(statements.failure, repr(sqlstate), repr(message), repr(hint))}")
+
+    def values(self, variables: Sequence[tree.Variable]) -> str:
+        return _tuple([f"v{variable.number}" for variable in variables])
+
+    def value(self, sql: tree.Sql, finish: sites.Finish, *, is_test: bool = False) -> str:
+        return self.evaluated(sites.Evaluation(self.layout, sql, finish), is_test=is_test)
+
+    def evaluated(self, site: sites.Evaluation, *, is_test: bool = False) -> str:
+        query = site.new_query(self.context, site.binder_variables(None))
+        try:
+            expression = site.bind_simple(query)
+            if expression is not None and sites.is_shareable(query.binding) and sites.is_simple(query, expression):
+                check_functions(self.context, query.binding.functions)
+                expression = sites.as_columns(expression, [variable.number for variable in site.variables])
+                return (self.expressions.test if is_test else self.expressions.code)(expression, self.scope)
+        except SqlError:
+            pass  # The site raises the error again, if it still applies when the expression runs.
+        return f"{self.name(site)}.evaluate(session, {self.values(site.variables)})"
+
+    def typed(self, sql: tree.Sql, type_oid: int) -> str:
+        return self.value(sql, lambda query, value: conversions.assigned(query, value, type_oid))
+
+    def test(self, sql: tree.Sql) -> str:
+        return self.value(sql, lambda query, value: conversions.assigned(query, value, oids.BOOL), is_test=True)
+
+    def text(self, sql: tree.Sql) -> str:
+        return self.value(sql, conversions.as_text)
+
+    def using(self, source: tree.Dynamic) -> str:
+        return _tuple([self.value(argument, conversions.with_type) for argument in source.arguments])
+
+    def result(self, source: tree.Sql | tree.Dynamic, rows_max: int) -> tuple[str, str]:
+        """Emit a statement, and return (the local for its `Result`, the arguments of `shown_parameters` for it)."""
+        result = self.module.fresh("result")
+        if isinstance(source, tree.Sql):
+            query = sites.Query(self.layout, source, rows_max)
+            values = self.values(query.variables)
+            self.line(f"{result} = {self.name(query)}.run(session, {values})")
+            return result, f"{self.name([self.layout.columns[each.number] for each in query.variables])}, {values}"
+        site = self.name(statements.Dynamic(self.layout, rows_max))
+        self.line(f"text = {self.text(source.text)}; using = {self.using(source)}")
+        self.line(f"{result} = {site}.run(session, text, using)")
+        return result, f"{self.call(statements.using_columns, 'using')}, [each[0] for each in using]"
+
+    def set(self, variable: tree.Variable, code: str) -> None:
+        checked = self.call(statements.not_null, code, repr(variable.name)) if variable.not_null else code
+        self.line(f"v{variable.number} = {checked}")
+
+    def set_all(self, variables: Sequence[tree.Variable], code: str) -> None:
+        self.line(f"new = {code}")
+        for place, variable in enumerate(variables):
+            self.set(variable, f"new[{place}]")
+
+    def assign(self, target: tree.Target, sql: tree.Sql) -> None:
+        subscripts = [step for step in target.steps if isinstance(step, list)]
+
+        def finish(query: Query, value: logical.Expression) -> logical.Expression:
+            return conversions.stored(query, [target], [value])[0]
+
+        self.set(target.variable, self.evaluated(sites.Evaluation(self.layout, sql, finish, [target.variable], subscripts)))
+
+    def store(self, targets: Sequence[tree.Target], code: str, type_code: object, *, as_whole: bool = False) -> None:
+        """Emit the assignment of a value to one target, or of a row's fields to the targets."""
+        site = statements.into(self.layout, targets, as_whole)
+        self.set_all(site.variables, f"{self.name(site)}.apply(session, {self.values(site.variables)}, {code}, {type_code})")
+
+    def store_row(self, targets: Sequence[tree.Target], row: str) -> None:
+        """Emit the assignment of a result row, as for INTO."""
+        variable, steps = targets[0]
+        type_oid = self.layout.columns[variable.number].type if len(targets) == 1 and not steps else oids.VOID
+        if type_oid == oids.RECORD:
+            self.set(variable, row)
+        else:
+            self.store(targets, row, oids.RECORD, as_whole=self.types.binding.types.is_row(type_oid))
+
+    # ── control flow ───────────────────────────────────────────────────────────────────────────────────────────────
+
+    def statements(self, nodes: Sequence[tree.Statement]) -> None:
+        for node in nodes:
+            self.statement(node)
+
+    def statement(self, node: tree.Statement) -> None:
+        outer = self.place
+        self.at(f"{self.title} line {node.line} at {node.kind}")
+        _STATEMENTS[type(node)](self, node)
+        self.at(outer)
+
+    @contextmanager
+    def loop(self, node: tree.Labeled, header: str, found: str = "") -> Iterator[None]:
+        """Emit a Python loop, and after it the code that passes on jumps to enclosing loops.
+
+        Python has no labels, so such a jump sets the local `jump` and leaves one loop after another.
+        """
+        loop = _Loop(node)
+        self.loops.append(loop)
+        with self.function.block(header):
+            yield
+        self.loops.pop()
+        if found:
+            self.line(f"{self.found} = {found}")
+        for target, is_exit in loop.jumps:
+            if target is self.loops[-1].node:
+                self.line(f"if jump == {self.jump_numbers[target, is_exit]}: jump = 0; {_JUMPS[is_exit]}")
+            else:
+                self.loops[-1].jumps.add((target, is_exit))
+        if loop.jumps:
+            self.line("if jump: break")
+
+    def jump(self, node: tree.Jump) -> None:
+        key = node.target, node.kind == "EXIT"
+        code = _JUMPS[key[1]]
+        if node.target is not self.loops[-1].node:
+            self.loops[-1].jumps.add(key)
+            code = f"jump = {self.jump_numbers.setdefault(key, len(self.jump_numbers) + 1)}; break"
+        self.line(code if node.condition is None else f"if {self.test(node.condition)}: {code}")
+
+    def block(self, node: tree.Block) -> None:
+        place = self.place
+        for variable in node.variables:
+            self.at(f"{self.title} line {variable.line} during statement block local variable initialization")
+            self.line(f"v{variable.number} = None")
+            type_oid = self.layout.columns[variable.number].type
+            if variable.default is not None:
+                self.assign(tree.Target(variable), variable.default)
+            elif self.types.binding.types.base(type_oid)[0] != type_oid:
+                self.line(self.call(checked_in_domain, type_oid, None, "context"))
+        self.at(place)
+        if node.is_left:
+            with self.loop(node, "for _ in (0,):"):
+                self.guarded(node)
+        else:
+            self.guarded(node)
+
+    def guarded(self, node: tree.Block) -> None:
+        """Emit the statements of a block, and its exception handlers."""
+        if not node.handlers:
+            self.statements(node.body)
+            return
+        function, outer = self.function, self.caught
+        level, caught, chosen = map(self.module.fresh, ("level", "caught", "handler"))
+        conditions = self.name([handler.conditions for handler in node.handlers])
+        self.line(f"{chosen} = None; {level} = session.begin_block()")
+        with function.block("try:"):
+            self.statements(node.body)
+        with function.block("except BaseException as error:"):
+            self.line(f"{chosen}, {caught} = session.catch(error, {level}, {conditions})")
+        with function.block("finally:"):
+            self.line(f"session.end_block({level})")
+        self.caught = caught
+        for place, handler in enumerate(node.handlers):
+            with function.block(f"{'el' if place else ''}if {chosen} == {place}:"):
+                self.line(f"{self.values(node.error_variables)} = {caught}.sqlstate, {caught}.message")
+                self.statements(handler.body)
+        self.caught = outer
+
+    def choice(self, node: tree.Choice) -> None:
+        if node.operand is not None:
+            self.set(node.operand[0], self.value(node.operand[1], conversions.with_type))
+        for place, (condition, body) in enumerate(node.branches):
+            with self.function.block(f"{'el' if place else ''}if {self.test(condition)}:"):
+                self.statements(body)
+        with self.function.block("else:"):
+            if node.otherwise is None:
+                self.fail("20000", "case not found", "CASE statement is missing ELSE part.")
+            self.statements(node.otherwise or ())
+
+    def while_loop(self, node: tree.While) -> None:
+        with self.loop(node, f"for _ in {self.call(statements.forever, 'session')}:"):
+            if node.condition is not None:
+                self.line(f"if not ({self.test(node.condition)}): break")
+            self.statements(node.body)
+
+    def for_range(self, node: tree.ForRange) -> None:
+        numbers, variable = self.module.fresh("numbers"), node.variable
+        bounds = [1 if sql is None else self.typed(sql, oids.INT4) for sql in (node.first, node.last, node.step)]
+        self.line(f"{numbers} = {self.call(statements.numbers_of, *bounds, node.reverse)}")
+        self.scope[variable.number] = Binding(f"v{variable.number}", variable.is_assigned)
+        header = f"for v{variable.number} in {self.call(statements.counted, 'session', numbers)}:"
+        with self.loop(node, header, f"bool({numbers})"):
+            self.statements(node.body)
+
+    def for_rows(self, node: tree.ForRows) -> None:
+        source = node.source
+        if isinstance(source, tree.Open):
+            for parameter, sql in source.arguments:
+                self.assign(tree.Target(parameter), sql)
+            source = source.source
+        result, record = self.result(source, sites.ALL)[0], self.module.fresh("record")
+        self.line(f"{record} = {self.call(statements.record_class_of, result)}")
+        with self.function.block(f"if not {result}.processed:"):
+            self.store_row(node.targets, self.call(statements.first_row, result))
+        with self.loop(node, f"for row in {result}.rows:", f"{result}.processed > 0; {result} = None"):
+            self.line("session.tick()")
+            self.store_row(node.targets, f"{record}(row)")
+            self.statements(node.body)
+
+    def foreach(self, node: tree.Foreach) -> None:
+        parts, type_oid = self.module.fresh("parts"), self.module.fresh("type")
+        variable, steps = node.targets[0]
+        is_single = len(node.targets) == 1
+        target = self.layout.columns[variable.number].type if is_single and not steps else oids.RECORD
+        array = self.value(node.array, conversions.with_type)
+        self.line(f"{parts}, {type_oid} = {self.call(statements.slices_of, 'context', array, node.slice, target)}")
+        with self.loop(node, f"for part in {parts}:", f"bool({parts})"):
+            self.line("session.tick()")
+            self.store(node.targets, "part", type_oid, as_whole=is_single)
+            self.statements(node.body)
+
+    # ── results ────────────────────────────────────────────────────────────────────────────────────────────────────
+
+    def return_statement(self, node: tree.Return) -> None:
+        if node.kind == "RETURN QUERY":
+            self.return_query(node)
+        elif node.kind == "RETURN NEXT":
+            self.line(f"output.extend(({self.returned(node, 'wrong record type supplied in RETURN NEXT')},))")
+        elif self.routine.returns_set:
+            self.line("return output.rows")
+        elif self.routine.type == oids.TRIGGER:
+            message = "returned row structure does not match the structure of the triggering table"
+            self.line(f"return {self.returned(node, message)}")
+        else:
+            self.line(f"return {self.returned(node, 'returned record type does not match expected record type')}")
+
+    def returned(self, node: tree.Return, mismatch: str) -> str:
+        routine, result = self.routine, self.types.result
+        if node.value is None:
+            pairs = zip(self.body.variables, routine.parameters, strict=False)
+            outputs = [variable for variable, parameter in pairs if parameter.mode in "obt"]
+            if len(outputs) > 1 or (outputs and routine.kind == "p"):
+                assert self.row_type is not None
+                return self.call(self.row_type.record, self.values(outputs))
+            return f"v{outputs[0].number}" if outputs else "''"
+        assert isinstance(node.value, tree.Sql)
+        if not self.is_row:
+            return self.typed(node.value, result)
+        row = self.value(node.value, _returned_row)
+        if self.row_type is not None:
+            row = f"{self.name(self.row_type)}.conform(context, {row}, {mismatch!r})"
+        is_domain = self.types.binding.types.base(result)[0] != result
+        return self.call(checked_in_domain, result, row, "context") if is_domain else row
+
+    def return_query(self, node: tree.Return) -> None:
+        assert node.value is not None
+        result, result_type = self.result(node.value, sites.ALL)[0], self.types.result
+        self.line(f"record = {self.call(statements.record_class_of, result)}")
+        row_type = self.row_type if self.is_row else conversions.RowType([logical.Column(id=0, name="", type=result_type)])
+        if row_type is not None:
+            self.line(f"{self.name(row_type)}.require(context, record.types, {_WRONG_QUERY!r})")
+            self.line(f"record = {self.name(row_type.record)}")
+        rows = f"map(record, {result}.rows)" if self.is_row else f"(row[0] for row in {result}.rows)"
+        self.line(f"output.extend({rows}); count = {result}.processed; {self.found} = count > 0; {result} = None")
+
+    # ── other statements ───────────────────────────────────────────────────────────────────────────────────────────
+
+    def run(self, node: tree.Run) -> None:
+        source, into = node.source, node.into
+        statement = source.statement if isinstance(source, tree.Sql) else None
+        if isinstance(source, tree.Sql) and isinstance(statement, ast.Call):
+            call = statements.ProcedureCall(self.layout, source)
+            self.set_all(call.assigned, f"{self.name(call)}.run(session, {self.values(call.variables)})")
+            return
+        needs_one = into is not None and (into.strict or isinstance(statement, _WRITES))
+        result, parameters = self.result(source, 0 if into is None else 2 if needs_one or statement is None else 1)
+        if node.kind == "SQL statement" and into is None:
+            self.line(f"count = {self.call(statements.require_no_rows, result, isinstance(statement, ast.Select))}")
+        else:
+            self.line(f"count = {result}.processed")
+        if isinstance(statement, (ast.Select, *_WRITES)):
+            self.line(f"{self.found} = count > 0")
+        if into is None:
+            return
+        if needs_one:
+            prints = self.body.prints_parameters
+            if prints is None:
+                prints = self.call(statements.is_on, "context", "'plpgsql.print_strict_params'", False)  # type: ignore[assignment]
+            detail = f"{self.call(statements.shown_parameters, 'context', parameters)} if {prints} else None"
+            self.line(f"if count != 1: {self.call(statements.require_one_row, result, into.strict, not statement, detail)}")
+        self.store_row(into.targets, self.call(statements.first_row, result))
+
+    def assignment(self, node: tree.Assign) -> None:
+        self.assign(node.target, node.value)
+
+    def raise_statement(self, node: tree.Raise) -> None:
+        if node.severity:
+            arguments, options = map(self.text, node.arguments), [self.text(value) for _, value in node.options]
+            self.line(self.call(statements.raise_or_send, "session", self.name(node), _tuple(list(arguments)), _tuple(options)))
+        elif self.caught is not None:
+            self.line(f"raise {self.caught}")
+        else:
+            self.fail("0Z002", "RAISE without parameters cannot be used outside an exception handler")
+
+    def assertion(self, node: tree.Assert) -> None:
+        is_on = self.call(statements.is_on, "context", "'plpgsql.check_asserts'", True)
+        with self.function.block(f"if {is_on} and not ({self.test(node.condition)}):"):
+            self.line(f"text = {None if node.message is None else self.text(node.message)}")
+            self.line("raise " + self.call(statements.failure, "'P0004'", "'assertion failed' if text is None else text"))
+
+    def get_diagnostics(self, node: tree.GetDiagnostics) -> None:
+        if node.kind == "GET STACKED DIAGNOSTICS" and self.caught is None:
+            self.fail("0Z002", "GET STACKED DIAGNOSTICS cannot be used outside an exception handler")
+            return
+        current = {
+            "row_count": ("count", oids.INT8),
+            "pg_routine_oid": (str(self.routine.oid), oids.OID),
+            "pg_context": (self.call(statements.current_context), oids.TEXT),
+        }
+        for target, item in node.items:
+            code, type_oid = current.get(item) or (f"{self.caught}.{STACKED_ITEMS[item]} or ''", oids.TEXT)
+            self.store([target], code, type_oid, as_whole=True)
+
+    def cursor_name(self, variable: tree.Variable) -> str:
+        if self.layout.columns[variable.number].type != oids.REFCURSOR:
+            self.fail("42804", f'variable "{variable.name}" must be of type cursor or refcursor')
+        return f"v{variable.number}"
+
+    def open(self, node: tree.Open) -> None:
+        name, source = self.cursor_name(node.variable), node.source
+        for parameter, sql in node.arguments:
+            self.assign(tree.Target(parameter), sql)
+        if node.variable.is_constant:
+            with self.function.block(f"if {name} is None:"):
+                self.fail("22005", f'variable "{node.variable.name}" is declared CONSTANT')
+        if isinstance(source, tree.Sql):
+            query = sites.Query(self.layout, source, sites.ALL)
+            arguments = name, node.scroll, self.name(query), self.values(query.variables)
+            self.line(f"{name} = {self.call(statements.open_cursor, 'session', *arguments)}")
+        else:
+            site = self.name(statements.Dynamic(self.layout, sites.ALL))
+            self.line(f"{name} = {site}.open(session, {name}, {node.scroll}, {self.text(source.text)}, {self.using(source)})")
+
+    def fetch(self, node: tree.Fetch) -> None:
+        name = self.cursor_name(node.variable)
+        count = self.typed(node.count, oids.INT4) if isinstance(node.count, tree.Sql) else node.count
+        self.line(f"fetched = {self.call(statements.fetch, 'session', self.name(node), name, count)}")
+        self.line(f"count = fetched.processed; {self.found} = count > 0")
+        if node.targets:
+            self.store_row(node.targets, self.call(statements.first_row, "fetched"))
+
+    def close(self, node: tree.Close) -> None:
+        self.line(self.call(statements.close, "session", self.name(node.variable), self.cursor_name(node.variable)))
+
+    def end_transaction(self, node: tree.EndTransaction) -> None:
+        self.line(f"session.end_transaction({node.kind == 'COMMIT'})")
+
+
+def _returned_row(query: Query, value: logical.Expression) -> logical.Expression:
+    if value != conversions.NULL and not query.binding.types.is_row(value.type):
+        raise SqlError("42804", "cannot return non-composite value from function returning composite type")
+    return value
+
+
+def _tuple(codes: Sequence[str]) -> str:
+    return f"({''.join([f'{code}, ' for code in codes])})"
+
+
+_JUMPS = {True: "break", False: "continue"}
+
+_STATEMENTS: dict[type, Callable[[_Compiler, Any], None]] = {
+    tree.Block: _Compiler.block,
+    tree.Choice: _Compiler.choice,
+    tree.While: _Compiler.while_loop,
+    tree.ForRange: _Compiler.for_range,
+    tree.ForRows: _Compiler.for_rows,
+    tree.Foreach: _Compiler.foreach,
+    tree.Jump: _Compiler.jump,
+    tree.Return: _Compiler.return_statement,
+    tree.Run: _Compiler.run,
+    tree.Assign: _Compiler.assignment,
+    tree.Raise: _Compiler.raise_statement,
+    tree.Assert: _Compiler.assertion,
+    tree.GetDiagnostics: _Compiler.get_diagnostics,
+    tree.Open: _Compiler.open,
+    tree.Fetch: _Compiler.fetch,
+    tree.Close: _Compiler.close,
+    tree.EndTransaction: _Compiler.end_transaction,
+}

@@ -1,0 +1,374 @@
+"""The statements and expressions of a compiled body, each of which is bound when it first runs.
+
+A body may create the table that its next statement uses, and the fields of a record variable are known only from its
+value. A *site* therefore keeps what it has compiled by the session's scope and the classes of its records. It is passed
+the values of the variables that it names (`Site.variables`), which are its parameters.
+
+    Query         a statement                        run(session, values) ──▶ Result
+    Conversion    code that takes one more value     apply(session, values, value, type) ──▶ converted value
+    Evaluation    an expression and its conversion   evaluate(session, values) ──▶ converted value
+
+Sites are shared by all sessions with the same scope. Hot path: `Query.run`, `Conversion.apply`, `Evaluation.evaluate`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Hashable, Iterable, Sequence
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
+
+import msgspec
+
+from frontend.builtin.lookup import is_routine
+from frontend.errors import SqlError, unsupported
+from frontend.sql.binder import statement as binder
+from frontend.sql.binder.expressions import bind
+from frontend.sql.binder.variables import parameter_value
+from frontend.sql.compiler.plan import can_run_inline
+from frontend.sql.compiler.row_writer import expression_function
+from frontend.sql.parser import ast
+from frontend.sql.plan import logical, walk
+from frontend.sql.plan.required_privileges import check_functions
+from frontend.sql.planner.rewrite import simplify
+from frontend.sql.routines.stack import STATEMENT_METHODS
+from frontend.sql.system_catalog import registry
+from frontend.types import oids
+from frontend.types.records import field_types
+from storage.encoding.records import Record
+
+if TYPE_CHECKING:
+    from frontend.evaluation.context import Context
+    from frontend.sql.parser.ast.plpgsql import Sql, Variable
+    from frontend.sql.parser.statements import Parsed
+
+ALL = -1
+"""In place of a number of rows to keep."""
+
+VARIANTS_MAX = 16
+"""The number of scopes and record classes for which a site keeps code."""
+
+_PLANNED = (ast.Select, ast.Insert, ast.Update, ast.Delete, ast.Merge)
+
+Values = Sequence[Any]
+Finish = Callable[[binder.Query, logical.Expression], logical.Expression]
+"""Binds the conversion of a value. It raises `UnknownFields` if that depends on the fields of a record."""
+
+
+class UnknownFields(Exception):
+    """The fields of a record are needed, and will be known only when it has been computed."""
+
+
+class Result(NamedTuple):
+    """The outcome of a statement.
+
+    Attributes:
+        rows: The rows that were to be kept. They may have spilled to disk.
+        processed: The number of rows returned or written.
+        record: The class whose fields are the result columns, or None if the statement has no result.
+    """
+
+    rows: list[Any]
+    processed: int
+    record: type[Record] | None
+
+
+class RowStore(Protocol):
+    """A list of rows or values that spills to disk beyond work_mem."""
+
+    rows: list[Any]
+
+    def extend(self, rows: Iterable[Any]) -> None: ...
+
+
+class Session(Protocol):
+    """What a compiled body needs from the session (`frontend.session.commands.routines`)."""
+
+    @property
+    def context(self) -> Context: ...
+
+    def scope(self) -> int:
+        """Return a number that is equal exactly for sessions with the same name resolution and privileges."""
+
+    def parse(self, text: str) -> list[Parsed]: ...
+
+    def execute(self, query: Query, values: Values) -> Result:
+        """Plan and run a query or DML statement."""
+
+    def command(self, node: ast.Statement, text: str, variables: binder.Variables | None, values: Values) -> Result:
+        """Run a utility statement."""
+
+    def call_procedure(self, arguments: Record) -> Record | None:
+        """Run a procedure, given the value of `ast.ProcedureArguments`, and return its output parameters."""
+
+    def unused_cursor_name(self) -> str: ...
+
+    def new_rows(self) -> RowStore: ...
+
+    def send(self, notice: SqlError) -> None:
+        """Send a notice, waiting while the client is not reading."""
+
+    def tick(self) -> None:
+        """Let other sessions run if the time slice is over. Raise 57014 if the statement has been canceled."""
+
+
+class Layout(NamedTuple):
+    """What the sites of one body share.
+
+    Attributes:
+        columns: The name and type of each variable, by number.
+        scope: The scope for which the body was compiled.
+    """
+
+    columns: Sequence[logical.Column]
+    scope: int
+    conflict: str = "use_column"
+    relation: int = 0
+    transition_tables: tuple[str, ...] = ()
+
+
+def record_fields(value: tuple[Any, ...]) -> tuple[logical.Column, ...]:
+    """Return the names and types of a record's fields."""
+    types = field_types(value)
+    names = getattr(value, "names", ()) or [f"f{place}" for place in range(1, len(types) + 1)]
+    return tuple([logical.Column(id=0, name=name, type=oid) for name, oid in zip(names, types, strict=True)])
+
+
+class Site:
+    """A place in a body that uses variables.
+
+    Args:
+        sql: The text whose names are looked up, if there is any.
+        given: Variables that are passed even if the text does not name them, and come first.
+        more: Further syntax nodes whose names are looked up like those of `sql`.
+
+    Attributes:
+        variables: The variables whose values the site must be passed, in order.
+    """
+
+    def __init__(self, layout: Layout, sql: Sql | None, given: Iterable[Variable] = (), more: object = None) -> None:
+        self.layout = layout
+        self.sql = sql
+        numbers = {variable: place for place, variable in enumerate(dict.fromkeys(given), 1)}
+        self._references: dict[tuple[str, ...], tuple[int, tuple[str, ...]]] = {}
+        for node in () if sql is None else ast.nodes([sql.statement, more]):
+            names = [f"${node.number}"] if isinstance(node, ast.Parameter) else []
+            names = node.names if isinstance(node, ast.ColumnReference) else names
+            if sql is not None and names and (found := sql.namespace.find(names)) is not None:
+                self._references[tuple(names)] = numbers.setdefault(found[0], len(numbers) + 1), tuple(found[1])
+        self.variables = list(numbers)
+        self._columns = [layout.columns[variable.number] for variable in numbers]
+        self._records = [place for place, column in enumerate(self._columns) if column.type == oids.RECORD]
+        self.compiled: dict[Hashable, Any] = {}
+
+    def classes(self, values: Values) -> Hashable:
+        """Return the classes of the records among `values`, which determine their fields."""
+        return tuple([type(values[place]) for place in self._records]) if self._records else ()
+
+    def keep(self, key: Hashable, compiled: Any) -> None:
+        """Add an entry to `compiled`, which is emptied when it is full."""
+        if len(self.compiled) >= VARIANTS_MAX:
+            self.compiled.clear()
+        self.compiled[key] = compiled
+
+    def binder_variables(self, values: Values | None, last: logical.Column | None = None) -> binder.Variables:
+        """Describe the variables to the binder. Without `values`, the fields of records are unknown.
+
+        Args:
+            last: Describes one more value, which follows those of the variables.
+        """
+        columns, layout = self._columns if last is None else [*self._columns, last], self.layout
+        shapes = {
+            place: record_fields(value)
+            for place, (column, value) in enumerate(zip(columns, values or (), strict=False), 1)
+            if column.type == oids.RECORD and value is not None
+        }
+        return binder.Variables(
+            columns, self._references, shapes, layout.conflict, layout.relation, layout.transition_tables
+        )
+
+    def new_query(self, context: Context, variables: binder.Variables) -> binder.Query:
+        """Return a query level at which to bind expressions over the variables."""
+        path = context.search_path
+        return binder.Query(binder.StatementBinding(context.catalog, path, registry, context, variables=variables))
+
+    def locate(self, error: SqlError) -> None:
+        """Make an error's position refer to the site's text, because it does not refer to the client's statement."""
+        if error.position is not None and self.sql is not None:
+            error.internal_query, error.internal_position = self.sql.text, max(error.position - self.sql.offset, 1)
+        error.position = None
+
+
+class Query(Site):
+    """A statement.
+
+    Args:
+        rows_max: The number of rows to keep, or `ALL`. A query without a LIMIT of its own computes no more.
+        described: The statement's line of CONTEXT, if it is not the usual one.
+    """
+
+    def __init__(
+        self,
+        layout: Layout,
+        sql: Sql,
+        rows_max: int,
+        given: Iterable[Variable] = (),
+        described: str | None = None,
+    ) -> None:
+        super().__init__(layout, sql, given)
+        node = sql.statement
+        if rows_max > 0 and isinstance(node, ast.Select) and node.limit is None:
+            node = msgspec.structs.replace(node, limit=ast.Constant("integer", str(rows_max)))
+        self.node = node
+        self.text = sql.text
+        self.rows_max = rows_max
+        self.is_planned = isinstance(node, _PLANNED)
+        self._described = described or f'SQL statement "{sql.text}"'
+
+    def run(self, session: Session, values: Values) -> Result:
+        """Run the statement."""
+        try:
+            if self.is_planned:
+                return session.execute(self, values)
+            return session.command(self.node, self.text, self.binder_variables(values), values)
+        except SqlError as error:
+            self.locate(error)
+            raise
+
+    def context_line(self, error: SqlError) -> str | None:
+        """Return the statement's line of CONTEXT, or None if the error already quotes it."""
+        return None if error.internal_query is self.text and self.text in self._described else self._described
+
+
+STATEMENT_METHODS.add(Query.run)
+
+
+class Conversion(Site):
+    """Code that converts a value, such as a row for INTO. It is compiled for each type of value that it is given."""
+
+    def __init__(
+        self,
+        layout: Layout,
+        finish: Finish,
+        given: Iterable[Variable] = (),
+        sql: Sql | None = None,
+        more: object = None,
+    ) -> None:
+        super().__init__(layout, sql, given, more)
+        self.finish = finish
+
+    def apply(self, session: Session, values: Values, value: Any, type_oid: int) -> Any:
+        """Convert `value`, which has the type `type_oid`."""
+        key = (type(value) if type_oid == oids.RECORD else type_oid), self.classes(values)
+        function = self.compiled.get(key) or self.compiled.get((session.scope(), key))
+        if function is None:
+            last = logical.Column(id=0, name="", type=type_oid)
+            query = self.new_query(session.context, self.binder_variables((*values, value), last))
+            given: logical.Expression = parameter_value(query.binding, len(values) + 1)
+            if value is None and type_oid == oids.RECORD:
+                given = logical.Constant(type=oids.UNKNOWN, value=None)
+            try:
+                function = self._compile(session, key, query, self.finish(query, given))
+            except UnknownFields:
+                raise unsupported("conversion of a nested record to a composite type") from None
+            except SqlError as error:
+                self.locate(error)
+                raise
+        return function(session.context, *values, value)
+
+    def _compile(
+        self, session: Session, key: Hashable, query: binder.Query, expression: logical.Expression
+    ) -> Callable[..., Any]:
+        binding = query.binding
+        if not is_simple(query, expression):
+            raise unsupported("a subquery in the subscript of an assignment")
+        check_functions(session.context, binding.functions)
+        columns = [logical.ColumnRef(type=oid, id=number) for number, oid in enumerate(binding.parameters, 1)]
+        function = expression_function(as_columns(expression, range(1, len(columns) + 1)), *columns)
+        scope = session.scope()
+        if not binding.literal_context.is_time_dependent:
+            self.keep(key if scope == self.layout.scope and is_shareable(binding) else (scope, key), function)
+        return function
+
+
+class Evaluation(Conversion):
+    """An expression. One without subqueries is compiled together with its conversion; any other runs as a query."""
+
+    def __init__(
+        self, layout: Layout, sql: Sql, finish: Finish, given: Iterable[Variable] = (), more: object = None
+    ) -> None:
+        super().__init__(layout, finish, given, sql, more)
+        kind = "SQL expression" if more is None else "PL/pgSQL assignment"
+        self._query = Query(layout, sql, 2, self.variables, f'{kind} "{sql.text}"')
+
+    def bind_simple(self, query: binder.Query) -> logical.Expression | None:
+        """Bind the expression and its conversion, or return None if it must run as a query."""
+        assert self.sql is not None
+        node = only_expression(self.sql.statement)
+        if node is None:
+            return None
+        value = bind(query, node)
+        try:
+            return self.finish(query, value) if is_simple(query, value) else None
+        except UnknownFields:
+            return None
+
+    def evaluate(self, session: Session, values: Values) -> Any:
+        """Return the converted value. Raise 42601 or 21000 if the query has several columns or rows."""
+        key = self.classes(values)
+        function = self.compiled.get(key) or self.compiled.get((session.scope(), key)) or self._prepare(session, values)
+        if function is not self._query:
+            return function(session.context, *values)
+        rows, _, record = self._query.run(session, values)
+        assert record is not None
+        if len(record.types) != 1:
+            raise SqlError("42601", f"query returned {len(record.types)} columns", context=f"query: {self._query.text}")
+        if len(rows) > 1:
+            raise SqlError("21000", "query returned more than one row", context=f"query: {self._query.text}")
+        return self.apply(session, values, rows[0][0] if rows else None, record.types[0])
+
+    def _prepare(self, session: Session, values: Values) -> Any:
+        query, key = self.new_query(session.context, self.binder_variables(values)), self.classes(values)
+        try:
+            expression = self.bind_simple(query)
+        except SqlError as error:
+            self.locate(error)
+            raise
+        if expression is not None:
+            return self._compile(session, key, query, expression)
+        self.keep(key, self._query)
+        return self._query
+
+
+def only_expression(node: ast.Statement) -> ast.Expression | None:
+    """Return the expression of a query that is nothing but `SELECT expression`, or else None."""
+    if not isinstance(node, ast.Select) or len(node.targets) != 1:
+        return None
+    found = node.targets[0].expression
+    is_star = (isinstance(found, ast.ColumnReference) and found.star) or (
+        isinstance(found, ast.FieldSelection) and found.name is None
+    )
+    if is_star or node != ast.Select(targets=node.targets, position=node.position):
+        return None
+    return None if any(isinstance(item, ast.Select) for item in ast.nodes(found)) else found
+
+
+def is_simple(query: binder.Query, expression: logical.Expression) -> bool:
+    """Check whether an expression can be computed by a plain function: no subqueries, sets, aggregates or waits."""
+    if query.aggregates or query.windows or query.set_returning or query.groupings:
+        return False
+    return can_run_inline(expression) and not any(isinstance(item, logical.Plan) for item in walk.walk(expression))
+
+
+def is_shareable(binding: binder.StatementBinding) -> bool:
+    """Check whether an expression stays valid while its body runs, even if the body runs DDL or changes the role."""
+    return not (binding.literal_context.is_time_dependent or any(map(is_routine, binding.functions)))
+
+
+def as_columns(expression: logical.Expression, ids: Sequence[int]) -> logical.Expression:
+    """Fold constants, and replace each parameter by a reference to the column with the corresponding id."""
+
+    def column(item: logical.Expression) -> logical.Expression | None:
+        if not isinstance(item, logical.ParameterRef):
+            return None
+        return logical.ColumnRef(type=item.type, typmod=item.typmod, collation=item.collation, id=ids[item.number - 1])
+
+    return simplify(walk.rewrite(expression, column))

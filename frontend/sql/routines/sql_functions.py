@@ -1,0 +1,189 @@
+"""Routines in the language SQL: a list of statements, of which the last gives the result."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import lru_cache, partial
+from typing import TYPE_CHECKING, Any
+
+from frontend.errors import SqlError
+from frontend.sql import binder
+from frontend.sql.binder.coercion import can_coerce, coerce_to
+from frontend.sql.binder.statement import Query, reference
+from frontend.sql.binder.types import Types
+from frontend.sql.parser import ast
+from frontend.sql.parser.ast.plpgsql import Namespace, Sql, Variable
+from frontend.sql.parser.statements import parse, parse_standard_body
+from frontend.sql.plan import logical
+from frontend.sql.routines import conversions, sites
+from frontend.sql.routines.signatures import Body, CallTypes
+from frontend.sql.routines.stack import STATEMENT_METHODS
+from frontend.sql.system_catalog import registry
+from frontend.types import oids
+
+if TYPE_CHECKING:
+    from frontend.evaluation.context import Context
+    from storage.catalog.objects import Routine
+
+_NO_RESULT = "Function's final statement must be SELECT or INSERT/UPDATE/DELETE RETURNING."
+
+
+@lru_cache(1000)
+def parsed_statements(body: str, is_standard: bool) -> list[ast.Statement]:
+    """Parse a body. The trees are cached and shared; do not modify them. Their positions refer to the whole body."""
+    return parse_standard_body(body) if is_standard else [parsed.statement for parsed in parse(body)]
+
+
+def queries_of(routine: Routine, types: CallTypes, scope: int) -> list[sites.Query]:
+    """Return the statements of a body. Each is passed the values of all input parameters."""
+    inputs = [column for column, each in zip(types.parameters, routine.parameters, strict=True) if each.mode in "ibv"]
+    variables = [Variable(number, column.name) for number, column in enumerate(inputs)]
+    namespace = Namespace(None, routine.name)
+    for variable in variables:
+        namespace = Namespace(Namespace(namespace, f"${variable.number + 1}", variable), variable.name, variable)
+    statements = parsed_statements(routine.body, routine.is_standard_body)
+    rows_max = 0 if types.result == oids.VOID and not routine.returns_set else sites.ALL if routine.returns_set else 1
+    return [
+        sites.Query(
+            sites.Layout(inputs, scope),
+            Sql(statement, routine.body, namespace),
+            rows_max if place == len(statements) else 0,
+            variables,
+            f'SQL function "{routine.name}" statement {place}',
+        )
+        for place, statement in enumerate(statements, 1)
+    ]
+
+
+def validate(context: Context, routine: Routine, types: CallTypes) -> None:
+    """Bind the statements of a new routine, and raise 42P13 if the last one does not return its result type."""
+    queries = queries_of(routine, types, 0)
+    bound = None
+    for query in queries:
+        bound = None
+        if query.is_planned:
+            variables = query.binder_variables(None)
+            bound = binder.bind(
+                query.node, context.catalog, context.search_path, (), registry, context, variables=variables
+            )
+    if types.result == oids.VOID:
+        return
+    level = Query(types.binding)
+    if bound is None or not (bound.columns or bound.command == "SELECT"):
+        raise _mismatch(level, types.result, _NO_RESULT)
+    try:
+        result_of(routine.kind, types.result, types.fields, level, [reference(each) for each in bound.plan.columns])
+    except sites.UnknownFields:
+        return
+
+
+def result_of(
+    kind: str, result: int, fields: conversions.Fields | None, query: Query, values: list[logical.Expression]
+) -> logical.Expression:
+    """Convert the columns of the last statement to the result, by assignment casts. Raise 42P13 if they do not fit."""
+    binding, types = query.binding, query.binding.types
+    if not types.is_row(result):
+        if len(values) != 1:
+            raise _mismatch(query, result, "Final statement must return exactly one column.")
+        converted = coerce_to(binding, values[0], result, -1, "a")
+        if converted is None:
+            raise _mismatch(query, result, f"Actual return type is {types.name(values[0].type)}.")
+        return converted
+    if len(values) == 1 and kind != "p" and values[0].type != oids.UNKNOWN and types.is_row(values[0].type):
+        if fields is None:
+            return values[0]
+        if oids.RECORD in (values[0].type, result):
+            return conversions.by_fields(query, values[0], partial(_row, query, result, fields))
+        if can_coerce(binding, values[0].type, result, "a"):
+            return conversions.assigned(query, values[0], result)
+    return _row(query, result, fields, values)
+
+
+def _row(
+    query: Query, result: int, fields: conversions.Fields | None, values: list[logical.Expression]
+) -> logical.Expression:
+    types = query.binding.types
+    if fields is None:
+        values = [conversions.typed(query, value) for value in values]
+        fields = [logical.Column(id=0, name=f"f{place}", type=value.type) for place, value in enumerate(values, 1)]
+    converted = []
+    for place, (value, field) in enumerate(zip(values, fields, strict=False), 1):
+        if value.type == oids.RECORD and types.is_row(field.type):
+            cast: logical.Expression | None = conversions.assigned(query, value, field.type)
+        else:
+            cast = coerce_to(query.binding, value, field.type, field.typmod, "a")
+        if cast is None:
+            returns = f"{types.name(value.type)} instead of {types.name(field.type)}"
+            raise _mismatch(query, result, f"Final statement returns {returns} at column {place}.")
+        converted.append(cast)
+    if len(values) != len(fields):
+        amount = "many" if len(values) > len(fields) else "few"
+        raise _mismatch(query, result, f"Final statement returns too {amount} columns.")
+    return conversions.new_row(query, converted, fields, result)
+
+
+def _mismatch(query: Query, result: int, detail: str) -> SqlError:
+    message = f"return type mismatch in function declared to return {query.binding.types.name(result)}"
+    return SqlError("42P13", message, detail=detail)
+
+
+class _SqlFunction:
+    """The compiled body of an SQL function or procedure."""
+
+    def __init__(self, routine: Routine, types: CallTypes, scope: int) -> None:
+        self._queries = queries_of(routine, types, scope)
+        self._name, self._returns_set, self._result = routine.name, routine.returns_set, types.result
+        self._takes_any = types.result == oids.RECORD and types.fields is None
+        finish = partial(result_of, routine.kind, types.result, types.fields)
+        layout = sites.Layout((), scope)
+        self._value = sites.Conversion(layout, lambda query, value: finish(query, [value]))
+        self._row = sites.Conversion(layout, lambda query, row: finish(query, conversions.field_values(query, row)))
+        self.expression: sites.Evaluation | None = None
+        if len(self._queries) == 1 and not routine.returns_set and types.result != oids.VOID:
+            (only,) = self._queries
+            assert only.sql is not None
+            if not types.binding.types.is_row(types.result) and sites.only_expression(only.sql.statement) is not None:
+                self.expression = sites.Evaluation(only.layout, only.sql, self._value.finish, only.variables)
+
+    def run(self, session: sites.Session, context: Context, arguments: Sequence[Any]) -> Any:
+        result = sites.Result([], 0, None)
+        for query in self._queries:
+            result = query.run(session, arguments)
+        if self._result == oids.VOID:
+            return [""] * result.processed * (result.record is not None) if self._returns_set else ""
+        rows, _, record = result
+        if record is None:
+            raise _mismatch(self._value.new_query(context, self._value.binder_variables(None)), self._result, _NO_RESULT)
+        if len(record.types) == 1 and not (self._takes_any and not Types(context.catalog).is_row(record.types[0])):
+            values = (self._value.apply(session, (), row[0], record.types[0]) for row in rows)
+        elif self._takes_any:
+            values = (record(row) for row in rows)
+        else:
+            values = (self._row.apply(session, (), record(row), oids.RECORD) for row in rows)
+        if not self._returns_set:
+            return next(values, None)
+        store = session.new_rows()
+        store.extend(values)
+        return store.rows
+
+    def evaluate(self, session: sites.Session, context: Context, arguments: Sequence[Any]) -> Any:
+        assert self.expression is not None
+        return self.expression.evaluate(session, arguments)
+
+    def context_line(self, error: SqlError) -> str:
+        return f'SQL function "{self._name}" statement 1'
+
+
+STATEMENT_METHODS.add(_SqlFunction.evaluate)
+
+
+def compile_body(context: Context, routine: Routine, types: CallTypes, scope: int) -> Body:
+    """Compile an SQL function or procedure. Its statements are bound when they first run."""
+    function = _SqlFunction(routine, types, scope)
+    if (expression := function.expression) is not None:
+        try:
+            if expression.bind_simple(expression.new_query(context, expression.binder_variables(None))) is not None:
+                return function.evaluate
+        except SqlError:
+            return function.run  # It raises the error again, with its position.
+    return function.run

@@ -1,0 +1,361 @@
+"""The parts of PL/pgSQL statements that compiled bodies call instead of containing: RAISE, EXECUTE, cursors and loops."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Iterator, Sequence
+from itertools import chain, repeat
+from typing import TYPE_CHECKING, Any
+
+from frontend.builtin.keywords import quote_literal
+from frontend.errors import SqlError
+from frontend.settings.settings import parse_boolean
+from frontend.sql.binder.types import Types
+from frontend.sql.functions.text_output import output_text
+from frontend.sql.parser import ast
+from frontend.sql.parser.ast import plpgsql as tree
+from frontend.sql.parser.plpgsql import SQLSTATE, sqlstates_of
+from frontend.sql.plan import logical
+from frontend.sql.routines import conversions, sites
+from frontend.sql.routines.sites import Result, Session, Values
+from frontend.sql.routines.stack import add_stack
+from frontend.types import oids
+from frontend.types.arrays import flatten
+from storage.catalog.objects import Routine
+
+if TYPE_CHECKING:
+    from frontend.evaluation.context import Context
+    from storage.encoding.records import Record
+
+ROUNDS_PER_TICK = 256
+"""The number of rounds of a loop after which it checks for cancellation and the end of its time slice."""
+
+DYNAMIC_TEXTS_MAX = 16
+DYNAMIC_TEXT_KEPT_MAX = 2000
+"""The number and the length, in characters, of the texts whose plans one EXECUTE keeps."""
+
+
+# ── loops ───────────────────────────────────────────────────────────────────────────────────────────────────────────
+
+
+def forever(session: Session) -> Iterator[None]:
+    """Return an endless iterator that ticks regularly. Between ticks, a round runs no Python code of its own."""
+    return chain.from_iterable(session.tick() or repeat(None, ROUNDS_PER_TICK) for _ in repeat(None))  # type: ignore[func-returns-value]
+
+
+def counted(session: Session, numbers: range) -> Iterator[int]:
+    """Return an iterator over `numbers` that ticks regularly."""
+
+    def chunks() -> Iterator[range]:
+        for start in range(0, len(numbers), ROUNDS_PER_TICK):
+            session.tick()
+            yield numbers[start : start + ROUNDS_PER_TICK]
+
+    return chain.from_iterable(chunks())
+
+
+def numbers_of(first: int | None, last: int | None, step: int | None, reverse: bool) -> range:
+    """Return the values of an integer FOR loop. Raise 22004 for NULL, and 22023 for a step that is not positive."""
+    if first is None or last is None or step is None:
+        what = "lower bound" if first is None else "upper bound" if last is None else "BY value"
+        raise SqlError("22004", f"{what} of FOR loop cannot be null")
+    if step <= 0:
+        raise SqlError("22023", "BY value of FOR loop must be greater than zero")
+    return range(first, last - 1, -step) if reverse else range(first, last + 1, step)
+
+
+def slices_of(context: Context, array: Record, dimensions: int, target: int) -> tuple[list[Any], int]:
+    """Return the elements or slices that FOREACH visits, and their type.
+
+    Args:
+        array: A record whose only field is the array.
+        dimensions: The number after SLICE.
+        target: The type OID of the loop variable.
+    """
+    types, (value,), (type_oid,) = Types(context.catalog), array, array.types
+    if value is None:
+        raise SqlError("22004", "FOREACH expression must not be null")
+    element = types.element(type_oid)
+    if not element:
+        raise SqlError("42804", f"FOREACH expression must yield an array, not type {types.name(type_oid)}")
+    depth, inner = 0, value
+    while isinstance(inner, list) and inner:
+        depth, inner = depth + 1, inner[0]
+    if dimensions > depth:
+        raise SqlError("2202E", f"slice dimension ({dimensions}) is out of the valid range 0..{depth}")
+    if bool(dimensions) != bool(types.element(target)):
+        what = "FOREACH ... SLICE loop variable must" if dimensions else "FOREACH loop variable must not"
+        raise SqlError("42804", f"{what} be of an array type")
+    if not dimensions:
+        return list(flatten(value)), element
+    parts = [value]
+    for _ in range(depth - dimensions):
+        parts = [part for each in parts for part in each]
+    return parts, types.base(type_oid)[0]
+
+
+# ── errors and notices ──────────────────────────────────────────────────────────────────────────────────────────────
+
+
+def failure(sqlstate: str, message: str, hint: str | None = None) -> SqlError:
+    """Return a new error, for generated code to raise."""
+    return SqlError(sqlstate, message, hint=hint)
+
+
+def not_null(value: Any, name: str) -> Any:
+    """Return the value for a variable that is declared NOT NULL. Raise 22004 if it is NULL."""
+    if value is None:
+        raise SqlError("22004", f'null value cannot be assigned to variable "{name}" declared NOT NULL')
+    return value
+
+
+def raise_or_send(session: Session, node: tree.Raise, arguments: Sequence[str | None], values: Values) -> None:
+    """Run RAISE, given the texts of its arguments and of its options."""
+    options: dict[str, str] = {}
+    if node.format is not None:
+        texts = iter(["<NULL>" if text is None else text for text in arguments])
+        pieces = [piece.split("%") for piece in node.format.split("%%")]
+        options["message"] = "%".join(first + "".join(next(texts) + each for each in rest) for first, *rest in pieces)
+    if node.condition is not None:
+        options["errcode"] = node.condition[0]
+    for (name, _), value in zip(node.options, values, strict=True):
+        if value is None:
+            raise SqlError("22004", "RAISE statement option cannot be null")
+        if name in options:
+            raise SqlError("42601", f"RAISE option already specified: {name.upper()}")
+        options[name] = value
+    condition = options.pop("errcode", None) or {"ERROR": "P0001", "WARNING": "01000"}.get(node.severity, "00000")
+    sqlstate = condition if SQLSTATE.fullmatch(condition) else sqlstates_of(condition)[0]
+    if sqlstate == "00000" and node.severity == "ERROR":
+        sqlstate = "P0001"
+    error = SqlError(sqlstate, options.pop("message", condition), severity=node.severity, routine="exec_stmt_raise")
+    for name, value in options.items():
+        setattr(error, name, value)
+    error.is_from_raise = True
+    if node.severity == "ERROR":
+        raise error
+    session.send(error)
+
+
+def is_on(context: Context, setting: str, default: bool) -> bool:
+    """Return the value of one of PL/pgSQL's Boolean settings."""
+    value = parse_boolean(context.get_setting(setting) or "")
+    return default if value is None else value
+
+
+def current_context() -> str:
+    """Return the call stack, for PG_CONTEXT."""
+    holder = SqlError("00000", "")
+    add_stack(holder, sys._getframe())
+    return holder.context or ""
+
+
+# ── statements with results ─────────────────────────────────────────────────────────────────────────────────────────
+
+
+def require_no_rows(result: Result, is_query: bool) -> int:
+    """Return the row count of a statement without INTO. Raise 42601 if it has a result."""
+    if result.record is not None:
+        hint = "If you want to discard the results of a SELECT, use PERFORM instead." if is_query else None
+        raise SqlError("42601", "query has no destination for result data", hint=hint)
+    return result.processed
+
+
+def first_row(result: Result) -> Record:
+    """Return the row for INTO, whose fields are NULL if there is none. Raise 42601 if the statement has no result."""
+    if result.record is None:
+        raise SqlError("42601", "INTO used with a command that cannot return data")
+    return result.record(next(iter(result.rows), None) or (None,) * len(result.record.types))
+
+
+def require_one_row(result: Result, is_strict: bool, is_dynamic: bool, detail: str | None) -> None:
+    """Raise P0003 if a statement has returned several rows, and with `is_strict` P0002 if it has returned none."""
+    if result.processed > 1:
+        hint = None if is_dynamic else "Make sure the query returns a single row, or use LIMIT 1."
+        raise SqlError("P0003", "query returned more than one row", detail=detail, hint=hint)
+    if is_strict and not result.processed and result.record is not None:
+        raise SqlError("P0002", "query returned no rows", detail=detail)
+
+
+def shown_parameters(context: Context, columns: Sequence[logical.Column], values: Values) -> str | None:
+    """Return the detail that #print_strict_params adds to an error."""
+    shown = [
+        f"{column.name} = {'NULL' if value is None else quote_literal(output_text(value, column.type, context))}"
+        for column, value in zip(columns, values, strict=True)
+    ]
+    return f"parameters: {', '.join(shown)}" if shown else None
+
+
+def record_class_of(result: Result) -> type[Record]:
+    """Return the class of the rows that a loop or RETURN QUERY reads. Raise 42P11 if the statement has no result."""
+    if result.record is None:
+        raise SqlError("42P11", "cannot open a statement that returns no rows as cursor")
+    return result.record
+
+
+class Dynamic:
+    """An EXECUTE, which keeps the plans of its latest texts."""
+
+    def __init__(self, layout: sites.Layout, rows_max: int) -> None:
+        self._layout = layout
+        self._rows_max = rows_max
+        self._queries: dict[tuple[str, tuple[int, ...]], list[sites.Query]] = {}
+
+    def queries(self, session: Session, text: str | None, arguments: Sequence[Record]) -> list[sites.Query]:
+        """Return the statements of a text. Each of `arguments` is a record whose only field is a value of USING."""
+        if text is None:
+            raise SqlError("22004", "query string argument of EXECUTE is null")
+        key = text, tuple([argument.types[0] for argument in arguments])
+        found = self._queries.get(key)
+        if found is not None:
+            return found
+        variables = [tree.Variable(number, f"${number + 1}") for number in range(len(arguments))]
+        namespace = tree.Namespace(None, "")
+        for variable in variables:
+            namespace = tree.Namespace(namespace, variable.name, variable)
+        layout = self._layout._replace(columns=using_columns(arguments))
+        try:
+            statements = session.parse(text)
+        except SqlError as error:
+            error.internal_query, error.internal_position, error.position = text, error.position, None
+            raise
+        found = [
+            sites.Query(layout, tree.Sql(parsed.statement, text, namespace), self._rows_max, variables)
+            for parsed in statements
+        ]
+        if len(self._queries) >= DYNAMIC_TEXTS_MAX:
+            self._queries.clear()
+        if len(text) <= DYNAMIC_TEXT_KEPT_MAX:
+            self._queries[key] = found
+        return found
+
+    def run(self, session: Session, text: str | None, arguments: Sequence[Record]) -> Result:
+        """Run the statements of a text, and return the result of the last."""
+        result, values = Result([], 0, None), [argument[0] for argument in arguments]
+        for query in self.queries(session, text, arguments):
+            if isinstance(query.node, ast.Transaction):
+                raise SqlError("0A000", "EXECUTE of transaction commands is not implemented")
+            result = query.run(session, values)
+        return result
+
+    def open(
+        self, session: Session, name: str | None, scroll: bool | None, text: str | None, arguments: Sequence[Record]
+    ) -> str:
+        """Run OPEN … FOR EXECUTE, and return the cursor's name."""
+        queries = self.queries(session, text, arguments)
+        if len(queries) != 1:
+            raise SqlError("42P11", "cannot open multi-query plan as cursor")
+        return open_cursor(session, name, scroll, queries[0], [argument[0] for argument in arguments])
+
+
+def using_columns(arguments: Sequence[Record]) -> list[logical.Column]:
+    """Describe the values of USING as the parameters $1, $2 and so on."""
+    return [logical.Column(id=0, name=f"${place}", type=each.types[0]) for place, each in enumerate(arguments, 1)]
+
+
+class ProcedureCall:
+    """A CALL, which assigns the procedure's output parameters to the variables that are their arguments.
+
+    Attributes:
+        variables: The variables whose values it is passed. The first `assigned` of them are whole arguments.
+    """
+
+    def __init__(self, layout: sites.Layout, sql: tree.Sql) -> None:
+        assert isinstance(sql.statement, ast.Call)
+        self._layout = layout
+        self._targets: dict[int | str, tree.Target] = {}
+        for place, argument in enumerate(sql.statement.call.arguments):
+            value = argument.value if isinstance(argument, ast.NamedArgument) else argument
+            names = [f"${value.number}"] if isinstance(value, ast.Parameter) else []
+            names = value.names if isinstance(value, ast.ColumnReference) and not value.star else names
+            if names and (found := sql.namespace.find(names)) is not None:
+                key = argument.name if isinstance(argument, ast.NamedArgument) else place
+                self._targets[key] = tree.Target(found[0], tuple(found[1]))
+        self.assigned = list(dict.fromkeys([target.variable for target in self._targets.values()]))
+        self._query = sites.Query(layout, sql, 1, self.assigned)
+        self.variables = self._query.variables
+        self._stores: dict[tuple[tree.Target, ...], sites.Conversion] = {}
+
+    def run(self, session: Session, values: Values) -> list[Any]:
+        """Run the procedure, and return the new values of the variables `assigned`."""
+        new = dict(zip(self.assigned, values, strict=False))
+        result = self._query.run(session, values)
+        if result.record is None:
+            return list(new.values())
+        (row,) = result.rows
+        targets = tuple(self._output_targets(session.context.catalog.objects.get(result.processed)))
+        store = self._stores.get(targets) or self._stores.setdefault(targets, into(self._layout, targets, False))
+        changed = store.apply(session, [new[variable] for variable in store.variables], row, oids.RECORD)
+        new.update(zip(store.variables, changed, strict=True))
+        return list(new.values())
+
+    def _output_targets(self, routine: object) -> Iterator[tree.Target]:
+        assert isinstance(routine, Routine)
+        for place, parameter in enumerate(routine.parameters):
+            if parameter.mode not in "ob":
+                continue
+            target = self._targets.get(place) or self._targets.get(parameter.name)
+            if target is None:
+                shown = f'"{parameter.name}"' if parameter.name else place + 1
+                message = f"procedure parameter {shown} is an output parameter but corresponding argument is not writable"
+                raise SqlError("42601", message)
+            if target.variable.is_constant:
+                raise SqlError("22005", f'variable "{target.variable.name}" is declared CONSTANT')
+            yield target
+
+
+def into(layout: sites.Layout, targets: Sequence[tree.Target], as_whole: bool) -> sites.Conversion:
+    """Return the conversion from a row to the new values of the targets' variables.
+
+    Args:
+        as_whole: There is one target, which takes the whole value instead of its first field.
+    """
+
+    def finish(query: Any, value: logical.Expression) -> logical.Expression:
+        is_row = query.binding.types.is_row(value.type)
+        if not (as_whole or is_row or value == conversions.NULL):
+            raise SqlError("42804", "cannot assign non-composite value to a row variable")
+        values = [value] if as_whole or not is_row else conversions.field_values(query, value)
+        wholes = conversions.stored(query, targets, values)
+        return logical.RowConstructor(type=oids.RECORD, fields=tuple(wholes), names=("",) * len(wholes))
+
+    return sites.Conversion(layout, finish, [target.variable for target in targets])
+
+
+# ── cursors ─────────────────────────────────────────────────────────────────────────────────────────────────────────
+
+
+def open_cursor(session: Session, name: str | None, scroll: bool | None, query: sites.Query, values: Values) -> str:
+    """Run OPEN, and return the cursor's name, which is generated if `name` is None."""
+    node = query.node
+    if not isinstance(node, ast.Select) and not getattr(node, "returning", None):
+        raise SqlError("42P11", f"cannot open {query.text.split()[0].upper()} query as cursor")
+    name = session.unused_cursor_name() if name is None else name
+    declare = ast.DeclareCursor(name, node, scroll=scroll)  # type: ignore[arg-type]  # DECLARE plans any statement
+    try:
+        session.command(declare, query.text, query.binder_variables(values), values)
+    except SqlError as error:
+        query.locate(error)
+        if error.sqlstate == "42P03":
+            error.message = f'cursor "{name}" already in use'
+        raise
+    return name
+
+
+def _cursor_name(variable: tree.Variable, name: str | None) -> str:
+    if name is None:
+        raise SqlError("22004", f'cursor variable "{variable.name}" is null')
+    return name
+
+
+def fetch(session: Session, node: tree.Fetch, name: str | None, count: int | None) -> Result:
+    """Run FETCH or MOVE."""
+    name = _cursor_name(node.variable, name)
+    if count is None and node.count is not None:
+        raise SqlError("22004", "relative or absolute cursor position is null")
+    return session.command(ast.Fetch(name, node.direction, count, move=not node.targets), "FETCH", None, ())
+
+
+def close(session: Session, variable: tree.Variable, name: str | None) -> None:
+    """Run CLOSE."""
+    session.command(ast.CloseCursor(_cursor_name(variable, name)), "CLOSE", None, ())
