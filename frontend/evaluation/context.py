@@ -157,6 +157,9 @@ class Context(Protocol):
     def system(self) -> SystemInformation:
         """Return the runtime state that the system catalog shows, such as settings, sessions, and sizes."""
 
+    def overridden(self, settings: Sequence[tuple[str, str]]) -> AbstractContextManager[None]:
+        """Return a context manager that applies the SET clauses of a routine."""
+
     @property
     def routines(self) -> Routines:
         """Return the part of the session that runs user-defined routines."""

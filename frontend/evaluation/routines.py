@@ -53,6 +53,8 @@ class CallSite:
 class Routines(Protocol):
     """Runs routines in a session. Each method raises the errors of the routine, with PostgreSQL's CONTEXT."""
 
+    depth: int
+
     def call(self, site: CallSite, arguments: Sequence[Any]) -> Any:
         """Run a function and return its value. The caller has handled NULL arguments of a strict function."""
 

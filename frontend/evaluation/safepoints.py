@@ -55,6 +55,12 @@ SUSPENDABLE = FunctionSet()
 They either build plans that are revalidated before use, or change only their own transaction.
 """
 
+ROUTINE_STEPS = FunctionSet()
+"""Methods that compile or run a routine or one of its statements. Their `self.tasks` is the session's task runner.
+
+Routines are not offloaded, so the preemptible code that these methods call may be suspended whatever has called them.
+"""
+
 SHARED_CACHE_BUILDERS = FunctionSet()
 """Functions that fill caches shared by all sessions of the node.
 

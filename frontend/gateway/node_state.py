@@ -42,6 +42,7 @@ from frontend.settings.profiles import PROFILES, Profile
 from frontend.settings.settings import READ_ONLY_SESSION
 from frontend.sql import functions
 from frontend.sql.binder import bind
+from frontend.sql.binder.statement import Variables
 from frontend.sql.binder.types import Types
 from frontend.sql.compiler.plan import refuse
 from frontend.sql.ddl.draft import IdentifierAllocator
@@ -320,6 +321,7 @@ class Gateway:
         self.plans: BoundedCache[Any, LiftedPlan] = BoundedCache(PLANS_MAX)
         self.prepared_plans: BoundedCache[Any, PlannedStatement] = BoundedCache(PLANS_MAX)
         self.parsed: BoundedCache[str, list[Parsed]] = BoundedCache(PLANS_MAX)
+        self.bodies: BoundedCache[Any, Any] = BoundedCache(PLANS_MAX)  # Compiled routines, and their call sites
         self.identifiers = IdentifierAllocator(node_id)
         self.statistics = Statistics(view, self.temporary, statistics_directory)
         self.sequences = SequenceAllocator(self, monotonic)
@@ -401,6 +403,7 @@ class Gateway:
             settings.get("row_security"),
             settings.get(READ_ONLY_SESSION),
             settings.get("restrict_nonsystem_relation_kind"),
+            settings.get("plpgsql.variable_conflict"),
         )
         found = self._scopes.get(key)
         if found is None:
@@ -506,6 +509,7 @@ class Gateway:
         lifted: bool,
         stored: bool = False,
         runs: bool = True,
+        variables: Variables | None = None,
     ) -> PlannedStatement:
         if self.profile.is_strict:
             check_syntax(node)
@@ -519,6 +523,7 @@ class Gateway:
             context,
             lifted=lifted,
             stored=stored,
+            variables=variables,
         )
         if context.is_read_only_session and runs:
             _require_no_effects(bound, is_rollback_only=context.is_rollback_only)
@@ -540,14 +545,20 @@ class Gateway:
         return plan_statement(bound, catalog, self.statistics, is_remote=self.view.store.is_remote)
 
     def plan_node(
-        self, context: PlanningContext, node: ast.Statement, parameter_types: Sequence[int] = (), *, runs: bool = True
+        self,
+        context: PlanningContext,
+        node: ast.Statement,
+        parameter_types: Sequence[int] = (),
+        *,
+        runs: bool = True,
+        variables: Variables | None = None,
     ) -> PlannedStatement:
         """Plan a statement that is nested in another one, without caching the plan.
 
         Args:
             runs: False if the plan is only described. A read-only session may then plan a statement with effects.
         """
-        return self._plan(context, node, parameter_types, lifted=False, runs=runs)
+        return self._plan(context, node, parameter_types, lifted=False, runs=runs, variables=variables)
 
     def plan_inner(
         self, context: PlanningContext, node: ast.Statement, arguments: Arguments, *, runs: bool = True
@@ -557,7 +568,7 @@ class Gateway:
         Raises:
             SqlError: 42P02 if the statement uses a parameter for which `arguments` has no value.
         """
-        planned = self.plan_node(context, node, arguments.types, runs=runs)
+        planned = self.plan_node(context, node, arguments.types, runs=runs, variables=arguments.variables)
         _check_given(planned, node, len(arguments.values))
         return planned
 

@@ -29,6 +29,7 @@ from storage.optimizations import ENABLED
 
 if TYPE_CHECKING:
     from frontend.evaluation.context import Context
+    from frontend.sql.binder.statement import Variables
     from frontend.sql.compiler.plan import CompiledPlan
     from frontend.sql.plan.logical import BoundStatement, Column, Plan
 
@@ -46,11 +47,12 @@ PLANNABLE = (ast.Select, ast.Insert, ast.Update, ast.Delete, ast.Merge)
 class Arguments(NamedTuple):
     """Parameter values and type OIDs from Bind, for a command that plans its query at execution time.
 
-    These commands are DECLARE, EXPLAIN and CREATE TABLE AS.
+    These commands are DECLARE, EXPLAIN and CREATE TABLE AS. In a routine, the values are those of `variables`.
     """
 
     values: Sequence[Any] = ()
     types: Sequence[int] = ()
+    variables: Variables | None = None
 
 
 NO_ARGUMENTS = Arguments()
@@ -73,6 +75,7 @@ class PlannedStatement:
             not.
         nextval_sequences: OIDs of the sequences from which it takes exactly one value each, if known. It does not wait
             if the node has those values cached.
+        writes: Whether it writes or locks rows, or calls routines, which may.
         has_side_effects: Whether it writes or uses sequences, and therefore needs an implicit transaction.
         tries: How many more optimistic executions may turn out too slow. At 0, the statement is not run optimistically.
         skips: Regular executions left before the next optimistic attempt; None if the statement is never eligible.
@@ -113,18 +116,19 @@ class PlannedStatement:
         self.text_formats = (0,) * len(bound.columns)
         self.parameters = bound.parameters
         self.relations = bound.relations
-        self.writes = bound.writes
+        self.writes = bound.writes or bound.calls_routines
         self.changes_shared = bound.writes and any(
             one.privilege_codes != {"r"} and not is_temporary(one.relation.oid) for one in bound.required_privileges
         )
         sequence_calls = [item for item in walk(bound.plan) if _is_sequence_call(item)] if bound.volatile else []
         self.uses_sequences = bool(sequence_calls)
         self.nextval_sequences = _single_row_sequences(bound.plan, len(sequence_calls)) if sequence_calls else ()
-        self.has_side_effects = bound.writes or self.uses_sequences
+        self.has_side_effects = self.writes or self.uses_sequences
         self.returns_rows = bool(bound.columns) or bound.command == "SELECT"
         self.tag = "INSERT 0" if bound.command == "INSERT" else bound.command
         self.refusal = refusal
-        is_short = not compiled.inline and not bound.volatile and can_run_inline(bound.plan, ignore_scans=True)
+        is_plain = not (compiled.inline or bound.volatile or bound.calls_routines)
+        is_short = is_plain and can_run_inline(bound.plan, ignore_scans=True)
         self.tries = TRIES if is_short and ENABLED.optimistic_execution else 0
         self.skips = SKIPS_MAX if self.tries else None
         self._descriptions: dict[tuple[int, ...], bytes] = {}

@@ -35,7 +35,8 @@ PREEMPTIBLE = frozenset(
         # Packages and modules that compute values, plans and catalog rows.
         "frontend.access.acl", "frontend.access.memberships", "frontend.access.privileges", "frontend.builtin",
         "frontend.errors", "frontend.evaluation.context", "frontend.evaluation.large_values",
-        "frontend.evaluation.system_information", "frontend.settings", "frontend.sql", "frontend.types",
+        "frontend.evaluation.routines", "frontend.evaluation.system_information",
+        "frontend.settings", "frontend.sql", "frontend.types",
         "storage.catalog.catalog", "storage.catalog.objects", "storage.catalog.type_oids",
         "storage.encoding.ascii_case", "storage.encoding.keys", "storage.encoding.records", "storage.encoding.rows",
         # Measuring sizes. The functions that write are called only by the storage view, which is not preemptible.
@@ -45,7 +46,7 @@ PREEMPTIBLE = frozenset(
         "frontend.gateway.plan_variants", "frontend.session.commands.bulk_values",
         "frontend.session.commands.concurrent_index", "frontend.session.commands.copy",
         "frontend.session.commands.cursors", "frontend.session.commands.ddl", "frontend.session.commands.dispatch",
-        "frontend.session.commands.do_block", "frontend.session.commands.explain",
+        "frontend.session.commands.explain",
         "frontend.session.commands.large_statements", "frontend.session.commands.results",
         "frontend.session.commands.transactions", "frontend.session.protocol.extended_query",
         "frontend.session.protocol.fast_path", "frontend.session.protocol.handlers",

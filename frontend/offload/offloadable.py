@@ -17,6 +17,7 @@ runs in time slices in the node.
 
 There is one case of a restart. Only the node can spill writes to disk, so a worker abandons a statement that writes
 more than a transaction keeps in memory (`WritesTooMuch`). The statement then runs in the node, as CREATE TABLE AS does.
+A statement that turns out to call a user-defined routine is restarted in the same way.
 """
 
 from __future__ import annotations
@@ -59,7 +60,7 @@ def run_offloadable(session: OffloadableSession, work: Work, *, immediately: boo
     """
     workers = session.workers
     transaction = session.block.transaction
-    if not workers.enabled or (not immediately and transaction is not None and transaction.stays_in_node):
+    if not workers.enabled or (transaction is not None and transaction.stays_in_node):
         return (yield from work)
     task = OffloadableTask(session)
     worker: WorkerHandle | None = None
@@ -108,5 +109,5 @@ def run_offloadable(session: OffloadableSession, work: Work, *, immediately: boo
 
 def _may_fork(session: OffloadableSession) -> bool:
     transaction = session.block.transaction
-    is_portable = transaction is not None and len(transaction.writes) <= WRITES_MAX
+    is_portable = transaction is not None and len(transaction.writes) <= WRITES_MAX and not transaction.stays_in_node
     return is_portable and session.workers.has_room(session.context.login_role_oid)

@@ -360,6 +360,47 @@ class TaskRunner:
         if error is not None:
             raise Interrupted(error)
 
+    def tick(self) -> bool:
+        """Do what yielding TICK does, from any call depth. Return False, and do nothing, outside the task."""
+        if self._task is None or self._stack is not getcurrent():
+            return False
+        now = perf_counter()
+        if now >= self._slice_end or self._cancelled is not None:
+            self.preempt()
+            self._slice_end = perf_counter() + SLICE_SECONDS
+        return True
+
+    def obey(self, signal: Signal) -> None:
+        """Do what yielding `signal` does, from any call depth inside the task. Anything else counts as TICK."""
+        if signal is PARK and self._woken:
+            self._woken = False
+        elif signal is PARK or signal is WRITABLE or isinstance(signal, Sleep):
+            if (error := self._interruption(perf_counter())) is not None:
+                raise error
+            self._paused_mid_slice, self._writing = True, signal is WRITABLE
+            self._park(signal.seconds if isinstance(signal, Sleep) else None)
+            try:
+                switch_back()
+            finally:
+                self._writing, self._slice_end = False, perf_counter() + SLICE_SECONDS
+        else:
+            self.tick()
+
+    def run_here(self, steps: Generator[Any, None, Result]) -> Result:
+        """Run a generator of signals to its end, from any call depth inside the task, and return its result."""
+        thrown: BaseException | None = None
+        try:
+            while True:
+                signal = steps.send(None) if thrown is None else steps.throw(thrown)
+                thrown = None
+                try:
+                    self.obey(signal)
+                except BaseException as error:
+                    thrown = error.error if isinstance(error, Interrupted) else error
+        except StopIteration as end:
+            result: Result = end.value
+            return result
+
     def _unschedule(self) -> None:
         if self._scheduled is not None:
             self._scheduled.cancel()

@@ -24,7 +24,14 @@ from typing import TYPE_CHECKING
 
 from greenlet import getcurrent
 
-from frontend.evaluation.safepoints import INLINE_ENTRY_POINTS, OPTIONAL, PLAN_FILE, PLANNING, SUSPENDABLE
+from frontend.evaluation.safepoints import (
+    INLINE_ENTRY_POINTS,
+    OPTIONAL,
+    PLAN_FILE,
+    PLANNING,
+    ROUTINE_STEPS,
+    SUSPENDABLE,
+)
 from frontend.offload.interruptible import OFFLOADABLE_STEP, is_preemptible
 from frontend.offload.tasks import TaskRunner
 
@@ -155,13 +162,16 @@ def _task_to_preempt(frame: FrameType | None) -> TaskRunner | None:
     only once the snapshot is fixed. Return None for offloadable work, which is offloaded instead, and for `OPTIONAL`
     work, which is abandoned if it takes too long.
     """
-    can_wait = False
+    can_wait, innermost = False, frame
     while frame is not None:
         code = frame.f_code
         if code is _SLICE:
             runner: TaskRunner = frame.f_locals["self"]
             return runner if can_wait else None
         number = id(code)
+        if number in ROUTINE_STEPS and frame is not innermost:
+            runner = frame.f_locals["self"].tasks
+            return runner if runner.is_running_here else None
         if code is OFFLOADABLE_STEP or number in INLINE_ENTRY_POINTS or number in OPTIONAL or not is_preemptible(frame):
             return None
         if number in PLANNING:

@@ -178,6 +178,8 @@ class WorkerPool:
         session = offloadable_session(frame)
         if session is None or session.tasks.node_waits:
             return
+        if session.tasks.is_running_here and getattr(session.block.transaction, "stays_in_node", False):
+            return
         if any(worker.tasks is session.tasks and worker.is_unwinding for worker in self.running):
             return  # Generators that are closed while `Offloaded` propagates do not see it in exc_info.
         if session.tasks.is_running_here:

@@ -26,6 +26,7 @@ import re
 import string
 import zoneinfo
 from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from datetime import datetime
 from functools import cache, lru_cache
@@ -871,6 +872,23 @@ class Settings:
         """
         self.undo.append((lowered, self._values.get(lowered), local))
         self._put(lowered, None if oid is None else str(oid))
+
+    @contextmanager
+    def overridden(self, name: str, value: str) -> Iterator[None]:
+        """Set a parameter for the duration of a routine. A SET in the routine outlasts it, but SET LOCAL does not."""
+        lowered, undo = name.lower(), self.undo
+        before, mark = self._values.get(lowered), self.mark()
+        self._put(lowered, self.normalize(name, value))
+        try:
+            yield
+        finally:
+            places = [place for place in range(mark, len(undo)) if undo[place][0] == lowered]
+            lasting = [place for place in places if not undo[place][2]]
+            for place in places:
+                if not lasting or place <= lasting[0]:
+                    undo[place] = lowered, before, undo[place][2]
+            if not lasting:
+                self._put(lowered, before)
 
     def pin(self, lowered: str) -> None:
         """Fix a transaction mode, such as transaction_isolation, at its current value until the transaction ends.

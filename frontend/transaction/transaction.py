@@ -161,7 +161,7 @@ class Transaction(Reader):
         table_locks: LOCK TABLE locks by table OID, or None if the transaction has never locked a table.
         results_sent: Whether the client has received rows of the running statement, which prevents a retry.
         tables_in_use: For each running statement that calls routines, the OIDs of the tables that it reads or writes.
-        stays_in_node: Whether the running statement writes too much to be offloaded to a forked worker.
+        stays_in_node: Whether the running statement calls routines, or writes too much for a forked worker.
         proposed: Whether the transaction has been submitted to the journal, which now decides its outcome.
         write_only: The buffer for writes that are never read before COMMIT, or None if the transaction may continue
             after the running statement.

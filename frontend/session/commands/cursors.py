@@ -59,13 +59,13 @@ def _opened(
 ) -> Generator[Signal, None, Portal]:
     """Plan and open a cursor. The caller registers its name once no more retries can occur."""
     planned = client.gateway.plan_inner(client.context, query, arguments)
-    if planned.writes:
+    if planned.bound.writes:
         _check_locking(node, query)
     code = 1 if node.binary else 0
     portal = Portal(node.name, None, planned, arguments.values, (code,) * len(planned.columns), planned.columns)
     portal.sql = client.current_sql
     portal.created_us = postgres_now()
-    portal.scroll = node.scroll is not False and not planned.writes
+    portal.scroll = node.scroll is not False and not planned.bound.writes
     portal.level = len(client.block.savepoints)
     if planned.writes:
         yield from client.portals.gather(portal)

@@ -15,6 +15,7 @@ from frontend.evaluation.safepoints import SUSPENDABLE
 from frontend.offload.tasks import TICK, Signal
 from frontend.session.commands.transactions import require_outside_block
 from frontend.sql.ddl import (
+    aggregates,
     alter,
     comments,
     composites,
@@ -34,6 +35,7 @@ from frontend.sql.ddl import (
     renames,
     role_grants,
     roles,
+    routines,
     schemas,
     sequences,
     tables,
@@ -135,6 +137,9 @@ _HANDLERS: dict[type[ast.Statement], Callable[[DdlEnvironment, Any], Steps]] = {
     ast.Comment: comments.comment,
     ast.CreatePolicy: policies.create_policy,
     ast.AlterPolicy: policies.alter_policy,
+    ast.CreateRoutine: routines.create_routine,
+    ast.CreateAggregate: aggregates.create_aggregate,
+    ast.AlterRoutine: routines.alter_routine,
     ast.CreateEnum: user_types.create_enum,
     ast.AlterEnum: user_types.alter_enum,
     ast.CreateComposite: composites.create_composite,

@@ -16,16 +16,17 @@ from frontend.access.privileges import Principal, denied, object_kind
 from frontend.errors import SqlError, unsupported
 from frontend.gateway.plan_cache import NO_ARGUMENTS, PLANNABLE, Arguments, PlannedStatement
 from frontend.offload.tasks import TICK, Signal
-from frontend.session.commands import concurrent_index, cursors, do_block, lock_table, transactions
+from frontend.session.commands import concurrent_index, cursors, lock_table, routines, transactions
 from frontend.session.commands.audit import note_ddl
 from frontend.session.commands.ddl import DDL_STATEMENTS, SessionEnvironment, execute_ddl
 from frontend.session.commands.explain import explain_columns, explain_statement
 from frontend.session.state import as_of, identity
 from frontend.session.state.clock import postgres_now
-from frontend.session.state.prepared import PreparedStatement, query_of_call
+from frontend.session.state.prepared import PreparedStatement
 from frontend.session.state.transaction_block import NESTING_MAX
 from frontend.settings import read_only
 from frontend.settings.privileges import may_examine, require_examinable
+from frontend.sql.binder.procedures import procedure_columns
 from frontend.sql.ddl.setting_values import written_value
 from frontend.sql.dsql.checks import check_syntax
 from frontend.sql.executor.state import ExecutionState
@@ -134,6 +135,8 @@ def command_name(node: ast.Statement) -> str:
         return ("GRANT" if node.grant else "REVOKE") + (" ROLE" if isinstance(node, ast.GrantRole) else "")
     if isinstance(node, ast.IamGrant):
         return "AWS IAM GRANT" if node.grant else "AWS IAM REVOKE"
+    if isinstance(node, ast.CreateRoutine | ast.AlterRoutine):
+        return f"{'CREATE' if isinstance(node, ast.CreateRoutine) else 'ALTER'} {node.kind.upper()}"
     if isinstance(node, ast.Truncate):
         return "TRUNCATE TABLE"
     return _spelled(type(node).__name__)
@@ -144,8 +147,8 @@ def _spelled(name: str) -> str:
     return "".join(" " + letter if letter.isupper() else letter for letter in name).strip().upper()
 
 
-def columns_of(client: Client, node: ast.Statement | None) -> Sequence[Column]:
-    """Return the result columns of a utility statement for Describe, without running it."""
+def columns_of(client: Client, node: ast.Statement | None, types: Sequence[int]) -> Sequence[Column]:
+    """Return the result columns of a utility statement with these parameter types for Describe, without running it."""
     if isinstance(node, ast.Show):
         if node.name is None:
             return _SHOW_ALL_COLUMNS
@@ -157,11 +160,16 @@ def columns_of(client: Client, node: ast.Statement | None) -> Sequence[Column]:
         if prepared is None or _is_too_deep(client, node):
             return ()  # the error is raised at execution
         planned = client.statements.plan(prepared)
-        return planned.columns if planned is not None else columns_of(client, prepared.node)
+        return planned.columns if planned is not None else columns_of(client, prepared.node, prepared.parameters)
     if isinstance(node, ast.CreateIndex | ast.AlterTable) and node.asynchronous:
         return _JOB_COLUMNS
-    if isinstance(node, ast.Call) and query_of_call(node) is not None:
-        return _CALL_COLUMNS
+    if isinstance(node, ast.Call):
+        if ast.is_job_wait(node):
+            return _CALL_COLUMNS
+        query = ast.query_of_call(node)
+        return procedure_columns(
+            client.context.catalog, client.gateway.plan(client.context, query, repr(node), types).bound
+        )
     if isinstance(node, ast.Fetch) and not node.move:
         portal = client.portals.by_name.get(node.cursor)
         return portal.columns if portal is not None else ()
@@ -304,8 +312,8 @@ def _execute(client: Client, node: ast.Execute, arguments: Arguments) -> Steps:
     result: CommandResult
     if prepared.node is None or isinstance(prepared.node, (*PLANNABLE, ast.AsOfQuery)):
         result = yield from client.runner.execute(partial(_execute_plan, client, prepared, node))
-    elif client.block.compounds and isinstance(prepared.node, do_block.REFUSED):
-        raise unsupported(f"{prepared.sql.split(maxsplit=1)[0].upper()} in DO")
+    elif client.routines.depth and isinstance(prepared.node, routines.REFUSED):
+        raise unsupported(f"{prepared.sql.split(maxsplit=1)[0].upper()} in a function or procedure")
     else:  # a Parse message can prepare any statement
         given = Arguments(_values(client, prepared, node), prepared.parameters)
         result = yield from run(client, prepared.node, prepared.sql, given)
@@ -479,13 +487,14 @@ def _refuse(feature: str) -> Callable[[Client, Any, Arguments], Steps]:
 
 
 def _call(client: Client, node: ast.Call, arguments: Arguments) -> Steps:
-    """Run CALL sys.wait_for_job(…), which is a procedure in Aurora DSQL. Any other CALL raises 0A000.
-
-    As there, the result of a failed job is false and not an error.
-    """
-    query = query_of_call(node)
-    if query is None:
-        raise unsupported("CALL")
+    """Run CALL. As in Aurora DSQL, the result of sys.wait_for_job for a failed job is false and not an error."""
+    if not ast.is_job_wait(node):
+        row = yield from client.routines.call_statement(node, arguments)
+        if row is None:
+            return CommandResult("CALL")
+        columns = [Column(id=0, name=name, type=oid) for name, oid in zip(row.names, row.types, strict=True)]
+        return CommandResult("CALL", columns, [row])
+    query = ast.query_of_call(node)
 
     def wait() -> Steps:
         planned = client.gateway.plan_inner(client.context, query, arguments)
@@ -501,7 +510,7 @@ def _call(client: Client, node: ast.Call, arguments: Arguments) -> Steps:
 
 
 def _do(client: Client, node: ast.Do, arguments: Arguments) -> Steps:
-    yield from do_block.run(client, node, run)
+    yield from client.routines.do(node)
     return CommandResult("DO")
 
 

@@ -57,7 +57,7 @@ def plan(
     """
     block, context, gateway = client.block, client.context, client.gateway
     began = block.transaction is None
-    block.current()
+    block.current().stays_in_node = False
     validity = context.scope()
 
     def outline() -> Generator[Signal, None, Outline | None]:

@@ -27,10 +27,10 @@ _ROLLBACK_TAG = messages.command_complete("ROLLBACK")
 
 
 def require_outside_block(client: Client, what: str) -> None:
-    """Raise 25001 if the command `what`, which cannot be rolled back, is in a transaction block or DO."""
+    """Raise 25001 if the command `what`, which cannot be rolled back, is in a transaction block or a routine."""
     if client.block.in_block or client.block.implicit_several:
         raise SqlError("25001", f"{what} cannot run inside a transaction block")
-    if client.block.compounds:
+    if client.block.compounds or client.block.is_nested:
         raise SqlError("25001", f"{what} cannot be executed from a function")
 
 

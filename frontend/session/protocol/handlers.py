@@ -35,6 +35,7 @@ from frontend.offload.offloadable import TEXT_HERE_MAX
 from frontend.offload.tasks import Signal
 from frontend.session.commands import dispatch, large_statements, transactions
 from frontend.session.commands.audit import note_error
+from frontend.session.commands.routines import SessionRoutines
 from frontend.session.protocol import extended_query, simple_query
 from frontend.session.protocol.fast_path import PreparedBatch, build_batch
 from frontend.session.protocol.read_barrier import snapshot_shown, wants_snapshot
@@ -104,6 +105,7 @@ class Session(Client):
         settings.live["boreal.snapshot"] = partial(snapshot_shown, self.block)
         identity.show_identity(self.context)
         self.context.system = SessionInformation(self)
+        self.routines = self.context.routines = SessionRoutines(self, dispatch.run)
         initial_settings.apply(self.context, connection.startup)
         if gateway.profile.is_strict:
             strict.restrict(self)
@@ -512,7 +514,9 @@ class Session(Client):
         # Parameter types never change, so PostgreSQL sends them even if the plan turns out to be stale.
         self.connection.send(messages.parameter_description(statement.parameters))
         planned = self.statements.plan(statement)
-        columns = planned.columns if planned is not None else dispatch.columns_of(self, statement.node)
+        columns = (
+            planned.columns if planned is not None else dispatch.columns_of(self, statement.node, statement.parameters)
+        )
         if columns and self.block.status == "E":
             raise in_failed_transaction()
         if planned is not None:
@@ -597,7 +601,9 @@ class Session(Client):
     ) -> None:
         catalog = self.block.catalog  # read first, because the schema may change during planning
         planned = self.statements.plan(prepared)
-        columns = planned.columns if planned is not None else dispatch.columns_of(self, prepared.node)
+        columns = (
+            planned.columns if planned is not None else dispatch.columns_of(self, prepared.node, prepared.parameters)
+        )
         count = len(prepared.parameters)
         if len(parameters) != count:
             raise wrong_count(prepared, len(parameters), count)

@@ -7,7 +7,8 @@ a statement that never calls now() never reads the clock.
 from __future__ import annotations
 
 import random
-from contextlib import contextmanager
+import sys
+from contextlib import ExitStack, contextmanager
 from typing import TYPE_CHECKING
 
 from frontend.access.audit import note
@@ -20,7 +21,8 @@ from frontend.session.state.notices import Notices
 from frontend.session.state.transaction_block import MODES
 from frontend.settings import read_only
 from frontend.settings.privileges import require_examinable, require_settable
-from frontend.settings.settings import READ_ONLY_SESSION, TOKENS_VALID_FROM, split_identifiers
+from frontend.settings.settings import IDENTITY, READ_ONLY_SESSION, TOKENS_VALID_FROM, split_identifiers
+from frontend.sql.routines.stack import add_stack
 from frontend.sql.system_catalog.registry import SYSTEM_SCHEMAS
 from frontend.wire.codec import messages
 from storage.catalog.objects import Role, is_temporary
@@ -28,6 +30,7 @@ from storage.catalog.objects import Role, is_temporary
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
+    from frontend.evaluation.routines import Routines
     from frontend.evaluation.system_information import SystemInformation
     from frontend.gateway.node_state import Gateway
     from frontend.session.state.transaction_block import TransactionBlock
@@ -69,10 +72,11 @@ class SessionContext:
         "_bytea_output", "_date_style", "_extra_float_digits", "_first_schema", "_interval_style", "_path", "_path_key",
         "_principal", "_scope", "_scope_key", "_settings_version", "_zone", "block", "connection", "gateway",
         "login_role_oid", "notices", "random", "role_oid", "sequences", "session_role_oid", "settings", "statement_us",
-        "system", "transaction_us", "is_read_only_session",
+        "system", "transaction_us", "is_read_only_session", "routines", "_acting_role",
     )  # fmt: skip
 
     system: SystemInformation
+    routines: Routines
 
     def __init__(
         self,
@@ -103,6 +107,7 @@ class SessionContext:
         self._path: tuple[str, ...] = ()
         self._path_key: object = None
         self._first_schema = ""
+        self._acting_role = 0
         self._principal: Principal | None = None
         self._scope = 0
         self._scope_key: object = None
@@ -160,6 +165,7 @@ class SessionContext:
     def identity_changed(self) -> None:
         """Reload the role OIDs after SET ROLE, SET SESSION AUTHORIZATION, or a rollback of either."""
         self.session_role_oid, self.role_oid = identity.roles_of(self.settings, self.login_role_oid)
+        self.role_oid = self._acting_role or self.role_oid
 
     @property
     def authority(self) -> Catalog:
@@ -192,13 +198,13 @@ class SessionContext:
         return found
 
     @contextmanager
-    def acting_as(self, role: int, schema: str) -> Iterator[None]:
-        before = self.role_oid, self._first_schema
-        self.role_oid, self._first_schema = role, schema
+    def acting_as(self, role: int, schema: str = "") -> Iterator[None]:
+        before = self.role_oid, self._acting_role, self._first_schema
+        self.role_oid, self._acting_role, self._first_schema = role, role, schema
         try:
             yield
         finally:
-            self.role_oid, self._first_schema = before
+            self.role_oid, self._acting_role, self._first_schema = before
 
     @property
     def database_name(self) -> str:
@@ -371,6 +377,16 @@ class SessionContext:
         require_examinable(self.principal, name)
         return self.settings.get(name)
 
+    @contextmanager
+    def overridden(self, settings: Sequence[tuple[str, str]]) -> Iterator[None]:
+        with ExitStack() as stack:
+            for name, value in settings:
+                require_settable(self.principal, name)
+                if self.is_read_only_session:
+                    read_only.require_harmless(name, value, is_rollback_only=self.is_rollback_only)
+                stack.enter_context(self.settings.overridden(name, value))
+            yield
+
     def check_setting(self, name: str, value: str | None) -> None:
         require_settable(self.principal, name)
         settings = self.settings
@@ -401,6 +417,8 @@ class SessionContext:
             is_local = True  # a mode is reset at transaction end, however it was set
         elif lowered.startswith("default_transaction_") and block.in_block:
             block.pin_modes()
+        if self._acting_role and lowered in IDENTITY:
+            raise SqlError("42501", f'cannot set parameter "{lowered}" within security-definer function')
         if lowered == "role":
             return identity.set_role(self, value, local=is_local)
         if lowered == "session_authorization":
@@ -494,4 +512,6 @@ class SessionContext:
         severity = notice.severity
         least = _NOTICE_LEVELS.get(self.settings.get("client_min_messages") or "notice", 6)
         if severity == "INFO" or _SEVERITY_LEVELS.get(severity, 6) >= least:
+            if self.routines.depth:
+                add_stack(notice, sys._getframe())
             self.notices.send(messages.notice_response(notice))

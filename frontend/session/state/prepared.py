@@ -228,7 +228,7 @@ class Statements:
         elif isinstance(node, ast.DeclareCursor | ast.CreateTable):
             query = node.query
         elif isinstance(node, ast.Call):
-            query = query_of_call(node)
+            query = ast.query_of_call(node)
         if isinstance(query, ast.AsOfQuery):
             with as_of.planning_at(self._context, query.as_of):
                 return self._gateway.plan_node(self._context, query.query, statement.declared, runs=False).parameters
@@ -311,12 +311,6 @@ def require_same_columns(before: Sequence[Column], now: Sequence[Column]) -> Non
     """Raise 0A000 if replanning has changed the result columns that the client knows."""
     if [(column.type, column.name) for column in before] != [(column.type, column.name) for column in now]:
         raise SqlError("0A000", "cached plan must not change result type", routine=_REVALIDATION)
-
-
-def query_of_call(node: ast.Call) -> ast.Select | None:
-    """Return the query that CALL sys.wait_for_job(…) runs, or None for any other procedure."""
-    is_known = node.call.names == ["sys", "wait_for_job"]
-    return ast.Select(targets=[ast.Target(expression=node.call)]) if is_known else None
 
 
 def expand_formats(formats: Sequence[int], count: int, what: str) -> tuple[int, ...]:

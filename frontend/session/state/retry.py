@@ -61,7 +61,7 @@ class StatementRetry:
         conflict = error if isinstance(error, LockConflict) else None
         transaction = self._block.transaction
         if isinstance(error, SqlError) and transaction is not None and not transaction.results_sent:
-            conflict = _conflict_behind(error, transaction)
+            conflict = conflict_behind(error, transaction)
         if conflict is None:
             return False
         yield from self._undo_and_wait(conflict)
@@ -211,7 +211,7 @@ class StatementRetry:
                 row_locks.cancel_wait(waiter)
 
 
-def _conflict_behind(error: SqlError, transaction: Transaction) -> LockConflict | None:
+def conflict_behind(error: SqlError, transaction: Transaction) -> LockConflict | None:
     """Return the lock that the statement must wait for before `error` can be final, or None.
 
     With remote locks, the statement has run past requests that may still be refused.

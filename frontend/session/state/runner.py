@@ -117,7 +117,8 @@ class Runner:
     ) -> Work:
         """Run a statement to completion, retrying it after conflicts, and return the result of its last attempt.
 
-        Under READ COMMITTED, each attempt sees all data committed before it starts.
+        Under READ COMMITTED, each attempt sees all data committed before it starts. A nested statement has one
+        attempt, because it is retried with the statement that has called its routine.
 
         Args:
             is_compound: The attempt calls `execute` for statements of its own. Each of those waits for locks and is
@@ -127,9 +128,11 @@ class Runner:
 
         Raises:
             SqlError: Any error of the attempt; 40P01 on deadlock; 55P03 after lock_timeout; 40001 on a conflict with
-                another region that a retry cannot resolve; 54001 if compound statements are nested too deeply.
+                another region that a retry cannot resolve.
         """
         block, retry, notices = self._block, self._retry, self._context.notices
+        if block.is_nested:
+            return (yield from attempt())
         meter = block.meter
         if after is None:
             if meter.has_budget:
@@ -169,6 +172,10 @@ class Runner:
             if is_compound:
                 block.end_compound()
             self._end_statement()
+
+    def wait_for(self, conflict: LockConflict) -> Generator[Signal, None, None]:
+        """Wait for a lock without undoing the statement. Raise 40P01 on deadlock, and 55P03 after lock_timeout."""
+        return self._retry.wait(conflict)
 
     def _start(self, attempt: Attempt, where: Placement) -> Work:
         if where == "node":

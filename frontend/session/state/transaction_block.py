@@ -61,7 +61,7 @@ INTERNAL_SAVEPOINT = " internal"
 """The name of the savepoints of compound statements and their exception handlers, which are released in order."""
 
 NESTING_MAX = 100
-"""The maximum depth of compound statements."""
+"""The maximum depth of prepared statements that execute one another."""
 
 _TRANSIENT = (Outcome.CONFLICT, Outcome.SCHEMA_CONFLICT, Outcome.TOO_OLD)
 
@@ -158,6 +158,7 @@ class TransactionBlock:
         savepoints: The session's only savepoint stack.
         implicit_several: The transaction consists of several statements of one Query message, without BEGIN.
         compounds: The running compound statements, such as DO, from the outermost to the innermost.
+        is_nested: A routine is running a utility statement as part of the statement that has called it.
         is_alone: The transaction ends with the current statement, whatever that statement does.
         restorers: Callbacks, by name, that undo the current statement's changes to session state before a retry. Code
             that changes such state first adds a callback, unless one with that name exists.
@@ -186,6 +187,7 @@ class TransactionBlock:
         "is_committing", "is_historical", "is_used", "may_retry", "meter", "newest", "oldest_cursor",
         "participants", "read_committed", "read_only", "requester", "restorers", "savepoints", "serializable",
         "snapshot_catalog", "status", "temporary", "transaction", "is_reader_waiting", "is_rollback_only",
+        "is_nested",
     )  # fmt: skip
 
     context: TransactionContext
@@ -219,7 +221,7 @@ class TransactionBlock:
         self.default_modes = (False, False, False)
         self.may_retry = False
         self.has_participants = False
-        self.is_alone = self.is_rollback_only = self.is_reader_waiting = False
+        self.is_alone = self.is_rollback_only = self.is_reader_waiting = self.is_nested = False
         self._draft_before: DraftMark | None = None
         self._deferred_before = 0
         self._participants_before: tuple[int, ...] | None = None
@@ -261,7 +263,7 @@ class TransactionBlock:
 
         This is true inside BEGIN … COMMIT, in a multi-statement Query message, and in a compound statement.
         """
-        return self.status != "I" or self.implicit_several or bool(self.compounds)
+        return self.status != "I" or self.implicit_several or bool(self.compounds) or self.is_nested
 
     @property
     def newest_catalog(self) -> Catalog:
@@ -377,13 +379,13 @@ class TransactionBlock:
     def advance_snapshot(self) -> None:
         """Advance a READ COMMITTED transaction to the latest snapshot. Call this before planning.
 
-        This does nothing at other isolation levels.
+        This does nothing at other isolation levels, or for a nested statement.
 
         Raises:
             SqlError: 40001 if the transaction conflicts with one that has committed.
         """
         transaction, view = self.transaction, self._view
-        if transaction is None or not transaction.is_read_committed:
+        if transaction is None or not transaction.is_read_committed or self.is_nested:
             return
         lost = self.predict_conflict()
         if lost is not None:
@@ -443,11 +445,7 @@ class TransactionBlock:
             self.draft.restore(self._draft_before)
 
     def begin_compound(self) -> None:
-        """Let the current statement execute others, each with its own `begin_statement`. Raise 54001 if too deep."""
-        if len(self.compounds) >= NESTING_MAX:
-            raise SqlError(
-                "54001", "stack depth limit exceeded", detail=f"Statements can be nested {NESTING_MAX} levels deep."
-            )
+        """Let the current statement execute others, each with its own `begin_statement`."""
         self.savepoint(INTERNAL_SAVEPOINT)
         self.compounds.append(CompoundStatement({}, self.is_alone))
         self.is_alone = False  # a later statement may read an earlier one's writes

@@ -104,6 +104,11 @@ def bind(
     """
     binding = StatementBinding(catalog, search_path, system, context, parameter_types, lifted, variables)
     binding.view_depth = int(stored)
+    return bind_statement(binding, statement)
+
+
+def bind_statement(binding: StatementBinding, statement: ast.Statement) -> logical.BoundStatement:
+    """Do what `bind` does, with a binding that the caller has prepared and can inspect afterward."""
     command: Literal["SELECT", "INSERT", "UPDATE", "DELETE", "MERGE"]
     columns: tuple[logical.Column, ...]
     if isinstance(statement, ast.Select):

@@ -332,7 +332,9 @@ def convert_arguments(
         if not array:
             name = binding.types.name(members[0].type)
             raise SqlError("42704", f"could not find array type for data type {name}")
-        converted[fixed:] = [logical.ArrayConstructor(type=array, elements=tuple(members), position=members[0].position)]
+        converted[fixed:] = [
+            logical.ArrayConstructor(type=array, elements=tuple(members), position=members[0].position)
+        ]
     return converted, result
 
 

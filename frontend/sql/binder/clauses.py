@@ -25,13 +25,14 @@ _DESCRIBED: dict[str, str] = {
     "GENERATED AS": "column generation expressions",
     "USING": "transform expressions",
     "EXECUTE": "EXECUTE parameters",
+    "CALL": "CALL arguments",
     "POLICY": "policy expressions",
     "MERGE WHEN": "MERGE WHEN conditions",
 }
 _ALL_REFUSED = frozenset(
     {"WHERE", "FILTER", "LIMIT", "OFFSET", "RETURNING", "VALUES", "UPDATE", "INSERT", "JOIN/ON", "JOIN/USING"}
     | {"CHECK", "DEFAULT", "index expression", "index predicate", "GENERATED AS", "USING", "EXECUTE", "POLICY"}
-    | {"MERGE WHEN"}
+    | {"MERGE WHEN", "CALL"}
 )
 _WINDOW_PARTS = frozenset({"window PARTITION BY", "window ORDER BY"})
 _WINDOW_FRAMES = frozenset({"window RANGE", "window ROWS", "window GROUPS"})

@@ -2,16 +2,20 @@
 
 from __future__ import annotations
 
-from frontend.builtin.lookup import proc_of
+from collections.abc import Sequence
+
+from frontend.builtin.lookup import function_by_oid, proc_of
 from frontend.errors import SqlError
-from frontend.sql.binder.calls import bind_arguments, convert_arguments
+from frontend.evaluation.context import plain_context
+from frontend.sql.binder.calls import bind_arguments, convert_arguments, output_columns
 from frontend.sql.binder.expressions import binds
 from frontend.sql.binder.resolution import call_signature, find_function, visible_functions
-from frontend.sql.binder.statement import Query
+from frontend.sql.binder.statement import Query, StatementBinding
 from frontend.sql.parser import ast
 from frontend.sql.plan import logical
 from frontend.sql.plan.walk import SUBQUERIES, walk
 from frontend.types import oids
+from storage.catalog.catalog import Catalog
 from storage.catalog.objects import Routine
 
 
@@ -39,7 +43,9 @@ def bind_procedure_arguments(query: Query, node: ast.ProcedureArguments) -> logi
         raise SqlError("42883", f"procedure {shown} does not exist", hint=hint, position=position)
     routine = catalog.objects.get(candidate.proc.oid)
     if not isinstance(routine, Routine) or routine.kind != "p":
-        raise SqlError("42809", f"{shown} is not a procedure", hint="To call a function, use SELECT.", position=position)
+        raise SqlError(
+            "42809", f"{shown} is not a procedure", hint="To call a function, use SELECT.", position=position
+        )
     if call.star:
         name = ".".join(call.names)
         raise SqlError("42809", f"{name}(*) specified, but {name} is not an aggregate function", position=position)
@@ -48,3 +54,11 @@ def bind_procedure_arguments(query: Query, node: ast.ProcedureArguments) -> logi
     inputs = [value for value, parameter in zip(converted, routine.parameters, strict=True) if parameter.mode != "o"]
     fields = (logical.Constant(type=oids.OID, value=routine.oid), *inputs)
     return logical.RowConstructor(type=oids.RECORD, fields=fields, names=("",) * len(fields))
+
+
+def procedure_columns(catalog: Catalog, bound: logical.BoundStatement) -> Sequence[logical.Column]:
+    """Return the result columns of a CALL, given the bound query for its arguments."""
+    procedure, *arguments = next(item for item in walk(bound.plan) if isinstance(item, logical.RowConstructor)).fields
+    assert isinstance(procedure, logical.Constant)
+    proc, types = function_by_oid(catalog, procedure.value), tuple([each.type for each in arguments])
+    return output_columns(StatementBinding(catalog, (), None, plain_context(catalog)), proc, types)

@@ -253,9 +253,7 @@ class Expressions:
         lead = [function.need("context")] if implementation.context else []
         return (lambda codes: f"{name}({', '.join([*lead, *codes])})"), [1] * count
 
-    def routine_call(
-        self, method: str, call: logical.Call | logical.SetReturningCall, codes: Sequence[str]
-    ) -> str:
+    def routine_call(self, method: str, call: logical.Call | logical.SetReturningCall, codes: Sequence[str]) -> str:
         """Return the source that runs a user-defined function through a method of `Context.routines`."""
         columns = tuple([(column.name, column.type, column.typmod) for column in call.columns])
         site = CallSite(call.proc_oid, tuple([argument.type for argument in call.arguments]), call.type, columns)

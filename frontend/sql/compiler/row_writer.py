@@ -24,7 +24,7 @@ exist, and takes 1 µs per row. Benchmarked by tests/frontend/bench_statements.p
 from __future__ import annotations
 
 from collections import OrderedDict
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
 from functools import partial
 from struct import Struct
 from typing import TYPE_CHECKING, Any, NamedTuple
@@ -38,7 +38,7 @@ from frontend.sql.compiler.expressions import Expressions, is_atom
 from frontend.sql.executor import key_ranges
 from frontend.sql.executor.gin import entry_maker, index_classes
 from frontend.sql.executor.prefetching import prefetch_keys
-from frontend.sql.plan import logical
+from frontend.sql.plan import logical, walk
 from frontend.sql.plan.walk import references
 from frontend.transaction.dpu import ACCESS_BYTES_MIN
 from frontend.transaction.transaction import (

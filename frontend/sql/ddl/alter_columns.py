@@ -28,6 +28,7 @@ from frontend.sql.ddl.columns import (
 from frontend.sql.ddl.dependencies import DropTarget, Removal, describe_relation
 from frontend.sql.ddl.environment import as_generator
 from frontend.sql.ddl.indexes import rebound_index
+from frontend.sql.ddl.routine_calls import refuse_if_used
 from frontend.sql.ddl.sequences import altered
 from frontend.sql.parser import ast
 from frontend.sql.system_catalog.publications import identity_index, needed_columns
@@ -430,6 +431,7 @@ def _require_no_dependents(environment: DdlEnvironment, table: Table, column: Co
                 "cannot alter type of a column used by a view or rule",
                 detail=f'rule _RETURN on {names.kind_name(view)} {view.name} depends on column "{column.name}"',
             )
+    refuse_if_used(environment, "changing the type of a column", lambda each: (oid, column.number) in each.column_uses)
     for reader in draft.catalog.objects.values():
         for policy in reader.policies if isinstance(reader, Table) else ():
             if (oid, column.number) in policy.column_uses:

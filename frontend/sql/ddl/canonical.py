@@ -20,6 +20,7 @@ from frontend.sql.binder.types import Types
 from frontend.sql.deparse.statements import deparse_expression
 from frontend.sql.deparse.stored_text import walk
 from frontend.sql.parser import ast
+from frontend.sql.parser.statements import parse_expression
 from frontend.sql.plan import logical
 from frontend.sql.plan.walk import walk as walk_bound
 from frontend.sql.system_catalog.object_ddl import parenthesised
@@ -87,6 +88,28 @@ def qualify_functions(tree: ast.Node, schemas: Mapping[int, str]) -> None:
     for node in walk(tree) if schemas else ():
         if isinstance(node, ast.FunctionCall) and node.position in schemas:
             node.names = [schemas[node.position], node.names[-1]]
+
+
+def pin_overloads(tree: ast.Node, routines: Mapping[int, tuple[int, list[int]]], catalog: Catalog) -> None:
+    """Write out the implicit casts in calls of routines, so that an overload that is added later cannot capture them.
+
+    Args:
+        routines: As in `frontend.sql.binder.statement.ResolvedShorthand`.
+    """
+
+    def cast(value: ast.Expression, oid: int) -> ast.Expression:
+        if isinstance(value, ast.NamedArgument):
+            return ast.NamedArgument(value.name, cast(value.value, oid))
+        has_type = isinstance(value, ast.Cast) and value.position == value.operand.position  # from `_write_types`
+        if has_type or not oid or catalog.relation_of_type(oid) is not None:
+            return value
+        typed = parse_expression(f"NULL::{Types(catalog).written(oid, ())}")
+        assert isinstance(typed, ast.Cast)
+        return ast.Cast(value, typed.type)
+
+    for node in list(walk(tree)) if routines else ():
+        if isinstance(node, ast.FunctionCall) and node.position in routines:
+            node.arguments = list(map(cast, node.arguments, routines[node.position][1]))
 
 
 _DATETIME_TYPES = frozenset({oids.DATE, oids.TIME, oids.TIMETZ, oids.TIMESTAMP, oids.TIMESTAMPTZ, oids.INTERVAL})

@@ -9,7 +9,7 @@ import msgspec
 from frontend.access.memberships import is_admin_of, is_superuser
 from frontend.access.privileges import not_owner
 from frontend.errors import SqlError, unsupported
-from frontend.sql.ddl import composites, domains, extensions, names, policies, publications, user_types
+from frontend.sql.ddl import composites, domains, extensions, names, policies, publications, routines, user_types
 from frontend.sql.ddl.environment import as_generator
 from storage.catalog.objects import Relation, Role, Table, View
 
@@ -81,6 +81,8 @@ def comment(environment: DdlEnvironment, node: ast.Comment) -> str:
         case "domain constraint":
             domain = domains.require_domain(environment, node.names[:-1])
             draft.put(domains.with_comment(domain, node.names[-1], text))
+        case "function" | "procedure" | "routine" | "aggregate" if node.function is not None:
+            routines.comment(environment, node.kind, node.function, text)
         case "extension":
             extensions.comment(environment, node.names[-1], text)
         case "database":

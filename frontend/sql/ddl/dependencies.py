@@ -27,6 +27,7 @@ from frontend.errors import SqlError
 from frontend.sql.binder.types import Types
 from frontend.sql.ddl import constraints, names
 from frontend.sql.ddl.attributes import dropped_column, refresh_column_fields
+from frontend.sql.ddl.routine_calls import calls_of
 from frontend.sql.ddl.sequences import regclass_literal, regclass_literals
 from frontend.sql.ddl.stored_texts import names_type
 from frontend.sql.deparse.stored_text import parse_view, parsed_expression, walk
@@ -217,6 +218,7 @@ class Removal:
     def _dependents(self, item: DropTarget) -> Iterator[DropTarget]:
         """Yield the objects that depend on `item` and are not part of it."""
         objects = self.catalog.objects
+        yield from self._routine_dependencies(item)
         match item.kind:
             case "schema":
                 for other in objects.values():
@@ -232,7 +234,7 @@ class Removal:
                 yield from self._type_users(item.oid)
             case "function":
                 schema, name = written_name(self.catalog, proc_by_oid(item.part))
-                yield from callers(self.catalog).get((schema or "", name), ())
+                yield from [caller for caller, _ in callers(self.catalog).get((schema or "", name), ())]
             case "operator class":
                 for index, type_oid in self._classed_indexes(item.oid):
                     if type_oid == item.part:
@@ -283,6 +285,24 @@ class Removal:
                             text = column.default or ""
                             if item.part in expressions.columns_of_text(self.environment, text, table):
                                 yield DropTarget("column", table.oid, column.number)
+
+    def _routine_dependencies(self, item: DropTarget) -> Iterator[DropTarget]:
+        """Yield the routines that depend on `item`, and if that is a routine, the objects that call it."""
+        catalog = self.catalog
+        used = catalog.objects.get(item.oid) if item.kind in ("member", "relation", "type") else None
+        for routine in catalog.all_members(Routine):
+            if used is None:
+                is_user = (item.oid, item.part) in routine.column_uses if item.kind == "column" else False
+            else:
+                kinds = [routine.type, *[each.type for each in routine.parameters], *dict(routine.state_types).values()]
+                owners = [catalog.user_type(oid) or catalog.relation_of_type(oid) for oid in kinds]
+                is_user = used in owners or item.oid in (*routine.depends_on, *dict(routine.support).values())
+            if is_user:
+                yield DropTarget("member", routine.oid)
+        if isinstance(used, Routine):
+            for caller, tree in callers(catalog).get((catalog.objects[used.schema].name, used.name), ()):
+                if calls_of(self.environment, used, catalog.objects[caller.oid], tree):
+                    yield caller
 
     def _classed_indexes(self, extension: int) -> Iterator[tuple[int, int]]:
         """Yield (index OID, key type OID) for each index key that needs an operator class of the extension."""
@@ -559,17 +579,17 @@ def named_in_constants(catalog: Catalog) -> dict[str, list[DropTarget]]:
 
 
 @lru_cache(maxsize=1)
-def callers(catalog: Catalog) -> dict[tuple[str, str], list[DropTarget]]:
-    """Map (schema, function name) to the objects whose stored text calls that function with a schema.
+def callers(catalog: Catalog) -> dict[tuple[str, str], list[tuple[DropTarget, ast.Node]]]:
+    """Map (schema, function name) to the objects whose stored text calls that function with a schema, and that text.
 
     Stored text qualifies only functions outside pg_catalog.
     """
-    found: dict[tuple[str, str], list[DropTarget]] = {}
+    found: dict[tuple[str, str], list[tuple[DropTarget, ast.Node]]] = {}
 
     def look(caller: DropTarget, tree: ast.Node) -> None:
         for node in walk(tree):
             if isinstance(node, ast.FunctionCall) and len(node.names) == 2:
-                found.setdefault((node.names[0], node.names[1]), []).append(caller)
+                found.setdefault((node.names[0], node.names[1]), []).append((caller, tree))
 
     for item in catalog.objects.values():
         if isinstance(item, AnyView):
@@ -578,7 +598,12 @@ def callers(catalog: Catalog) -> dict[tuple[str, str], list[DropTarget]]:
             for text in (item.predicate, *[part.expression for part in item.key]):
                 if text is not None:
                     look(DropTarget("relation", item.oid), parsed_expression(text))
+        elif isinstance(item, Routine):
+            for text in filter(None, [parameter.default for parameter in item.parameters]):
+                look(DropTarget("member", item.oid), parsed_expression(text))
         elif isinstance(item, Domain):
+            if item.default is not None:
+                look(DropTarget("type", item.oid), parsed_expression(item.default))
             for constraint in item.constraints:
                 if constraint.expression is not None:
                     look(DropTarget("constraint", item.oid, constraint.oid), parsed_expression(constraint.expression))

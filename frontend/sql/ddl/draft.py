@@ -129,7 +129,9 @@ def name_key(item: CatalogObject) -> bytes:
     name = item.name.encode() + b"\x00"
     if isinstance(item, SchemaMember):
         kind = f"{item.__struct_config__.tag}\x00".encode()
-        return b"".join([_MEMBER_NAME_PREFIX, _U32.pack(item.schema), kind, name, *map(_U32.pack, item.signature or ())])
+        return b"".join(
+            [_MEMBER_NAME_PREFIX, _U32.pack(item.schema), kind, name, *map(_U32.pack, item.signature or ())]
+        )
     if isinstance(item, _IN_DATABASES) and item.database != DATABASE_OID:
         return _DATABASE_NAME_PREFIX + _U32.pack(item.database) + _KINDS_IN_DATABASES[type(item)] + name
     return _NAME_PREFIX + _U32.pack(_namespace_of(item)) + name

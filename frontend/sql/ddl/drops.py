@@ -8,8 +8,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from frontend.errors import SqlError, unsupported
-from frontend.sql.binder.types import Types
-from frontend.sql.ddl import extensions, names, policies, publications, user_types
+from frontend.sql.ddl import extensions, names, policies, publications, routines, user_types
 from frontend.sql.ddl.dependencies import DropTarget, Removal
 from frontend.sql.ddl.environment import as_generator
 from frontend.sql.ddl.sequences import is_identity
@@ -19,7 +18,6 @@ from storage.catalog.objects import Index, Relation, Sequence, Table
 if TYPE_CHECKING:
     from frontend.sql.ddl.environment import DdlEnvironment
     from frontend.sql.parser import ast
-    from frontend.sql.parser.ast import TypeName
 
 _RELATIONS = frozenset(names.KIND_NAMES.values())
 
@@ -58,18 +56,7 @@ def drop(environment: DdlEnvironment, node: ast.Drop) -> str:
         _drop_relations(environment, node)
         return tag
     if node.functions:
-        for function in node.functions:
-            name = ".".join(function.names)
-            if function.arguments is None:
-                if not node.if_exists:
-                    raise SqlError("42883", f'could not find a {node.kind} named "{name}"')
-                environment.context.notice("00000", f"{node.kind} {name}() does not exist, skipping")
-                continue
-            types = ",".join(".".join(item.names) + "[]" * len(item.dimensions) for item in function.arguments)
-            if not node.if_exists:
-                shown = ", ".join(_type_text(environment, item) for item in function.arguments)
-                raise SqlError("42883", f"{node.kind} {name}({shown}) does not exist")
-            environment.context.notice("00000", f"{node.kind} {name}({types}) does not exist, skipping")
+        routines.drop_routines(environment, node)
         return tag
     if node.kind in ("trigger", "rule", "policy"):
         _drop_table_part(environment, node)
@@ -83,11 +70,6 @@ def drop(environment: DdlEnvironment, node: ast.Drop) -> str:
             raise SqlError(code, f'{described} "{".".join(parts)}" does not exist')
         environment.context.notice("00000", f'{described} "{".".join(parts)}" does not exist, skipping')
     return tag
-
-
-def _type_text(environment: DdlEnvironment, node: TypeName) -> str:
-    types = Types(environment.draft.catalog)
-    return types.name(types.resolve(node, environment.context.search_path)[0])
 
 
 def _has_policy(table: Relation, name: str) -> bool:

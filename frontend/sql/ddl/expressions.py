@@ -24,8 +24,9 @@ from frontend.sql.binder.stored_expressions import (
     is_immutable,
     parse_stored,
 )
+from frontend.sql.binder.types import POLYMORPHIC, Types
 from frontend.sql.compiler.row_functions import row_values
-from frontend.sql.ddl.canonical import canonical_text, normalize_literals, qualify_functions
+from frontend.sql.ddl.canonical import canonical_text, normalize_literals, pin_overloads, qualify_functions
 from frontend.sql.ddl.view_text import qualify_view
 from frontend.sql.deparse.statements import deparse_query
 from frontend.sql.parser import ast
@@ -81,7 +82,7 @@ def _bind(
     target: tuple[str, int, int] | None = None,
     search_path: Sequence[str] | None = None,
 ) -> BoundExpression:
-    return bind_expression(
+    bound = bind_expression(
         node,
         environment.draft.catalog,
         environment.context.search_path if search_path is None else search_path,
@@ -91,6 +92,9 @@ def _bind(
         target=target,
         system=registry,
     )
+    if search_path is None:
+        environment.draft.rely_on(*bound.functions)
+    return bound
 
 
 def _described(
@@ -126,6 +130,19 @@ def bind_default(
     return _described(bound, node, environment, None)
 
 
+def parameter_default(environment: DdlEnvironment, node: ast.Expression, type_oid: int) -> str:
+    """Bind the default of a routine's parameter, and return the text that the catalog stores."""
+    bound = _bind(environment, node, "DEFAULT")
+    if type_oid not in POLYMORPHIC:
+        try:
+            bound = _bind(environment, node, "DEFAULT", target=("", type_oid, -1))
+        except SqlError as error:
+            wanted, given = map(Types(environment.draft.catalog).name, (type_oid, bound.expression.type))
+            message = f"argument of DEFAULT must be type {wanted}, not type {given}"
+            raise SqlError("42804", message, position=node.position) if error.sqlstate == "42804" else error from None
+    return _described(bound, node, environment, None).text
+
+
 def bind_row_expression(
     environment: DdlEnvironment,
     node: ast.Expression,
@@ -151,8 +168,6 @@ def bind_using(
     except SqlError as error:
         if error.sqlstate != "42804":
             raise
-        from frontend.sql.binder.types import Types
-
         type_name = Types(environment.draft.catalog).name(target.type, target.typmod)
         if explicit:
             raise SqlError(
@@ -216,6 +231,7 @@ def _spell_out(tree: ast.Select, binding: StatementBinding) -> None:
     bind_query(binding, tree, None).finish()
     normalize_literals(tree, binding.spelling.literals, binding.catalog, binding.search_path)
     qualify_functions(tree, binding.spelling.functions)
+    pin_overloads(tree, binding.spelling.routines, binding.catalog)
     for node, qualifier, query in binding.spelling.columns:
         # With a single source, a column added later cannot capture the name.
         alone = query.parent is None and len(query.sources) < 2
@@ -239,6 +255,7 @@ def bind_view(environment: DdlEnvironment, query: ast.Select) -> BoundView:
     plan = bound.finish()
     if binding.parameters:
         raise SqlError("42P02", "there is no parameter $1")
+    environment.draft.rely_on(*binding.functions)
     tree = deepcopy(query)
     relations = qualify_view(tree, environment)
     spelling = StatementBinding(catalog, context.search_path, registry, context)

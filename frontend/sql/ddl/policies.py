@@ -22,7 +22,7 @@ from frontend.sql.binder.scopes import PlanSource, RowSource, Source, TableSourc
 from frontend.sql.binder.statement import Query, ResolvedShorthand, StatementBinding
 from frontend.sql.binder.stored_expressions import row_namespace
 from frontend.sql.ddl import names
-from frontend.sql.ddl.canonical import canonical_text, normalize_literals, qualify_functions
+from frontend.sql.ddl.canonical import canonical_text, normalize_literals, pin_overloads, qualify_functions
 from frontend.sql.ddl.environment import as_generator
 from frontend.sql.ddl.expressions import STORED_PATH
 from frontend.sql.ddl.view_text import qualify_expression
@@ -242,6 +242,7 @@ def _bound(environment: DdlEnvironment, table: Table, node: ast.Expression | Non
     path = environment.context.search_path
     tree = deepcopy(node)
     condition, references, spelling = _bind(environment, table, tree, path)
+    environment.draft.rely_on(*[oid for oid, _ in spelling.routines.values()])
     relations = frozenset({table.oid})
     if not any(isinstance(item, ast.Select) for item in walk(node)):
         columns = {column.number: column.name for column in table.columns}
@@ -249,6 +250,7 @@ def _bound(environment: DdlEnvironment, table: Table, node: ast.Expression | Non
     else:
         normalize_literals(tree, spelling.literals, environment.draft.catalog, path)
         qualify_functions(tree, spelling.functions)
+        pin_overloads(tree, spelling.routines, environment.draft.catalog)
         _name_sources(tree, references)
         relations |= frozenset(qualify_expression(tree, environment, spelling))
         text = deparse_expression(tree)

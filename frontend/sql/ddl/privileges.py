@@ -31,14 +31,14 @@ from frontend.access.acl import (
     revoked,
 )
 from frontend.access.privileges import BuiltinKind, Principal, builtin_access, denied, object_kind
-from frontend.builtin.procs import procs_by_name
 from frontend.errors import SqlError, unsupported
 from frontend.sql.binder.types import Types
 from frontend.sql.ddl import names
 from frontend.sql.ddl.databases import find_database
 from frontend.sql.ddl.environment import as_generator
+from frontend.sql.ddl.routine_names import KINDS, find_function
 from frontend.sql.system_catalog import registry
-from storage.catalog.objects import BuiltinAcl, Domain, Index, Schema, Sequence, Table, UserType, View
+from storage.catalog.objects import BuiltinAcl, Domain, Index, Routine, Schema, Sequence, Table, UserType, View
 
 if TYPE_CHECKING:
     from frontend.sql.ddl.environment import DdlEnvironment
@@ -277,13 +277,13 @@ def _on_columns(
         apply(environment, _column(environment, relation.oid, number), change._replace(letters=letters_here))
 
 
-def _relation(environment: DdlEnvironment, item: Table | View | Sequence | Schema | UserType) -> Target:
+def _relation(environment: DdlEnvironment, item: Table | View | Sequence | Schema | UserType | Routine) -> Target:
     def store(acl: Acl) -> None:
         now = environment.draft.catalog.objects[item.oid]
         environment.draft.put(msgspec.structs.replace(now, acl=acl))
 
     principal = environment.context.principal
-    if isinstance(item, UserType):
+    if isinstance(item, UserType | Routine):
         more = frozenset[str]()
     else:
         more = (
@@ -335,9 +335,10 @@ def _targets(environment: DdlEnvironment, node: ast.Grant) -> list[Target]:
             return [_database(environment, parts[-1]) for parts in node.objects]
         case "function" | "procedure" | "routine":
             if node.all_in_schema:
-                for parts in node.objects:
-                    names.find_schema(environment, parts[-1])
-                return []  # All functions are built in, so user schemas contain none.
+                schemas = [names.find_schema(environment, parts[-1]).oid for parts in node.objects]
+                routines = environment.draft.catalog.all_members(Routine)
+                chosen = [each for each in routines if each.schema in schemas and each.kind in KINDS[node.object_kind]]
+                return [_relation(environment, each) for each in chosen]
             return [_function(environment, node.object_kind, function) for function in node.functions]
         case "type" | "domain":
             return [_type(environment, parts, domain=node.object_kind == "domain") for parts in node.objects]
@@ -409,23 +410,10 @@ def _database(environment: DdlEnvironment, name: str) -> Target:
 
 
 def _function(environment: DdlEnvironment, kind: str, signature: ast.FunctionSignature) -> Target:
-    """Return the target for the built-in function with this signature. Raise 42883 if there is none."""
-    types = Types(environment.draft.catalog)
-    name = ".".join(signature.names)
-    known = [] if signature.names[:-1] not in ([], ["pg_catalog"]) else list(procs_by_name(signature.names[-1]))
-    if signature.arguments is None:
-        if not known:
-            raise SqlError("42883", f'could not find a {kind} named "{name}"')
-        if len(known) > 1:
-            raise SqlError("42725", f'{kind} name "{name}" is not unique')
-    else:
-        path = environment.context.search_path
-        wanted = tuple([types.resolve(argument, path)[0] for argument in signature.arguments])
-        known = [proc for proc in known if tuple(proc.argument_types) == wanted]
-        if not known:
-            shown = ", ".join([types.name(oid) for oid in wanted])
-            raise SqlError("42883", f"{kind} {name}({shown}) does not exist")
-    proc = known[0]
+    proc = find_function(environment, kind, signature)
+    routine = environment.draft.catalog.objects.get(proc.oid)
+    if isinstance(routine, Routine):
+        return _relation(environment, routine)
     return _builtin(environment, "function", proc.oid, proc.name)
 
 

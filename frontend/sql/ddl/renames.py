@@ -11,6 +11,7 @@ Expressions and view queries are stored as text, so a rename edits every text th
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING
 
 import msgspec
@@ -20,6 +21,7 @@ from frontend.errors import SqlError, unsupported
 from frontend.sql.ddl import databases, names, policies, publications, user_types
 from frontend.sql.ddl.environment import as_generator
 from frontend.sql.ddl.roles import check_role_name, require_administrator
+from frontend.sql.ddl.routine_calls import refuse_if_used
 from frontend.sql.ddl.sequences import regclass_literal, regclass_literals, renamed_in
 from frontend.sql.ddl.view_text import spell_out_joins
 from frontend.sql.deparse.statements import deparse_query
@@ -29,6 +31,7 @@ from frontend.sql.deparse.stored_text import (
     view_following_columns,
     view_with_relation_renamed,
 )
+from frontend.sql.parser import ast
 from frontend.sql.system_catalog import registry
 from storage.catalog.objects import (
     AnyView,
@@ -37,6 +40,7 @@ from storage.catalog.objects import (
     Index,
     MaterializedView,
     Relation,
+    Routine,
     Sequence,
     Table,
     View,
@@ -47,7 +51,6 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
 
     from frontend.sql.ddl.environment import DdlEnvironment
-    from frontend.sql.parser import ast
     from frontend.sql.parser.ast import RelationName
 
 _KINDS: dict[str, type[Relation]] = {
@@ -119,6 +122,7 @@ def _rename_relation(environment: DdlEnvironment, node: ast.Rename) -> str:
 def _move(environment: DdlEnvironment, before: Relation, after: Relation) -> None:
     """Change a relation's name or schema, and update every stored text that refers to it."""
     draft = environment.draft
+    refuse_if_used(environment, "renaming or moving a relation", lambda routine: before.oid in routine.depends_on)
     changes: dict[int, CatalogObject] = {after.oid: after}
     old_schema = names.schema_of(environment, before).name
     new_schema = draft.catalog.objects[after.schema].name
@@ -172,6 +176,7 @@ def _rename_column(environment: DdlEnvironment, node: ast.Rename) -> str:
         raise SqlError("42703", f'column "{old}" does not exist')
     if names.find_column(found, node.new_name) is not None:
         raise SqlError("42701", f'column "{node.new_name}" of relation "{found.name}" already exists')
+    refuse_if_used(environment, "renaming a column of a relation", lambda routine: found.oid in routine.depends_on)
     policies.column_renamed(environment, found.oid, column.number, node.new_name)
     if isinstance(found, Table):
         found = environment.draft.catalog.table(found.oid)
@@ -304,7 +309,12 @@ def _rename_schema(environment: DdlEnvironment, node: ast.Rename) -> None:
     ]
     literals = [regclass_literal(environment, item) for item in relations]
     renames = {item.oid: ((schema.name, item.name), (node.new_name, item.name)) for item in inside}
+    refuse_if_used(
+        environment, "renaming the schema of a relation", lambda each: bool(renames.keys() & each.depends_on)
+    )
     policies.relations_renamed(environment, renames)
+    for name in {routine.name for routine in draft.catalog.all_members(Routine) if routine.schema == schema.oid}:
+        user_types.edit_stored_texts(environment, name, partial(_call_moved, [schema.name, name], node.new_name))
     for made in list(draft.catalog.types):
         if made.schema == schema.oid:
             user_types.type_moved(environment, [schema.name, made.name], [node.new_name, made.name])
@@ -322,6 +332,13 @@ def _rename_schema(environment: DdlEnvironment, node: ast.Rename) -> None:
     draft.apply({**changes, schema.oid: msgspec.structs.replace(schema, name=node.new_name)})
     renamed = [regclass_literal(environment, item) for item in relations]
     _replace_literals(environment, dict(zip(literals, renamed, strict=True)))
+
+
+def _call_moved(old: list[str], schema: str, node: ast.Node) -> bool:
+    if isinstance(node, ast.FunctionCall) and node.names == old:
+        node.names = [schema, old[1]]
+        return True
+    return False
 
 
 def _replace_literals(environment: DdlEnvironment, renamed: Mapping[str, str]) -> None:

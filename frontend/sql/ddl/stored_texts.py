@@ -2,19 +2,47 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 
 from msgspec.structs import replace
 
+from frontend.sql.deparse.statements import deparse_expression, deparse_query, deparse_row_statement
 from frontend.sql.deparse.stored_text import parse_view, parsed_expression, walk
 from frontend.sql.parser import ast
-from storage.catalog.objects import CatalogObject, Column, Domain, Index, MaterializedView, Publication, Table, View
+from frontend.sql.parser.statements import parse_standard_body
+from storage.catalog.objects import (
+    CatalogObject,
+    Column,
+    Domain,
+    Index,
+    MaterializedView,
+    Publication,
+    Routine,
+    Table,
+    View,
+)
 
 Change = Callable[[str], str]
 
 
-def with_texts(item: CatalogObject, expression: Change, query: Change) -> CatalogObject:
-    """Return the object with `expression` applied to each stored expression and `query` to a view's query."""
+def body_text(statements: Sequence[ast.Statement], *, is_return: bool) -> str:
+    """Return the text of an SQL-standard body."""
+    if is_return and isinstance(statements[0], ast.Select):
+        return f"RETURN {deparse_expression(statements[0].targets[0].expression)}"
+    texts = [
+        deparse_query(each) if isinstance(each, ast.Select) else deparse_row_statement(each) for each in statements
+    ]
+    return "".join(["BEGIN ATOMIC\n", *[f" {text};\n" for text in texts], "END"])
+
+
+def with_texts(
+    item: CatalogObject, expression: Change, query: Change, edit: Callable[[ast.Node], bool] = lambda _: False
+) -> CatalogObject:
+    """Return the object with `expression` applied to each stored expression and `query` to a view's query.
+
+    Args:
+        edit: Edits a statement of an SQL-standard body in place, and returns whether it has changed it.
+    """
 
     def changed(text: str | None) -> str | None:
         return None if text is None else expression(text)
@@ -39,6 +67,12 @@ def with_texts(item: CatalogObject, expression: Change, query: Change) -> Catalo
         case Index():
             key = [replace(part, expression=changed(part.expression)) for part in item.key]
             return replace(item, key=tuple(key), predicate=changed(item.predicate))
+        case Routine():
+            statements = parse_standard_body(item.body) if item.is_standard_body else []
+            if True in [edit(statement) for statement in statements]:
+                item = replace(item, body=body_text(statements, is_return=item.body.startswith("RETURN")))
+            parameters = [replace(each, default=changed(each.default)) for each in item.parameters]
+            return replace(item, parameters=tuple(parameters))
         case Publication():
             return replace(item, tables=tuple([replace(table, filter=changed(table.filter)) for table in item.tables]))
     return item

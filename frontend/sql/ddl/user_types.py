@@ -299,21 +299,24 @@ def edit_stored_texts(environment: DdlEnvironment, word: str, change: Callable[[
     `change` edits a node in place and returns whether it changed the node.
     """
 
+    def edit(tree: ast.Node) -> bool:
+        return True in [change(node) for node in walk(tree)]
+
     def expression(text: str) -> str:
         if word not in text:
             return text
         tree = parse_expression(text)
-        return deparse_expression(tree) if True in [change(node) for node in walk(tree)] else text
+        return deparse_expression(tree) if edit(tree) else text
 
     def query(text: str) -> str:
         if word not in text:
             return text
         tree = parse_view(text)
-        return deparse_query(tree) if True in [change(node) for node in walk(tree)] else text
+        return deparse_query(tree) if edit(tree) else text
 
     draft = environment.draft
     objects = list(draft.catalog.objects.values())
-    draft.apply({item.oid: with_texts(item, expression, query) for item in objects})
+    draft.apply({item.oid: with_texts(item, expression, query, edit) for item in objects})
 
 
 def set_owner(environment: DdlEnvironment, kind: str, parts: list[str], role: ast.RoleName) -> None:

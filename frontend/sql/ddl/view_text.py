@@ -38,9 +38,7 @@ def qualify_view(query: ast.Select, environment: DdlEnvironment) -> list[int]:
     return list(writer.relations)
 
 
-def qualify_expression(
-    expression: ast.Expression, environment: DdlEnvironment, spelling: ResolvedShorthand
-) -> list[int]:
+def qualify_expression(expression: ast.Node, environment: DdlEnvironment, spelling: ResolvedShorthand) -> list[int]:
     """Qualify the names in an expression's subqueries in place. Return the OIDs of the user relations named.
 
     `spelling` records how the binder resolved each name, and must come from binding this same tree object.

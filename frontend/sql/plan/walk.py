@@ -198,7 +198,9 @@ def is_volatile(node: object) -> bool:
 
 def changes_settings(node: object) -> bool:
     """Check whether the tree calls set_config or a volatile routine, which can change what stable functions return."""
-    return any(is_volatile_call(item) and item.signature.startswith(("set_config(", ROUTINE_PREFIX)) for item in walk(node))
+    return any(
+        is_volatile_call(item) and item.signature.startswith(("set_config(", ROUTINE_PREFIX)) for item in walk(node)
+    )
 
 
 def has_effects(node: object) -> bool:

@@ -67,14 +67,14 @@ def _rewrite_subqueries(plan: logical.Plan) -> logical.Plan:
 
 
 def _simplify_node(plan: logical.Plan) -> logical.Plan:
-    return walk.map_children(plan, _simplify_tree)
+    return walk.map_children(plan, simplify_tree)
 
 
-def _simplify_tree(node: object) -> object:
+def simplify_tree(node: object) -> object:
     """Simplify one node's expressions bottom-up, without descending into subquery plans."""
     if isinstance(node, logical.Plan | logical.Constant | logical.ColumnRef | logical.ParameterRef):
         return node
-    node = walk.map_children(node, _simplify_tree)
+    node = walk.map_children(node, simplify_tree)
     return simplify(node) if isinstance(node, logical.Expression) else node
 
 
@@ -448,7 +448,7 @@ def _push_project(plan: logical.Project, conditions: list[logical.Expression]) -
 
 
 def _simplified(expression: logical.Expression) -> logical.Expression:
-    result = _simplify_tree(expression)
+    result = simplify_tree(expression)
     assert isinstance(result, logical.Expression)
     return result
 

@@ -104,7 +104,9 @@ def assigned_row(query: Query, values: Sequence[logical.Expression], type_oid: i
     """Convert values to the fields of a composite type. Extra values are dropped, and missing ones are NULL."""
     fields = query.binding.types.fields(type_oid) or ()
     padded = zip([*values, *[NULL] * len(fields)], fields, strict=False)
-    return new_row(query, [assigned(query, value, field.type, field.typmod) for value, field in padded], fields, type_oid)
+    return new_row(
+        query, [assigned(query, value, field.type, field.typmod) for value, field in padded], fields, type_oid
+    )
 
 
 def stored(query: Query, targets: Sequence[Target], values: Sequence[logical.Expression]) -> list[logical.Expression]:

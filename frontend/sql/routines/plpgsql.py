@@ -30,6 +30,7 @@ from frontend.sql.parser.plpgsql import STACKED_ITEMS, parse_body
 from frontend.sql.plan import logical
 from frontend.sql.plan.required_privileges import check_functions
 from frontend.sql.routines import conversions, sites, statements
+from frontend.sql.routines.results import ALL
 from frontend.sql.routines.stack import PLACES
 from frontend.sql.system_catalog import registry
 from frontend.sql.system_catalog.members import member_name
@@ -53,7 +54,8 @@ _WRITES = (ast.Insert, ast.Update, ast.Delete, ast.Merge)
 _WRONG_QUERY = "structure of query does not match function result type"
 
 
-def _parse(routine: Routine) -> tree.Body:
+def parsed_body(routine: Routine) -> tree.Body:
+    """Parse the body of a routine."""
     special = tuple(TRIGGER_VARIABLES) if routine.type == oids.TRIGGER else ()
     if routine.type in POLYMORPHIC and not routine.outputs:
         special = ("$0",)
@@ -62,7 +64,7 @@ def _parse(routine: Routine) -> tree.Body:
         tuple([parameter.name for parameter in routine.parameters]),
         special,
         "procedure"
-        if routine.kind == "p"
+        if routine.kind == "p" and routine.oid
         else "outputs"
         if routine.outputs
         else "void"
@@ -75,14 +77,14 @@ def _parse(routine: Routine) -> tree.Body:
 
 def validate(context: Context, routine: Routine, types: CallTypes) -> None:
     """Check the syntax of a new routine's body, and the types of its variables."""
-    _variable_columns(context, routine, _parse(routine), types, oids.RECORD)
+    _variable_columns(context, routine, parsed_body(routine), types, oids.RECORD)
 
 
 def compile_body(context: Context, routine: Routine, types: CallTypes, scope: int, site: CallSite) -> Body:
     """Compile a PL/pgSQL routine for one scope and one combination of types."""
     relation = context.catalog.objects.get(site.relation)
     try:
-        body = _parse(routine)
+        body = parsed_body(routine)
         columns = _variable_columns(context, routine, body, types, getattr(relation, "type", 0) or oids.RECORD)
     except SqlError as error:
         if error.position is not None:
@@ -123,10 +125,14 @@ def _declared_type(
     types, path, node = call.binding.types, context.search_path, variable.type
     assert node is not None
     if variable.collation is not None:
-        raise unsupported("COLLATE in the declaration of a variable", hint="Use COLLATE where the variable is compared.")
+        raise unsupported(
+            "COLLATE in the declaration of a variable", hint="Use COLLATE where the variable is compared."
+        )
     if variable.type_of is not None:
         column, fields = columns[variable.type_of[0].number], variable.type_of[1]
-        found = [each for each in types.fields(column.type) or () if [each.name] == list(fields)] if fields else [column]
+        found = (
+            [each for each in types.fields(column.type) or () if [each.name] == list(fields)] if fields else [column]
+        )
         if found:
             return found[0].type, found[0].typmod
     names = node.names if variable.is_row_type else node.names[:-1] if node.percent_type else []
@@ -134,7 +140,9 @@ def _declared_type(
     for system in filter(None, systems):
         if variable.is_row_type:
             return oids.RECORD, -1
-        return next(((oid, typmod) for name, oid, typmod in system.columns if name == node.names[-1]), None) or types.resolve(node, path)
+        return next(
+            ((oid, typmod) for name, oid, typmod in system.columns if name == node.names[-1]), None
+        ) or types.resolve(node, path)
     if variable.is_row_type:
         types.relation_fields(names, path)
     type_oid, typmod = types.resolve(node, path)
@@ -167,7 +175,9 @@ class _Compiler:
         self.line = self.function.line
         self.expressions = Expressions(self.function, PlanCompiler(self.module, False))
         self.scope = {variable.number: Binding(f"v{variable.number}") for variable in body.variables}
-        self.found = next(f"v{each.number}" for each in body.variables[len(routine.parameters) :] if each.name == "found")
+        self.found = next(
+            f"v{each.number}" for each in body.variables[len(routine.parameters) :] if each.name == "found"
+        )
         self.is_row = types.binding.types.is_row(types.result)
         self.row_type = None if types.fields is None else conversions.RowType(types.fields)
         name = member_name(context.catalog, routine, context.search_path) if routine.oid else routine.name
@@ -180,7 +190,9 @@ class _Compiler:
 
     def compile(self) -> Body:
         routine, variables = self.routine, self.body.variables
-        inputs = [each for each, parameter in zip(variables, routine.parameters, strict=False) if parameter.mode in "ibv"]
+        inputs = [
+            each for each, parameter in zip(variables, routine.parameters, strict=False) if parameter.mode in "ibv"
+        ]
         if routine.type == oids.TRIGGER:
             inputs = variables[: len(TRIGGER_VARIABLES)]
         self.line(" = ".join([*[f"v{each.number}" for each in variables if each not in inputs], "None"]))
@@ -275,12 +287,16 @@ class _Compiler:
         def finish(query: Query, value: logical.Expression) -> logical.Expression:
             return conversions.stored(query, [target], [value])[0]
 
-        self.set(target.variable, self.evaluated(sites.Evaluation(self.layout, sql, finish, [target.variable], subscripts)))
+        self.set(
+            target.variable, self.evaluated(sites.Evaluation(self.layout, sql, finish, [target.variable], subscripts))
+        )
 
     def store(self, targets: Sequence[tree.Target], code: str, type_code: object, *, as_whole: bool = False) -> None:
         """Emit the assignment of a value to one target, or of a row's fields to the targets."""
         site = statements.into(self.layout, targets, as_whole)
-        self.set_all(site.variables, f"{self.name(site)}.apply(session, {self.values(site.variables)}, {code}, {type_code})")
+        self.set_all(
+            site.variables, f"{self.name(site)}.apply(session, {self.values(site.variables)}, {code}, {type_code})"
+        )
 
     def store_row(self, targets: Sequence[tree.Target], row: str) -> None:
         """Emit the assignment of a result row, as for INTO."""
@@ -403,7 +419,7 @@ class _Compiler:
             for parameter, sql in source.arguments:
                 self.assign(tree.Target(parameter), sql)
             source = source.source
-        result, record = self.result(source, sites.ALL)[0], self.module.fresh("record")
+        result, record = self.result(source, ALL)[0], self.module.fresh("record")
         self.line(f"{record} = {self.call(statements.record_class_of, result)}")
         with self.function.block(f"if not {result}.processed:"):
             self.store_row(node.targets, self.call(statements.first_row, result))
@@ -459,9 +475,11 @@ class _Compiler:
 
     def return_query(self, node: tree.Return) -> None:
         assert node.value is not None
-        result, result_type = self.result(node.value, sites.ALL)[0], self.types.result
+        result, result_type = self.result(node.value, ALL)[0], self.types.result
         self.line(f"record = {self.call(statements.record_class_of, result)}")
-        row_type = self.row_type if self.is_row else conversions.RowType([logical.Column(id=0, name="", type=result_type)])
+        row_type = (
+            self.row_type if self.is_row else conversions.RowType([logical.Column(id=0, name="", type=result_type)])
+        )
         if row_type is not None:
             self.line(f"{self.name(row_type)}.require(context, record.types, {_WRONG_QUERY!r})")
             self.line(f"record = {self.name(row_type.record)}")
@@ -492,7 +510,9 @@ class _Compiler:
             if prints is None:
                 prints = self.call(statements.is_on, "context", "'plpgsql.print_strict_params'", False)  # type: ignore[assignment]
             detail = f"{self.call(statements.shown_parameters, 'context', parameters)} if {prints} else None"
-            self.line(f"if count != 1: {self.call(statements.require_one_row, result, into.strict, not statement, detail)}")
+            self.line(
+                f"if count != 1: {self.call(statements.require_one_row, result, into.strict, not statement, detail)}"
+            )
         self.store_row(into.targets, self.call(statements.first_row, result))
 
     def assignment(self, node: tree.Assign) -> None:
@@ -501,7 +521,11 @@ class _Compiler:
     def raise_statement(self, node: tree.Raise) -> None:
         if node.severity:
             arguments, options = map(self.text, node.arguments), [self.text(value) for _, value in node.options]
-            self.line(self.call(statements.raise_or_send, "session", self.name(node), _tuple(list(arguments)), _tuple(options)))
+            self.line(
+                self.call(
+                    statements.raise_or_send, "session", self.name(node), _tuple(list(arguments)), _tuple(options)
+                )
+            )
         elif self.caught is not None:
             self.line(f"raise {self.caught}")
         else:
@@ -511,7 +535,9 @@ class _Compiler:
         is_on = self.call(statements.is_on, "context", "'plpgsql.check_asserts'", True)
         with self.function.block(f"if {is_on} and not ({self.test(node.condition)}):"):
             self.line(f"text = {None if node.message is None else self.text(node.message)}")
-            self.line("raise " + self.call(statements.failure, "'P0004'", "'assertion failed' if text is None else text"))
+            self.line(
+                "raise " + self.call(statements.failure, "'P0004'", "'assertion failed' if text is None else text")
+            )
 
     def get_diagnostics(self, node: tree.GetDiagnostics) -> None:
         if node.kind == "GET STACKED DIAGNOSTICS" and self.caught is None:
@@ -539,12 +565,14 @@ class _Compiler:
             with self.function.block(f"if {name} is None:"):
                 self.fail("22005", f'variable "{node.variable.name}" is declared CONSTANT')
         if isinstance(source, tree.Sql):
-            query = sites.Query(self.layout, source, sites.ALL)
+            query = sites.Query(self.layout, source, ALL)
             arguments = name, node.scroll, self.name(query), self.values(query.variables)
             self.line(f"{name} = {self.call(statements.open_cursor, 'session', *arguments)}")
         else:
-            site = self.name(statements.Dynamic(self.layout, sites.ALL))
-            self.line(f"{name} = {site}.open(session, {name}, {node.scroll}, {self.text(source.text)}, {self.using(source)})")
+            site = self.name(statements.Dynamic(self.layout, ALL))
+            self.line(
+                f"{name} = {site}.open(session, {name}, {node.scroll}, {self.text(source.text)}, {self.using(source)})"
+            )
 
     def fetch(self, node: tree.Fetch) -> None:
         name = self.cursor_name(node.variable)

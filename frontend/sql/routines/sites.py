@@ -28,7 +28,8 @@ from frontend.sql.compiler.row_writer import expression_function
 from frontend.sql.parser import ast
 from frontend.sql.plan import logical, walk
 from frontend.sql.plan.required_privileges import check_functions
-from frontend.sql.planner.rewrite import simplify
+from frontend.sql.planner.rewrite import simplify_tree
+from frontend.sql.routines.results import Result
 from frontend.sql.routines.stack import STATEMENT_METHODS
 from frontend.sql.system_catalog import registry
 from frontend.types import oids
@@ -39,9 +40,6 @@ if TYPE_CHECKING:
     from frontend.evaluation.context import Context
     from frontend.sql.parser.ast.plpgsql import Sql, Variable
     from frontend.sql.parser.statements import Parsed
-
-ALL = -1
-"""In place of a number of rows to keep."""
 
 VARIANTS_MAX = 16
 """The number of scopes and record classes for which a site keeps code."""
@@ -55,20 +53,6 @@ Finish = Callable[[binder.Query, logical.Expression], logical.Expression]
 
 class UnknownFields(Exception):
     """The fields of a record are needed, and will be known only when it has been computed."""
-
-
-class Result(NamedTuple):
-    """The outcome of a statement.
-
-    Attributes:
-        rows: The rows that were to be kept. They may have spilled to disk.
-        processed: The number of rows returned or written.
-        record: The class whose fields are the result columns, or None if the statement has no result.
-    """
-
-    rows: list[Any]
-    processed: int
-    record: type[Record] | None
 
 
 class RowStore(Protocol):
@@ -96,8 +80,24 @@ class Session(Protocol):
     def command(self, node: ast.Statement, text: str, variables: binder.Variables | None, values: Values) -> Result:
         """Run a utility statement."""
 
-    def call_procedure(self, arguments: Record) -> Record | None:
-        """Run a procedure, given the value of `ast.ProcedureArguments`, and return its output parameters."""
+    def call_procedure(self, arguments: Record) -> Result:
+        """Run a procedure, given the value of `ast.ProcedureArguments`. Its output parameters are the only row."""
+
+    def end_transaction(self, commits: bool) -> None:
+        """Run COMMIT or ROLLBACK, and begin a new transaction. Raise 2D000 where that is not allowed."""
+
+    def begin_block(self) -> int:
+        """Set the savepoint of a block with exception handlers, and return a number for `catch` and `end_block`."""
+
+    def catch(self, error: BaseException, level: int, handlers: Sequence[Sequence[str] | None]) -> tuple[int, SqlError]:
+        """Roll back to the block's savepoint and return (index of the handler, error), or raise the error again.
+
+        Args:
+            handlers: The SQLSTATEs of each handler, or None for OTHERS.
+        """
+
+    def end_block(self, level: int) -> None:
+        """Release the block's savepoint."""
 
     def unused_cursor_name(self) -> str: ...
 
@@ -217,7 +217,8 @@ class Query(Site):
         node = sql.statement
         if rows_max > 0 and isinstance(node, ast.Select) and node.limit is None:
             node = msgspec.structs.replace(node, limit=ast.Constant("integer", str(rows_max)))
-        self.node = node
+        self._is_call = isinstance(node, ast.Call) and not ast.is_job_wait(node)
+        self.node = ast.query_of_call(node) if isinstance(node, ast.Call) and self._is_call else node
         self.text = sql.text
         self.rows_max = rows_max
         self.is_planned = isinstance(node, _PLANNED)
@@ -228,6 +229,8 @@ class Query(Site):
         try:
             if self.is_planned:
                 return session.execute(self, values)
+            if self._is_call:
+                return session.call_procedure(session.execute(self, values).rows[0][0])
             return session.command(self.node, self.text, self.binder_variables(values), values)
         except SqlError as error:
             self.locate(error)
@@ -371,4 +374,6 @@ def as_columns(expression: logical.Expression, ids: Sequence[int]) -> logical.Ex
             return None
         return logical.ColumnRef(type=item.type, typmod=item.typmod, collation=item.collation, id=ids[item.number - 1])
 
-    return simplify(walk.rewrite(expression, column))
+    simplified = simplify_tree(walk.rewrite(expression, column))
+    assert isinstance(simplified, logical.Expression)
+    return simplified

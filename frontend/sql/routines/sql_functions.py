@@ -3,19 +3,20 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from functools import lru_cache, partial
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from frontend.errors import SqlError
 from frontend.sql import binder
 from frontend.sql.binder.coercion import can_coerce, coerce_to
-from frontend.sql.binder.statement import Query, reference
+from frontend.sql.binder.statement import Query, Variables, reference
 from frontend.sql.binder.types import Types
 from frontend.sql.parser import ast
 from frontend.sql.parser.ast.plpgsql import Namespace, Sql, Variable
 from frontend.sql.parser.statements import parse, parse_standard_body
 from frontend.sql.plan import logical
 from frontend.sql.routines import conversions, sites
+from frontend.sql.routines.results import ALL, Result
 from frontend.sql.routines.signatures import Body, CallTypes
 from frontend.sql.routines.stack import STATEMENT_METHODS
 from frontend.sql.system_catalog import registry
@@ -28,21 +29,35 @@ if TYPE_CHECKING:
 _NO_RESULT = "Function's final statement must be SELECT or INSERT/UPDATE/DELETE RETURNING."
 
 
-@lru_cache(1000)
-def parsed_statements(body: str, is_standard: bool) -> list[ast.Statement]:
-    """Parse a body. The trees are cached and shared; do not modify them. Their positions refer to the whole body."""
-    return parse_standard_body(body) if is_standard else [parsed.statement for parsed in parse(body)]
+def parsed_body(routine: Routine) -> list[ast.Statement]:
+    """Parse the body of a routine. The positions refer to the whole body."""
+    body = routine.body
+    return parse_standard_body(body) if routine.is_standard_body else [parsed.statement for parsed in parse(body)]
+
+
+def parameters_of(routine: Routine) -> Variables:
+    """Describe the parameters of a routine with an SQL-standard body to the binder, for all its statements."""
+    inputs = [logical.Column(id=0, name=each.name, type=each.type) for each in routine.inputs]
+    variables, namespace = _namespace(routine.name, inputs)
+    everything = Sql(ast.Select(), "", namespace)
+    more = parsed_body(routine) if routine.is_standard_body else None
+    return sites.Site(sites.Layout(inputs, 0), everything, variables, more).binder_variables(None)
+
+
+def _namespace(label: str, inputs: Sequence[logical.Column]) -> tuple[list[Variable], Namespace]:
+    variables = [Variable(number, column.name) for number, column in enumerate(inputs)]
+    namespace = Namespace(None, label)
+    for variable in variables:
+        namespace = Namespace(Namespace(namespace, f"${variable.number + 1}", variable), variable.name, variable)
+    return variables, namespace
 
 
 def queries_of(routine: Routine, types: CallTypes, scope: int) -> list[sites.Query]:
     """Return the statements of a body. Each is passed the values of all input parameters."""
     inputs = [column for column, each in zip(types.parameters, routine.parameters, strict=True) if each.mode in "ibv"]
-    variables = [Variable(number, column.name) for number, column in enumerate(inputs)]
-    namespace = Namespace(None, routine.name)
-    for variable in variables:
-        namespace = Namespace(Namespace(namespace, f"${variable.number + 1}", variable), variable.name, variable)
-    statements = parsed_statements(routine.body, routine.is_standard_body)
-    rows_max = 0 if types.result == oids.VOID and not routine.returns_set else sites.ALL if routine.returns_set else 1
+    variables, namespace = _namespace(routine.name, inputs)
+    statements = parsed_body(routine)
+    rows_max = 0 if types.result == oids.VOID and not routine.returns_set else ALL if routine.returns_set else 1
     return [
         sites.Query(
             sites.Layout(inputs, scope),
@@ -146,14 +161,16 @@ class _SqlFunction:
                 self.expression = sites.Evaluation(only.layout, only.sql, self._value.finish, only.variables)
 
     def run(self, session: sites.Session, context: Context, arguments: Sequence[Any]) -> Any:
-        result = sites.Result([], 0, None)
+        result = Result([], 0, None)
         for query in self._queries:
             result = query.run(session, arguments)
         if self._result == oids.VOID:
             return [""] * result.processed * (result.record is not None) if self._returns_set else ""
         rows, _, record = result
         if record is None:
-            raise _mismatch(self._value.new_query(context, self._value.binder_variables(None)), self._result, _NO_RESULT)
+            raise _mismatch(
+                self._value.new_query(context, self._value.binder_variables(None)), self._result, _NO_RESULT
+            )
         if len(record.types) == 1 and not (self._takes_any and not Types(context.catalog).is_row(record.types[0])):
             values = (self._value.apply(session, (), row[0], record.types[0]) for row in rows)
         elif self._takes_any:

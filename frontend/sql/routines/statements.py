@@ -17,7 +17,8 @@ from frontend.sql.parser.ast import plpgsql as tree
 from frontend.sql.parser.plpgsql import SQLSTATE, sqlstates_of
 from frontend.sql.plan import logical
 from frontend.sql.routines import conversions, sites
-from frontend.sql.routines.sites import Result, Session, Values
+from frontend.sql.routines.results import Result
+from frontend.sql.routines.sites import Session, Values
 from frontend.sql.routines.stack import add_stack
 from frontend.types import oids
 from frontend.types.arrays import flatten
@@ -40,7 +41,13 @@ DYNAMIC_TEXT_KEPT_MAX = 2000
 
 def forever(session: Session) -> Iterator[None]:
     """Return an endless iterator that ticks regularly. Between ticks, a round runs no Python code of its own."""
-    return chain.from_iterable(session.tick() or repeat(None, ROUNDS_PER_TICK) for _ in repeat(None))  # type: ignore[func-returns-value]
+
+    def chunks() -> Iterator[Iterator[None]]:
+        while True:
+            session.tick()
+            yield repeat(None, ROUNDS_PER_TICK)
+
+    return chain.from_iterable(chunks())
 
 
 def counted(session: Session, numbers: range) -> Iterator[int]:
@@ -297,7 +304,9 @@ class ProcedureCall:
             target = self._targets.get(place) or self._targets.get(parameter.name)
             if target is None:
                 shown = f'"{parameter.name}"' if parameter.name else place + 1
-                message = f"procedure parameter {shown} is an output parameter but corresponding argument is not writable"
+                message = (
+                    f"procedure parameter {shown} is an output parameter but corresponding argument is not writable"
+                )
                 raise SqlError("42601", message)
             if target.variable.is_constant:
                 raise SqlError("22005", f'variable "{target.variable.name}" is declared CONSTANT')

@@ -151,6 +151,8 @@ from frontend.sql.parser.ast.routines import (
     RoutineOptions,
     RoutineParameter,
     SetFromCurrent,
+    is_job_wait,
+    query_of_call,
 )
 from frontend.sql.parser.ast.session import (
     Call,
@@ -239,4 +241,5 @@ __all__ = [
     "Statement", "SubqueryExpression", "SubqueryItem", "Subscript", "TableItem", "TableLike", "TableSample", "Target",
     "Transaction", "TransactionModes", "Truncate", "TypeName", "Unlisten", "UnsupportedStatement", "Update", "Vacuum",
     "VacuumTarget", "When", "WindowDefinition", "With", "has_star", "is_transaction_exit", "nodes", "same",
+    "is_job_wait", "query_of_call",
 ]  # fmt: skip

@@ -6,7 +6,8 @@ from typing import Literal
 
 from frontend.sql.parser.ast.base import Expression, FunctionSignature, Node, Option, RoleName, Statement, TypeName
 from frontend.sql.parser.ast.expressions import FunctionCall
-from frontend.sql.parser.ast.session import Reset, Set
+from frontend.sql.parser.ast.queries import Select, Target
+from frontend.sql.parser.ast.session import Call, Reset, Set
 
 
 class RoutineParameter(Node):
@@ -90,3 +91,13 @@ class ProcedureArguments(Expression):
     """
 
     call: FunctionCall
+
+
+def is_job_wait(node: Call) -> bool:
+    """Check whether a CALL names sys.wait_for_job, which is a procedure in Aurora DSQL and a function here."""
+    return node.call.names == ["sys", "wait_for_job"]
+
+
+def query_of_call(node: Call) -> Select:
+    """Return the query that a CALL runs. For a user-defined procedure, it computes the arguments."""
+    return Select(targets=[Target(expression=node.call if is_job_wait(node) else ProcedureArguments(node.call))])

@@ -48,9 +48,7 @@ UNSUPPORTED_KINDS = (
     ("trigger",),
     ("user", "mapping"),
 )
-REPLACEABLE = frozenset(
-    ("language", "trusted", "procedural", "rule", "transform")
-)
+REPLACEABLE = frozenset(("language", "trusted", "procedural", "rule", "transform"))
 REPLACEABLE |= {"trigger", "constraint"}
 
 # Keywords → object kind for DROP and COMMENT, in separate tables for simple and schema-qualified names.

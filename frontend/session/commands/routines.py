@@ -1,0 +1,581 @@
+"""Runs routines in a session: calls from plans, triggers, CALL and DO, and the statements of their bodies.
+
+A body is a plain Python function (`frontend.sql.routines`). It waits by suspending the task's stack, and its statements
+run in one of two ways:
+
+- **Nested**, if a running statement has called the routine. They are part of that statement. If one meets a lock, the
+  outermost statement is undone, waits, and runs again, routines included.
+- **At the top**, in a DO or CALL that the client has sent. That is a compound statement
+  (`frontend.session.state.runner.Runner.execute`): each of its statements waits and is retried by itself, and the body
+  may end the transaction.
+
+Routines never run in a forked worker, because they can change any state of the session.
+docs/internals/statement-execution.md describes what nested statements see. Hot path: `call` and `execute`.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
+from contextlib import ExitStack
+from functools import partial
+from itertools import islice
+from time import thread_time
+from typing import TYPE_CHECKING, Any, NoReturn, TypeVar
+
+from frontend.errors import SqlError, unsupported
+from frontend.evaluation.routines import CallSite
+from frontend.evaluation.safepoints import ROUTINE_STEPS
+from frontend.gateway.plan_cache import NO_ARGUMENTS, Arguments, PlannedStatement
+from frontend.offload.tasks import TICK, WRITABLE, Interrupted, Signal, read_error
+from frontend.session.state.clock import postgres_now
+from frontend.session.state.prepared import PreparedStatement
+from frontend.session.state.retry import conflict_behind, is_region_conflict
+from frontend.session.state.transaction_block import INTERNAL_SAVEPOINT
+from frontend.sql.executor.spilling import count_of, spill_rows
+from frontend.sql.executor.state import ExecutionState
+from frontend.sql.parser import ast
+from frontend.sql.routines.results import ALL, Result
+from frontend.sql.routines.stack import add_stack
+from frontend.transaction.locks import LockConflict, MustRetry, WritesTooMuch
+from frontend.types import oids
+from storage.catalog.objects import Routine
+from storage.encoding.records import Record, record_class
+from storage.optimizations import ENABLED
+from storage.waiting import ReadFailed
+
+if TYPE_CHECKING:
+    from frontend.builtin.registry import Accumulator
+    from frontend.evaluation.trigger_data import Row, TriggerData
+    from frontend.session.state.client import Client
+    from frontend.sql.binder.statement import Variables
+    from frontend.sql.parser.statements import Parsed
+    from frontend.sql.plan.logical import Column
+    from frontend.sql.routines.signatures import Body
+    from frontend.sql.routines.sites import Query, Values
+    from frontend.transaction.transaction import Transaction
+    from frontend.transaction.visibility import Reader
+    from storage.catalog.objects import Table, View
+
+Value = TypeVar("Value")
+Command = Callable[["Client", ast.Statement, str, Arguments], Generator[Signal, None, Any]]
+"""A function that runs a utility statement, like `frontend.session.commands.dispatch.run`."""
+
+FRAMES_RESERVED = 1000
+"""A call raises 54001 if fewer Python frames are left, so that planning its statements does not run out of them."""
+
+UNCHECKED_DEPTH = 16
+ROWS_PER_CHECK = 100
+
+OUTSIDE_TASK_SECONDS = 0.05
+"""The CPU time that a routine may use where it cannot yield, as in the check of a domain during Bind."""
+
+REFUSED = (ast.Transaction, ast.Copy, ast.Discard, ast.AsOfQuery)
+"""Statements that a routine cannot run, whether directly or as a prepared statement."""
+
+_CURSOR_COMMANDS = (ast.DeclareCursor, ast.Fetch, ast.CloseCursor)
+_NOT_OTHERS = ("57014", "P0004")
+_NEVER_CAUGHT = ("0A", "XX")
+"""SQLSTATE classes that are caught only if RAISE has raised them: unsupported features and internal errors. PostgreSQL
+may well run the statement, so a handler that ignored the error would let a migration succeed without doing its work."""
+
+
+class SessionRoutines:
+    """Implements `frontend.evaluation.routines.Routines` for plans, and `frontend.sql.routines.sites.Session` for bodies.
+
+    Attributes:
+        depth: The number of running routines.
+    """
+
+    def __init__(self, client: Client, command: Command) -> None:
+        self._client, self._command = client, command
+        self._block, self._runner, self._bodies = client.block, client.runner, client.gateway.bodies
+        self.context, self.tasks = client.context, client.tasks
+        self.scope = client.context.scope
+        self.depth = 0
+        self._is_top = False  # The statements of the running body are not nested.
+        self._may_commit = False
+        self._is_read_only = False  # The running routine is not VOLATILE.
+        self._view: Reader | None = None  # What such a routine reads
+        self._cpu_end = 0.0
+        self._cursor_count = 0
+
+    # ── calls ─────────────────────────────────────────────────────────────────────────────────────────────────────────
+
+    def call(self, site: CallSite, arguments: Sequence[Any]) -> Any:
+        scope, found = site.latest
+        if scope == self.scope():
+            return self._run(*found, arguments)
+        routine = self._routine(site)
+        if not (routine.is_security_definer or routine.settings):
+            found = routine, self._body(routine, site)
+            site.latest = self.scope(), found
+            return self._run(*found, arguments)
+        with ExitStack() as stack:
+            self._enter_environment(routine, stack)
+            return self._run(routine, self._body(routine, site), arguments)
+
+    def rows(self, site: CallSite, arguments: Sequence[Any]) -> Iterable[Any]:
+        routine = self._routine(site)
+        if routine.is_strict and any(argument is None for argument in arguments):
+            return iter(() if routine.returns_set else (None,))
+        result = self.call(site, arguments)
+        return iter(result if routine.returns_set else (result,))
+
+    def accumulator(self, site: CallSite) -> Accumulator:
+        found: Accumulator = self.call(site, ())
+        return found
+
+    def trigger_function(
+        self, oid: int, relation: Table | View
+    ) -> Callable[[Any, TriggerData, Row | None, Row | None], Row | None]:
+        return partial(self._fire, oid)
+
+    def _fire(self, oid: int, state: Any, data: TriggerData, old: Row | None, new: Row | None) -> Any:
+        key = oid, data.relation.oid, data.transition_tables and tuple([name for name, _ in data.transition_tables])
+        site = self._bodies.get(key)
+        if site is None:
+            self._bodies.put(key, site := CallSite(oid, (), oids.TRIGGER, (), key[1], key[2] or ()))
+        return self.call(site, (data, old, new))
+
+    def steps(self, run: Callable[[Any], Iterator[Any]], state: Any) -> Iterator[Any]:
+        self._stay_in_node()
+        view = state.cursor_view or state.transaction.view()
+        batches = run(state)
+        try:
+            while True:
+                outer = self._view, self._is_top
+                self._view, self._is_top = view, False
+                try:
+                    batch = next(batches, None)
+                finally:
+                    self._view, self._is_top = outer
+                if batch is None:
+                    return
+                yield batch
+        finally:
+            batches.close()  # type: ignore[attr-defined]  # A plan that calls routines is a generator.
+
+    def _stay_in_node(self) -> None:
+        if self._client.workers.worker_side is not None:
+            raise WritesTooMuch
+        if self._block.transaction is not None:
+            self._block.transaction.stays_in_node = True
+
+    def _routine(self, site: CallSite) -> Routine:
+        routine = self._block.catalog.objects.get(site.oid)
+        if not isinstance(routine, Routine):
+            raise SqlError("42883", f"function with OID {site.oid} does not exist")
+        return routine
+
+    def _body(self, routine: Routine, site: CallSite) -> Body:
+        """Return the compiled body, from the node's cache if possible."""
+        key = site.key, self.scope()
+        found: Body | None = self._bodies.get(key)
+        if found is None:
+            found = self._compile(routine, site)
+            if ENABLED.plan_cache:
+                self._bodies.put(key, found)
+        return found
+
+    def _compile(self, routine: Routine, site: CallSite) -> Body:
+        from frontend.sql.routines.bodies import compile_routine
+
+        return compile_routine(self.context, routine, site, self.scope())
+
+    def _enter_environment(self, routine: Routine, stack: ExitStack) -> None:
+        """Apply SECURITY DEFINER and the SET clauses until `stack` is closed."""
+        context = self.context
+        stack.callback(setattr, self, "_may_commit", self._may_commit)
+        self._may_commit = False
+        if routine.is_security_definer:
+            principal = context.principal
+            if context.reads_history and not (principal.reads_all_history or principal.owns(routine)):
+                raise SqlError("42501", f"permission denied for function {routine.name} at a past snapshot")
+            stack.enter_context(context.acting_as(routine.owner))
+        stack.enter_context(context.overridden(routine.settings))
+
+    def _run(self, routine: Routine, body: Body, arguments: Sequence[Any]) -> Any:
+        if self._is_top and routine.volatility == "s":  # All its statements must read at one snapshot.
+            return self._as_statement(partial(self._run, routine, body, arguments))
+        depth = self.depth
+        if not depth:
+            self._stay_in_node()
+            self._cpu_end = 0.0
+        elif depth > UNCHECKED_DEPTH:
+            _require_stack()
+        outer = self._view, self._is_read_only, self._may_commit
+        self._is_read_only = routine.volatility != "v"
+        if not self._is_read_only:
+            self._view = None
+        if routine.kind != "p":
+            self._may_commit = False
+        self.depth = depth + 1
+        try:
+            self.tick()
+            return body(self, self.context, arguments)
+        except (Interrupted, ReadFailed, RecursionError, SqlError) as error:
+            raise _located(error) from None
+        finally:
+            self.depth = depth
+            self._view, self._is_read_only, self._may_commit = outer
+
+    # ── DO and CALL ───────────────────────────────────────────────────────────────────────────────────────────────────
+
+    def do(self, node: ast.Do) -> Generator[Signal, None, None]:
+        """Run DO, as a procedure without a name. Raise 42704 or 0A000 for a language other than PL/pgSQL."""
+        yield from self._compound(partial(self._do, node))
+
+    def _do(self, node: ast.Do) -> None:
+        if node.body is None:
+            raise SqlError("42601", "no inline code specified")
+        language = (node.language or "plpgsql").lower()
+        if language in ("c", "internal", "sql"):
+            raise SqlError("0A000", f'language "{language}" does not support inline code execution')
+        if language != "plpgsql":
+            raise SqlError("42704", f'language "{language}" does not exist')
+        routine = Routine(
+            oid=0, name="inline_code_block", schema=0, kind="p", type=oids.VOID, language="plpgsql", body=node.body
+        )
+        self._run(routine, self._compile(routine, CallSite(0, (), oids.VOID)), ())
+
+    def call_statement(self, node: ast.Call, arguments: Arguments) -> Generator[Signal, None, Record | None]:
+        """Run CALL, and return the procedure's output parameters if it has any."""
+
+        def evaluate() -> Record:
+            gateway, query = self._client.gateway, ast.query_of_call(node)
+            planned = gateway.plan(self.context, query, repr(node), arguments.types)
+            if len(planned.parameters) > len(arguments.values):
+                gateway.plan_inner(self.context, query, arguments)  # It raises the error.
+            row: Record = self._rows_of(planned, self._runner.start(planned, arguments.values), 1)[0][0][0]
+            return row
+
+        result = yield from self._compound(lambda: self.call_procedure(self._as_statement(evaluate)))
+        return None if result.record is None else result.rows[0]
+
+    def call_procedure(self, arguments: Record) -> Result:
+        key = arguments[0], arguments.types, self.scope()
+        site = self._bodies.get(key)
+        if site is None:
+            from frontend.sql.routines.signatures import direct_call
+
+            routine = self._routine(CallSite(arguments[0], (), oids.VOID))
+            self._bodies.put(key, site := direct_call(self.context, routine, arguments.types[1:]))
+        row = self.call(site, arguments[1:])
+        if site.result_type == oids.VOID:
+            return Result([], site.oid, None)
+        if row is None:
+            raise SqlError("XX000", "procedure returned null record")
+        return Result([row], site.oid, type(row))
+
+    def _compound(self, run: Callable[[], Value]) -> Generator[Signal, None, Value]:
+        block = self._block
+        if block.is_nested or block.compounds:
+            return run()
+        may_commit = not block.has_several
+
+        def attempt() -> Value:
+            self._is_top, self._may_commit = True, may_commit
+            try:
+                return run()
+            finally:
+                self._is_top = self._may_commit = False
+
+        result: Value = yield from self._runner.execute(partial(_as_steps, attempt), is_compound=True)
+        return result
+
+    def end_transaction(self, commits: bool) -> None:
+        block = self._block
+        if not (self._is_top and self._may_commit):
+            raise SqlError("2D000", "invalid transaction termination")
+        if len(block.savepoints) > 1:
+            raise SqlError("2D000", f"cannot {'commit' if commits else 'roll back'} while a subtransaction is active")
+        block.end_compound()
+        self._is_top = False
+        try:
+            if commits:
+                self.tasks.run_here(self._runner.commit())
+            else:
+                block.rollback()
+        finally:
+            self._is_top = True
+            block.restorers.clear()
+            block.current()
+            block.begin_compound()
+            block.compounds[-1].restorers["ended"] = partial(_cannot_retry, "ended a transaction")
+        self.context.transaction_us = postgres_now()
+
+    # ── statements ────────────────────────────────────────────────────────────────────────────────────────────────────
+
+    def parse(self, text: str) -> list[Parsed]:
+        return self._client.gateway.parse(text)
+
+    def _as_statement(self, attempt: Callable[[], Value]) -> Value:
+        """Call `attempt`. At the top, call it again after each conflict, and nest the routines that it calls."""
+        if not self._is_top:
+            return attempt()
+        self._is_top = False
+        try:
+            result: Value = self.tasks.run_here(self._runner.execute(partial(_as_steps, attempt)))
+        finally:
+            self._is_top = True
+        return result
+
+    def execute(self, query: Query, values: Values) -> Result:
+        if self._is_top:
+            return self._as_statement(partial(self.execute, query, values))
+        key = self.scope(), query.classes(values)
+        planned, record = query.compiled.get(key) or self._plan(query, values, key)
+        writes = planned.bound.writes
+        if writes and self._is_read_only:
+            command = "SELECT FOR UPDATE" if planned.tag == "SELECT" else planned.bound.command
+            raise SqlError("0A000", f"{command} is not allowed in a non-volatile function")
+        if self.tasks.is_running_here:
+            state = self._runner.start(planned, values)
+        elif writes or planned.uses_sequences:
+            raise unsupported("a write by a function that checks a parameter")
+        else:
+            state = ExecutionState(self._block.transaction or self._block.reader(), values, self.context)
+        transaction = state.transaction
+        if self._is_read_only:
+            state.cursor_view = self._view = self._view or self._newest_view(planned, transaction)
+        elif transaction.is_read_committed and transaction.snapshot != self._block.newest_snapshot:
+            state.cursor_view = self._newest_view(planned, transaction)
+        if writes and transaction.write_only is not None:
+            raise unsupported("a write by a function that an index or a constraint calls")
+        rows, count = self._rows_of(planned, state, query.rows_max)
+        if writes and transaction.has_remote_locks:
+            transaction.confirm_locks()
+        return Result(rows, count if planned.tag == "SELECT" else state.processed, record)
+
+    def _plan(self, query: Query, values: Values, key: Any) -> tuple[PlannedStatement, type[Record] | None]:
+        variables = query.binder_variables(values)
+        planned = self._client.gateway.plan_inner(self.context, query.node, Arguments(values, (), variables))
+        found = planned, _record_class(planned.columns) if planned.returns_rows else None
+        if ENABLED.plan_cache and not planned.bound.depends_on_bind_time:
+            query.keep(key, found)
+        return found
+
+    def _newest_view(self, planned: PlannedStatement, transaction: Transaction) -> Reader:
+        """Open a view that, under READ COMMITTED, also sees what was committed after the outermost statement began.
+
+        The transaction keeps its snapshot, so writing a row that has changed since then makes that statement run again.
+        """
+        block, view = self._block, transaction.view()
+        if transaction.is_read_committed:
+            before, now = block.snapshot_catalog, block.newest_catalog
+            if before is not now and any(
+                before.objects.get(oid) != now.objects.get(oid) for oid, _ in planned.relations
+            ):
+                raise MustRetry
+            view.snapshot = block.newest_snapshot
+        return view
+
+    def _rows_of(self, planned: PlannedStatement, state: ExecutionState, rows_max: int) -> tuple[list[Any], int]:
+        """Run a plan to completion, and return (up to `rows_max` of its rows, the number of all)."""
+        if planned.compiled.inline:
+            rows = planned.compiled.run_inline(state)
+            return rows, len(rows)
+        kept, count = self.new_rows(), 0
+        batches = planned.compiled.run(state)
+        try:
+            for batch in batches:
+                if not isinstance(batch, list):
+                    self._wait(batch)
+                    continue
+                if batch and (rows_max == ALL or count < rows_max):
+                    kept.extend(batch if rows_max == ALL else batch[: rows_max - count])
+                count += len(batch)
+                self.tick()
+        finally:
+            batches.close()  # type: ignore[attr-defined]  # A canceled plan must leave any lock queue now.
+        return kept.rows, count
+
+    def command(self, node: ast.Statement, text: str, variables: Variables | None, values: Values) -> Result:
+        client, block = self._client, self._block
+        if isinstance(node, REFUSED) or not self.tasks.is_running_here:
+            raise unsupported(f"{text.split(maxsplit=1)[0].upper()} in a function or procedure")
+        if self._is_read_only and not isinstance(node, _CURSOR_COMMANDS):
+            name = text.split(maxsplit=1)[0].upper()
+            raise SqlError("0A000", f"{name} is not allowed in a non-volatile function")
+        if isinstance(node, ast.Do):
+            self._do(node)
+            return Result([], 0, None)
+        prepared = client.statements.by_name
+        if isinstance(node, ast.Prepare | ast.Deallocate):
+            block.restorers.setdefault("prepared", partial(_put_back, prepared, prepared.copy()))
+        arguments = NO_ARGUMENTS if variables is None else Arguments(values, (), variables)
+        outer = self._is_top, block.is_nested, block.is_alone
+        self._is_top, block.is_nested, block.is_alone = False, not self._is_top, False
+        try:
+            result = self.tasks.run_here(self._command(client, node, text, arguments))
+        finally:
+            self._is_top, block.is_nested, block.is_alone = outer
+        if isinstance(node, _CURSOR_COMMANDS):
+            self._note_cursor(node, text)
+        count = result.tag.rpartition(" ")[2]
+        record = None if result.columns is None else _record_class(result.columns)
+        return Result(result.rows, int(count) if count.isdigit() else count_of(result.rows), record)
+
+    def _note_cursor(self, node: ast.DeclareCursor | ast.Fetch | ast.CloseCursor, text: str) -> None:
+        """Arrange that a retry closes the cursors that the attempt has opened, or fails if it has used older ones."""
+        portals, name = self._client.portals, node.cursor if isinstance(node, ast.Fetch) else node.name
+        restore: Callable[[], None] = partial(_cannot_retry, "used a cursor")
+        if isinstance(node, ast.DeclareCursor):
+            portals.by_name[node.name].sql, restore = text, partial(portals.close, node.name)
+        self._block.restorers.setdefault(("cursor", name), restore)
+
+    def unused_cursor_name(self) -> str:
+        while True:
+            self._cursor_count += 1
+            if (name := f"<unnamed portal {self._cursor_count}>") not in self._client.portals.by_name:
+                return name
+
+    def new_rows(self) -> _Rows:
+        return _Rows(self, self._client)
+
+    # ── waiting ───────────────────────────────────────────────────────────────────────────────────────────────────────
+
+    def tick(self) -> None:
+        if self.tasks.tick():
+            return
+        self._cpu_end = self._cpu_end or thread_time() + OUTSIDE_TASK_SECONDS
+        if thread_time() > self._cpu_end:
+            raise unsupported("a slow function in the check of a parameter")
+
+    def _wait(self, signal: Signal) -> None:
+        if not self.tasks.is_running_here:
+            raise unsupported("waiting in a function that checks a parameter")
+        self.tasks.obey(signal)
+
+    def send(self, notice: SqlError) -> None:
+        self.context.send(notice)
+        while self._client.connection.write_paused and self.tasks.is_running_here:
+            self.tasks.obey(WRITABLE)
+
+    # ── exception handlers ────────────────────────────────────────────────────────────────────────────────────────────
+
+    def begin_block(self) -> int:
+        block = self._block
+        if block.transaction is None and not self.tasks.is_running_here:
+            return 0  # Nothing can be written.
+        block.remember_settings()  # first, because the savepoint may predate the first SET
+        block.savepoint(INTERNAL_SAVEPOINT)
+        return len(block.savepoints)
+
+    def catch(self, error: BaseException, level: int, handlers: Sequence[Sequence[str] | None]) -> tuple[int, SqlError]:
+        block = self._block
+        if type(error) is LockConflict and any(
+            _matches(each, code) for each in handlers for code in ("55P03", "40P01")
+        ):
+            error = self._failed_wait(error)
+        if not isinstance(error, Interrupted | ReadFailed | RecursionError | SqlError):
+            raise error
+        error = _located(error)
+        code = error.sqlstate
+        chosen = next((place for place, each in enumerate(handlers) if _matches(each, code)), None)
+        is_ours = not error.is_from_raise
+        if chosen is None or error.severity != "ERROR" or (is_ours and code.startswith(_NEVER_CAUGHT)):
+            raise error
+        if level:
+            if is_ours and is_region_conflict(block, error):
+                raise error
+            if not self._is_top and (conflict := conflict_behind(error, block.current())) is not None:
+                raise conflict
+            for _ in block.prepare_rollback_to(INTERNAL_SAVEPOINT):
+                self.tick()
+            self._client.portals.rolled_back_to(block.rollback_to(INTERNAL_SAVEPOINT))
+        return chosen, error
+
+    def _failed_wait(self, conflict: LockConflict) -> SqlError:
+        """Wait for a lock here, where a handler can catch a timeout or a deadlock. Start over if it is granted."""
+        try:
+            self.tasks.run_here(self._runner.wait_for(conflict))
+        except SqlError as error:
+            return error
+        raise MustRetry
+
+    def end_block(self, level: int) -> None:
+        if 0 < level <= len(self._block.savepoints):  # A terminated session has no savepoints left.
+            self._client.portals.savepoint_released(self._block.release(INTERNAL_SAVEPOINT))
+
+
+ROUTINE_STEPS.add(
+    SessionRoutines.steps,
+    SessionRoutines._run,
+    SessionRoutines._compile,
+    SessionRoutines._plan,
+    SessionRoutines._rows_of,
+)
+
+
+class _Rows:
+    """Implements `frontend.sql.routines.sites.RowStore`."""
+
+    __slots__ = ("_checked", "_client", "_session", "_state", "rows")
+
+    def __init__(self, session: SessionRoutines, client: Client) -> None:
+        self._session, self._client = session, client
+        self._state: ExecutionState | None = None
+        self._checked = 0
+        self.rows: list[Any] = []
+
+    def extend(self, rows: Iterable[Any]) -> None:
+        waiting = iter(rows)
+        while True:
+            self.rows.extend(islice(waiting, self._checked + ROWS_PER_CHECK - len(self.rows)))
+            if len(self.rows) < self._checked + ROWS_PER_CHECK:
+                return
+            self._session.tick()
+            if self._client.tasks.is_running_here:
+                state = self._state = self._state or self._client.runner.execution(())
+                if state.needs_spill(0, len(self.rows), self.rows[-1]):
+                    self.rows = self._client.tasks.run_here(spill_rows(state, self.rows))
+            self._checked = len(self.rows)
+
+
+def _as_steps(run: Callable[[], Value]) -> Generator[Signal, None, Value]:
+    return run()
+    yield TICK
+
+
+def _record_class(columns: Sequence[Column]) -> type[Record]:
+    return record_class(tuple([column.type for column in columns]), tuple([column.name for column in columns]))
+
+
+def _matches(conditions: Sequence[str] | None, code: str) -> bool:
+    """Check whether a handler names an SQLSTATE or its class. None stands for OTHERS."""
+    return code not in _NOT_OTHERS if conditions is None else code in conditions or f"{code[:2]}000" in conditions
+
+
+def _located(error: Interrupted | ReadFailed | RecursionError | SqlError) -> SqlError:
+    """Return the error as the client would get it, with the running routines in its CONTEXT."""
+    if isinstance(error, SqlError):
+        found = error
+    else:
+        found = error.error if isinstance(error, Interrupted) else _too_deep()
+        found = (read_error(error) if isinstance(error, ReadFailed) else found).with_traceback(error.__traceback__)
+    add_stack(found, sys._getframe() if found.__traceback__ is None else found.__traceback__.tb_frame)
+    return found
+
+
+def _too_deep() -> SqlError:
+    return SqlError("54001", "stack depth limit exceeded", hint="Check whether a function or trigger calls itself.")
+
+
+def _require_stack() -> None:
+    try:
+        sys._getframe(max(sys.getrecursionlimit() - FRAMES_RESERVED, FRAMES_RESERVED // 2))
+    except ValueError:
+        return
+    raise _too_deep()
+
+
+def _cannot_retry(what: str) -> NoReturn:
+    detail = f"The statement cannot run again, because a function or procedure has {what}."
+    raise SqlError("40001", "could not serialize access due to concurrent update", detail=detail)
+
+
+def _put_back(prepared: dict[str, PreparedStatement], before: dict[str, PreparedStatement]) -> None:
+    prepared.clear()
+    prepared.update(before)

@@ -1,0 +1,72 @@
+"""Compiles a routine of any language, and adapts trigger functions to the rows of the executor."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Any
+
+from frontend.errors import SqlError
+from frontend.sql.binder.types import POLYMORPHIC
+from frontend.sql.routines import aggregates, plpgsql, sql_functions
+from frontend.sql.routines.signatures import Body, call_types, direct_call
+from frontend.types import oids
+from storage.catalog.objects import Routine, Table, View
+from storage.encoding.records import record_class
+
+if TYPE_CHECKING:
+    from frontend.evaluation.context import Context
+    from frontend.evaluation.routines import CallSite
+    from frontend.evaluation.trigger_data import Row
+
+
+def validate(context: Context, routine: Routine) -> None:
+    """Check the body of a new routine. If it is polymorphic, its types are unknown, and only its syntax is checked."""
+    language = sql_functions if routine.language == "sql" else plpgsql
+    if POLYMORPHIC.isdisjoint(routine.signature):
+        language.validate(
+            context, routine, call_types(context, routine, direct_call(context, routine, routine.signature))
+        )
+    else:
+        language.parsed_body(routine)
+
+
+def compile_routine(context: Context, routine: Routine, site: CallSite, scope: int) -> Body:
+    """Compile a routine for a call. The arguments of a trigger function are (`TriggerData`, OLD, NEW)."""
+    if routine.type == oids.TRIGGER and not site.relation:
+        where = f'compilation of PL/pgSQL function "{routine.name}" near line 1'
+        raise SqlError("0A000", "trigger functions can only be called as triggers", context=where)
+    types = call_types(context, routine, site)
+    if routine.kind == "a":
+        return aggregates.compile_body(context, routine, types, scope)
+    if routine.language == "sql":
+        return sql_functions.compile_body(context, routine, types, scope)
+    body = plpgsql.compile_body(context, routine, types, scope, site)
+    relation = context.catalog.objects.get(site.relation)
+    return _as_trigger(body, relation) if isinstance(relation, Table | View) else body
+
+
+def _as_trigger(body: Body, relation: Table | View) -> Body:
+    """Convert between the executor's rows, which have a place for each dropped column, and values of the row type."""
+    live = [column for column in relation.columns if not column.dropped]
+    record = record_class(tuple([column.type for column in live]), tuple([column.name for column in live]))
+    places, oid, name = [column.number - 1 for column in live], relation.oid, relation.name
+    has_gaps = len(live) < len(relation.columns)
+
+    def value_of(row: Row | None) -> Any:
+        return None if row is None else record([row[place] for place in places] if has_gaps else row)
+
+    def fire(session: Any, context: Context, arguments: Sequence[Any]) -> Row | None:
+        data, old, new = arguments
+        texts, new_value = data.arguments, value_of(new)
+        event = data.name, data.when, data.level, data.operation, oid, name, name, data.schema
+        result = body(session, context, (new_value, value_of(old), *event, len(texts), list(texts) or None))
+        if result is None or result is new_value:
+            return None if result is None else new
+        if not has_gaps:
+            return list(result)
+        row: Row = [None] * len(relation.columns)
+        for place, value in zip(places, result, strict=True):
+            row[place] = value
+        return row
+
+    return fire
