@@ -1,6 +1,6 @@
 """Differential testing: run one SQL script on Boreal and on PostgreSQL, and compare every response.
 
-A line that ends with a semicolon ends a query. A query may contain several statements, which then form one implicit
+A line that ends with a semicolon, outside $$ … $$, ends a query. Several statements in a query form one implicit
 transaction, as in the simple query protocol. Comments in the script act as directives:
 
     -- unordered                  ignore the row order of the next query
@@ -148,7 +148,7 @@ def parse_script(text: str) -> list[Query]:
         if not pending and not stripped:
             continue
         pending.append(line)
-        if stripped.endswith(";"):
+        if stripped.endswith(";") and not sum(each.count("$$") for each in pending) % 2:
             sql = "\n".join(pending)
             query = Query(sql, number - len(pending) + 1, connection, b"", unordered, divergence, extended)
             if "FROM STDIN" in sql.upper() and not sql.lstrip().upper().startswith("EXPLAIN"):

@@ -24,6 +24,7 @@ from frontend.settings.privileges import require_examinable, require_settable
 from frontend.settings.settings import IDENTITY, READ_ONLY_SESSION, TOKENS_VALID_FROM, split_identifiers
 from frontend.sql.routines.stack import add_stack
 from frontend.sql.system_catalog.registry import SYSTEM_SCHEMAS
+from frontend.sql.system_catalog.text_search import configuration_setting
 from frontend.wire.codec import messages
 from storage.catalog.objects import Role, is_temporary
 
@@ -417,6 +418,8 @@ class SessionContext:
             is_local = True  # a mode is reset at transaction end, however it was set
         elif lowered.startswith("default_transaction_") and block.in_block:
             block.pin_modes()
+        elif lowered == "default_text_search_config" and value is not None:
+            value = configuration_setting(self, value)
         if self._acting_role and lowered in IDENTITY:
             raise SqlError("42501", f'cannot set parameter "{lowered}" within security-definer function')
         if lowered == "role":

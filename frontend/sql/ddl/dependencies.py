@@ -20,12 +20,12 @@ import msgspec
 
 from frontend.builtin.extensions import EXTENSIONS
 from frontend.builtin.installed_extensions import installed_functions
-from frontend.builtin.keywords import quote_identifier
+from frontend.builtin.keywords import quote_identifier, quote_literal
 from frontend.builtin.lookup import written_name
 from frontend.builtin.procs import proc_by_oid
 from frontend.errors import SqlError
 from frontend.sql.binder.types import Types
-from frontend.sql.ddl import constraints, names
+from frontend.sql.ddl import constraints, names, partition_keys
 from frontend.sql.ddl.attributes import dropped_column, refresh_column_fields
 from frontend.sql.ddl.routine_calls import calls_of
 from frontend.sql.ddl.sequences import regclass_literal, regclass_literals
@@ -35,9 +35,11 @@ from frontend.sql.parser import ast
 from frontend.sql.system_catalog.members import member_name
 from frontend.sql.system_catalog.publications import needed_columns
 from frontend.sql.system_catalog.relations import needs_btree_class, operator_class_name
+from frontend.sql.text_search import objects as text_search
 from storage.catalog.catalog import Catalog
 from storage.catalog.objects import (
     AnyView,
+    CatalogObject,
     Column,
     CompositeType,
     Constraint,
@@ -54,10 +56,12 @@ from storage.catalog.objects import (
     SchemaMember,
     Sequence,
     Table,
+    TextSearchConfiguration,
     UserRange,
     UserType,
     View,
 )
+from storage.catalog.partitions import partitions_of, references_to
 
 if TYPE_CHECKING:
     from frontend.sql.ddl.environment import DdlEnvironment
@@ -84,6 +88,11 @@ class DropTarget:
 def _oldest_first(item: DropTarget) -> int:
     """Return the sort key for dependents. PostgreSQL lists them in OID order."""
     return item.part if item.kind in ("constraint", "policy", "publication entry") else item.oid
+
+
+def _key_expressions(table: Table) -> list[str]:
+    parts = () if table.partition_key is None else table.partition_key.parts
+    return [part.expression for part in parts if part.expression is not None]
 
 
 class Removal:
@@ -154,8 +163,14 @@ class Removal:
                 for constraint in relation.constraints:
                     yield DropTarget("constraint", relation.oid, constraint.oid)
                 yield from self._owned(relation.oid, None)
-            elif isinstance(relation, Index) and relation.constraint:
-                yield DropTarget("constraint", relation.table, relation.constraint)
+                for partition in relation.partitions:
+                    yield DropTarget("relation", partition.table)
+            elif isinstance(relation, Index):
+                if relation.constraint:
+                    yield DropTarget("constraint", relation.table, relation.constraint)
+                for child in partitions_of(self.catalog, self.catalog.table(relation.table)):
+                    copies = [index for index in self.catalog.indexes_of(child) if index.parent == item.oid]
+                    yield from [DropTarget("relation", index.oid) for index in copies]
         elif item.kind == "type":
             made = objects[item.oid]
             if isinstance(made, UserRange):
@@ -175,6 +190,13 @@ class Removal:
             constraint = self._constraint(item)
             if constraint.kind in "pu":
                 yield DropTarget("relation", constraint.index)
+            owner = objects[item.oid]
+            for child in partitions_of(self.catalog, owner) if isinstance(owner, Table) else ():
+                yield from [
+                    DropTarget("constraint", child.oid, each.oid)
+                    for each in child.constraints
+                    if each.parent == item.part
+                ]
         elif item.kind == "column":
             table = objects[item.oid]
             if not isinstance(table, Table):
@@ -218,6 +240,8 @@ class Removal:
     def _dependents(self, item: DropTarget) -> Iterator[DropTarget]:
         """Yield the objects that depend on `item` and are not part of it."""
         objects = self.catalog.objects
+        if item.kind in ("member", "extension"):
+            yield from self._text_search_users(objects[item.oid])
         yield from self._routine_dependencies(item)
         match item.kind:
             case "schema":
@@ -234,7 +258,7 @@ class Removal:
                 yield from self._type_users(item.oid)
             case "function":
                 schema, name = written_name(self.catalog, proc_by_oid(item.part))
-                yield from [caller for caller, _ in callers(self.catalog).get((schema or "", name), ())]
+                yield from callers(self.catalog).get((schema or "", name), ())
             case "operator class":
                 for index, type_oid in self._classed_indexes(item.oid):
                     if type_oid == item.part:
@@ -249,10 +273,9 @@ class Removal:
                             if item.oid in policy.depends_on:
                                 yield DropTarget("policy", other.oid, policy.oid)
                 if isinstance(relation, Table):
-                    for oid in relation.referenced_by:
-                        for constraint in self.catalog.table(oid).constraints:
-                            if constraint.kind == "f" and constraint.foreign_table == item.oid and oid != item.oid:
-                                yield DropTarget("constraint", oid, constraint.oid)
+                    for referencing, constraint in references_to(self.catalog, relation):
+                        if referencing.oid != item.oid:
+                            yield DropTarget("constraint", referencing.oid, constraint.oid)
                 if isinstance(relation, Relation):
                     yield from named_in_constants(self.catalog).get(regclass_literal(self.environment, relation), ())
                 if isinstance(relation, Table | View):
@@ -274,6 +297,8 @@ class Removal:
                                 yield DropTarget("policy", other.oid, policy.oid)
                 if isinstance(table, Table):
                     yield from self._publication_entries(table, item.part)
+                    if item.part in partition_keys.key_columns(self.environment, table):
+                        yield DropTarget("relation", table.oid)
                     for oid in table.referenced_by:
                         for constraint in self.catalog.table(oid).constraints:
                             if constraint.foreign_table == table.oid and item.part in constraint.foreign_columns:
@@ -300,9 +325,23 @@ class Removal:
             if is_user:
                 yield DropTarget("member", routine.oid)
         if isinstance(used, Routine):
-            for caller, tree in callers(catalog).get((catalog.objects[used.schema].name, used.name), ()):
-                if calls_of(self.environment, used, catalog.objects[caller.oid], tree):
+            for caller, trees in callers(catalog).get((catalog.objects[used.schema].name, used.name), {}).items():
+                if any(calls_of(self.environment, used, catalog.objects[caller.oid], tree) for tree in trees):
                     yield caller
+
+    def _text_search_users(self, item: CatalogObject) -> Iterator[DropTarget]:
+        """Yield the objects that use `item`, if it is a text search object or the extension unaccent."""
+        is_unaccent = isinstance(item, Extension) and item.name == "unaccent"
+        oid = text_search.UNACCENT_OID if is_unaccent else item.oid
+        for other in text_search.outside_pg_catalog(self.catalog):
+            if other.oid == oid:
+                yield from callers(self.catalog).get(("", text_search.constant(self.catalog, other)), ())
+            elif (
+                oid in other.dictionaries
+                if isinstance(other, TextSearchConfiguration)
+                else (is_unaccent and other.template == "unaccent")
+            ):
+                yield DropTarget("member", other.oid)
 
     def _classed_indexes(self, extension: int) -> Iterator[tuple[int, int]]:
         """Yield (index OID, key type OID) for each index key that needs an operator class of the extension."""
@@ -360,6 +399,8 @@ class Removal:
                     if any(map(is_of_type, other.columns)) or names_type(other.query, *name, is_query=True):
                         yield DropTarget("relation", other.oid)
                 case Table():
+                    if any(names_type(text, *name) for text in _key_expressions(other)):
+                        yield DropTarget("relation", other.oid)
                     for column in other.columns:
                         if is_of_type(column):
                             yield DropTarget("column", other.oid, column.number)
@@ -393,6 +434,8 @@ class Removal:
             return f"schema {quote_identifier(self.catalog.objects[item.oid].name)}"
         if item.kind == "operator class":
             classes = EXTENSIONS[self.catalog.objects[item.oid].name].operator_classes
+            if self.catalog.objects[item.oid].name == "vector":
+                return "an operator class of extension vector"
             if self.catalog.objects[item.oid].name == "btree_gist":
                 return f"operator class gist_{operator_class_name(item.part)} for access method gist"
             return f"operator class {classes[0] if classes else operator_class_name(item.part)} for access method gin"
@@ -487,6 +530,10 @@ class Removal:
                 if isinstance(table, Table):
                     remaining = tuple(other for other in table.indexes if other != oid)
                     draft.put(msgspec.structs.replace(table, indexes=remaining))
+            elif isinstance(index, Table) and index.parent and index.parent not in gone:
+                parent = draft.catalog.table(index.parent)
+                others = tuple([each for each in parent.partitions if each.table != oid])
+                draft.put(msgspec.structs.replace(parent, partitions=others))
         draft.drop(*gone)
         self._drop_attributes()
         self._unpublish(gone)
@@ -579,17 +626,20 @@ def named_in_constants(catalog: Catalog) -> dict[str, list[DropTarget]]:
 
 
 @lru_cache(maxsize=1)
-def callers(catalog: Catalog) -> dict[tuple[str, str], list[tuple[DropTarget, ast.Node]]]:
+def callers(catalog: Catalog) -> dict[tuple[str, str], dict[DropTarget, list[ast.Node]]]:
     """Map (schema, function name) to the objects whose stored text calls that function with a schema, and that text.
 
-    Stored text qualifies only functions outside pg_catalog.
+    Stored text qualifies only functions outside pg_catalog. A constant with a cast is listed as ("", its text).
     """
-    found: dict[tuple[str, str], list[tuple[DropTarget, ast.Node]]] = {}
+    found: dict[tuple[str, str], dict[DropTarget, list[ast.Node]]] = {}
 
     def look(caller: DropTarget, tree: ast.Node) -> None:
         for node in walk(tree):
             if isinstance(node, ast.FunctionCall) and len(node.names) == 2:
-                found.setdefault((node.names[0], node.names[1]), []).append((caller, tree))
+                found.setdefault((node.names[0], node.names[1]), {}).setdefault(caller, []).append(tree)
+            elif isinstance(node, ast.Cast) and isinstance(node.operand, ast.Constant):
+                constant = f"{quote_literal(str(node.operand.value))}::{node.type.names[-1]}"
+                found.setdefault(("", constant), {}).setdefault(caller, [])
 
     for item in catalog.objects.values():
         if isinstance(item, AnyView):
@@ -608,6 +658,8 @@ def callers(catalog: Catalog) -> dict[tuple[str, str], list[tuple[DropTarget, as
                 if constraint.expression is not None:
                     look(DropTarget("constraint", item.oid, constraint.oid), parsed_expression(constraint.expression))
         elif isinstance(item, Table):
+            for expression in _key_expressions(item):
+                look(DropTarget("relation", item.oid), parsed_expression(expression))
             for column in item.columns:
                 if column.default is not None and not column.dropped:
                     kind = "column" if column.generated else "default"

@@ -8,7 +8,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from frontend.errors import SqlError, unsupported
-from frontend.sql.ddl import extensions, names, policies, publications, routines, user_types
+from frontend.sql.ddl import extensions, names, policies, publications, routines, text_search, user_types
 from frontend.sql.ddl.dependencies import DropTarget, Removal
 from frontend.sql.ddl.environment import as_generator
 from frontend.sql.ddl.sequences import is_identity
@@ -51,6 +51,9 @@ def drop(environment: DdlEnvironment, node: ast.Drop) -> str:
         return tag
     if node.kind == "extension":
         extensions.drop_extensions(environment, node)
+        return tag
+    if node.kind in text_search.KINDS:
+        text_search.drop(environment, node)
         return tag
     if node.kind in _RELATIONS:
         _drop_relations(environment, node)
@@ -133,6 +136,12 @@ def _drop_relations(environment: DdlEnvironment, node: ast.Drop) -> None:
         if not environment.context.principal.owns(names.schema_of(environment, found)):
             names.require_owner(environment, found)
         _check_droppable(environment, found)
+        if (
+            node.concurrently
+            and isinstance(found, Index)
+            and environment.draft.catalog.table(found.table).partition_key
+        ):
+            raise SqlError("0A000", f'cannot drop partitioned index "{found.name}" concurrently')
         removal.add(DropTarget("relation", found.oid))
     removal.run()
 
@@ -152,6 +161,10 @@ def _missing(environment: DdlEnvironment, node: ast.Drop, missing_schema: str | 
 def _check_droppable(environment: DdlEnvironment, found: Relation) -> None:
     """Raise 2BP01 for an index owned by a constraint, or for the sequence of an identity column."""
     catalog = environment.draft.catalog
+    if isinstance(found, Index) and found.parent:
+        parent = catalog.index(found.parent).name
+        message = f"cannot drop index {found.name} because index {parent} requires it"
+        raise SqlError("2BP01", message, hint=f"You can drop index {parent} instead.")
     if isinstance(found, Index) and found.constraint:
         table = catalog.table(found.table)
         raise SqlError(

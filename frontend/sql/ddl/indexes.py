@@ -12,9 +12,10 @@ from typing import TYPE_CHECKING, cast
 import msgspec
 
 from frontend.builtin import catalog_rows as system_facts
+from frontend.builtin.extensions import VECTOR_METHODS
 from frontend.errors import SqlError, unsupported
 from frontend.sql.binder.types import Types
-from frontend.sql.ddl import expressions, index_jobs, names, table_rewrite
+from frontend.sql.ddl import expressions, index_jobs, inherited, names, partition_keys, table_rewrite, vector_indexes
 from frontend.sql.ddl.columns import resolve_collation
 from frontend.sql.ddl.options import INDEX_OPTIONS, checked_options
 from frontend.sql.parser import ast
@@ -27,6 +28,7 @@ from frontend.sql.system_catalog.relations import (
 from frontend.types import oids
 from frontend.types.casts import is_binary_coercible
 from storage.catalog.objects import Index, IndexMethod, IndexStructure, KeyPart, Table, is_temporary
+from storage.catalog.type_oids import form_of
 from storage.encoding import keys
 
 if TYPE_CHECKING:
@@ -35,6 +37,7 @@ if TYPE_CHECKING:
     from frontend.sql.ddl.environment import DdlEnvironment, Steps, Work
 
 KEY_COLUMNS_MAX = 32
+_SEARCH_TYPES = (oids.TSVECTOR, oids.TSQUERY)
 
 
 def create_index(environment: DdlEnvironment, node: ast.CreateIndex) -> Steps:
@@ -52,8 +55,12 @@ def create_index(environment: DdlEnvironment, node: ast.CreateIndex) -> Steps:
             else "This operation is not supported for indexes.",
         )
     names.require_no_pending(environment, found, "CREATE INDEX")
+    if found.partition_key is not None and (node.concurrently or node.asynchronous):
+        raise SqlError("0A000", f'cannot create index on partitioned table "{found.name}" concurrently')
     if node.tablespace not in (None, "pg_default"):
         raise SqlError("42704", f'tablespace "{node.tablespace}" does not exist')
+    if node.method in VECTOR_METHODS and "vector" not in environment.draft.catalog.extensions:
+        raise SqlError("42704", f'access method "{node.method}" does not exist')
     check_method(node.method, unique=node.unique)
     method = cast(IndexMethod, node.method or "btree")
     if method != "btree":
@@ -82,7 +89,7 @@ def create_index(environment: DdlEnvironment, node: ast.CreateIndex) -> Steps:
         options=checked_options(node.options, INDEX_OPTIONS[method]),
         method=method,
     )
-    if is_job:
+    if is_job or (node.only and found.partitions):
         index = msgspec.structs.replace(index, valid=False)
     table = attach(environment, found, index)
     if is_job:
@@ -90,6 +97,8 @@ def create_index(environment: DdlEnvironment, node: ast.CreateIndex) -> Steps:
         index_jobs.submit(environment, table, index, command)
     else:
         yield from table_rewrite.build_index(environment, table, index)
+    if not node.only:
+        yield from inherited.to_partitions(environment, table.oid, index)
     return "CREATE INDEX"
 
 
@@ -123,7 +132,7 @@ def _check_simple(method: IndexMethod, node: ast.CreateIndex) -> None:
     refused = None
     if node.including and method not in ("gist", "spgist"):
         refused = "included columns"
-    elif len(node.elements) > 1 and method in ("hash", "spgist"):
+    elif len(node.elements) > 1 and method in ("hash", "spgist", *VECTOR_METHODS):
         refused = "multicolumn indexes"
     elif any(element.descending for element in node.elements):
         refused = "ASC/DESC options"
@@ -135,6 +144,7 @@ def _check_simple(method: IndexMethod, node: ast.CreateIndex) -> None:
 
 def attach(environment: DdlEnvironment, table: Table, index: Index) -> Table:
     """Add the index to the table, write both catalog records in this transaction, and return the updated table."""
+    partition_keys.check_unique_index(table, index)
     changed = msgspec.structs.replace(
         table, indexes=(*table.indexes, index.oid), next_index_id=max(table.next_index_id, index.index_id + 1)
     )
@@ -162,7 +172,7 @@ def index_record(
     """Build the catalog record of a new index. If `name` is None, generate one by PostgreSQL's rules."""
     if len(elements) + len(including) > KEY_COLUMNS_MAX:
         raise SqlError("54011", f"cannot use more than {KEY_COLUMNS_MAX} columns in an index")
-    parts = [_key_part(environment, table, element, method) for element in elements]
+    parts = [key_part(environment, table, element, method) for element in elements]
     included = [_included(table, element) for element in including]
     where = None if predicate is None else _predicate_text(environment, table, predicate)
     if name is None:
@@ -197,8 +207,8 @@ def _structure(method: IndexMethod, parts: Sequence[KeyPart]) -> IndexStructure:
     pattern searches. Nothing speeds up the search for overlapping ranges or networks, so such an index has no entries.
     """
     if method not in ("gist", "spgist"):
-        return ""
-    if all(part.operator_class == "gist_trgm_ops" for part in parts):
+        return "none" if method in VECTOR_METHODS else ""
+    if all(part.operator_class == "gist_trgm_ops" or form_of(part.type) == oids.TSVECTOR for part in parts):
         return "inverted"
     is_scalar = not parts[0].operator_class and not default_operator_class(parts[0].type, "gist")
     return "" if is_scalar and all(keys.is_indexable(part.type) for part in parts) else "none"
@@ -234,7 +244,7 @@ def rebound_index(environment: DdlEnvironment, index: Index, before: Table, afte
             descending=part.descending,
             nulls_first=part.nulls_first,
         )
-        return msgspec.structs.replace(_key_part(environment, after, element, index.method), collation=part.collation)
+        return msgspec.structs.replace(key_part(environment, after, element, index.method), collation=part.collation)
 
     key, predicate = tuple([rebound(part) for part in index.key]), index.predicate
     if predicate is not None and is_affected(predicate):
@@ -287,7 +297,8 @@ def _expression_name(expression: ast.Expression | None) -> str:
     return "expr"
 
 
-def _key_part(environment: DdlEnvironment, table: Table, element: ast.IndexElement, method: IndexMethod) -> KeyPart:
+def key_part(environment: DdlEnvironment, table: Table, element: ast.IndexElement, method: IndexMethod) -> KeyPart:
+    """Resolve one column or expression of an index or of a partition key."""
     types = Types(environment.draft.catalog)
     expression: str | None = None
     name, node = element.name, element.expression
@@ -310,8 +321,12 @@ def _key_part(environment: DdlEnvironment, table: Table, element: ast.IndexEleme
     collation = resolve_collation(name or "expr", type_oid, element.collation, types)
     extensions = environment.draft.catalog.extensions
     has_extended_class = f"btree_{method}" in extensions and needs_btree_class(type_oid, method)
-    if not element.opclass or not keys.is_indexable(type_oid):
-        _check_indexable(types, type_oid, "btree" if has_extended_class else method)
+    if method in VECTOR_METHODS:
+        operator_class = vector_indexes.checked_class(environment.draft.catalog, element, method, type_oid, typmod)
+    else:
+        if not element.opclass or not keys.is_indexable(type_oid):
+            _check_indexable(types, type_oid, "btree" if has_extended_class else method)
+        operator_class = _operator_class(element, type_oid, types, method, extensions)
     return KeyPart(
         number=number,
         expression=expression,
@@ -319,7 +334,7 @@ def _key_part(environment: DdlEnvironment, table: Table, element: ast.IndexEleme
         typmod=typmod,
         descending=element.descending,
         nulls_first=element.descending if element.nulls_first is None else element.nulls_first,
-        operator_class=_operator_class(element, type_oid, types, method, extensions),
+        operator_class=operator_class,
         collation=collation if element.collation and collation != own else 0,
     )
 
@@ -339,7 +354,7 @@ def _check_indexable(types: Types, type_oid: int, method: IndexMethod) -> None:
                 "You must specify an operator class for the index or define a default operator class for the data type."
             ),
         )
-    if not keys.is_indexable(type_oid):
+    if not keys.is_indexable(type_oid) and (method in ("btree", "hash") or form_of(type_oid) not in _SEARCH_TYPES):
         raise unsupported(f"an index on values of type {types.name(type_oid)}")
 
 

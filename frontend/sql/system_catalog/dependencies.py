@@ -25,6 +25,7 @@ from frontend.sql.system_catalog.relations import (
     default_oid,
     rule_oid,
 )
+from frontend.sql.system_catalog.text_search import text_search_dependencies
 from storage.catalog.catalog import Catalog
 from storage.catalog.objects import (
     BOOTSTRAP_ROLE_OID,
@@ -60,6 +61,7 @@ def _sequences_by_text(catalog: Catalog) -> dict[str, int]:
 def _pg_depend(context: Context) -> Iterator[Row]:
     yield from extension_members(context)
     catalog = context.catalog
+    yield from text_search_dependencies(catalog)
     sequences = _sequences_by_text(catalog)
     for item in catalog.objects.values():
         if isinstance(item, Publication):
@@ -104,6 +106,9 @@ def _pg_depend(context: Context) -> Iterator[Row]:
                 yield (TYPE_OID, item.type, 0, CLASS_OID, item.oid, 0, "i")
                 yield from _table(item, sequences)
             case Index():
+                if item.parent:
+                    yield (CLASS_OID, item.oid, 0, CLASS_OID, item.parent, 0, "P")
+                    yield (CLASS_OID, item.oid, 0, CLASS_OID, item.table, 0, "S")
                 if item.constraint:
                     yield (CLASS_OID, item.oid, 0, CONSTRAINT_OID, item.constraint, 0, "i")
                 else:
@@ -125,6 +130,8 @@ def _types_of_columns(relation: Table | View) -> Iterator[Row]:
 
 def _table(table: Table, sequences: dict[str, int]) -> Iterator[Row]:
     yield from _types_of_columns(table)
+    if table.parent:
+        yield (CLASS_OID, table.oid, 0, CLASS_OID, table.parent, 0, "a")
     for column in table.columns:
         if column.default is None or column.dropped:
             continue

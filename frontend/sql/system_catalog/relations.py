@@ -11,6 +11,7 @@ from functools import cache
 from typing import NamedTuple
 
 from frontend.builtin import catalog_rows
+from frontend.builtin.extensions import EXTENSIONS, VECTOR_CLASSES, VECTOR_METHODS
 from frontend.builtin.procs import operator_named
 from frontend.errors import SqlError
 from frontend.evaluation.context import Context
@@ -39,6 +40,8 @@ from storage.catalog.objects import (
     Role,
     Schema,
     Table,
+    TextSearchConfiguration,
+    TextSearchDictionary,
     UserMultirange,
     UserRange,
     View,
@@ -62,7 +65,7 @@ TYPE_OID = 1247
 INT4_ARRAY_OID = 1007
 EXTENSION_OID = 3079
 HEAP = 2
-ACCESS_METHODS = {"btree": 403, "hash": 405, "gist": 783, "gin": 2742, "brin": 3580, "spgist": 4000}
+ACCESS_METHODS = {"btree": 403, "hash": 405, "gist": 783, "gin": 2742, "brin": 3580, "spgist": 4000} | VECTOR_METHODS
 """The OID of each access method in pg_am."""
 FIRST_USER_OID = 16384
 OPERATOR_CLASS_OID = 2616
@@ -91,6 +94,8 @@ def class_of(item: CatalogObject) -> int:
             return AUTHID_OID
         case Extension():
             return EXTENSION_OID
+        case TextSearchDictionary() | TextSearchConfiguration():
+            return 3600 if isinstance(item, TextSearchDictionary) else 3602
         case Database():
             return DATABASE_CLASS_OID
     return CLASS_OID
@@ -148,6 +153,9 @@ def with_changed_acls(catalog: Catalog, kind: str, rows: Sequence[Row], place: i
 
 # ── pg_class ────────────────────────────────────────────────────────────────────────────────────────────────────────
 
+BOUND_PREFIX = "{PARTITIONBOUNDSPEC :partition "
+"""relpartbound only names the partition, because the text of its bound depends on the settings of the session."""
+
 _RELACL = 30
 _RELTUPLES = 10
 _RELPAGES = 9
@@ -195,12 +203,18 @@ def _class_row(
     populated: bool = True,
 ) -> Row:
     oid, acl = (item.relation, None) if isinstance(item, CompositeType) else (item.oid, item.acl)
+    is_partition = isinstance(item, Table | Index) and bool(item.parent)
+    table = catalog.table(item.table) if isinstance(item, Index) else item
+    has_partitions = isinstance(table, Table) and bool(table.partitions)
+    if isinstance(table, Table) and table.partition_key is not None:
+        kind, method, storage = ("p", 0, 0) if item is table else ("I", method, 0)
     return (
         oid, item.name, item.schema, row_type, 0, item.owner, method, storage, 0,
-        1 if kind == "S" else 0, 1.0 if kind == "S" else 0.0 if kind in "vic" else -1.0, 0, 0, has_index, False,
-        _persistence(catalog, item), kind, width, checks, has_rules, has_triggers, False, *row_security, populated,
-        replica_identity, False, 0, 0, 0, acl_texts(catalog, acl),
-        [f"{name}={value}" for name, value in options.items()] if options else None, None,
+        1 if kind == "S" else 0, 1.0 if kind == "S" else 0.0 if kind in "viIc" else -1.0, 0, 0, has_index, False,
+        _persistence(catalog, item), kind, width, checks, has_rules, has_triggers, has_partitions, *row_security,
+        populated, replica_identity, is_partition, 0, 0, 0, acl_texts(catalog, acl),
+        [f"{name}={value}" for name, value in options.items()] if options else None,
+        f"{BOUND_PREFIX}{oid}}}" if is_partition and item is table else None,
     )  # fmt: skip
 
 
@@ -289,13 +303,14 @@ def _attribute(
     relation: int, name: str, type_oid: int, number: int, typmod: int = -1, *, not_null: bool = False,
     has_default: bool = False, has_missing: bool = False, identity: str = "", generated: str = "",
     dropped: bool = False, target: int = -1, collation: int | None = None, stored: str = "", compressed: str = "",
-    options: dict[str, str] | None = None, acl: list[str] | None = None,
+    options: dict[str, str] | None = None, acl: list[str] | None = None, is_inherited: bool = False,
 ) -> Row:  # fmt: skip
     layout = layout_of(type_oid)
     return (
         relation, name, 0 if dropped else type_oid, layout.length, number, -1, typmod, 1 if _is_array(type_oid) else 0,
         layout.by_value, layout.alignment, stored or layout.storage, compressed, not_null, has_default, has_missing,
-        identity, generated, dropped, True, 0, target, layout.collation if collation is None else collation, acl,
+        identity, generated, dropped, not is_inherited, int(is_inherited), target,
+        layout.collation if collation is None else collation, acl,
         [f"{option}={value}" for option, value in options.items()] if options else None, None, None,
     )  # fmt: skip
 
@@ -333,7 +348,9 @@ def _system_relation_attributes(relation: VirtualRelation) -> list[Row]:
     return rows
 
 
-def _columns(catalog: Catalog, relation: int, columns: Sequence[Column]) -> Iterator[Row]:
+def _columns(
+    catalog: Catalog, relation: int, columns: Sequence[Column], *, is_inherited: bool = False
+) -> Iterator[Row]:
     for column in columns:
         yield _attribute(
             relation,
@@ -353,6 +370,7 @@ def _columns(catalog: Catalog, relation: int, columns: Sequence[Column]) -> Iter
             compressed=column.compressed,
             options=column.options,
             acl=acl_texts(catalog, column.acl),
+            is_inherited=is_inherited and not column.dropped,
         )
 
 
@@ -379,7 +397,7 @@ def _pg_attribute(context: Context, objects: Objects) -> Iterator[Row]:
                 yield from _system_relation_attributes(item)
             case Table():
                 yield from _system_attributes(item.oid)
-                yield from _columns(catalog, item.oid, item.columns)
+                yield from _columns(catalog, item.oid, item.columns, is_inherited=bool(item.parent))
             case View():
                 yield from _columns(catalog, item.oid, item.columns)
             case CompositeType():
@@ -448,6 +466,8 @@ def operator_class_name(type_oid: int) -> str:
 
 def operator_class_oid(part: KeyPart, method: str = "btree") -> int:
     """Return the OID of an index key column's operator class."""
+    if method in VECTOR_METHODS:
+        return VECTOR_CLASSES[method, part.operator_class or "vector_l2_ops"]
     if part.operator_class:
         return _operator_classes(method)[1].get(part.operator_class) or TRIGRAM_CLASSES[part.operator_class][1]
     return default_operator_class(part.type, method) or _EXTENDED_CLASSES[method] + default_operator_class(part.type)
@@ -463,6 +483,11 @@ def extension_operator_classes(catalog: Catalog) -> Iterator[tuple[Extension, Ro
         place = extension.schema, extension.owner
         for name, (method, oid) in TRIGRAM_CLASSES.items():
             yield extension, (oid, ACCESS_METHODS[method], name, *place, oid, 25, False, 23)
+    if (extension := catalog.extensions.get("vector")) is not None:
+        types = dict(EXTENSIONS["vector"].types, bit=1560)
+        for (method, name), oid in VECTOR_CLASSES.items():
+            own = (oid, types[name.partition("_")[0]], (method, name) == ("ivfflat", "vector_l2_ops"), 0)
+            yield extension, (oid, ACCESS_METHODS[method], name, extension.schema, extension.owner, *own)
     for method, offset in _EXTENDED_CLASSES.items():
         extension = catalog.extensions.get(f"btree_{method}")
         for row in () if extension is None else catalog_rows.builtin_rows("pg_opclass"):
@@ -493,6 +518,13 @@ def _pg_opfamily(context: Context) -> Iterator[Row]:
         yield row[:5]
 
 
+def key_collation(table: Table, part: KeyPart) -> int:
+    """Return the OID of the collation of one part of an index key or partition key, or 0 if it has none."""
+    return part.collation or (
+        table.columns[part.number - 1].collation if part.number else layout_of(part.type).collation
+    )
+
+
 @rows_by_object("pg_catalog", "pg_index", keys=("indexrelid", "indrelid"))
 def _pg_index(context: Context, objects: Objects) -> Iterator[Row]:
     catalog = context.catalog
@@ -502,11 +534,7 @@ def _pg_index(context: Context, objects: Objects) -> Iterator[Row]:
         table = catalog.table(item.table)
         constraint = next((each for each in table.constraints if each.oid == item.constraint), None)
         texts = [part.expression for part in item.key if part.expression is not None]
-        collations = [
-            part.collation
-            or (table.columns[part.number - 1].collation if part.number else layout_of(part.type).collation)
-            for part in item.key
-        ]
+        collations = [key_collation(table, part) for part in item.key]
         yield (
             item.oid,
             item.table,
@@ -551,6 +579,10 @@ def _pg_constraint(context: Context, objects: Objects) -> Iterator[Row]:
                 yield _constraint_row(catalog, item, constraint)
 
 
+def _is_partitioned(table: Table | Domain, constraint: Constraint) -> bool:
+    return isinstance(table, Table) and table.partition_key is not None and constraint.kind == "f"
+
+
 def _constraint_row(catalog: Catalog, table: Table | Domain, constraint: Constraint) -> Row:
     is_foreign = constraint.kind == "f"
     keys: list[int] | None = list(constraint.columns)
@@ -576,14 +608,15 @@ def _constraint_row(catalog: Catalog, table: Table | Domain, constraint: Constra
         table.oid if isinstance(table, Table) else 0,
         table.oid if isinstance(table, Domain) else 0,
         constraint.index,
-        0,
+        0 if constraint.kind == "c" else constraint.parent,
         constraint.foreign_table,
         constraint.on_update if is_foreign else " ",
         constraint.on_delete if is_foreign else " ",
         ("f" if constraint.match_full else "s") if is_foreign else " ",
-        True,
-        0,
-        constraint.no_inherit or constraint.kind in "puf",
+        not constraint.parent,
+        int(bool(constraint.parent)),
+        constraint.no_inherit
+        or (constraint.kind != "c" and not constraint.parent and not _is_partitioned(table, constraint)),
         keys or None,
         list(constraint.foreign_columns) if is_foreign else None,
         primary_foreign,

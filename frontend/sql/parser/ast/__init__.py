@@ -195,6 +195,7 @@ from frontend.sql.parser.ast.tables import (
     SequenceOption,
     TableLike,
 )
+from frontend.sql.parser.ast.text_search import AlterTextSearchDictionary, AlterTextSearchMapping, CreateTextSearch
 from frontend.sql.parser.ast.transactions import (
     Lock,
     SetConstraints,
@@ -243,3 +244,4 @@ __all__ = [
     "VacuumTarget", "When", "WindowDefinition", "With", "has_star", "is_transaction_exit", "nodes", "same",
     "is_job_wait", "query_of_call",
 ]  # fmt: skip
+__all__ += ["AlterTextSearchDictionary", "AlterTextSearchMapping", "CreateTextSearch"]
