@@ -463,7 +463,7 @@ class SessionRoutines:
         block.savepoint(INTERNAL_SAVEPOINT)
         return len(block.savepoints)
 
-    def catch(self, error: BaseException, level: int, handlers: Sequence[Sequence[str] | None]) -> tuple[int, SqlError]:
+    def catch(self, error: BaseException, level: int, handlers: Sequence[frozenset[str]]) -> tuple[int, SqlError]:
         block = self._block
         if type(error) is LockConflict and any(
             _matches(each, code) for each in handlers for code in ("55P03", "40P01")
@@ -543,9 +543,9 @@ def _record_class(columns: Sequence[Column]) -> type[Record]:
     return record_class(tuple([column.type for column in columns]), tuple([column.name for column in columns]))
 
 
-def _matches(conditions: Sequence[str] | None, code: str) -> bool:
-    """Check whether a handler names an SQLSTATE or its class. None stands for OTHERS."""
-    return code not in _NOT_OTHERS if conditions is None else code in conditions or f"{code[:2]}000" in conditions
+def _matches(conditions: frozenset[str], code: str) -> bool:
+    """Check whether a handler names an SQLSTATE, its class or OTHERS."""
+    return code in conditions or f"{code[:2]}000" in conditions or ("others" in conditions and code not in _NOT_OTHERS)
 
 
 def _located(error: Interrupted | ReadFailed | RecursionError | SqlError) -> SqlError:

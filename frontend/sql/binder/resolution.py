@@ -353,7 +353,7 @@ def _positional_candidate(proc: Proc, count: int, variadic: bool) -> Candidate |
 
 def _named_candidate(proc: Proc, count: int, argument_names: Sequence[str], variadic: bool) -> Candidate | None:
     """Match a call in named notation: positional arguments first, then names, then defaults."""
-    if proc.argument_names is None or count > proc.argument_count:
+    if proc.argument_names is None or count > proc.argument_count or (proc.variadic and not variadic):
         return None
     modes = proc.argument_modes or ("i",) * proc.argument_count
     inputs = [name for name, mode in zip(proc.argument_names, modes, strict=False) if mode in "ibv"]
@@ -364,8 +364,6 @@ def _named_candidate(proc: Proc, count: int, argument_names: Sequence[str], vari
             return None
         order.append(inputs.index(name))
     first_default = proc.argument_count - proc.default_count
-    if proc.variadic and not variadic and proc.argument_count - 1 in order:
-        return None
     if any(place not in order and place < first_default for place in range(proc.argument_count)):
         return None
     return Candidate(proc, tuple(proc.argument_types[place] for place in order), 0, tuple(order))

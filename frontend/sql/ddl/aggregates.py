@@ -161,7 +161,7 @@ def _support_function(
     procs = [proc for proc in visible_functions(binding, parts, 0) if proc.argument_count == len(given)]
     shown = shown_signature(environment, parts, given)
     if POLYMORPHIC.isdisjoint(given):
-        candidate = find_function(binding, parts, given, variadic=True, procs=procs)
+        candidate = find_function(binding, parts, given, variadic=any(proc.variadic for proc in procs), procs=procs)
         proc = None if candidate is None else candidate.proc
     else:
         procs.sort(key=lambda proc: proc.argument_types != tuple(given))

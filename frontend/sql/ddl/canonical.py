@@ -112,7 +112,6 @@ def pin_overloads(tree: ast.Node, routines: Mapping[int, tuple[int, list[int]]],
             node.arguments = list(map(cast, node.arguments, routines[node.position][1]))
 
 
-
 _NAMED_TYPES = frozenset({oids.REGCLASS, oids.REGCONFIG, oids.REGDICTIONARY})
 _DATETIME_TYPES = frozenset({oids.DATE, oids.TIME, oids.TIMETZ, oids.TIMESTAMP, oids.TIMESTAMPTZ, oids.INTERVAL})
 

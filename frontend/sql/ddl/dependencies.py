@@ -186,7 +186,7 @@ class Removal:
                 yield DropTarget("relation", relation_oid)
             for type_oid in sorted({type_oid for _, type_oid in self._classed_indexes(item.oid)}):
                 yield DropTarget("operator class", item.oid, type_oid)
-        elif item.kind == "constraint":
+        elif item.kind == "constraint" and not isinstance(objects[item.oid], Domain):
             constraint = self._constraint(item)
             if constraint.kind in "pu":
                 yield DropTarget("relation", constraint.index)
@@ -472,8 +472,15 @@ class Removal:
         column = f"column {quote_identifier(relation.columns[item.part - 1].name)} of {whole}"
         return f"default value for {column}" if item.kind == "default" else column
 
+    def _describe_cause(self, item: DropTarget) -> str:
+        cause, user = self._causes[item], self.catalog.objects[item.oid]
+        used = self.catalog.objects[cause.oid] if cause.kind == "relation" else None
+        if isinstance(user, Routine) and isinstance(used, Table | View) and used.oid not in user.depends_on:
+            return f"type {Types(self.catalog).written(used.type, self.environment.context.search_path)}"
+        return self.describe(cause)
+
     def _refusal(self, others: list[DropTarget]) -> SqlError:
-        lines = [f"{self.describe(item)} depends on {self.describe(self._causes[item])}" for item in others]
+        lines = [f"{self.describe(item)} depends on {self._describe_cause(item)}" for item in others]
         if len(lines) > NOTICE_LINES_MAX:
             extra = len(lines) - NOTICE_LINES_MAX
             lines = [

@@ -142,6 +142,7 @@ def parameter_default(environment: DdlEnvironment, node: ast.Expression, type_oi
             raise SqlError("42804", message, position=node.position) if error.sqlstate == "42804" else error from None
     return _described(bound, node, environment, None).text
 
+
 def value_for(environment: DdlEnvironment, node: ast.Expression, table: Table, column: Column) -> Any:
     """Evaluate an expression without column references now, and cast it to the type of `column`."""
     bound = _bind(environment, node, "DEFAULT", target=(column.name, column.type, column.typmod))

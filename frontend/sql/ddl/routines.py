@@ -152,7 +152,7 @@ def resolve_type(environment: DdlEnvironment, node: ast.TypeName, *, quotes: boo
     """Return the OID of a type in a routine's definition, and check USAGE on it."""
     types, written = Types(environment.draft.catalog), ".".join(node.names)
     try:
-        oid = types.resolve(node, environment.context.search_path)[0]
+        oid = types.resolve(replace(node, setof=False), environment.context.search_path)[0]
     except SqlError as error:
         if error.sqlstate == "42704":
             error.message, error.position = error.message if quotes else error.message.replace('"', ""), None

@@ -481,7 +481,10 @@ class _Compiler:
             self.row_type if self.is_row else conversions.RowType([logical.Column(id=0, name="", type=result_type)])
         )
         if row_type is not None:
+            place = self.place
+            self.at(f'SQL statement "{node.value.text}"\n{place}' if isinstance(node.value, tree.Sql) else place)
             self.line(f"{self.name(row_type)}.require(context, record.types, {_WRONG_QUERY!r})")
+            self.at(place)
             self.line(f"record = {self.name(row_type.record)}")
         rows = f"map(record, {result}.rows)" if self.is_row else f"(row[0] for row in {result}.rows)"
         self.line(f"output.extend({rows}); count = {result}.processed; {self.found} = count > 0; {result} = None")

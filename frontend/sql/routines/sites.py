@@ -89,11 +89,11 @@ class Session(Protocol):
     def begin_block(self) -> int:
         """Set the savepoint of a block with exception handlers, and return a number for `catch` and `end_block`."""
 
-    def catch(self, error: BaseException, level: int, handlers: Sequence[Sequence[str] | None]) -> tuple[int, SqlError]:
+    def catch(self, error: BaseException, level: int, handlers: Sequence[frozenset[str]]) -> tuple[int, SqlError]:
         """Roll back to the block's savepoint and return (index of the handler, error), or raise the error again.
 
         Args:
-            handlers: The SQLSTATEs of each handler, or None for OTHERS.
+            handlers: The SQLSTATEs of each handler, and perhaps "others".
         """
 
     def end_block(self, level: int) -> None:
@@ -333,6 +333,7 @@ class Evaluation(Conversion):
         try:
             expression = self.bind_simple(query)
         except SqlError as error:
+            error.context = self._query.context_line(error) if error.position is None else None
             self.locate(error)
             raise
         if expression is not None:

@@ -59,7 +59,7 @@ SELECT count(*), sum(n) FROM numbers(1000) n;
 CREATE FUNCTION named() RETURNS TABLE (k int, label text) LANGUAGE plpgsql AS $$
 BEGIN
   k := 1; label := 'one'; RETURN NEXT;
-  RETURN QUERY SELECT id, name FROM t;
+  RETURN QUERY SELECT name::text, id FROM t;
 END $$;
 SELECT * FROM named();
 CREATE FUNCTION larger(a anyelement, b anyelement) RETURNS anyelement LANGUAGE plpgsql AS $$

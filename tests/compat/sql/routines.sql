@@ -23,7 +23,7 @@ ROLLBACK;
 -- arguments
 CREATE FUNCTION args(a int, b text DEFAULT 'x', VARIADIC c numeric[] DEFAULT '{}') RETURNS text LANGUAGE sql
   AS $$ SELECT a || b || $3::text $$;
-SELECT args(1), args(1, 'y'), args(1, 'y', 2, 3.5), args(b => 'n', a => 4), args(1, 'z', VARIADIC '{7}');
+SELECT args(1), args(1, 'y'), args(1, 'y', 2, 3.5), args(b => 'n', a => 4, VARIADIC c => '{}'), args(1, 'z', VARIADIC '{7}');
 SELECT args();
 CREATE FUNCTION pair(a int, OUT doubled int, INOUT b text) LANGUAGE sql AS $$ SELECT a * 2, b || '!' $$;
 SELECT pair(1, 'a'), (pair(2, 'b')).doubled;
@@ -104,7 +104,8 @@ CREATE FUNCTION joined(text, int) RETURNS text LANGUAGE sql AS $$ SELECT concat(
 CREATE AGGREGATE digits(int) (sfunc = joined, stype = text, initcond = '>', finalfunc = reverse);
 CREATE AGGREGATE greatest_of(int) (sfunc = int4larger, stype = int);
 CREATE AGGREGATE gathered(anycompatible) (sfunc = array_append, stype = anycompatiblearray, initcond = '{}');
-SELECT digits(g ORDER BY g DESC), greatest_of(g), gathered(g) FILTER (WHERE g > 1) FROM generate_series(1, 3) g;
+SELECT digits(g ORDER BY g DESC), greatest_of(g) FROM generate_series(1, 3) g;
+SELECT gathered(g) FILTER (WHERE g > 1) FROM generate_series(1, 3) g;
 SELECT g, digits(g) OVER (ORDER BY g) FROM generate_series(1, 3) g;
 SELECT digits(g), greatest_of(g) FROM generate_series(1, 0) g;
 DROP FUNCTION joined;
