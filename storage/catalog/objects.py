@@ -93,6 +93,30 @@ class Field(msgspec.Struct, frozen=True, array_like=True):
     dropped: bool = False
 
 
+class Locale(msgspec.Struct, frozen=True, array_like=True):
+    """The rules for comparing text and for mapping its case. `frontend.types.collators` implements them.
+
+    Attributes:
+        collate, ctype: LC_COLLATE and LC_CTYPE, as an operating system names them.
+        icu: An ICU locale. If set, it applies instead of those two.
+        rules: Additional ICU collation rules.
+        is_deterministic: Only identical texts are equal.
+        folding: For citext, the name of the locale that converts values to lowercase before they are compared.
+        version: The ICU version that computed the index keys, or "" if the order is that of the bytes.
+    """
+
+    collate: str = "C"
+    ctype: str = "C"
+    icu: str = ""
+    rules: str = ""
+    is_deterministic: bool = True
+    folding: str = ""
+    version: str = ""
+
+
+C_LOCALE = Locale()
+
+
 class Column(msgspec.Struct, frozen=True, kw_only=True):
     """A column of a table or view, or an attribute of a composite type.
 
@@ -107,6 +131,7 @@ class Column(msgspec.Struct, frozen=True, kw_only=True):
             type's default.
         fields: The attributes of the column's composite type, also for an array of or a domain over such a type. ALTER
             TYPE keeps them current.
+        locale: What `collation` means for a table's row keys. None if they hold the value's own bytes.
     """
 
     number: int
@@ -128,6 +153,7 @@ class Column(msgspec.Struct, frozen=True, kw_only=True):
     compressed: str = ""
     options: dict[str, str] = {}
     fields: tuple[Field, ...] = ()
+    locale: Locale | None = None
 
 
 IndexMethod = Literal["btree", "hash", "gin", "gist", "spgist", "hnsw", "ivfflat", "brin"]
@@ -139,6 +165,7 @@ class KeyPart(msgspec.Struct, frozen=True, kw_only=True):
 
     Attributes:
         collation: OID of the collation given with COLLATE, or 0 if it is the column's or the type's own.
+        locale: The locale by which the keys are ordered. None if they hold the value's own bytes.
     """
 
     number: int
@@ -149,6 +176,7 @@ class KeyPart(msgspec.Struct, frozen=True, kw_only=True):
     nulls_first: bool = False
     operator_class: str | None = None
     collation: int = 0
+    locale: Locale | None = None
 
 
 class Index(Record, frozen=True, kw_only=True, tag="index"):
@@ -169,6 +197,7 @@ class Index(Record, frozen=True, kw_only=True, tag="index"):
         method: The access method given with USING. All but gin are B-trees, unless `structure` says otherwise.
         structure: "inverted" for an index that is stored like a GIN index although its method is another. "none" for
             an index without entries, which only exists in the catalog because no structure would speed its queries up.
+        operators: For the index of an exclusion constraint, the operator of each key part.
         parent: OID of the partitioned table's index that this index of a partition is attached to, or 0.
     """
 
@@ -188,7 +217,21 @@ class Index(Record, frozen=True, kw_only=True, tag="index"):
     immediate: bool = True
     method: IndexMethod = "btree"
     structure: IndexStructure = ""
+    operators: tuple[str, ...] = ()
     parent: int = 0
+
+    @property
+    def entry_order(self) -> list[int]:
+        """Return the places of the key parts in the order in which entries hold them.
+
+        In the index of an exclusion constraint, the parts that are compared with = come first.
+        """
+        return sorted(range(len(self.key)), key=lambda place: self.operators[place : place + 1] != ("=",))
+
+    @property
+    def is_searchable(self) -> bool:
+        """Check whether the index is a B-tree whose entries are sorted by `key`."""
+        return self.is_ordered and (not self.operators or self.entry_order == [*range(len(self.key))])
 
     @property
     def is_inverted(self) -> bool:
@@ -225,15 +268,16 @@ class Index(Record, frozen=True, kw_only=True, tag="index"):
 class Constraint(msgspec.Struct, frozen=True, kw_only=True):
     """A table constraint.
 
-    `kind` is p (primary key), u (unique), c (check) or f (foreign key). NOT NULL is stored on the column instead.
+    `kind` is p (primary key), u (unique), c (check), f (foreign key) or x (exclusion). NOT NULL is stored on the column
+    instead. The `columns` of a check or exclusion constraint are all those that it reads.
     """
 
     oid: int
     name: str
-    kind: Literal["p", "u", "c", "f"]
+    kind: Literal["p", "u", "c", "f", "x"]
     columns: tuple[int, ...] = ()
     expression: str | None = None
-    index: int = 0  # OID of the backing index for p and u, or of the referenced index for f
+    index: int = 0  # OID of the backing index for p, u and x, or of the referenced index for f
     foreign_table: int = 0
     foreign_columns: tuple[int, ...] = ()
     on_update: Literal["a", "r", "c", "n", "d"] = "a"
@@ -518,6 +562,7 @@ class Database(Record, frozen=True, kw_only=True, tag="database"):
         settings: Defaults for all sessions in the database.
         default_settings: Defaults for all databases (ALTER ROLE ALL), with the lowest precedence. They are stored in
             the record of `postgres`.
+        locale: The locale of the collation "default".
     """
 
     connection_limit: int = -1
@@ -528,6 +573,7 @@ class Database(Record, frozen=True, kw_only=True, tag="database"):
 
     builtin_acls: tuple[BuiltinAcl, ...] = ()
     default_acls: tuple[DefaultAcl, ...] = ()
+    locale: Locale = C_LOCALE
 
 
 class PublishedRelation(msgspec.Struct, frozen=True, kw_only=True):
@@ -713,6 +759,12 @@ class SchemaMember(Record, frozen=True, kw_only=True):
         return None
 
 
+class Collation(SchemaMember, frozen=True, kw_only=True, tag="collation"):
+    """A collation: a name for a locale."""
+
+    locale: Locale
+
+
 class Parameter(msgspec.Struct, frozen=True, kw_only=True):
     """A parameter of a routine.
 
@@ -818,6 +870,7 @@ CatalogObject = (
     | UserType
     | Extension
     | Routine
+    | Collation
 )
 Relation = Table | View | Index | Sequence
 

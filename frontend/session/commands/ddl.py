@@ -8,6 +8,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterator
+from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
 from frontend.errors import unsupported
@@ -17,6 +18,7 @@ from frontend.session.commands.transactions import require_outside_block
 from frontend.sql.ddl import (
     aggregates,
     alter,
+    collations,
     comments,
     composites,
     databases,
@@ -109,7 +111,8 @@ class SessionEnvironment:
         planned.check_privileges()
         state = client.runner.start(planned, () if stored else self._arguments.values)
         batches: Iterator[Batch] = iter(planned.compiled.run(state))
-        return QueryRun(planned.bound.plan.columns, batches)
+        described = zip(planned.bound.plan.columns, planned.bound.columns, strict=True)
+        return QueryRun(tuple([replace(column, collation=shown.collation) for column, shown in described]), batches)
 
 
 def _create_schema(environment: DdlEnvironment, node: ast.CreateSchema) -> Steps:
@@ -145,6 +148,8 @@ _HANDLERS: dict[type[ast.Statement], Callable[[DdlEnvironment, Any], Steps]] = {
     ast.AlterEnum: user_types.alter_enum,
     ast.CreateComposite: composites.create_composite,
     ast.AlterComposite: composites.alter_composite,
+    ast.CreateCollation: collations.create_collation,
+    ast.RefreshCollation: collations.refresh_collation,
     ast.CreateRange: ranges.create_range,
     ast.CreateDomain: domains.create_domain,
     ast.AlterDomain: domains.alter_domain,

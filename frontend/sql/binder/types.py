@@ -16,6 +16,7 @@ from frontend.sql.parser import ast
 from frontend.sql.plan import logical
 from frontend.types import oids
 from frontend.types.characters import integer_modifier
+from frontend.types.collations import DEFAULT_COLLATION
 from frontend.types.pg_type import PgTypeRow, pg_type_rows, type_oids_by_name
 from frontend.types.ranges import MULTIRANGE_TYPES, RANGE_TYPES, RangeType
 from frontend.types.registry import LIKE_BUILT_IN, format_type, type_by_oid
@@ -212,7 +213,7 @@ class Types:
         else:
             return None
         return tuple(
-            logical.Column(id=0, name=column.name, type=column.type, typmod=column.typmod)
+            logical.Column(id=0, name=column.name, type=column.type, typmod=column.typmod, collation=column.collation)
             for column in columns
             if not column.dropped
         )
@@ -440,7 +441,8 @@ def _enum_fact(record: EnumType) -> PgTypeRow:
 def _array_fact(record: UserType) -> PgTypeRow:
     array = pg_type_rows()[oids.TEXTARRAY]
     oid = type_oids.array_of(record.oid)
-    collation = record.collation if isinstance(record, Domain) else 0
+    is_citext = record.oid == type_oids.CITEXT_OID
+    collation = record.collation if isinstance(record, Domain) else DEFAULT_COLLATION if is_citext else 0
     return array._replace(oid=oid, name="_" + record.name, element=record.oid, collation=collation, has_modifier=False)
 
 

@@ -35,8 +35,9 @@ from frontend.sql.plan import logical, walk
 from frontend.sql.plan.equivalence import has_hash
 from frontend.sql.plan.hashing import is_plain_equality
 from frontend.types import oids
+from frontend.types.collators import order_key
 from frontend.types.json_types import is_document
-from frontend.types.registry import hash_key, sort_key, type_by_oid
+from frontend.types.registry import hash_key, type_by_oid
 from storage.encoding.records import record_class
 from storage.optimizations import ENABLED
 
@@ -553,7 +554,7 @@ class Expressions:
     def _min_max(self, expression: logical.MinMax, scope: Scope) -> Binding:
         items = ", ".join([self.code(argument, scope) for argument in expression.arguments])
         chosen = values.greatest if expression.greatest else values.least
-        name = self.module.bind(partial(chosen, sort_key(expression.type)), "extreme")
+        name = self.module.bind(partial(chosen, order_key(expression.type, expression.collator)), "extreme")
         return Binding(f"{name}(({items},))", True)
 
     # ── lists ──────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -767,6 +768,7 @@ _VALUES: dict[type, Any] = {
     logical.CaseValue: Expressions._case_value,
     logical.Call: Expressions._call,
     logical.Cast: Expressions._cast,
+    logical.Collate: lambda compiler, expression, scope: compiler.value(expression.operand, scope),
     logical.ApplyTypmod: Expressions._apply_typmod,
     logical.BooleanOperation: Expressions._boolean,
     logical.Not: Expressions._not,

@@ -1,4 +1,4 @@
-"""Checks and actions of foreign keys and deferrable unique constraints.
+"""Checks and actions of foreign keys, and checks of deferrable unique and exclusion constraints.
 
 They run at the end of the statement, or at COMMIT if the constraint is deferred.
 
@@ -32,7 +32,7 @@ from frontend.sql.plan.value_identity import identity
 from frontend.transaction.transaction import EXCLUSIVE, KEY_SHARE
 from frontend.types import oids
 from storage.catalog.catalog import Catalog
-from storage.catalog.objects import Constraint, Index, Table
+from storage.catalog.objects import Constraint, Index, Locale, Table
 from storage.catalog.partitions import ancestors, column_numbers, leaves, row_converter
 from storage.catalog.type_oids import is_user_type
 from storage.encoding.keys import KeyColumn, column_encoder, prefix, successor
@@ -79,7 +79,10 @@ class AffectedConstraints:
         self.own = [
             constraint
             for constraint in target.checked_later
-            if changed is None or changed & set(constraint.columns) or self.follows_moves
+            if changed is None
+            or changed & set(constraint.columns)
+            or self.follows_moves
+            or (constraint.kind == "x" and target.generated)
         ]
         self.referencing = [
             (table, constraint)
@@ -233,8 +236,8 @@ def finish_statement(state: ExecutionState, queue: list[Work]) -> Yields:
                 check = PendingCheck(links.table, constraint, key, values, False)
                 if is_deferred(constraint, state.constraints_deferred):
                     state.deferred.append(check)
-                elif constraint.kind == "u":
-                    _check_unique(transaction, context, check)
+                elif constraint.kind != "f":
+                    _check_index(transaction, context, check)
                 elif parents is None:
                     _check_child_side(transaction, context, check, is_as_written)  # Hot path: no need to yield.
                 else:
@@ -265,7 +268,7 @@ def prefetch_checks(
     entries_at: list[bytes] = []
     for check in checks:
         table, constraint, values = check.table, check.constraint, check.values
-        if None in values:
+        if None in values or constraint.kind == "x":
             continue
         if constraint.kind == "u":
             entries_at.append(_entries_maker(table, catalog.index(constraint.index))(*values))
@@ -346,15 +349,15 @@ def check_deferred(transaction: Transaction, context: Context, deferred: list[An
             continue
         if not isinstance(check, PendingCheck):
             yield from check.check(transaction, context)
-        elif check.parent_side or check.constraint.kind == "u":
+        elif check.parent_side or check.constraint.kind != "f":
             yield from _check(transaction, context, check)
         else:
             parents.check(transaction, context, check)
 
 
 def _check(transaction: Transaction, context: Context, check: PendingCheck) -> Yields:
-    if check.constraint.kind == "u":
-        _check_unique(transaction, context, check)
+    if check.constraint.kind != "f":
+        _check_index(transaction, context, check)
     else:
         yield from _check_parent_side(transaction, context, check)
 
@@ -407,12 +410,29 @@ def _entries_maker(table: Table, index: Index) -> Callable[..., bytes]:
     """Return a cached function from a unique key's values to the common prefix of its index entries."""
     storage, made_for, make = _entries_makers.get(index.oid, (0, None, None))
     if make is None or made_for is not index or storage != table.storage:
-        columns = [KeyColumn(part.type, True, part.descending, part.nulls_first) for part in index.key]
+        columns = [key_types.part_column(part.type, part) for part in index.key]
         make = key_ranges.key_maker(prefix(table.storage, index.index_id), columns)
         if len(_entries_makers) >= CACHED_MAX:
             _entries_makers.clear()
         _entries_makers[index.oid] = table.storage, index, make
     return make
+
+
+def _check_index(transaction: Transaction, context: Context, check: PendingCheck) -> None:
+    """Check a deferrable unique or exclusion constraint for one row."""
+    if check.constraint.kind == "u":
+        _check_unique(transaction, context, check)
+    elif _is_as_checked(transaction, check):
+        catalog = context.catalog
+        made_for, writer = _exclusion_writers.get(check.table.oid, (None, None))
+        if writer is None or made_for is not catalog:
+            if len(_exclusion_writers) >= CACHED_MAX:
+                _exclusion_writers.clear()
+            writer = ChildTable(catalog, catalog.table(check.table.oid), context).writer
+            _exclusion_writers[check.table.oid] = catalog, writer
+        writer.exclusions[check.constraint.index].check(
+            transaction, writer.read(transaction, check.key), context, check.key
+        )
 
 
 def _check_unique(transaction: Transaction, context: Context, check: PendingCheck) -> None:
@@ -516,15 +536,12 @@ class ParentFinder:
         self._rows_at = prefix(parent.storage, 0)
         if set(parent.row_key) == set(numbers):
             parts = parent.row_key
-            columns = [KeyColumn(parent.columns[number - 1].type, nullable=False) for number in parts]
+            columns = key_types.row_key_columns(parent)
             self._make_key = key_ranges.key_maker(self._rows_at, columns)
         else:
             self.index = index = _unique_index(catalog, parent, constraint)
             parts = tuple([part.number for part in index.key])
-            columns = [
-                KeyColumn(parent.columns[part.number - 1].type, True, part.descending, part.nulls_first)
-                for part in index.key
-            ]
+            columns = [key_types.part_column(parent.columns[part.number - 1].type, part) for part in index.key]
             self._make_key = key_ranges.key_maker(prefix(parent.storage, index.index_id), columns)
         self._places = [numbers.index(number) for number in parts]
 
@@ -603,6 +620,9 @@ valid as long as the objects that it was built for are current.
 
 _entries_makers: dict[int, tuple[int, Index, Callable[..., bytes]]] = {}
 """Cache by index OID, validated like `_finders`."""
+
+_exclusion_writers: dict[int, tuple[Catalog, RowWriter]] = {}
+"""Cache by table OID, valid for one version of the catalog."""
 
 _decoders: dict[int, tuple[Table, Callable[[bytes], Row]]] = {}
 """Cache by table OID, validated like `_finders`."""
@@ -775,11 +795,15 @@ def _child_access_path(catalog: Catalog, child: Table, constraint: Constraint) -
     if not all(map(key_types.is_invertible, parent_types, key_types.types_of(child, constraint.columns))):
         return None
     wanted = set(constraint.columns)
-    if set(child.row_key[: len(wanted)]) == wanted:
-        numbers = list(child.row_key[: len(wanted)])
-        return _ChildPath(
-            None, numbers, [KeyColumn(child.columns[number - 1].type, nullable=False) for number in numbers]
-        )
+    parent = catalog.table(constraint.foreign_table)
+    referenced = dict(zip(constraint.columns, constraint.foreign_columns, strict=True))
+
+    def compares_like_parent(number: int, locale: Locale | None) -> bool:
+        return key_types.has_same_equality(locale, parent.columns[referenced[number] - 1].locale)
+
+    numbers = list(child.row_key[: len(wanted)])
+    if set(numbers) == wanted and all(compares_like_parent(each, child.columns[each - 1].locale) for each in numbers):
+        return _ChildPath(None, numbers, key_types.row_key_columns(child, len(wanted)))
     for index in catalog.indexes_of(child):
         parts = index.key[: len(wanted)]
         if (
@@ -789,11 +813,9 @@ def _child_access_path(catalog: Catalog, child: Table, constraint: Constraint) -
             or {part.number for part in parts} != wanted
         ):
             continue
-        if not index.is_ordered:
+        if not index.is_searchable or not all(compares_like_parent(part.number, part.locale) for part in parts):
             continue
-        columns = [
-            KeyColumn(child.columns[part.number - 1].type, True, part.descending, part.nulls_first) for part in parts
-        ]
+        columns = [key_types.part_column(child.columns[part.number - 1].type, part) for part in parts]
         return _ChildPath(index, [part.number for part in parts], columns)
     return None
 

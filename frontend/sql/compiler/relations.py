@@ -7,6 +7,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from contextlib import nullcontext
 from functools import partial
+from itertools import zip_longest
 from typing import Any
 
 from frontend.builtin import registry
@@ -21,7 +22,7 @@ from frontend.sql.plan.physical import OneTimeFilter, VirtualPath
 from frontend.sql.plan.virtual_relations import Condition, VirtualScanRequest
 from frontend.sql.plan.walk import produced_columns, references
 from frontend.transaction import locks
-from frontend.types.registry import hash_key
+from frontend.types.collators import equality_key
 from storage.encoding.records import record_class
 
 _ROW_LOCKS = {
@@ -397,7 +398,8 @@ def _recursive(cte: logical.CteDefinition, pipe: Pipeline, scope: Scope) -> None
     assert cte.recursive_step is not None
     if cte.distinct:
         function.line("seen = set(); key = None")
-        key_of = module.bind(operators.row_key_maker([hash_key(item.type) for item in cte.plan.columns]), "key_of")
+        keys = [equality_key(item.type, collator) for item, collator in zip_longest(cte.plan.columns, cte.collators)]
+        key_of = module.bind(operators.row_key_maker(keys), "key_of")
 
     def gather(plan: logical.Plan, inner: Scope) -> None:
         def consume(row: Scope) -> None:

@@ -40,6 +40,7 @@ from storage.catalog.catalog import Catalog
 from storage.catalog.objects import (
     AnyView,
     CatalogObject,
+    Collation,
     Column,
     CompositeType,
     Constraint,
@@ -166,8 +167,9 @@ class Removal:
                 for partition in relation.partitions:
                     yield DropTarget("relation", partition.table)
             elif isinstance(relation, Index):
-                if relation.constraint:
-                    yield DropTarget("constraint", relation.table, relation.constraint)
+                owning = DropTarget("constraint", relation.table, relation.constraint)
+                if relation.constraint and not (relation.operators and owning in self._causes):
+                    yield owning
                 for child in partitions_of(self.catalog, self.catalog.table(relation.table)):
                     copies = [index for index in self.catalog.indexes_of(child) if index.parent == item.oid]
                     yield from [DropTarget("relation", index.oid) for index in copies]
@@ -188,7 +190,7 @@ class Removal:
                 yield DropTarget("operator class", item.oid, type_oid)
         elif item.kind == "constraint" and not isinstance(objects[item.oid], Domain):
             constraint = self._constraint(item)
-            if constraint.kind in "pu":
+            if constraint.kind in "pux":
                 yield DropTarget("relation", constraint.index)
             owner = objects[item.oid]
             for child in partitions_of(self.catalog, owner) if isinstance(owner, Table) else ():
@@ -203,11 +205,11 @@ class Removal:
                 return
             yield from self._owned(table.oid, item.part)
             for constraint in table.constraints:
-                if item.part in constraint.columns:
+                if item.part in constraint.columns and constraint.kind != "x":
                     yield DropTarget("constraint", table.oid, constraint.oid)
             for index in self.catalog.indexes_of(table):
-                used = {part.number for part in index.key} | set(index.include) | self._expression_columns(table, index)
-                if item.part in used:
+                used = {part.number for part in index.key} | set(index.include)
+                if item.part in used or (not index.operators and item.part in self._expression_columns(table, index)):
                     yield DropTarget("relation", index.oid)
             yield DropTarget("default", table.oid, item.part)
 
@@ -254,6 +256,8 @@ class Removal:
                         yield DropTarget("extension", other.oid)
                     elif isinstance(other, SchemaMember) and other.schema == item.oid:
                         yield DropTarget("member", other.oid)
+            case "member" if isinstance(collation := objects[item.oid], Collation):
+                yield from self._collation_users(collation)
             case "type":
                 yield from self._type_users(item.oid)
             case "function":
@@ -297,6 +301,10 @@ class Removal:
                                 yield DropTarget("policy", other.oid, policy.oid)
                 if isinstance(table, Table):
                     yield from self._publication_entries(table, item.part)
+                    for constraint in table.constraints:
+                        parts = self.catalog.index(constraint.index).key if constraint.kind == "x" else ()
+                        if parts and item.part in set(constraint.columns) - {part.number for part in parts}:
+                            yield DropTarget("constraint", table.oid, constraint.oid)
                     if item.part in partition_keys.key_columns(self.environment, table):
                         yield DropTarget("relation", table.oid)
                     for oid in table.referenced_by:
@@ -372,6 +380,23 @@ class Removal:
                 for column in other.columns:
                     if not column.dropped and column.type in (relation.type, relation.array_type) and relation.type:
                         yield DropTarget("column", other.oid, column.number)
+
+    def _collation_users(self, collation: Collation) -> Iterator[DropTarget]:
+        """Yield the objects that have a collation or name it in stored SQL text."""
+        for other in self.catalog.objects.values():
+            columns = other.attributes if isinstance(other, CompositeType) else getattr(other, "columns", ())
+            numbers = [column.number for column in columns if column.collation == collation.oid and not column.dropped]
+            if isinstance(other, AnyView):
+                yield from [DropTarget("relation", other.oid)] * bool(numbers)
+            elif isinstance(other, Domain | UserRange) and other.collation == collation.oid:
+                yield DropTarget("type", other.oid)
+            elif isinstance(other, Index) and any(part.collation == collation.oid for part in other.key):
+                yield DropTarget("relation", other.oid)
+            else:
+                kind = "attribute" if isinstance(other, CompositeType) else "column"
+                yield from [DropTarget(kind, other.oid, number) for number in numbers]
+        schema = self.catalog.objects[collation.schema].name
+        yield from callers(self.catalog).get((schema, f"COLLATE {collation.name}"), ())
 
     def _type_users(self, oid: int) -> Iterator[DropTarget]:
         """Yield the objects that use a user-defined type or its array type, or name it in stored SQL text."""
@@ -636,7 +661,8 @@ def named_in_constants(catalog: Catalog) -> dict[str, list[DropTarget]]:
 def callers(catalog: Catalog) -> dict[tuple[str, str], dict[DropTarget, list[ast.Node]]]:
     """Map (schema, function name) to the objects whose stored text calls that function with a schema, and that text.
 
-    Stored text qualifies only functions outside pg_catalog. A constant with a cast is listed as ("", its text).
+    Stored text qualifies only functions outside pg_catalog. A constant with a cast is listed as ("", its text), and a
+    collation like a function "COLLATE name".
     """
     found: dict[tuple[str, str], dict[DropTarget, list[ast.Node]]] = {}
 
@@ -644,6 +670,8 @@ def callers(catalog: Catalog) -> dict[tuple[str, str], dict[DropTarget, list[ast
         for node in walk(tree):
             if isinstance(node, ast.FunctionCall) and len(node.names) == 2:
                 found.setdefault((node.names[0], node.names[1]), {}).setdefault(caller, []).append(tree)
+            elif len(written := ast.collation_of(node)) == 2:
+                found.setdefault((written[0], f"COLLATE {written[1]}"), {}).setdefault(caller, [])
             elif isinstance(node, ast.Cast) and isinstance(node.operand, ast.Constant):
                 constant = f"{quote_literal(str(node.operand.value))}::{node.type.names[-1]}"
                 found.setdefault(("", constant), {}).setdefault(caller, [])

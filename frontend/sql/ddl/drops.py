@@ -8,12 +8,12 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from frontend.errors import SqlError, unsupported
-from frontend.sql.ddl import extensions, names, policies, publications, routines, text_search, user_types
+from frontend.sql.ddl import collations, extensions, names, policies, publications, routines, text_search, user_types
 from frontend.sql.ddl.dependencies import DropTarget, Removal
 from frontend.sql.ddl.environment import as_generator
 from frontend.sql.ddl.sequences import is_identity
 from frontend.sql.system_catalog import registry
-from storage.catalog.objects import Index, Relation, Sequence, Table
+from storage.catalog.objects import Index, Relation, Sequence, Table, is_temporary
 
 if TYPE_CHECKING:
     from frontend.sql.ddl.environment import DdlEnvironment
@@ -25,7 +25,6 @@ _RELATIONS = frozenset(names.KIND_NAMES.values())
 # relations).
 _NEVER_EXISTING = {
     "foreign table": "foreign table",
-    "collation": "collation",
     "subscription": "subscription",
     "statistics": "statistics object",
     "foreign data wrapper": "foreign-data wrapper",
@@ -48,6 +47,9 @@ def drop(environment: DdlEnvironment, node: ast.Drop) -> str:
         return tag
     if node.kind in ("type", "domain"):
         user_types.drop_types(environment, node)
+        return tag
+    if node.kind == "collation":
+        collations.drop_collations(environment, node)
         return tag
     if node.kind == "extension":
         extensions.drop_extensions(environment, node)
@@ -139,6 +141,7 @@ def _drop_relations(environment: DdlEnvironment, node: ast.Drop) -> None:
         if (
             node.concurrently
             and isinstance(found, Index)
+            and not is_temporary(found.oid)
             and environment.draft.catalog.table(found.table).partition_key
         ):
             raise SqlError("0A000", f'cannot drop partitioned index "{found.name}" concurrently')

@@ -11,12 +11,12 @@ from collections.abc import Sequence as Items
 from typing import TYPE_CHECKING
 
 from frontend.access.acl import HISTORY
-from frontend.builtin import catalog_rows
 from frontend.builtin.extensions import EXTENSIONS
 from frontend.builtin.installed_extensions import extension_function
 from frontend.builtin.keywords import quote_identifier, quote_literal
 from frontend.sql.parser.ast import FunctionCall
 from frontend.sql.text_search import objects as text_search
+from frontend.types.collations import written_collation
 from storage.catalog.catalog import Catalog
 from storage.catalog.objects import (
     AnyView,
@@ -189,6 +189,8 @@ def constraint_definition(
                 text += f" INCLUDE ({column_list(table.columns, index.include)})"
             if isinstance(index, Index) and index.options:
                 text += f" WITH ({_options(index.options)})"
+        case "x":
+            text = _exclusion_definition(context, table, catalog.index(constraint.index), readable=readable)
         case _:
             target = catalog.table(constraint.foreign_table)
             text = (
@@ -209,6 +211,23 @@ def constraint_definition(
         text += " INITIALLY DEFERRED"
     if not constraint.validated:
         text += " NOT VALID"
+    return text
+
+
+def _exclusion_definition(context: Context, table: Table, index: Index, *, readable: bool) -> str:
+    parts = [
+        f"{key_definition(context, table, part, readable=readable)} WITH {operator}"
+        for part, operator in zip(index.key, index.operators, strict=True)
+    ]
+    text = f"EXCLUDE USING {index.method} ({', '.join(parts)})"
+    if index.include:
+        text += f" INCLUDE ({column_list(table.columns, index.include)})"
+    if index.options:
+        text += f" WITH ({_options(index.options)})"
+    if index.predicate is not None:
+        condition = expression_text(context, index.predicate)
+        condition = condition if _stands_alone(condition) else parenthesised(condition)
+        text += f" WHERE ({pretty(condition) if readable else condition})"
     return text
 
 
@@ -287,10 +306,6 @@ def _key_text(context: Context, table: Table, part: KeyPart, *, readable: bool =
     return text if _FUNCTION_CALL.match(text) and not text.startswith("(") else f"({text})"
 
 
-def _collation_name(oid: int) -> str:
-    return next(quote_identifier(row[1]) for row in catalog_rows.builtin_rows("pg_collation") if row[0] == oid)
-
-
 def _operator_class_text(context: Context, name: str) -> str:
     catalog = context.catalog
     for extension in catalog.extensions.values():
@@ -305,7 +320,7 @@ def key_definition(context: Context, table: Table, part: KeyPart, *, readable: b
     """Return one part of an index key or partition key, with its collation, operator class and order."""
     text = _key_text(context, table, part, readable=readable)
     if part.collation:
-        text += f" COLLATE {_collation_name(part.collation)}"
+        text += f" COLLATE {written_collation(context.catalog, part.collation, context.search_path)}"
     if part.operator_class:
         text += f" {_operator_class_text(context, part.operator_class)}"
     if part.descending:

@@ -26,6 +26,7 @@ from storage.catalog.objects import (
     SYS_SCHEMA_OID,
     AnyView,
     CatalogObject,
+    Collation,
     Column,
     CompositeType,
     Constraint,
@@ -61,6 +62,7 @@ POLICY_OID = 3256
 PUBLICATION_OID = 6104
 PUBLICATION_REL_OID = 6106
 PUBLICATION_NAMESPACE_OID = 6237
+COLLATION_OID = 3456
 TYPE_OID = 1247
 INT4_ARRAY_OID = 1007
 EXTENSION_OID = 3079
@@ -88,6 +90,8 @@ def class_of(item: CatalogObject) -> int:
             return NAMESPACE_OID
         case Publication():
             return PUBLICATION_OID
+        case Collation():
+            return COLLATION_OID
         case EnumType() | Domain() | CompositeType() | UserRange() | UserMultirange():
             return TYPE_OID
         case Role():
@@ -473,6 +477,14 @@ def operator_class_oid(part: KeyPart, method: str = "btree") -> int:
     return default_operator_class(part.type, method) or _EXTENDED_CLASSES[method] + default_operator_class(part.type)
 
 
+def operator_family_name(part: KeyPart, method: str) -> str:
+    """Return the name of the family of an index key column's operator class, which must be a built-in one."""
+    family = next(
+        row[5] for row in catalog_rows.builtin_rows("pg_opclass") if row[0] == operator_class_oid(part, method)
+    )
+    return str(next(row[2] for row in catalog_rows.builtin_rows("pg_opfamily") if row[0] == family))
+
+
 def extension_operator_classes(catalog: Catalog) -> Iterator[tuple[Extension, Row]]:
     """Yield (extension, pg_opclass row) for the operator classes of installed extensions.
 
@@ -543,7 +555,7 @@ def _pg_index(context: Context, objects: Objects) -> Iterator[Row]:
             item.unique,
             item.nulls_not_distinct,
             item.primary,
-            False,
+            bool(item.operators),
             constraint is None or not constraint.deferrable,
             table.clustered_on == item.oid,
             item.valid,
@@ -558,6 +570,14 @@ def _pg_index(context: Context, objects: Objects) -> Iterator[Row]:
             ", ".join(texts) if texts else None,
             item.predicate,
         )
+
+
+def _operator(name: str, part: KeyPart) -> int:
+    """Return the OID of the built-in operator that compares two values of a key part, or 0 if there is none."""
+    classes = {row[0]: row[6] for row in catalog_rows.builtin_rows("pg_opclass")}
+    operand = classes.get(default_operator_class(part.type), part.type)
+    operator = operator_named(name, operand, operand)
+    return 0 if operator is None else operator.oid
 
 
 def _equality(left: int, right: int) -> int:
@@ -586,7 +606,11 @@ def _is_partitioned(table: Table | Domain, constraint: Constraint) -> bool:
 def _constraint_row(catalog: Catalog, table: Table | Domain, constraint: Constraint) -> Row:
     is_foreign = constraint.kind == "f"
     keys: list[int] | None = list(constraint.columns)
-    primary_foreign = primary = foreign = None
+    primary_foreign = primary = foreign = operators = None
+    if constraint.kind == "x":
+        index = catalog.index(constraint.index)
+        keys = [part.number for part in index.key]
+        operators = [_operator(name, part) for name, part in zip(index.operators, index.key, strict=True)]
     if is_foreign:
         assert isinstance(table, Table)
         target = catalog.table(constraint.foreign_table)
@@ -623,7 +647,7 @@ def _constraint_row(catalog: Catalog, table: Table | Domain, constraint: Constra
         primary,
         foreign,
         list(constraint.on_delete_columns) or None,
-        None,
+        operators,
         constraint.expression,
     )
 
