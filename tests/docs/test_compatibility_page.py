@@ -70,20 +70,14 @@ REFUSED: dict[str, list[str]] = {
         "CREATE TYPE x AS RANGE (subtype = text, collation = unicode)"
     ],
     "Triggers": ["CREATE TRIGGER x BEFORE INSERT ON page_t FOR EACH ROW EXECUTE FUNCTION f()"],
-    "In `DO`: variables, loops, `RETURN`, `RAISE … USING`, `RAISE` with a condition name, and transaction control": [
-        "DO $$ DECLARE i int; BEGIN i := 1; END $$",
-        "DO $$ BEGIN FOR i IN 1..3 LOOP NULL; END LOOP; END $$",
-        "DO $$ BEGIN RETURN; END $$",
-        "DO $$ BEGIN RAISE NOTICE 'x' USING HINT = 'y'; END $$",
-        "DO $$ BEGIN RAISE division_by_zero; END $$",
-        "DO $$ BEGIN COMMIT; END $$",
+    "Functions in languages other than SQL and PL/pgSQL, and [a few features of routines](routines.md#not-supported)": [
+        "CREATE FUNCTION f(int) RETURNS int LANGUAGE internal AS 'int4abs'",
+        "CREATE FUNCTION f() RETURNS int LANGUAGE sql WINDOW AS 'SELECT 1'",
+        "CREATE FUNCTION f() RETURNS int LANGUAGE sql SET role = postgres AS 'SELECT 1'",
+        "CREATE AGGREGATE page_a (int ORDER BY int) (SFUNC = int4pl, STYPE = int)",
+        "DO $$ BEGIN COPY page_t TO STDOUT; END $$",
     ],
-    "User-defined functions and procedures": [
-        "CREATE FUNCTION f() RETURNS int LANGUAGE sql AS 'SELECT 1'",
-        "CREATE PROCEDURE p() LANGUAGE sql AS 'SELECT 1'",
-    ],
-    "User-defined aggregates, operators and casts": [
-        "CREATE AGGREGATE page_a (int) (SFUNC = int4pl, STYPE = int)",
+    "User-defined operators and casts": [
         "CREATE OPERATOR === (FUNCTION = int4eq, LEFTARG = int, RIGHTARG = int)",
         "CREATE CAST (int AS text) WITH INOUT",
     ],

@@ -19,13 +19,15 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from frontend.builtin.extensions import EXTENSIONS
-from frontend.builtin.installed_extensions import installed_functions, written_name
+from frontend.builtin.installed_extensions import installed_functions
 from frontend.builtin.keywords import quote_identifier, quote_literal
+from frontend.builtin.lookup import written_name
 from frontend.builtin.procs import proc_by_oid
 from frontend.errors import SqlError
 from frontend.sql.binder.types import Types
 from frontend.sql.ddl import constraints, names, partition_keys
 from frontend.sql.ddl.attributes import dropped_column, refresh_column_fields
+from frontend.sql.ddl.routine_calls import calls_of
 from frontend.sql.ddl.sequences import regclass_literal, regclass_literals
 from frontend.sql.ddl.stored_texts import names_type
 from frontend.sql.deparse.stored_text import parse_view, parsed_expression, walk
@@ -193,7 +195,7 @@ class Removal:
                 yield DropTarget("relation", relation_oid)
             for type_oid in sorted({type_oid for _, type_oid in self._classed_indexes(item.oid)}):
                 yield DropTarget("operator class", item.oid, type_oid)
-        elif item.kind == "constraint":
+        elif item.kind == "constraint" and not isinstance(objects[item.oid], Domain):
             constraint = self._constraint(item)
             if constraint.kind in "pux":
                 yield DropTarget("relation", constraint.index)
@@ -249,6 +251,7 @@ class Removal:
         objects = self.catalog.objects
         if item.kind in ("member", "extension"):
             yield from self._text_search_users(objects[item.oid])
+        yield from self._routine_dependencies(item)
         match item.kind:
             case "schema":
                 for other in objects.values():
@@ -322,6 +325,24 @@ class Removal:
                             text = column.default or ""
                             if item.part in expressions.columns_of_text(self.environment, text, table):
                                 yield DropTarget("column", table.oid, column.number)
+
+    def _routine_dependencies(self, item: DropTarget) -> Iterator[DropTarget]:
+        """Yield the routines that depend on `item`, and if that is a routine, the objects that call it."""
+        catalog = self.catalog
+        used = catalog.objects.get(item.oid) if item.kind in ("member", "relation", "type") else None
+        for routine in catalog.all_members(Routine):
+            if used is None:
+                is_user = (item.oid, item.part) in routine.column_uses if item.kind == "column" else False
+            else:
+                kinds = [routine.type, *[each.type for each in routine.parameters], *dict(routine.state_types).values()]
+                owners = [catalog.user_type(oid) or catalog.relation_of_type(oid) for oid in kinds]
+                is_user = used in owners or item.oid in (*routine.depends_on, *dict(routine.support).values())
+            if is_user:
+                yield DropTarget("member", routine.oid)
+        if isinstance(used, Routine):
+            for caller, trees in callers(catalog).get((catalog.objects[used.schema].name, used.name), {}).items():
+                if any(calls_of(self.environment, used, catalog.objects[caller.oid], tree) for tree in trees):
+                    yield caller
 
     def _text_search_users(self, item: CatalogObject) -> Iterator[DropTarget]:
         """Yield the objects that use `item`, if it is a text search object or the extension unaccent."""
@@ -483,8 +504,15 @@ class Removal:
         column = f"column {quote_identifier(relation.columns[item.part - 1].name)} of {whole}"
         return f"default value for {column}" if item.kind == "default" else column
 
+    def _describe_cause(self, item: DropTarget) -> str:
+        cause, user = self._causes[item], self.catalog.objects[item.oid]
+        used = self.catalog.objects[cause.oid] if cause.kind == "relation" else None
+        if isinstance(user, Routine) and isinstance(used, Table | View) and used.oid not in user.depends_on:
+            return f"type {Types(self.catalog).written(used.type, self.environment.context.search_path)}"
+        return self.describe(cause)
+
     def _refusal(self, others: list[DropTarget]) -> SqlError:
-        lines = [f"{self.describe(item)} depends on {self.describe(self._causes[item])}" for item in others]
+        lines = [f"{self.describe(item)} depends on {self._describe_cause(item)}" for item in others]
         if len(lines) > NOTICE_LINES_MAX:
             extra = len(lines) - NOTICE_LINES_MAX
             lines = [
@@ -637,24 +665,23 @@ def named_in_constants(catalog: Catalog) -> dict[str, list[DropTarget]]:
 
 
 @lru_cache(maxsize=1)
-def callers(catalog: Catalog) -> dict[tuple[str, str], list[DropTarget]]:
-    """Map (schema, function name) to the objects whose stored text calls that function with a schema.
+def callers(catalog: Catalog) -> dict[tuple[str, str], dict[DropTarget, list[ast.Node]]]:
+    """Map (schema, function name) to the objects whose stored text calls that function with a schema, and that text.
 
     Stored text qualifies only functions outside pg_catalog. A constant with a cast is listed as ("", its text), and a
     collation like a function "COLLATE name".
     """
-    found: dict[tuple[str, str], list[DropTarget]] = {}
+    found: dict[tuple[str, str], dict[DropTarget, list[ast.Node]]] = {}
 
     def look(caller: DropTarget, tree: ast.Node) -> None:
         for node in walk(tree):
             if isinstance(node, ast.FunctionCall) and len(node.names) == 2:
-                found.setdefault((node.names[0], node.names[1]), []).append(caller)
+                found.setdefault((node.names[0], node.names[1]), {}).setdefault(caller, []).append(tree)
             elif len(written := ast.collation_of(node)) == 2:
-                found.setdefault((written[0], f"COLLATE {written[1]}"), []).append(caller)
+                found.setdefault((written[0], f"COLLATE {written[1]}"), {}).setdefault(caller, [])
             elif isinstance(node, ast.Cast) and isinstance(node.operand, ast.Constant):
-                found.setdefault(("", f"{quote_literal(str(node.operand.value))}::{node.type.names[-1]}"), []).append(
-                    caller
-                )
+                constant = f"{quote_literal(str(node.operand.value))}::{node.type.names[-1]}"
+                found.setdefault(("", constant), {}).setdefault(caller, [])
 
     for item in catalog.objects.values():
         if isinstance(item, AnyView):
@@ -663,7 +690,12 @@ def callers(catalog: Catalog) -> dict[tuple[str, str], list[DropTarget]]:
             for text in (item.predicate, *[part.expression for part in item.key]):
                 if text is not None:
                     look(DropTarget("relation", item.oid), parsed_expression(text))
+        elif isinstance(item, Routine):
+            for text in filter(None, [parameter.default for parameter in item.parameters]):
+                look(DropTarget("member", item.oid), parsed_expression(text))
         elif isinstance(item, Domain):
+            if item.default is not None:
+                look(DropTarget("type", item.oid), parsed_expression(item.default))
             for constraint in item.constraints:
                 if constraint.expression is not None:
                     look(DropTarget("constraint", item.oid, constraint.oid), parsed_expression(constraint.expression))

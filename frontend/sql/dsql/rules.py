@@ -68,7 +68,7 @@ STATEMENTS = frozenset({
     "SetConstraints", "Set", "Reset", "Show", "Deallocate", "CreateTable", "CreateIndex", "CreateView", "CreateSchema",
     "CreateSequence", "CreateDomain", "AlterTable", "AlterSequence", "AlterDomain", "Rename", "SetSchema", "SetOwner",
     "Drop", "Comment", "Vacuum", "CreateRole", "AlterRole", "AlterRoleSetting", "DropRole", "Grant", "GrantRole",
-    "AlterDefaultPrivileges", "IamGrant",
+    "AlterDefaultPrivileges", "IamGrant", "CreateRoutine", "AlterRoutine",
 })  # fmt: skip
 """The classes of the statements that DSQL runs in some form. A statement that Boreal gains is refused until listed."""
 
@@ -110,7 +110,7 @@ _STATEMENT_NAMES = {
     "AlterDatabase": "AlterDatabaseSet", "CloseCursor": "ClosePortal", "Checkpoint": "CheckPoint",
     "ALTER SYSTEM": "AlterSystem", "CREATE TABLESPACE": "CreateTableSpace", "CREATE RULE": "Rule",
     "CREATE FOREIGN TABLE": "CreateForeignTable", "CREATE SUBSCRIPTION": "CreateSubscription",
-    "CREATE AGGREGATE": "Define", "CREATE TEXT SEARCH CONFIGURATION": "Define",
+    "CreateAggregate": "Define", "CREATE TEXT SEARCH CONFIGURATION": "Define",
     "CREATE TEXT SEARCH DICTIONARY": "Define", "CreateCollation": "Define", "RefreshCollation": "AlterCollation",
 }  # fmt: skip
 """DSQL names a statement after PostgreSQL's parse node. These are the names that differ from Boreal's."""
@@ -144,6 +144,11 @@ def _statement_name(node: ast.Statement) -> str | None:
     if isinstance(node, ast.UnsupportedStatement):
         return _STATEMENT_NAMES.get(node.name)  # Boreal's own refusal serves for the others
     return None if name in STATEMENTS else _STATEMENT_NAMES.get(name, name)
+
+
+def _language(node: ast.CreateRoutine) -> str | None:
+    named = [str(option.value).lower() for option in node.clauses.options if option.name == "language"]
+    return next((name for name in named if name != "sql"), None)
 
 
 def _transaction_statement(node: ast.Transaction) -> str | None:
@@ -272,8 +277,9 @@ SYNTAX_RULES = (
     Rule("`DO`", "DO with language {} not supported", ast.Do, lambda node: node.language or "plpgsql"),
     Rule("`CREATE TRIGGER`", "CREATE TRIGGER not supported", ast.UnsupportedStatement,
          lambda node: node.name in ("CREATE TRIGGER", "CREATE CONSTRAINT TRIGGER")),
-    Rule("`CREATE PROCEDURE`", "PROCEDURE is not supported", ast.UnsupportedStatement,
-         lambda node: node.name == "CREATE PROCEDURE"),
+    Rule("`CREATE PROCEDURE`", "PROCEDURE is not supported", ast.CreateRoutine, lambda node: node.kind == "procedure"),
+    Rule("`CREATE FUNCTION` in a language other than SQL", "CREATE FUNCTION with language {} not supported",
+         ast.CreateRoutine, _language),
     Rule("Any statement that is not listed below, such as `TRUNCATE`, `LISTEN`, `DECLARE` or `CREATE EXTENSION`",
          "unsupported statement: {}", ast.Statement, _statement_name),
     _inferred("`DEALLOCATE` of a single statement", "DEALLOCATE with a name not supported", ast.Deallocate,

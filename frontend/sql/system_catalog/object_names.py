@@ -9,8 +9,8 @@ from __future__ import annotations
 from functools import cache
 
 from frontend.builtin import catalog_rows
-from frontend.builtin.installed_extensions import written_name
 from frontend.builtin.keywords import quote_identifier
+from frontend.builtin.lookup import written_name
 from frontend.builtin.procs import operator_by_oid, operator_named, operators_by_name, proc_by_oid, procs_by_name
 from frontend.errors import SqlError
 from frontend.evaluation.context import Context

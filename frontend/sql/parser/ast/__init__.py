@@ -143,6 +143,18 @@ from frontend.sql.parser.ast.roles import (
     Privilege,
     ReassignOwned,
 )
+from frontend.sql.parser.ast.routines import (
+    AggregateOption,
+    AlterRoutine,
+    CreateAggregate,
+    CreateRoutine,
+    ProcedureArguments,
+    RoutineOptions,
+    RoutineParameter,
+    SetFromCurrent,
+    is_job_wait,
+    query_of_call,
+)
 from frontend.sql.parser.ast.session import (
     Call,
     CloseCursor,
@@ -222,6 +234,8 @@ __all__ = [
     "FrameBound", "FrameBoundKind", "FromItem", "FunctionCall", "FunctionItem", "FunctionItemCall", "FunctionSignature",
     "Grant", "GrantRole", "Grouping", "GroupingSet", "IamGrant", "In", "Index", "IndexElement", "Insert",
     "InsertColumn",
+    "AggregateOption", "AlterRoutine", "CreateAggregate", "CreateRoutine", "ProcedureArguments", "RoutineOptions",
+    "RoutineParameter", "SetFromCurrent",
     "IntoTable", "IsTest", "JoinItem", "JsonConstructor", "JsonFormat", "JsonTest", "LiftedKind", "Like", "Listen",
     "Lock", "Locking", "Merge", "MergeWhen", "MinMax", "NamedArgument", "Node", "Notify", "NullIf", "OnConflict",
     "Operator", "OperatorName", "Option", "Parameter", "PartitionBound", "PartitionBy", "PartitionElement",
@@ -233,6 +247,6 @@ __all__ = [
     "Statement", "SubqueryExpression", "SubqueryItem", "Subscript", "TableItem", "TableLike", "TableSample", "Target",
     "Transaction", "TransactionModes", "Truncate", "TypeName", "Unlisten", "UnsupportedStatement", "Update", "Vacuum",
     "VacuumTarget", "When", "WindowDefinition", "With", "has_star", "collation_of",
-    "is_transaction_exit", "nodes", "same",
+    "is_transaction_exit", "nodes", "same", "is_job_wait", "query_of_call",
 ]  # fmt: skip
 __all__ += ["AlterTextSearchDictionary", "AlterTextSearchMapping", "CreateTextSearch"]
