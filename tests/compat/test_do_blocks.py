@@ -51,7 +51,7 @@ def test_concurrent_blocks_lose_no_updates(boreal: Server) -> None:
 
 
 UNSUPPORTED = [
-    "CREATE FUNCTION f() RETURNS int RETURN 1",
+    "CREATE FUNCTION f(int) RETURNS int LANGUAGE internal AS 'int4abs'",
     "EXECUTE 'CREATE TEMP TABLE heir () INHERITS (t)'",
     "PERFORM '1'::money",
     "PERFORM pg_input_is_valid('[0:1]={1,2}', 'int[]')",
@@ -66,8 +66,6 @@ UNSUPPORTED = [
     "DELETE FROM pg_enum WHERE false",
     "SET LOCAL standard_conforming_strings = off",
     "SET LOCAL password_encryption = md5",
-    "SELECT true INTO found",
-    "IF 1 THEN NULL; END IF",
 ]
 
 

@@ -53,7 +53,7 @@ def bind_aggregate(
     is_compared = node.distinct or proc.name in ("min", "max")
     call = logical.AggregateCall(
         proc_oid=proc.oid,
-        signature=with_collation(query.binding, signature(proc.oid), arguments),
+        signature=with_collation(query.binding, signature(proc), arguments),
         collators=tuple([collator_for(query.binding, [item]) for item in arguments]) if is_compared else (),
         arguments=tuple(arguments),
         type=result,
@@ -141,7 +141,7 @@ def bind_ordered_set(
         keys = tuple([replace(key, collator=collator_for(binding, [key.expression, value])) for key, value in compared])
     call = logical.AggregateCall(
         proc_oid=proc.oid,
-        signature=with_collation(binding, signature(proc.oid), sorted_values),
+        signature=with_collation(binding, signature(proc), sorted_values),
         arguments=tuple([key.expression for key in keys]),
         type=result,
         filter=bind_filter(query, node),
@@ -355,7 +355,7 @@ class Grouping:
             columns.insert(len(keys) + len(calls), member)
             calls.append(
                 logical.AggregateCall(
-                    proc_oid=any_value.oid, signature=signature(any_value.oid), arguments=(value,), type=value.type
+                    proc_oid=any_value.oid, signature=signature(any_value), arguments=(value,), type=value.type
                 )
             )
             is_grouped = logical.NullTest(type=oids.BOOL, operand=reference(columns[place]), negated=True)
