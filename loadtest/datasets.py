@@ -29,7 +29,8 @@ def loaded_servers(
     """
     with ExitStack() as stack:
         homes = [None if directory is None else directory / name for name in ("boreal", "postgresql")]
-        servers = [stack.enter_context(boreal_server(kept=homes[0]))]
+        # Results are compared with PostgreSQL's, which has the locale C.
+        servers = [stack.enter_context(boreal_server(environment={"BOREAL_LOCALE": "C"}, kept=homes[0]))]
         if not boreal_alone:
             servers.append(stack.enter_context(postgresql_server(homes[1])))
         for target, home in zip(servers, homes, strict=False):

@@ -65,6 +65,7 @@ PRODUCTS = (
     Product("llamaindex", "llamaindex_vectors.py", ("llama-index-vector-stores-postgres",)),
     Product("wagtail", "wagtail_search.py", ("wagtail", "psycopg[binary]")),
     Product("miniflux", "miniflux_feeds.py", ("miniflux",), on_path="miniflux"),
+    Product("synapse", "synapse_rooms.py", ("matrix-synapse", "psycopg2-binary")),
     Product("pgadmin", "pgadmin_browser.py", ("pgadmin4",)),
     Product("postgres_exporter", "exporter_scrape.py", ("psycopg[binary]",), on_path="prometheus-postgres-exporter"),
     Product("postgraphile", "postgraphile_api.mjs", ("postgraphile@4", "pg")),
