@@ -20,6 +20,7 @@ if TYPE_CHECKING:
     from contextlib import AbstractContextManager
 
     from frontend.evaluation.system_information import SystemInformation
+    from frontend.evaluation.trigger_data import TriggerData
     from storage.catalog.catalog import Catalog
 
 
@@ -93,6 +94,10 @@ class Context(Protocol):
 
     @property
     def database_name(self) -> str: ...
+
+    @property
+    def firing(self) -> list[TriggerData]:
+        """Return the stack of triggers whose functions are running, outermost first."""
 
     @property
     def backend_pid(self) -> int: ...

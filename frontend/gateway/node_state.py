@@ -399,6 +399,7 @@ class Gateway:
             settings.get("datestyle"),
             settings.get("intervalstyle"),
             settings.get("row_security"),
+            settings.get("session_replication_role"),
             settings.get(READ_ONLY_SESSION),
             settings.get("restrict_nonsystem_relation_kind"),
         )

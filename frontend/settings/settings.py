@@ -529,6 +529,11 @@ EFFECTIVE: tuple[Definition, ...] = (
     )),
     Definition("row_security", "on", _boolean, "When off, a statement that row security policies would affect fails."),
     Definition("search_path", '"$user", public', _search_path, "Schemas searched for unqualified names."),
+    Definition(
+        "session_replication_role", "origin", _choice,
+        "With replica, foreign keys are not enforced, and only REPLICA and ALWAYS triggers fire.",
+        values=("origin", "replica", "local"),
+    ),
     Definition("statement_timeout", "0", _integer, "Ends a statement that takes longer.", unit="ms"),
     Definition("tcp_keepalives_count", "6", _socket_option, "How many keep-alives may go unanswered."),
     Definition(

@@ -223,12 +223,13 @@ class Index(Record, frozen=True, kw_only=True, tag="index"):
 class Constraint(msgspec.Struct, frozen=True, kw_only=True):
     """A table constraint.
 
-    `kind` is p (primary key), u (unique), c (check) or f (foreign key). NOT NULL is stored on the column instead.
+    `kind` is p (primary key), u (unique), c (check), f (foreign key) or t (constraint trigger, stored in its `Trigger`).
+    NOT NULL is stored on the column instead.
     """
 
     oid: int
     name: str
-    kind: Literal["p", "u", "c", "f"]
+    kind: Literal["p", "u", "c", "f", "t"]
     columns: tuple[int, ...] = ()
     expression: str | None = None
     index: int = 0  # OID of the backing index for p and u, or of the referenced index for f
@@ -269,6 +270,43 @@ class Policy(msgspec.Struct, frozen=True, kw_only=True):
     comment: str | None = None
 
 
+class Trigger(msgspec.Struct, frozen=True, kw_only=True):
+    """A trigger of a table or view.
+
+    Attributes:
+        function: pg_proc OID of a routine or of a built-in trigger function.
+        operations: Some of "INSERT", "DELETE", "UPDATE" and "TRUNCATE", in this order.
+        columns: Attribute numbers of UPDATE OF.
+        condition, condition_columns: Canonical SQL text of WHEN, and the attribute numbers that it names.
+        old_table, new_table: The names of the transition tables, or "".
+        enabled: As in pg_trigger.tgenabled: O unless session_replication_role is replica, R only then, A always,
+            D never.
+        constraint, foreign_table: A constraint trigger's constraint, and the OID of the table named by its FROM.
+    """
+
+    oid: int
+    name: str
+    function: int
+    timing: Literal["BEFORE", "AFTER", "INSTEAD OF"]
+    operations: tuple[str, ...]
+    per_row: bool = False
+    columns: tuple[int, ...] = ()
+    condition: str | None = None
+    condition_columns: tuple[int, ...] = ()
+    arguments: tuple[str, ...] = ()
+    old_table: str = ""
+    new_table: str = ""
+    enabled: str = "O"
+    constraint: Constraint | None = None
+    foreign_table: int = 0
+    comment: str | None = None
+
+    @property
+    def columns_used(self) -> set[int]:
+        """Return the attribute numbers of the columns that the trigger depends on."""
+        return {*self.columns, *self.condition_columns}
+
+
 class Table(Record, frozen=True, kw_only=True, tag="table"):
     """A table.
 
@@ -286,6 +324,9 @@ class Table(Record, frozen=True, kw_only=True, tag="table"):
         constraints: Ordered by name.
         referenced_by: OIDs of the tables with foreign keys that reference this table.
         policies: Ordered by name. They apply if `row_security` is on, and to the owner too if it is forced.
+        triggers: Ordered by name.
+        disabled_constraints: OIDs of the foreign keys, from or to this table, that its writers ignore because of
+            DISABLE TRIGGER ALL.
         clustered_on: As set by ALTER TABLE, kept for display only.
         replica_identity: How CDC consumers identify a changed row, as in pg_class.relreplident: d the primary key, n
             nothing, f the whole row, i the key of `replica_index` (which may have been dropped since).
@@ -307,12 +348,19 @@ class Table(Record, frozen=True, kw_only=True, tag="table"):
     row_security: bool = False
     row_security_forced: bool = False
     policies: tuple[Policy, ...] = ()
+    triggers: tuple[Trigger, ...] = ()
+    disabled_constraints: tuple[int, ...] = ()
     clustered_on: int = 0
     replica_identity: str = "d"
     replica_index: int = 0
     generation: int = 0
     unlogged: bool = False
     on_commit: Literal["", "delete rows", "drop"] = ""
+
+    @property
+    def all_constraints(self) -> list[Constraint]:
+        """Return `constraints`, followed by those of constraint triggers."""
+        return [*self.constraints, *[each.constraint for each in self.triggers if each.constraint is not None]]
 
     @property
     def primary_key(self) -> Constraint | None:
@@ -342,6 +390,11 @@ class View(Record, frozen=True, kw_only=True, tag="view"):
     column_uses: tuple[tuple[int, int], ...] = ()  # (relation OID, attribute number) of the columns its query reads
     grouped_keys: tuple[int, ...] = ()  # OIDs of the primary keys that allow the query to select ungrouped columns
     options: dict[str, str] = {}
+    triggers: tuple[Trigger, ...] = ()  # ordered by name
+
+    def has_instead_trigger(self, operation: str) -> bool:
+        """Check whether an INSTEAD OF trigger performs `operation`: "INSERT", "UPDATE" or "DELETE"."""
+        return any(each.timing == "INSTEAD OF" and operation in each.operations for each in self.triggers)
 
 
 class MaterializedView(Table, frozen=True, kw_only=True, tag="materialized view"):

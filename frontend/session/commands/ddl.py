@@ -14,6 +14,7 @@ from frontend.errors import unsupported
 from frontend.evaluation.safepoints import SUSPENDABLE
 from frontend.offload.tasks import TICK, Signal
 from frontend.session.commands.transactions import require_outside_block
+from frontend.sql.compiler.foreign_keys import pending_checks
 from frontend.sql.ddl import (
     alter,
     comments,
@@ -37,6 +38,7 @@ from frontend.sql.ddl import (
     schemas,
     sequences,
     tables,
+    triggers,
     truncate,
     user_types,
     vacuum_analyze,
@@ -46,7 +48,7 @@ from frontend.sql.ddl.draft import CatalogDraft
 from frontend.sql.ddl.environment import Batch, DdlEnvironment, QueryRun, Steps
 from frontend.sql.dsql import checks
 from frontend.sql.dsql.transaction import StrictTransaction
-from frontend.sql.executor.state import Sleep
+from frontend.sql.executor.state import ExecutionState, Sleep
 from frontend.sql.parser import ast
 
 if TYPE_CHECKING:
@@ -91,7 +93,11 @@ class SessionEnvironment:
 
     def has_deferred_checks(self, table: int) -> bool:
         """Check whether the table with this OID has constraint checks deferred until COMMIT."""
-        return any(check.table.oid == table for check in self._client.block.deferred)
+        return any(check.table.oid == table for check in pending_checks(self._client.block.deferred))
+
+    def execution(self) -> ExecutionState:
+        """Return a new execution state in the current transaction."""
+        return self._client.runner.execution(())
 
     def run_query(self, query: ast.Statement, *, stored: bool = False) -> QueryRun:
         """Plan and start a query, as for CREATE TABLE AS."""
@@ -135,6 +141,7 @@ _HANDLERS: dict[type[ast.Statement], Callable[[DdlEnvironment, Any], Steps]] = {
     ast.Comment: comments.comment,
     ast.CreatePolicy: policies.create_policy,
     ast.AlterPolicy: policies.alter_policy,
+    ast.CreateTrigger: triggers.create_trigger,
     ast.CreateEnum: user_types.create_enum,
     ast.AlterEnum: user_types.alter_enum,
     ast.CreateComposite: composites.create_composite,

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 from frontend.errors import SqlError, unsupported
 from frontend.offload.tasks import TICK, Interrupted, Signal
 from frontend.session.state import as_of
-from frontend.sql.compiler.foreign_keys import NO_ACTION
+from frontend.sql.compiler.triggers import NO_ACTION
 from frontend.sql.parser import ast
 from frontend.wire.codec import messages
 from storage.catalog.objects import Table
@@ -217,7 +217,7 @@ def _constraint_oids(client: Client, name: ast.RelationName, deferred: bool) -> 
             constraint
             for item in catalog.objects.values()
             if isinstance(item, Table) and schema is not None and item.schema == schema.oid
-            for constraint in item.constraints
+            for constraint in item.all_constraints
             if constraint.name == name.name
         ]
         if deferred and not all(constraint.deferrable for constraint in found):

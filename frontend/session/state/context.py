@@ -26,6 +26,7 @@ from frontend.wire.codec import messages
 from storage.catalog.objects import Role, is_temporary
 
 if TYPE_CHECKING:
+    from frontend.evaluation.trigger_data import TriggerData
     from collections.abc import Iterator, Sequence
 
     from frontend.evaluation.system_information import SystemInformation
@@ -69,7 +70,7 @@ class SessionContext:
         "_bytea_output", "_date_style", "_extra_float_digits", "_first_schema", "_interval_style", "_path", "_path_key",
         "_principal", "_scope", "_scope_key", "_settings_version", "_zone", "block", "connection", "gateway",
         "login_role_oid", "notices", "random", "role_oid", "sequences", "session_role_oid", "settings", "statement_us",
-        "system", "transaction_us", "is_read_only_session",
+        "system", "transaction_us", "is_read_only_session", "firing",
     )  # fmt: skip
 
     system: SystemInformation
@@ -104,6 +105,7 @@ class SessionContext:
         self._path_key: object = None
         self._first_schema = ""
         self._principal: Principal | None = None
+        self.firing: list[TriggerData] = []
         self._scope = 0
         self._scope_key: object = None
 

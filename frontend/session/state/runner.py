@@ -28,6 +28,7 @@ from frontend.offload.interruptible import Work, offloaded_to
 from frontend.offload.offloadable import run_offloadable
 from frontend.offload.tasks import PARK, TICK
 from frontend.session.state.retry import is_region_conflict
+from frontend.sql.compiler.triggers import Event
 from frontend.sql.executor.state import ExecutionState
 from frontend.sql.plan.logical import LockRows
 from frontend.sql.plan.walk import walk
@@ -225,9 +226,14 @@ class Runner:
         block, tasks = self._block, self.session.tasks
         block.may_retry = False
         while block.deferred:
+            if any(isinstance(check, Event) for check in block.deferred):
+                # Triggers write, so they are retried like a statement. `until_committed` may still undo the one before.
+                earlier = dict(block.restorers)
+                yield from self.execute(self._check_deferred)
+                block.restorers.update(earlier)
+                continue
             try:
-                for _ in block.check_deferred():
-                    yield TICK
+                yield from self._check_deferred()
             except LockConflict as conflict:
                 yield from self._retry.wait(conflict)
         decided: list[SqlError | None] = []
@@ -246,6 +252,10 @@ class Runner:
         tasks.uninterruptible = False
         if decided[0] is not None:
             raise decided[0]
+
+    def _check_deferred(self) -> Generator[Signal, None, None]:
+        for _ in self._block.check_deferred():
+            yield TICK
 
     # ── plans in a task ───────────────────────────────────────────────────────────────────────────────────────────────
 

@@ -490,8 +490,8 @@ class TransactionBlock:
         transaction = self.transaction
         assert transaction is not None
         self.draft = None
-        self.deferred.clear()
         self.restore_session()
+        self.deferred.clear()
         self._undo_participants(None, runs_again=True)
         transaction.restart(self._view.snapshot)
         self.snapshot_catalog = self.newest_catalog
@@ -633,15 +633,15 @@ class TransactionBlock:
             deferred: Whether each constraint is deferred, by OID. The key None stands for all constraints.
         """
         modes = deferred if None in deferred else self.constraints_deferred | deferred
-        if self.deferred and not all(deferred.values()):
-            yield from self._run_checks(
-                check_no_longer_deferred(self.current(), self.context, self.deferred, modes, keep=bool(self.savepoints))
-            )
         self.restorers.setdefault(
             "constraints", partial(setattr, self, "constraints_deferred", self.constraints_deferred)
         )
         self.constraints_deferred = modes
         self.is_used = True
+        if self.deferred and not all(deferred.values()):
+            yield from self._run_checks(
+                check_no_longer_deferred(self.current(), self.context, self.deferred, modes, keep=bool(self.savepoints))
+            )
 
     def enlist_participants(self) -> None:
         """Arrange for LISTEN state and advisory locks (`participants`) to be notified when the transaction ends.
@@ -860,6 +860,8 @@ class TransactionBlock:
     def _run_checks(self, checks: Iterable[object]) -> Generator[object, None, None]:
         """Run a generator of deferred checks. If it raises LockConflict, they all remain pending."""
         transaction, pending = self.current(), self.deferred[:]
+        restore = partial(self.deferred.__setitem__, slice(None), pending[: self._deferred_before])
+        self.restorers.setdefault("deferred", restore)
         lock_count = len(transaction.locks)
         # Others may commit while a check waits for a row or for its lock.
         may_be_stale = transaction.has_remote_locks or (transaction.takes_locks and transaction.store.is_remote)

@@ -39,7 +39,7 @@ from frontend.session.system.hba_views import mapping_rows, rule_rows
 from frontend.session.system.slot_functions import SlotFunctions
 from frontend.settings.privileges import may_examine
 from frontend.settings.settings import definitions, postgresql_setting_row, without_unit
-from frontend.sql.compiler.foreign_keys import NO_ACTION
+from frontend.sql.compiler.triggers import NO_ACTION
 from frontend.sql.ddl.index_jobs import dsql_identifier
 from frontend.stream.conflicts import conflict_rows
 from frontend.stream.journal_table import JournalScan

@@ -27,11 +27,12 @@ _DESCRIBED: dict[str, str] = {
     "EXECUTE": "EXECUTE parameters",
     "POLICY": "policy expressions",
     "MERGE WHEN": "MERGE WHEN conditions",
+    "trigger WHEN": "trigger WHEN conditions",
 }
 _ALL_REFUSED = frozenset(
     {"WHERE", "FILTER", "LIMIT", "OFFSET", "RETURNING", "VALUES", "UPDATE", "INSERT", "JOIN/ON", "JOIN/USING"}
     | {"CHECK", "DEFAULT", "index expression", "index predicate", "GENERATED AS", "USING", "EXECUTE", "POLICY"}
-    | {"MERGE WHEN"}
+    | {"MERGE WHEN", "trigger WHEN"}
 )
 _WINDOW_PARTS = frozenset({"window PARTITION BY", "window ORDER BY"})
 _WINDOW_FRAMES = frozenset({"window RANGE", "window ROWS", "window GROUPS"})
@@ -46,6 +47,7 @@ _SUBQUERIES_REFUSED: dict[str, str] = {
     "GENERATED AS": "column generation expression",
     "USING": "transform expression",
     "EXECUTE": "EXECUTE parameter",
+    "trigger WHEN": "trigger WHEN condition",
 }
 LATERAL_HINT = "You might be able to move the set-returning function into a LATERAL FROM item."
 

@@ -26,6 +26,7 @@ from frontend.sql.binder.scopes import NamespaceItem, RowSource, Source, TableSo
 from frontend.sql.binder.statement import Query, StatementBinding, reference
 from frontend.sql.binder.stored_expressions import assign, row_namespace
 from frontend.sql.binder.targets import Target, bind_targets, resolve_unknown_targets
+from frontend.sql.binder.triggers import bind_target
 from frontend.sql.binder.updatable_views import (
     WrittenView,
     as_named_table,
@@ -35,7 +36,6 @@ from frontend.sql.binder.updatable_views import (
     view_target,
 )
 from frontend.sql.binder.write_targets import (
-    bind_write_target,
     by_number,
     default_value,
     find_target,
@@ -110,7 +110,7 @@ class InsertBinding:
         self.query = query
         self.node = node
         self.binding = query.binding
-        relation, self.schema = find_target(self.binding, node.relation)
+        relation, self.schema = find_target(self.binding, node.relation, "INSERT")
         self.view = relation if isinstance(relation, View) else None
         self.table = base_table(self.binding, relation, "INSERT") if isinstance(relation, View) else relation
         self.privileges = self.binding.require(relation, "a", query)
@@ -210,7 +210,8 @@ class InsertBinding:
         source, values = self.row_values()
         source = add_sets(source, query.set_returning)
         row_ids = self.row_ids
-        target = bind_write_target(binding, self.table, row_ids)
+        updates = node.on_conflict is not None and node.on_conflict.assignments
+        target = bind_target(binding, self.table, row_ids, ("INSERT", "UPDATE") if updates else ("INSERT",))
         name = _written_name(node.relation, node.alias)
         shown_schema = self.schema if node.alias is None else None
         on_conflict = None
@@ -431,7 +432,7 @@ class _Target:
 
 
 def _bind_target_item(query: Query, item: ast.TableItem, command: str) -> _Target:
-    relation, schema = find_target(query.binding, item.relation)
+    relation, schema = find_target(query.binding, item.relation, command)
     privilege_codes = "w" if command == "UPDATE" else "d"
     alias = _written_name(item.relation, item.alias)
     shown_schema = schema if item.alias is None else None
@@ -528,7 +529,7 @@ def _bind_update(query: Query, node: ast.Update) -> logical.Plan:
             expressions=tuple([reference(column) for column in plan.columns])
             + tuple([record for _, record in assigned.records]),
         )
-    write_target = bind_write_target(query.binding, target.table, target.row_ids)
+    write_target = bind_target(query.binding, target.table, target.row_ids, ("UPDATE",))
     assert source.privileges is not None
     return logical.Update(
         columns=columns,
@@ -553,7 +554,7 @@ def _bind_delete(query: Query, node: ast.Delete) -> logical.Plan:
     source.close()
     return logical.Delete(
         columns=columns,
-        target=bind_write_target(query.binding, target.table, target.row_ids),
+        target=bind_target(query.binding, target.table, target.row_ids, ("DELETE",)),
         source=_source_plan(sources, condition),
         key_id=key.id,
         row_id=row.id,

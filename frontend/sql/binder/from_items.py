@@ -187,6 +187,8 @@ def table_item(
     """
     query.binding.use_relation(table.oid, table.version)
     source = TableSource(query, alias, table, row_ids)
+    if isinstance(table, logical.ViewTarget):
+        source.view_plan = _view_plan(query, table.view, alias)
     privileges = source.privileges = query.binding.require(table, privilege_codes, query, written_through)
     columns = [
         ScopeColumn(column.name, column.type, column.typmod, source, column.number, privileges=privileges)
@@ -222,29 +224,33 @@ def parse_view(text: str) -> ast.Select:
     return statement
 
 
-def _bind_view(
-    query: Query, view: View, alias: str, schema: str | None, written: ast.Alias | None, position: int
-) -> Bound:
+def _view_plan(query: Query, view: View, alias: str) -> logical.Plan:
     from frontend.sql.binder.queries import bind_query
 
     binding = query.binding
     binding.use_relation(view.oid, view.version)
     binding.check_unrestricted(view)
-    privileges = binding.require(view, "r", query)
     select = parse_view(view.query)
     with binding.inside_view(view.name, view):
         plan = bind_query(binding, with_locking(query, select, alias), None).finish()
-    live = [column for column in view.columns if not column.dropped]
-    plan = _as_declared(query, plan, live)
+    plan = _as_declared(query, plan, view.columns)
     if has_option(view, "security_barrier"):
         nothing = logical.Constant(type=oids.BOOL, value=True)
         plan = logical.Filter(columns=plan.columns, input=plan, condition=nothing, security=True)
+    return plan
+
+
+def _bind_view(
+    query: Query, view: View, alias: str, schema: str | None, written: ast.Alias | None, position: int
+) -> Bound:
+    privileges = query.binding.require(view, "r", query)
+    plan = _view_plan(query, view, alias)
     source = PlanSource(query, alias, plan, view.oid)
     source.privileges = privileges
-    source.keeps_locks = bool(select.locking)
+    source.keeps_locks = bool(parse_view(view.query).locking)
     columns = [
         ScopeColumn(column.name, column.type, column.typmod, None, declared.number, reference(column), privileges)
-        for column, declared in zip(plan.columns, live, strict=True)
+        for column, declared in zip(plan.columns, view.columns, strict=True)
     ]
     item = NamespaceItem(alias, rename(columns, written, position), source, schema=schema, relation_oid=view.oid)
     return source, [item]

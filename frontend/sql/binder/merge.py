@@ -23,7 +23,8 @@ from frontend.sql.binder.from_items import bind_from, join_sources, table_item
 from frontend.sql.binder.row_security import existing_checks, row_checks
 from frontend.sql.binder.scopes import NamespaceItem, make_join, set_lateral
 from frontend.sql.binder.statement import Query, StatementBinding
-from frontend.sql.binder.write_targets import bind_write_target, find_target, new_row_ids
+from frontend.sql.binder.triggers import bind_target
+from frontend.sql.binder.write_targets import find_target, new_row_ids
 from frontend.sql.parser import ast
 from frontend.sql.plan import logical
 from storage.catalog.objects import Table
@@ -104,7 +105,7 @@ class _Merge:
         inserts = any(when.action == "insert" for when in node.whens)
         return logical.Merge(
             columns=(),
-            target=bind_write_target(query.binding, self.table, self.row_ids),
+            target=bind_target(query.binding, self.table, self.row_ids, [when.action.upper() for when in node.whens]),
             source=make_join("left" if inserts else "inner", join_sources(sources), self.target.build(), condition),
             key_id=key.id,
             row_id=row.id,

@@ -91,8 +91,10 @@ class TableSource(Source):
         restriction: A condition evaluated before the statement's own conditions, like row-level security.
         named: The attributes referenced individually, not only as part of a whole-row reference.
         written_xmax: The value of xmax in RETURNING.
+        view_plan: The query that supplies the rows if `table` is a `ViewTarget`.
     """
 
+    view_plan: logical.Plan | None = None
     restriction: logical.Expression | None = None
     written_xmax: logical.Expression | None = None
 
@@ -158,15 +160,23 @@ class TableSource(Source):
             asked = free_columns(self._security)
             named = [attribute for attribute, column in self._columns.items() if column.id in asked]
             attributes = tuple(sorted({*attributes, *named}))
-        scan = logical.Scan(
-            columns=tuple([self._columns[attribute] for attribute in attributes]),
-            table=self.table,
-            alias=self.alias,
-            attributes=attributes,
-        )
+        columns = tuple([self._columns[attribute] for attribute in attributes])
+        scan: logical.Plan = logical.Scan(columns=columns, table=self.table, alias=self.alias, attributes=attributes)
+        if self.view_plan is not None:
+            scan = _view_as_scan(self.view_plan, columns, attributes)
         if self._security is None:
             return scan
         return logical.Filter(columns=scan.columns, input=scan, condition=self._security, security=True)
+
+
+def _view_as_scan(plan: logical.Plan, columns: tuple[logical.Column, ...], attributes: tuple[int, ...]) -> logical.Plan:
+    """Project a view's query onto the columns that a scan would produce. Its rows have no key."""
+    fields = tuple(map(reference, plan.columns))
+    values: dict[int, logical.Expression] = dict(enumerate(fields, 1))
+    values[logical.ROW_KEY] = logical.Constant(type=oids.BYTEA, value=b"")
+    names = tuple([column.name for column in plan.columns])
+    values[logical.WHOLE_ROW] = logical.RowConstructor(type=oids.INTERNAL, fields=fields, names=names)
+    return logical.Project(columns=columns, input=plan, expressions=tuple([values[each] for each in attributes]))
 
 
 _PSEUDO_ATTRIBUTES = {number: (name, type_oid) for name, (number, type_oid) in SYSTEM_COLUMNS.items()} | {
@@ -481,7 +491,7 @@ def _check_lateral(item: NamespaceItem, position: int) -> None:
 
 def system_column(item: NamespaceItem, name: str, position: int) -> logical.Expression | None:
     """Bind a system column (ctid, xmin, tableoid, …), or return None if the item has no such column."""
-    if name not in SYSTEM_COLUMNS:
+    if name not in SYSTEM_COLUMNS or (isinstance(item.source, TableSource) and item.source.view_plan is not None):
         return None
     if item.source is not None and name != "tableoid" and item.source.query.kind == "MERGE WHEN":
         message = f'cannot use system column "{name}" in MERGE WHEN condition'

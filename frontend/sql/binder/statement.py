@@ -215,6 +215,8 @@ class StatementBinding:
             privilege_codes: Any of "r" (SELECT), "a" (INSERT), "w" (UPDATE) and "d" (DELETE).
             written_through: The record of the view through which the statement writes this relation, if any.
         """
+        if isinstance(relation, logical.ViewTarget):
+            relation = relation.view
         privileges = RequiredPrivileges(
             relation, self.acting_role, privilege_codes, self.view_depth + level.depth, written_through
         )

@@ -20,6 +20,7 @@ from frontend.sql.binder.from_items import find_relation, parse_view, rename
 from frontend.sql.binder.scopes import NamespaceItem, ScopeColumn
 from frontend.sql.binder.statement import Query, StatementBinding, has_option
 from frontend.sql.binder.targets import bind_targets
+from frontend.sql.binder.write_targets import as_written
 from frontend.sql.parser import ast
 from frontend.sql.plan import logical
 from frontend.sql.plan.required_privileges import RequiredPrivileges
@@ -73,7 +74,7 @@ def base_table(binding: StatementBinding, view: View, command: str) -> Table:
         raise unsupported(f"{command} on a view with CHECK OPTION")
     inner = _simple_source(view, command)
     with binding.inside_view(view.name):
-        relation, _ = find_relation(binding, inner.relation)
+        relation = as_written(find_relation(binding, inner.relation)[0], command)
         if isinstance(relation, Table):
             binding.use_relation(relation.oid, relation.version)
             return relation
@@ -85,9 +86,9 @@ def base_table(binding: StatementBinding, view: View, command: str) -> Table:
 def _not_updatable(view: View, command: str, what: str) -> SqlError:
     return SqlError(
         "55000",
-        f'cannot {_VERBS[command]} view "{view.name}"',
+        f'cannot {_VERBS.get(command)} view "{view.name}"',
         detail=f"{what} are not automatically updatable.",
-        hint=_HINTS[command],
+        hint=_HINTS.get(command),
     )
 
 
@@ -131,7 +132,7 @@ def view_target(
     source = _simple_source(view, command)
     inner_alias = source.alias.name if source.alias is not None else source.relation.name
     with binding.inside_view(view.name, view):
-        relation, _ = find_relation(binding, source.relation)
+        relation = as_written(find_relation(binding, source.relation)[0], command)
         condition = None
         barrier = has_option(view, "security_barrier")
         levels: tuple[tuple[RequiredPrivileges, dict[int, int]], ...]

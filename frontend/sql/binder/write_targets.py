@@ -7,6 +7,7 @@ a default only if the column has no value.
 from __future__ import annotations
 
 from dataclasses import replace
+from typing import TypeVar
 
 from frontend.access.privileges import denied, object_kind
 from frontend.builtin.registry import IDENTITY_VALUE
@@ -21,10 +22,20 @@ from frontend.types import oids
 from storage.catalog.objects import Column, Constraint, Index, KeyPart, MaterializedView, Sequence, Table, View
 from storage.catalog.type_oids import is_user_type
 
+Found = TypeVar("Found")
 
-def find_target(binding: StatementBinding, node: ast.RelationName) -> tuple[Table | View, str]:
+
+def as_written(relation: Found, operation: str) -> Found | logical.ViewTarget:
+    """Return a view whose INSTEAD OF trigger performs `operation` as a `ViewTarget`, and other relations unchanged."""
+    if isinstance(relation, View) and relation.has_instead_trigger(operation):
+        return logical.ViewTarget.of(relation)
+    return relation
+
+
+def find_target(binding: StatementBinding, node: ast.RelationName, operation: str = "") -> tuple[Table | View, str]:
     """Return (table or view, schema name) for a DML target. Raise an error for other relation kinds."""
     relation, schema = find_relation(binding, node)
+    relation = as_written(relation, operation)
     if isinstance(relation, MaterializedView):
         raise SqlError("42809", f'cannot change materialized view "{relation.name}"')
     if isinstance(relation, Table):

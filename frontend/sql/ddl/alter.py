@@ -23,6 +23,7 @@ from frontend.sql.ddl import (
     names,
     policies,
     storage_options,
+    triggers,
     table_rewrite,
 )
 from frontend.sql.ddl.dependencies import DropTarget, Removal
@@ -175,8 +176,6 @@ def _run(environment: DdlEnvironment, oid: int, action: Action, node: ast.AlterT
         return
     if action.kind == "set tablespace" and action.value == "pg_default":
         return
-    if action.kind in ("enable trigger", "disable trigger") and action.name in ("all", "user"):
-        return
     raise unsupported(f"ALTER {node.kind.upper()} … {action.kind.upper()}")
 
 
@@ -191,6 +190,9 @@ def _add_constraint(environment: DdlEnvironment, oid: int, action: Action) -> Wo
 def _drop_constraint(environment: DdlEnvironment, oid: int, action: Action) -> Work:
     table = environment.draft.catalog.table(oid)
     found = next((item for item in table.constraints if item.name == action.name), None)
+    if (trigger := triggers.constraint_trigger(table, action.name or "")) is not None:
+        triggers.put_triggers(environment, table, [each for each in table.triggers if each is not trigger])
+        return
     if found is None:
         if not action.if_exists:
             raise SqlError("42704", f'constraint "{action.name}" of relation "{table.name}" does not exist')
@@ -324,6 +326,7 @@ _HANDLERS: dict[str, Handler] = {
     **alter_columns.HANDLERS,
     **policies.HANDLERS,
     **storage_options.HANDLERS,
+    **triggers.HANDLERS,
     "add constraint": _add_constraint,
     "drop constraint": _drop_constraint,
     "validate constraint": _validate_constraint,

@@ -438,6 +438,13 @@ def _require_no_dependents(environment: DdlEnvironment, table: Table, column: Co
                     "cannot alter type of a column used in a policy definition",
                     detail=f'policy {policy.name} on table {reader.name} depends on column "{column.name}"',
                 )
+    for trigger in table.triggers:
+        if column.number in trigger.columns_used:
+            raise SqlError(
+                "0A000",
+                "cannot alter type of a column used in a trigger definition",
+                detail=f'trigger {trigger.name} on table {table.name} depends on column "{column.name}"',
+            )
     for publication in draft.catalog.publications:
         for entry in publication.tables:
             if entry.table == oid and column.number in needed_columns(draft.catalog, entry):

@@ -49,6 +49,8 @@ def canonical_text(
     catalog: Catalog,
     node: ast.Expression,
     search_path: Sequence[str],
+    *,
+    keeps_qualifiers: bool = False,
 ) -> str:
     """Return the text that the catalog stores for a bound expression.
 
@@ -56,18 +58,19 @@ def canonical_text(
         columns: Column names by column id.
         node: The syntax tree from which `expression` was bound.
         search_path: The search path under which it was bound.
+        keeps_qualifiers: Columns are qualified by something other than a table's name, such as OLD or NEW.
     """
     if any(isinstance(item, ast.SqlValue) for item in walk(node)):
         # CURRENT_DATE and similar keywords keep their spelling.
-        return _as_written(node, expression, catalog, search_path)
+        return _as_written(node, expression, catalog, search_path, keeps_qualifiers)
     try:
         return _Printer(columns, catalog).top(expression)
     except _NotPrinted:
-        return _as_written(node, expression, catalog, search_path)
+        return _as_written(node, expression, catalog, search_path, keeps_qualifiers)
 
 
 def _as_written(
-    node: ast.Expression, expression: logical.Expression, catalog: Catalog, search_path: Sequence[str]
+    node: ast.Expression, expression: logical.Expression, catalog: Catalog, search_path: Sequence[str], keeps: bool
 ) -> str:
     """Return the text of the syntax tree, with columns unqualified because the table may be renamed."""
     tree = deepcopy(node)
@@ -77,7 +80,7 @@ def _as_written(
     schemas = {item.position: written_name(catalog, proc_by_oid(item.proc_oid))[0] for item in calls}
     qualify_functions(tree, {position: schema for position, schema in schemas.items() if schema is not None})
     for item in walk(tree):
-        if isinstance(item, ast.ColumnReference) and not item.star:
+        if isinstance(item, ast.ColumnReference) and not (item.star or keeps):
             item.names = item.names[-1:]
     return deparse_expression(tree)
 

@@ -9,7 +9,7 @@ import msgspec
 from frontend.access.memberships import is_admin_of, is_superuser
 from frontend.access.privileges import not_owner
 from frontend.errors import SqlError, unsupported
-from frontend.sql.ddl import composites, domains, extensions, names, policies, publications, user_types
+from frontend.sql.ddl import composites, domains, extensions, names, policies, publications, triggers, user_types
 from frontend.sql.ddl.environment import as_generator
 from storage.catalog.objects import Relation, Role, Table, View
 
@@ -51,6 +51,8 @@ def comment(environment: DdlEnvironment, node: ast.Comment) -> str:
         case "constraint":
             table = names.require_table(environment, names.relation_name(node.names[:-1]))
             _require_owner_of_part(environment, table)
+            if triggers.change_constraint(environment, table, node.names[-1], comment=text):
+                return "COMMENT"
             constraint = next((item for item in table.constraints if item.name == node.names[-1]), None)
             if constraint is None:
                 raise SqlError("42704", f'constraint "{node.names[-1]}" for table "{table.name}" does not exist')
@@ -66,6 +68,8 @@ def comment(environment: DdlEnvironment, node: ast.Comment) -> str:
             _require_owner_of_part(environment, table)
             policy = policies.require_policy(table, node.names[-1])
             policies.replace_policy(environment, table, msgspec.structs.replace(policy, comment=text))
+        case "trigger":
+            triggers.comment_on_trigger(environment, node.names, text)
         case "schema":
             schema = names.find_schema(environment, node.names[-1])
             names.require_owner(environment, schema)

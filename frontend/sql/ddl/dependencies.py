@@ -11,9 +11,9 @@ objects as PostgreSQL does ("constraint c on table t"). A dropped object has thr
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
-from functools import lru_cache
+from functools import cached_property, lru_cache
 from typing import TYPE_CHECKING
 
 import msgspec
@@ -33,6 +33,7 @@ from frontend.sql.parser import ast
 from frontend.sql.system_catalog.members import member_name
 from frontend.sql.system_catalog.publications import needed_columns
 from frontend.sql.system_catalog.relations import needs_btree_class, operator_class_name
+from frontend.sql.system_catalog.triggers import all_triggers
 from storage.catalog.catalog import Catalog
 from storage.catalog.objects import (
     AnyView,
@@ -52,6 +53,7 @@ from storage.catalog.objects import (
     SchemaMember,
     Sequence,
     Table,
+    Trigger,
     UserRange,
     UserType,
     View,
@@ -73,7 +75,7 @@ class DropTarget:
     """
 
     # One of: relation, schema, type, attribute, extension, function, operator class, column, constraint, policy,
-    # default, publication entry, member (any `SchemaMember`).
+    # trigger, default, publication entry, member (any `SchemaMember`).
     kind: str
     oid: int
     part: int = 0
@@ -81,7 +83,7 @@ class DropTarget:
 
 def _oldest_first(item: DropTarget) -> int:
     """Return the sort key for dependents. PostgreSQL lists them in OID order."""
-    return item.part if item.kind in ("constraint", "policy", "publication entry") else item.oid
+    return item.part if item.kind in ("constraint", "policy", "trigger", "publication entry") else item.oid
 
 
 class Removal:
@@ -135,7 +137,7 @@ class Removal:
     def _covered(self, item: DropTarget) -> bool:
         """Check whether `item` is part of a relation that is being dropped as a whole."""
         return (
-            item.kind in ("column", "constraint", "policy", "default")
+            item.kind in ("column", "constraint", "policy", "trigger", "default")
             and DropTarget("relation", item.oid) in self._chosen
         )
 
@@ -146,6 +148,7 @@ class Removal:
         objects = self.catalog.objects
         if item.kind == "relation":
             relation = objects[item.oid]
+            yield from self._triggers(lambda _, trigger: trigger.foreign_table == item.oid)
             if isinstance(relation, Table):
                 for oid in relation.indexes:
                     yield DropTarget("relation", oid)
@@ -216,6 +219,13 @@ class Removal:
     def _dependents(self, item: DropTarget) -> Iterator[DropTarget]:
         """Yield the objects that depend on `item` and are not part of it."""
         objects = self.catalog.objects
+        if item.kind == "member":
+            yield from self._triggers(lambda _, trigger: trigger.function == item.oid)
+        elif item.kind == "column":
+            yield from self._triggers(lambda oid, each: oid == item.oid and item.part in each.columns_used)
+        elif item.kind == "type":
+            name = objects[objects[item.oid].schema].name, objects[item.oid].name  # type: ignore[union-attr]
+            yield from self._triggers(lambda _, trigger: names_type(trigger.condition, *name))
         match item.kind:
             case "schema":
                 for other in objects.values():
@@ -282,6 +292,14 @@ class Removal:
                             text = column.default or ""
                             if item.part in expressions.columns_of_text(self.environment, text, table):
                                 yield DropTarget("column", table.oid, column.number)
+
+    @cached_property
+    def _all_triggers(self) -> list[tuple[Table | View, Trigger]]:
+        return list(all_triggers(self.catalog.objects.values()))
+
+    def _triggers(self, is_wanted: Callable[[int, Trigger], bool]) -> list[DropTarget]:
+        """Return the triggers for which `is_wanted(relation OID, trigger)` is true."""
+        return [DropTarget("trigger", on.oid, each.oid) for on, each in self._all_triggers if is_wanted(on.oid, each)]
 
     def _classed_indexes(self, extension: int) -> Iterator[tuple[int, int]]:
         """Yield (index OID, key type OID) for each index key that needs an operator class of the extension."""
@@ -405,6 +423,9 @@ class Removal:
         if item.kind == "policy":
             return f"policy {quote_identifier(self._policy(item).name)} on {whole}"
         assert isinstance(relation, Table | View)
+        if item.kind == "trigger":
+            name = next(each.name for each in relation.triggers if each.oid == item.part)
+            return f"trigger {name} on {whole}"
         column = f"column {quote_identifier(relation.columns[item.part - 1].name)} of {whole}"
         return f"default value for {column}" if item.kind == "default" else column
 
@@ -453,6 +474,11 @@ class Removal:
                     secured = draft.catalog.table(item.oid)
                     kept = tuple([policy for policy in secured.policies if policy.oid != item.part])
                     draft.put(msgspec.structs.replace(secured, policies=kept))
+                case "trigger":
+                    fired = draft.catalog.objects[item.oid]
+                    assert isinstance(fired, Table | View)
+                    others = tuple([each for each in fired.triggers if each.oid != item.part])
+                    draft.put(msgspec.structs.replace(fired, triggers=others))
                 case "default":
                     self._change_column(item, default=True)
         for item in self._chosen:
@@ -570,6 +596,9 @@ def callers(catalog: Catalog) -> dict[tuple[str, str], list[DropTarget]]:
             if isinstance(node, ast.FunctionCall) and len(node.names) == 2:
                 found.setdefault((node.names[0], node.names[1]), []).append(caller)
 
+    for relation, trigger in all_triggers(catalog.objects.values()):
+        if trigger.condition is not None:
+            look(DropTarget("trigger", relation.oid, trigger.oid), parsed_expression(trigger.condition))
     for item in catalog.objects.values():
         if isinstance(item, AnyView):
             look(DropTarget("relation", item.oid), parse_view(item.query))

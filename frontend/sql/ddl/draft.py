@@ -252,8 +252,10 @@ def _used_oids(catalog: Catalog) -> Iterable[int]:
         if isinstance(item, Table | View):
             yield item.type
             yield item.array_type
+            for trigger in item.triggers:
+                yield trigger.oid
         if isinstance(item, Table):
-            for constraint in item.constraints:
+            for constraint in item.all_constraints:
                 yield constraint.oid
             for policy in item.policies:
                 yield policy.oid

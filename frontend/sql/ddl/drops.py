@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 from frontend.errors import SqlError, unsupported
 from frontend.sql.binder.types import Types
-from frontend.sql.ddl import extensions, names, policies, publications, user_types
+from frontend.sql.ddl import extensions, names, policies, publications, triggers, user_types
 from frontend.sql.ddl.dependencies import DropTarget, Removal
 from frontend.sql.ddl.environment import as_generator
 from frontend.sql.ddl.sequences import is_identity
@@ -101,9 +101,10 @@ def _drop_table_part(environment: DdlEnvironment, node: ast.Drop) -> None:
             message = f'relation "{".".join(parts[:-1])}" does not exist'
             code = "42P01"
         else:
-            message = f'{node.kind} "{parts[-1]}" for relation "{table.name}" does not exist'
-            if node.kind == "trigger":
-                message = f'trigger "{parts[-1]}" for table "{table.name}" does not exist'
+            message = f'{node.kind} "{parts[-1]}" for relation "{".".join(parts[:-1])}" does not exist'
+            if node.kind == "trigger" and (not node.if_exists or triggers.find_trigger(table, parts[-1])):
+                triggers.drop_trigger(environment, parts)
+                continue
             code = "42704"
             if node.kind == "policy" and (not node.if_exists or _has_policy(table, parts[-1])):
                 policies.drop_policy(environment, parts)

@@ -13,7 +13,7 @@ from collections.abc import Callable, Generator, Iterator, Sequence
 from functools import wraps
 from typing import TYPE_CHECKING, Any, NamedTuple, ParamSpec, Protocol, TypeVar
 
-from frontend.sql.executor.state import Sleep
+from frontend.sql.executor.state import ExecutionState, Sleep
 
 if TYPE_CHECKING:
     from frontend.evaluation.context import Context
@@ -83,6 +83,9 @@ class DdlEnvironment(Protocol):
 
     def has_deferred_checks(self, table: int) -> bool:
         """Check whether the transaction has pending deferred constraint checks on rows of the table."""
+
+    def execution(self) -> ExecutionState:
+        """Return a new execution state in the current transaction, for firing triggers."""
 
     def run_query(self, query: ast.Statement, *, stored: bool = False) -> QueryRun:
         """Bind, plan and run a query (or EXECUTE) for CREATE TABLE AS. It sees the transaction's uncommitted DDL.

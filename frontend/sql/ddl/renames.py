@@ -17,7 +17,7 @@ import msgspec
 
 from frontend.access.acl import owned_by
 from frontend.errors import SqlError, unsupported
-from frontend.sql.ddl import databases, names, policies, publications, user_types
+from frontend.sql.ddl import databases, names, policies, publications, triggers, user_types
 from frontend.sql.ddl.environment import as_generator
 from frontend.sql.ddl.roles import check_role_name, require_administrator
 from frontend.sql.ddl.sequences import regclass_literal, regclass_literals, renamed_in
@@ -68,6 +68,8 @@ def rename(environment: DdlEnvironment, node: ast.Rename) -> str:
             return _rename_constraint(environment, node)
         case "policy":
             return policies.rename_policy(environment, node)
+        case "trigger":
+            return triggers.rename_trigger(environment, node)
         case "schema":
             _rename_schema(environment, node)
             return "ALTER SCHEMA"
@@ -174,7 +176,7 @@ def _rename_column(environment: DdlEnvironment, node: ast.Rename) -> str:
         raise SqlError("42701", f'column "{node.new_name}" of relation "{found.name}" already exists')
     policies.column_renamed(environment, found.oid, column.number, node.new_name)
     if isinstance(found, Table):
-        found = environment.draft.catalog.table(found.oid)
+        found = triggers.with_column_renamed(environment.draft.catalog.table(found.oid), old, node.new_name)
     columns = list(found.columns)
     columns[column.number - 1] = msgspec.structs.replace(column, name=node.new_name)
     draft = environment.draft
@@ -253,11 +255,13 @@ def _rename_constraint(environment: DdlEnvironment, node: ast.Rename) -> str:
         raise names.not_a(found, "table")
     names.require_owner(environment, found)
     old = node.object or ""
-    constraint = next((item for item in found.constraints if item.name == old), None)
+    constraint = next((item for item in found.all_constraints if item.name == old), None)
     if constraint is None:
         raise SqlError("42704", f'constraint "{old}" for table "{found.name}" does not exist')
-    if any(item.name == node.new_name for item in found.constraints):
+    if any(item.name == node.new_name for item in found.all_constraints):
         raise SqlError("42710", f'constraint "{node.new_name}" for relation "{found.name}" already exists')
+    if triggers.change_constraint(environment, found, old, name=node.new_name):
+        return "ALTER TABLE"
     changes: dict[int, CatalogObject] = {found.oid: _with_constraint_name(found, constraint.oid, node.new_name)}
     if constraint.kind in "pu":
         if environment.draft.catalog.relation(found.schema, node.new_name) is not None:

@@ -52,7 +52,7 @@ def create_schema(
 
 
 def _execution_rank(element: ast.Statement) -> int:
-    """Return an element's rank in execution order: sequences, tables, views, indexes, then GRANT.
+    """Return an element's rank in execution order: sequences, tables, views, indexes, triggers, then GRANT.
 
     This order allows an element to refer to one that is written after it.
     """
@@ -61,6 +61,7 @@ def _execution_rank(element: ast.Statement) -> int:
         ast.CreateTable,
         ast.CreateView,
         ast.CreateIndex,
+        ast.CreateTrigger,
     )
     return order.index(type(element)) if type(element) in order else len(order)
 
@@ -69,7 +70,7 @@ def _inside(element: ast.Statement, schema: str) -> ast.Statement:
     """Qualify a schema element's name with the new schema. Raise 42P15 if it names another schema."""
     if isinstance(
         element,
-        ast.CreateTable | ast.CreateView | ast.CreateSequence | ast.CreateIndex,
+        ast.CreateTable | ast.CreateView | ast.CreateSequence | ast.CreateIndex | ast.CreateTrigger,
     ):
         if element.relation.schema not in (None, schema):
             raise SqlError(

@@ -24,6 +24,9 @@ def with_texts(item: CatalogObject, expression: Change, query: Change) -> Catalo
             [replace(column, default=changed(column.default)) if column.default else column for column in before]
         )
 
+    if isinstance(item, Table | View) and item.triggers:
+        triggers = [replace(each, condition=changed(each.condition)) for each in item.triggers]
+        item = replace(item, triggers=tuple(triggers))
     match item:
         case Domain():
             constraints = [replace(each, expression=changed(each.expression)) for each in item.constraints]

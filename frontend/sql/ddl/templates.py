@@ -43,7 +43,7 @@ OID_FIELDS: Final = frozenset(
         "array_type", "clustered_on", "column_uses", "constraint", "depends_on", "foreign_table", "grouped_keys",
         "index", "indexes", "multirange", "oid", "owned_by_table", "range", "referenced_by", "relation", "relations",
         "replica_index", "schema", "sequence", "subtype", "table", "type",
-        "state_types", "support",
+        "state_types", "support", "disabled_constraints", "function",
     }
 )  # fmt: skip
 """Fields of catalog records (and nested records) that hold OIDs of objects in the same database.

@@ -7,18 +7,22 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from frontend.errors import SqlError
+from frontend.sql.binder.statement import Query, StatementBinding
+from frontend.sql.binder.triggers import bind_target
+from frontend.sql.binder.write_targets import new_row_ids
+from frontend.sql.compiler.foreign_keys import finish_statement
+from frontend.sql.compiler.triggers import EventQueue, Firing, Triggers
 from frontend.sql.ddl import names, table_rewrite
-from frontend.sql.ddl.environment import as_generator
 from frontend.sql.ddl.sequences import restarted
+from frontend.sql.system_catalog import registry
 from storage.catalog.objects import Sequence, Table
 
 if TYPE_CHECKING:
-    from frontend.sql.ddl.environment import DdlEnvironment
+    from frontend.sql.ddl.environment import DdlEnvironment, Steps
     from frontend.sql.parser import ast
 
 
-@as_generator
-def truncate(environment: DdlEnvironment, node: ast.Truncate) -> str:
+def truncate(environment: DdlEnvironment, node: ast.Truncate) -> Steps:
     """Execute TRUNCATE tables [RESTART IDENTITY] [CASCADE]."""
     catalog, principal = environment.draft.catalog, environment.context.principal
     chosen: dict[int, Table] = {}
@@ -44,7 +48,6 @@ def truncate(environment: DdlEnvironment, node: ast.Truncate) -> str:
             principal.require_relation(referencing, "D")
             chosen[oid] = referencing
             waiting.append(referencing)
-    draft = environment.draft
     for table in chosen.values():
         names.require_no_pending(environment, table, "TRUNCATE")
     owned: list[Sequence] = []
@@ -54,11 +57,36 @@ def truncate(environment: DdlEnvironment, node: ast.Truncate) -> str:
         ]
         for sequence in owned:
             principal.require_owner(sequence)
+    queue = EventQueue()
+    tables, transaction = frozenset(chosen), environment.transaction
+    transaction.tables_in_use += (tables,)
+    try:
+        firings = [_begin_triggers(environment, table, queue) for table in chosen.values() if table.triggers]
+        _empty(environment, list(chosen), [sequence.oid for sequence in owned])
+        for firing in firings:
+            firing.end()
+        if queue:
+            yield from finish_statement(environment.execution(), queue)
+    finally:
+        transaction.stop_using(tables)
+    return "TRUNCATE TABLE"
+
+
+def _begin_triggers(environment: DdlEnvironment, table: Table, queue: EventQueue) -> Firing:
+    context = environment.context
+    binding = StatementBinding(environment.draft.catalog, (), registry, context)
+    target = bind_target(binding, table, new_row_ids(Query(binding), table), ("TRUNCATE",))
+    return Triggers(target, "TRUNCATE").begin(environment.execution(), queue)
+
+
+def _empty(environment: DdlEnvironment, tables: list[int], sequences: list[int]) -> None:
+    """Empty the tables and restart the sequences. They are given by OID, because a trigger may have changed them."""
+    draft = environment.draft
+    owned = [item for item in map(draft.catalog.objects.get, sequences) if isinstance(item, Sequence)]
     emptied = [
         msgspec.structs.replace(table, storage=draft.new_storage_id(table.oid), generation=table.generation + 1)
-        for table in chosen.values()
+        for table in map(draft.catalog.table, tables)
     ]
     records = [record for table in emptied for record in table_rewrite.under_primary_key(environment, table)]
     # Use a single `put`: each one copies the catalog, and test suites truncate hundreds of tables after each test.
     draft.put(*records, *[restarted(environment, sequence) for sequence in owned])
-    return "TRUNCATE TABLE"

@@ -84,6 +84,7 @@ def create_view(environment: DdlEnvironment, node: ast.CreateView) -> str:
         column_uses=query.column_uses,
         grouped_keys=query.grouped_keys,
         options=options,
+        triggers=() if old is None else old.triggers,
         comment=None if old is None else old.comment,
         acl=initial_acl(draft.catalog, "r", owner, schema.oid) if old is None else old.acl,
         version=0 if old is None else old.version,

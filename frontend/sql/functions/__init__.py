@@ -36,5 +36,5 @@ def load() -> None:
     """Import every module that implements SQL functions, so that the registry is complete."""
     for module in iter_modules(__path__):
         import_module(f"frontend.sql.functions.{module.name}")
-    for name in ("functions", "policies", "publications"):
+    for name in ("functions", "policies", "triggers", "publications"):
         import_module(f"frontend.sql.system_catalog.{name}")

@@ -36,6 +36,7 @@ from frontend.sql.parser.commands import (
     settings,
     tables,
     transactions,
+    triggers,
     user_types,
     views,
 )
@@ -90,6 +91,7 @@ STATEMENTS: dict[str, Callable[[Parser], Statement]] = {
     "alter publication": publications.parse_alter_publication,
     "create policy": policies.parse_create_policy,
     "alter policy": policies.parse_alter_policy,
+    "alter trigger": triggers.parse_alter_trigger,
     "create database": databases.parse_create_database,
     "alter database": databases.parse_alter_database,
     "drop database": databases.parse_drop_database,

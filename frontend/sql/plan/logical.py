@@ -723,6 +723,28 @@ class PolicyCheck:
 
 
 @plan_node
+class BoundTrigger:
+    """An enabled trigger. Its WHEN `condition` refers to OLD and NEW by these column ids, indexed like `row_ids`."""
+
+    trigger: Trigger
+    condition: Expression | None = None
+    old_ids: tuple[int, ...] = ()
+    new_ids: tuple[int, ...] = ()
+
+
+class ViewTarget(Table, frozen=True, kw_only=True):
+    """A view whose INSTEAD OF triggers perform a statement's writes, as a table without storage or constraints."""
+
+    view: View
+
+    @classmethod
+    def of(cls, view: View) -> ViewTarget:
+        """Return the table that stands for `view`."""
+        shared = ("oid", "name", "version", "owner", "schema", "columns", "type", "triggers")
+        return cls(view=view, storage=0, **{name: getattr(view, name) for name in shared})
+
+
+@plan_node
 class WriteTarget:
     """Everything needed to write rows to a table, bound once per plan.
 
@@ -736,6 +758,8 @@ class WriteTarget:
         parents: The tables that this table's foreign keys reference.
         referencing: (table, constraint) for each foreign key that references this table.
         policies: Row-level security checks over `row_ids`, applied to new rows before the constraints.
+        triggers: The enabled triggers for the statement's operations, in name order. They are compiled separately.
+        schema: The name of the table's schema, if it has such triggers.
     """
 
     table: Table
@@ -748,6 +772,8 @@ class WriteTarget:
     parents: tuple[Table, ...] = ()
     referencing: tuple[tuple[Table, Constraint], ...] = ()
     policies: tuple[PolicyCheck, ...] = ()
+    triggers: tuple[BoundTrigger, ...] = field(default=(), metadata={"evaluated": False})
+    schema: str = ""
 
 
 @plan_node

@@ -20,6 +20,7 @@ from frontend.sql.system_catalog.relations import (
     PUBLICATION_OID,
     PUBLICATION_REL_OID,
     REWRITE_OID,
+    TRIGGER_OID,
     TYPE_OID,
     class_of,
     default_oid,
@@ -28,6 +29,7 @@ from frontend.sql.system_catalog.relations import (
 from storage.catalog.catalog import Catalog
 from storage.catalog.objects import (
     BOOTSTRAP_ROLE_OID,
+    FIRST_USER_OID,
     CompositeType,
     Database,
     Domain,
@@ -45,6 +47,7 @@ from storage.catalog.objects import (
 )
 from storage.catalog.type_oids import array_of, is_user_type
 
+_PROC_OID = 1255
 _REGCLASS = re.compile(r"'((?:[^']|'')*)'::regclass")
 
 
@@ -86,6 +89,8 @@ def _pg_depend(context: Context) -> Iterator[Row]:
             continue
         if not isinstance(item, Index):
             yield (CLASS_OID, item.oid, 0, NAMESPACE_OID, item.schema, 0, "n")
+        if isinstance(item, Table | View):
+            yield from _triggers(item)
         match item:
             case View() | MaterializedView():
                 yield (TYPE_OID, item.type, 0, CLASS_OID, item.oid, 0, "i")
@@ -115,6 +120,18 @@ def _pg_depend(context: Context) -> Iterator[Row]:
                     identity = isinstance(table, Table) and table.columns[item.owned_by_column - 1].identity
                     kind = "i" if identity else "a"
                     yield (CLASS_OID, item.oid, 0, CLASS_OID, item.owned_by_table, item.owned_by_column, kind)
+
+
+def _triggers(relation: Table | View) -> Iterator[Row]:
+    for trigger in relation.triggers:
+        if trigger.function >= FIRST_USER_OID:
+            yield (TRIGGER_OID, trigger.oid, 0, _PROC_OID, trigger.function, 0, "n")
+        for oid in filter(None, (relation.oid, trigger.foreign_table)):
+            yield (TRIGGER_OID, trigger.oid, 0, CLASS_OID, oid, 0, "a")
+        for number in sorted(trigger.columns_used):
+            yield (TRIGGER_OID, trigger.oid, 0, CLASS_OID, relation.oid, number, "n")
+        if trigger.constraint is not None:
+            yield (CONSTRAINT_OID, trigger.constraint.oid, 0, TRIGGER_OID, trigger.oid, 0, "i")
 
 
 def _types_of_columns(relation: Table | View) -> Iterator[Row]:

@@ -30,13 +30,14 @@ from frontend.sql.system_catalog.relations import (
     PUBLICATION_NAMESPACE_OID,
     PUBLICATION_REL_OID,
     REWRITE_OID,
+    TRIGGER_OID,
     TYPE_OID,
     default_oid,
     rule_oid,
 )
 from frontend.sql.system_catalog.sizes import database_size, table_sizes
 from frontend.sql.system_catalog.statistics import analyze_count, postgres_time
-from frontend.sql.system_catalog.updatability import writable_columns
+from frontend.sql.system_catalog.updatability import is_updatable, writable_columns
 from frontend.types.arrays import flatten
 from frontend.types.registry import format_type, is_known_type
 from storage.catalog.objects import (
@@ -65,7 +66,7 @@ from storage.encoding.records import Record, record_class
 def pg_get_constraintdef(context: Context, oid: int, pretty: bool = False) -> str | None:
     for item in context.catalog.objects.values():
         if isinstance(item, Table | Domain):
-            for constraint in item.constraints:
+            for constraint in item.all_constraints if isinstance(item, Table) else item.constraints:
                 if constraint.oid == oid:
                     return object_ddl.constraint_definition(context, item, constraint, readable=pretty)
     return None
@@ -151,8 +152,6 @@ def pg_get_serial_sequence(context: Context, table: str, column: str) -> str | N
 
 
 @scalar(
-    "pg_get_triggerdef(oid)",
-    "pg_get_triggerdef(oid,bool)",
     "pg_get_statisticsobjdef(oid)",
     "pg_get_statisticsobjdef_columns(oid)",
     "pg_get_partkeydef(oid)",
@@ -160,7 +159,7 @@ def pg_get_serial_sequence(context: Context, table: str, column: str) -> str | N
     "pg_get_function_sqlbody(oid)",
 )
 def no_such_definition(*arguments: object) -> None:
-    """Return NULL for objects that Boreal does not have: triggers, extended statistics and partitions."""
+    """Return NULL for objects that Boreal does not have: extended statistics and partitions."""
     return
 
 
@@ -354,14 +353,15 @@ def no_path(oid: int) -> str | None:
 # ── relation properties ─────────────────────────────────────────────────────────────────────────────────────────────
 
 
-_ALL_EVENTS = 4 | 8 | 16
+_EVENT_BITS = {"UPDATE": 4, "INSERT": 8, "DELETE": 16}
+_ALL_EVENTS = sum(_EVENT_BITS.values())
 
 
 @scalar("pg_relation_is_updatable(regclass,bool)", context=True)
 def pg_relation_is_updatable(context: Context, oid: int, triggers: bool) -> int:
     item = context.catalog.objects.get(oid)
     if isinstance(item, View):
-        return _ALL_EVENTS if writable_columns(context, item) else 0
+        return sum([bit for operation, bit in _EVENT_BITS.items() if is_updatable(context, item, operation, triggers)])
     return _ALL_EVENTS if isinstance(item, Table) and not isinstance(item, MaterializedView) else 0
 
 
@@ -369,6 +369,8 @@ def pg_relation_is_updatable(context: Context, oid: int, triggers: bool) -> int:
 def pg_column_is_updatable(context: Context, oid: int, number: int, triggers: bool) -> bool:
     item = context.catalog.objects.get(oid)
     if isinstance(item, View):
+        if triggers and item.has_instead_trigger("UPDATE") and item.has_instead_trigger("DELETE"):
+            return number > 0
         return 0 < number <= len(item.columns) and item.columns[number - 1].name in writable_columns(context, item)
     return isinstance(item, Table) and not isinstance(item, MaterializedView) and number > 0
 
@@ -645,6 +647,12 @@ def _policies(context: Context) -> Iterator[tuple[int, str]]:
             yield policy.oid, f"policy {policy.name} on {_described(context, item)}"
 
 
+def _triggers(context: Context) -> Iterator[tuple[int, str]]:
+    for item in _relations(context):
+        for trigger in item.triggers:
+            yield trigger.oid, f"trigger {trigger.name} on {_described(context, item)}"
+
+
 def _view_rules(context: Context) -> Iterator[tuple[int, str]]:
     for item in _relations(context):
         if isinstance(item, AnyView):
@@ -665,6 +673,7 @@ _PARTS: dict[int, Callable[[Context], Iterator[tuple[int, str]]]] = {
     ATTRDEF_OID: _defaults,
     POLICY_OID: _policies,
     REWRITE_OID: _view_rules,
+    TRIGGER_OID: _triggers,
     TYPE_OID: _types,
 }
 """For objects without their own catalog record: by system relation, a function that yields (OID, description)."""

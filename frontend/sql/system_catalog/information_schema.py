@@ -149,9 +149,9 @@ def _views(context: Context, objects: Objects) -> Iterator[Row]:
                 check_option=item.check_option.upper() or "NONE",
                 is_updatable=writable,
                 is_insertable_into=writable,
-                is_trigger_updatable="NO",
-                is_trigger_deletable="NO",
-                is_trigger_insertable_into="NO",
+                is_trigger_updatable=_yes(item.has_instead_trigger("UPDATE")),
+                is_trigger_deletable=_yes(item.has_instead_trigger("DELETE")),
+                is_trigger_insertable_into=_yes(item.has_instead_trigger("INSERT")),
             )
 
 

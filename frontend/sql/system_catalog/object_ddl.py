@@ -171,6 +171,8 @@ def constraint_definition(
             condition = _VALUE.sub(lambda match: match[0].upper() if match[0] == "value" else match[0], condition)
         text = f"CHECK ({condition})"
         return text + " NO INHERIT" * constraint.no_inherit + " NOT VALID" * (not constraint.validated)
+    if constraint.kind == "t":
+        return "TRIGGER" + " DEFERRABLE" * constraint.deferrable + " INITIALLY DEFERRED" * constraint.initially_deferred
     assert isinstance(table, Table)
     catalog = context.catalog
     match constraint.kind:

@@ -63,6 +63,7 @@ _ROW_MODULES = (
     "frontend.sql.system_catalog.types",
     "frontend.sql.system_catalog.roles",
     "frontend.sql.system_catalog.policies",
+    "frontend.sql.system_catalog.triggers",
     "frontend.sql.system_catalog.publications",
     "frontend.sql.system_catalog.views",
     "frontend.sql.system_catalog.statistics",

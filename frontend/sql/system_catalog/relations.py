@@ -55,6 +55,7 @@ DATABASE_CLASS_OID = 1262
 ATTRDEF_OID = 2604
 REWRITE_OID = 2618
 POLICY_OID = 3256
+TRIGGER_OID = 2620
 PUBLICATION_OID = 6104
 PUBLICATION_REL_OID = 6106
 PUBLICATION_NAMESPACE_OID = 6237
@@ -244,7 +245,7 @@ def _pg_class(context: Context, objects: Objects) -> Iterator[Row]:
                     width=len(item.columns),
                     checks=sum(1 for constraint in item.constraints if constraint.kind == "c"),
                     has_index=bool(item.indexes),
-                    has_triggers=foreign,
+                    has_triggers=foreign or bool(item.triggers),
                     options=item.options,
                     row_security=(item.row_security, item.row_security_forced),
                     replica_identity=item.replica_identity,
@@ -262,6 +263,7 @@ def _pg_class(context: Context, objects: Objects) -> Iterator[Row]:
                     row_type=item.type,
                     width=len(item.columns),
                     has_rules=True,
+                    has_triggers=bool(item.triggers),
                     options=options,
                 )
             case Index():
@@ -547,7 +549,7 @@ def _pg_constraint(context: Context, objects: Objects) -> Iterator[Row]:
     catalog = context.catalog
     for item in objects:
         if isinstance(item, Table | Domain):
-            for constraint in item.constraints:
+            for constraint in item.all_constraints if isinstance(item, Table) else item.constraints:
                 yield _constraint_row(catalog, item, constraint)
 
 
@@ -583,7 +585,7 @@ def _constraint_row(catalog: Catalog, table: Table | Domain, constraint: Constra
         ("f" if constraint.match_full else "s") if is_foreign else " ",
         True,
         0,
-        constraint.no_inherit or constraint.kind in "puf",
+        constraint.no_inherit or constraint.kind in "puft",
         keys or None,
         list(constraint.foreign_columns) if is_foreign else None,
         primary_foreign,
@@ -674,9 +676,12 @@ def _pg_description(context: Context) -> Iterator[Row]:
                 if column.comment is not None and not column.dropped:
                     yield (oid, CLASS_OID, column.number, column.comment)
         if isinstance(item, Table | Domain):
-            for constraint in item.constraints:
+            for constraint in item.all_constraints if isinstance(item, Table) else item.constraints:
                 if constraint.comment is not None:
                     yield (constraint.oid, CONSTRAINT_OID, 0, constraint.comment)
+        for trigger in item.triggers if isinstance(item, Table | View) else ():
+            if trigger.comment is not None:
+                yield (trigger.oid, TRIGGER_OID, 0, trigger.comment)
         if isinstance(item, Table):
             for policy in item.policies:
                 if policy.comment is not None:

@@ -13,8 +13,18 @@ if TYPE_CHECKING:
     from frontend.sql.plan.required_privileges import RequiredPrivileges
 
 
-def writable_columns(context: Context, view: View) -> frozenset[str]:
-    """Return the names of the view's columns that map to base table columns; empty if it is not updatable."""
+def is_updatable(context: Context, view: View, operation: str, with_triggers: bool) -> bool:
+    """Check whether the view accepts "INSERT", "UPDATE" or "DELETE", optionally by means of INSTEAD OF triggers."""
+    if with_triggers and view.has_instead_trigger(operation):
+        return True
+    return bool(writable_columns(context, view, operation if with_triggers else ""))
+
+
+def writable_columns(context: Context, view: View, operation: str = "") -> frozenset[str]:
+    """Return the names of the view's columns that map to base table columns; empty if it is not updatable.
+
+    An underlying view counts as a table if it has an INSTEAD OF trigger for `operation`.
+    """
     from frontend.sql.binder.from_items import table_item
     from frontend.sql.binder.statement import Query, StatementBinding
     from frontend.sql.binder.updatable_views import base_table, view_target
@@ -25,13 +35,13 @@ def writable_columns(context: Context, view: View) -> frozenset[str]:
     binding.row_security = False  # The result is cached for all sessions, so it must not depend on their settings.
     query = Query(binding)
     try:
-        row_ids = new_row_ids(query, base_table(binding, view, "UPDATE"))
+        row_ids = new_row_ids(query, base_table(binding, view, operation))
 
         def make(table: Table, alias: str, above: RequiredPrivileges) -> NamespaceItem:
             _, names = table_item(query, table, alias, None, None, 0, "", row_ids, above)
             return names[0]
 
         required = binding.require(view, "", query)  # No rows are read or written, so no privileges are required.
-        return frozenset(view_target(query, view, view.name, None, "UPDATE", row_ids, make, required).attributes)
+        return frozenset(view_target(query, view, view.name, None, operation, row_ids, make, required).attributes)
     except SqlError:
         return frozenset()

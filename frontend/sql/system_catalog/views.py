@@ -31,7 +31,7 @@ def _pg_tables(context: Context) -> Iterator[Row]:
                 None,
                 bool(item.indexes),
                 False,
-                foreign,
+                foreign or bool(item.triggers),
                 item.row_security,
             )
     for row in _system_relations("r"):

@@ -216,6 +216,10 @@ RULES: dict[tuple[str, str], Rule] = {
     ("information_schema", "constraint_column_usage"): of_owned(),
     ("information_schema", "constraint_table_usage"): of_owned(),
     ("information_schema", "column_column_usage"): of_owned(),
+    ("information_schema", "triggers"): with_privilege("event_object_schema", "event_object_table", _CHANGES),
+    ("information_schema", "triggered_update_columns"): about_columns(
+        "event_object_schema", "event_object_table", "event_object_column"
+    ),
     ("information_schema", "view_table_usage"): of_owned(),
     ("information_schema", "view_column_usage"): of_owned(),
     ("information_schema", "sequences"): with_privilege("sequence_schema", "sequence_name", frozenset("rwU")),

@@ -191,6 +191,7 @@ from frontend.sql.parser.ast.transactions import (
     TransactionModes,
     is_transaction_exit,
 )
+from frontend.sql.parser.ast.triggers import CreateTrigger
 from frontend.sql.parser.ast.types import (
     AlterComposite,
     AlterDomain,
@@ -216,7 +217,7 @@ __all__ = [
     "EmptyStatement", "Execute", "Explain", "Expression", "Fetch", "FieldSelection", "ForeignKey", "Frame",
     "FrameBound", "FrameBoundKind", "FromItem", "FunctionCall", "FunctionItem", "FunctionItemCall", "FunctionSignature",
     "Grant", "GrantRole", "Grouping", "GroupingSet", "IamGrant", "In", "Index", "IndexElement", "Insert",
-    "InsertColumn",
+    "InsertColumn", "CreateTrigger",
     "IntoTable", "IsTest", "JoinItem", "JsonConstructor", "JsonFormat", "JsonTest", "LiftedKind", "Like", "Listen",
     "Lock", "Locking", "Merge", "MergeWhen", "MinMax", "NamedArgument", "Node", "Notify", "NullIf", "OnConflict",
     "Operator", "OperatorName", "Option", "Parameter", "PartitionBound", "PartitionBy", "PartitionElement",

@@ -10,6 +10,7 @@ from frontend.errors import SqlError, unsupported
 from frontend.sql.parser import ast
 from frontend.sql.parser.commands.clauses import parse_alter_named, parse_function_signature, parse_role
 from frontend.sql.parser.commands.tables import parse_create_sequence, parse_create_table
+from frontend.sql.parser.commands.triggers import parse_create_trigger
 from frontend.sql.parser.commands.views import parse_create_view
 from frontend.sql.parser.queries import Parser
 from frontend.sql.parser.token_stream import COLUMN_NAMES
@@ -47,14 +48,11 @@ UNSUPPORTED_KINDS = (
     ("text", "search", "parser"),
     ("text", "search", "template"),
     ("transform",),
-    ("constraint", "trigger"),
-    ("trigger",),
     ("user", "mapping"),
 )
 REPLACEABLE = frozenset(
     ("aggregate", "function", "procedure", "language", "trusted", "procedural", "rule", "transform")
 )
-REPLACEABLE |= {"trigger", "constraint"}
 
 # Keywords → object kind for DROP and COMMENT, in separate tables for simple and schema-qualified names.
 SIMPLE_DROPS = {
@@ -85,7 +83,7 @@ QUALIFIED_DROPS = {
 }
 ON_RELATION = ("trigger", "rule", "policy")
 FUNCTION_KINDS = ("function", "procedure", "routine", "aggregate")
-SCHEMA_ELEMENTS = ("table", "index", "unique", "sequence", "view", "temp", "temporary", "or")
+SCHEMA_ELEMENTS = ("table", "index", "unique", "sequence", "view", "temp", "temporary", "or", "trigger", "constraint")
 """The keywords that can follow CREATE inside CREATE SCHEMA."""
 
 
@@ -98,6 +96,8 @@ def parse_create(parser: Parser) -> ast.Statement:
         parser.expect("or", "replace")
         replace = True
     kind = parser.type
+    if kind in ("trigger", "constraint"):
+        return parse_create_trigger(parser, position, replace)
     persistence, written = parser.persistence()
     if parser.type in ("view", "recursive"):
         return parse_create_view(parser, position, replace, persistence)
@@ -127,7 +127,7 @@ def _parse_unsupported_statement(parser: Parser, verb: str, position: int) -> as
     """
     furthest = 0
     for words in UNSUPPORTED_KINDS:
-        if verb != "CREATE" and words[0] in ("default", "constraint"):
+        if verb != "CREATE" and words[0] == "default":
             continue
         furthest = max(furthest, parser.words_matching(words))
         if all(parser.ahead(offset) == word for offset, word in enumerate(words)):
@@ -155,8 +155,6 @@ def parse_create_schema(parser: Parser) -> ast.CreateSchema:
         if if_not_exists:
             raise SqlError("0A000", "CREATE SCHEMA IF NOT EXISTS cannot include schema elements", position=start)
         if parser.type == "create" and parser.ahead() not in SCHEMA_ELEMENTS:
-            if parser.ahead() in ("trigger", "constraint"):
-                raise unsupported("CREATE TRIGGER", position=start)
             raise parser.error(parser.index + 1)
         result.elements.append(parser.statement())
     return result

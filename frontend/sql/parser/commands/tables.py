@@ -421,9 +421,7 @@ def parse_table_constraint_attributes(parser: Parser, result: ast.Constraint) ->
 
     As in PostgreSQL, raise 42601 if they conflict and 0A000 if one does not apply to this kind of constraint.
     """
-    label = {"check": "CHECK", "unique": "UNIQUE", "primary key": "PRIMARY KEY", "exclusion": "EXCLUDE"}.get(
-        result.kind, "FOREIGN KEY"
-    )
+    label = "EXCLUDE" if result.kind == "exclusion" else result.kind.upper()
     start = parser.position
     seen: set[str] = set()
     while True:

@@ -1,0 +1,101 @@
+"""Binding of triggers: which ones fire, their WHEN conditions, and the foreign keys that they stand for.
+
+`session_replication_role` is part of the plan cache's scope, so a plan contains only the triggers and foreign key
+checks that are enabled for it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator
+from dataclasses import replace
+from typing import TYPE_CHECKING
+
+from frontend.sql.binder.coercion import to_boolean
+from frontend.sql.binder.expressions import bind
+from frontend.sql.binder.statement import Query, StatementBinding
+from frontend.sql.binder.stored_expressions import parse_stored, row_namespace
+from frontend.sql.binder.write_targets import bind_write_target, by_number, default_value, new_row_ids
+from frontend.sql.plan import logical
+from storage.catalog.objects import Routine, Table, Trigger
+
+if TYPE_CHECKING:
+    from frontend.sql.parser import ast
+
+
+def bind_target(
+    binding: StatementBinding, table: Table, row_ids: tuple[int, ...], operations: Collection[str]
+) -> logical.WriteTarget:
+    """Bind the target of a statement that performs `operations`, with the triggers and foreign keys that apply."""
+    target = bind_write_target(binding, table, row_ids)
+    if not (table.triggers or target.checked_later or target.referencing):
+        return target
+    is_replica = binding.context.get_setting("session_replication_role") == "replica"
+    if is_replica or table.disabled_constraints:
+        off = table.disabled_constraints
+        target = replace(
+            target,
+            checked_later=tuple(
+                [each for each in target.checked_later if each.kind != "f" or not (is_replica or each.oid in off)]
+            ),
+            referencing=tuple([pair for pair in target.referencing if not (is_replica or pair[1].oid in off)]),
+        )
+    modes = "AR" if is_replica else "AO"
+    enabled = [each for each in table.triggers if each.enabled in modes and set(each.operations) & set(operations)]
+    if enabled or isinstance(table, logical.ViewTarget):
+        binding.calls_routines = binding.volatile = True
+        bound = tuple([_bind_trigger(binding, table, trigger) for trigger in enabled])
+        target = replace(target, triggers=bound, schema=binding.catalog.objects[table.schema].name)
+    if target.referencing and {"UPDATE", "DELETE"} & set(operations) and _actions_call_routines(binding, table):
+        binding.calls_routines = binding.volatile = True
+    return target
+
+
+def _bind_trigger(binding: StatementBinding, table: Table, trigger: Trigger) -> logical.BoundTrigger:
+    if trigger.condition is None:
+        return logical.BoundTrigger(trigger=trigger)
+    with binding.inside_view(table.name):
+        condition, old_ids, new_ids = bind_condition(binding, table, parse_stored(trigger.condition))
+    return logical.BoundTrigger(trigger=trigger, condition=condition, old_ids=old_ids, new_ids=new_ids)
+
+
+def bind_condition(
+    binding: StatementBinding, table: Table, node: ast.Expression
+) -> tuple[logical.Expression, tuple[int, ...], tuple[int, ...]]:
+    """Bind a WHEN condition, and return (condition, column ids of OLD, column ids of NEW)."""
+    query = Query(binding)
+    old_ids, new_ids = new_row_ids(query, table), new_row_ids(query, table)
+    for name, ids in (("old", old_ids), ("new", new_ids)):
+        query.namespace.append(row_namespace(query, name, table.columns, by_number(table, ids), None, table))
+    with query.clause("trigger WHEN"):
+        return to_boolean(binding, bind(query, node), "WHEN"), old_ids, new_ids
+
+
+def _actions_call_routines(binding: StatementBinding, parent: Table) -> bool:
+    """Check whether foreign key actions can reach a table whose triggers, checks, indexes or defaults call routines."""
+    has_routines = bool(binding.catalog.all_members(Routine))
+    for table in _reached_by_actions(binding, parent):
+        if table.triggers:
+            return True
+        if has_routines:
+            trial = StatementBinding(binding.catalog, (), binding.system, binding.context)
+            bind_write_target(trial, table, new_row_ids(Query(trial), table))
+            for constraint in table.constraints:
+                for number in constraint.columns if "d" in (constraint.on_delete, constraint.on_update) else ():
+                    default_value(trial, table.columns[number - 1])
+            if trial.calls_routines:
+                return True
+    return False
+
+
+def _reached_by_actions(binding: StatementBinding, parent: Table) -> Iterator[Table]:
+    seen: set[int] = set()
+    waiting = [parent]
+    while waiting:
+        parent = waiting.pop()
+        for table in map(binding.catalog.table, parent.referenced_by):
+            actions = [each.on_delete + each.on_update for each in table.constraints if each.foreign_table == parent.oid]
+            if table.oid not in seen and "".join(actions).strip("ar"):
+                seen.add(table.oid)
+                waiting.append(table)
+                binding.use_relation(table.oid, table.version)  # A concurrent CREATE TRIGGER must conflict.
+                yield table
