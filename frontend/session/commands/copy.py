@@ -28,13 +28,15 @@ from frontend.offload.tasks import COPY_WAIT, TICK, Signal
 from frontend.session.commands.results import end_retries
 from frontend.session.state import as_of
 from frontend.session.state.copy_input import CopyInput
-from frontend.session.state.runner import drain
+from frontend.session.state.runner import Attempt, drain
 from frontend.settings import read_only
+from frontend.sql.binder.write_targets import as_written
 from frontend.sql.compiler import bulk_foreign_keys, foreign_keys
 from frontend.sql.compiler.bulk_foreign_keys import ReferencedKeys
 from frontend.sql.compiler.foreign_keys import AffectedConstraints
 from frontend.sql.compiler.plan import compile_new_row
 from frontend.sql.compiler.row_writer import row_writer
+from frontend.sql.compiler.triggers import EventQueue, Triggers
 from frontend.sql.ddl.utility_options import boolean_option
 from frontend.sql.dsql.checks import check_syntax
 from frontend.sql.executor.operators import run_to_end
@@ -184,6 +186,7 @@ def _column_places(value: object, columns: Sequence[str], option: str, target: T
 def _target(client: Client, node: ast.Copy) -> tuple[Table, list[TableColumn]]:
     assert node.relation is not None
     relation = client.gateway.resolve_relation(client.context, node.relation)
+    relation = as_written(relation, "INSERT")
     if isinstance(relation, MaterializedView):
         raise SqlError("42809", f'cannot copy to materialized view "{node.relation.name}"')
     if not isinstance(relation, Table):
@@ -234,7 +237,9 @@ def _prepared(
     without_default = [column.name for column in columns if column.default is None and not column.identity]
     decoder = make_decoder(options, names, without_default)
     yield TICK
-    return options, recoder, decoder, _Inserter(client, node.relation, table, columns, options, recoder)
+    inserter = _Inserter(client, node.relation, table, columns, options, recoder)
+    inserter.begin()
+    return options, recoder, decoder, inserter
 
 
 def _copy_in(client: Client, node: ast.Copy) -> Generator[Signal, None, int]:
@@ -293,6 +298,8 @@ class _Inserter:
 
     Attributes:
         writes_columns: Whole batches are written directly, bypassing the plan, which might read its own writes.
+
+    If the plan calls routines, all its executions share one queue, so that COPY is one statement for triggers.
     """
 
     def __init__(
@@ -313,24 +320,26 @@ class _Inserter:
         # Typmods are applied per field, so that an error names the column and not just the row.
         self._fit = [typmod_cast(column.type, column.typmod, explicit=False) for column in columns]
         planned = self._planned(columns)
+        self._events = EventQueue() if planned.bound.calls_routines else None
         self._plain = self._row_inserter(planned)
         has_units = any(column.type == oids.INTERVAL and column.typmod >= 0 for column in columns)
         convert = self._convert if binary or has_units else None
-        self._assemble = (
-            assembler(planned.bound.plan, self.columns, convert, client.context) if ENABLED.bulk_inserts else None
-        )
         insert = planned.bound.plan
-        self._writer = row_writer(insert.target) if self._assemble is not None and isinstance(insert, Insert) else None
+        assert isinstance(insert, Insert)
+        self._target = insert.target
+        is_bulk = ENABLED.bulk_inserts and self._events is None
+        self._assemble = assembler(insert, self.columns, convert, client.context) if is_bulk else None
+        self._writer = row_writer(insert.target) if self._assemble is not None else None
         self._references: ReferencedKeys | None = None
-        if self._writer is not None and self._writer.target.checked_later:
-            gatherer = bulk_foreign_keys.referenced_keys_factory(self._writer.target)
+        if self._writer is not None and insert.target.checked_later:
+            gatherer = bulk_foreign_keys.referenced_keys_factory(insert.target)
             if gatherer is None:
                 self._writer = None
             else:
                 self._references = gatherer()
         self.writes_columns = self._writer is not None
         self._prefetching: tuple[Callable[[ExecutionState], list[Any]], AffectedConstraints] | None = None
-        if client.view.store.is_remote and ENABLED.batched_reads and isinstance(insert, Insert):
+        if client.view.store.is_remote and ENABLED.batched_reads and self._events is None:
             links = AffectedConstraints(insert.target, row_writer(insert.target), None)
             self._prefetching = compile_new_row(insert), links
         # keyed by the indexes of the non-DEFAULT fields
@@ -359,6 +368,7 @@ class _Inserter:
     def _row_inserter(self, planned: PlannedStatement) -> Callable[[Sequence[Any]], None]:
         """Return a function that inserts one row of values by running the plan."""
         state = self._client.runner.execution(())
+        state.events = self._events
         run_inline = planned.compiled.run_inline
 
         def insert_row(row: Sequence[Any]) -> None:
@@ -367,6 +377,12 @@ class _Inserter:
 
         return insert_row
 
+    def begin(self) -> None:
+        """Fire the BEFORE STATEMENT triggers."""
+        if self._events is not None:
+            self._events.is_shared = True
+            self._firing = Triggers(self._target, "INSERT").begin(self._client.runner.execution(()), self._events)
+
     def insert(self, rows: Sequence[Row], decoder: Decoder[Row], start: int) -> Generator[Signal, None, None]:
         """Insert decoded rows. Errors report the input line and column."""
         if self._writer is not None and (yield from self._with_lock_wait(partial(self._insert_batch, rows))):
@@ -374,7 +390,8 @@ class _Inserter:
         if self._prefetching is not None and not self._has_markers(rows):
             yield from self._with_lock_wait(partial(self._store_prefetching, *self._prefetching, rows, decoder, start))
             return
-        if self._client.block.current().has_remote_locks:  # one request to the lock manager for all rows
+        # With remote locks, this makes one request to the lock manager for all rows.
+        if self._client.block.current().has_remote_locks or self._events is not None:
             yield from self._with_lock_wait(partial(self._store_all, rows, decoder, start))
             return
         for number, fields in enumerate(rows, start):
@@ -426,7 +443,8 @@ class _Inserter:
 
     def _locate(self, error: SqlError, decoder: Decoder[Row], number: int) -> None:
         # PostgreSQL updates indexes after it has discarded the line, so a unique violation does not quote it.
-        error.context = decoder.error_context(self.table.name, number, quoted=error.sqlstate != "23505")
+        line = decoder.error_context(self.table.name, number, quoted=error.sqlstate != "23505")
+        error.context = line if error.context is None else f"{error.context}\n{line}"
 
     def _with_lock_wait(self, insert: Callable[[], Any]) -> Generator[Signal, None, Any]:
         """Call `insert` and return its result. On a lock conflict, wait for the other transaction and retry.
@@ -438,6 +456,8 @@ class _Inserter:
             yield from ()
             return insert()
 
+        if self._events is not None:
+            return (yield from self._with_events(self._events, attempt))
         self._client.block.begin_statement()
         try:
             result = insert()
@@ -445,6 +465,16 @@ class _Inserter:
         except (LockConflict, SqlError) as error:
             return (yield from self._client.runner.execute(attempt, after=error))
         return result
+
+    def _with_events(self, events: EventQueue, attempt: Attempt) -> Generator[Signal, None, Any]:
+        """Run a part of a COPY that calls routines, and retry it as a statement if it conflicts."""
+        restore = events.restorer()
+
+        def restoring() -> Generator[Signal, None, Any]:
+            restore()
+            return (yield from attempt())
+
+        return self._client.runner.execute(restoring)
 
     def _read(self, fields: Row, decoder: Decoder[Row], number: int) -> Row:
         """Convert a row's fields to values, skipping DEFAULT markers."""
@@ -522,8 +552,13 @@ class _Inserter:
         return True
 
     def finish(self) -> Generator[Signal, None, None]:
-        """Check the foreign keys of all rows inserted in bulk. Call this after the last row."""
-        client, references = self._client, self._references
+        """Check the foreign keys of all rows inserted in bulk, or run the queue. Call this after the last row."""
+        client, references, events = self._client, self._references, self._events
+        if events is not None:
+            events.is_shared = False
+            self._firing.end()
+            finish = partial(foreign_keys.finish_statement, client.runner.execution(()), events)
+            yield from self._with_events(events, lambda: (TICK for _ in finish()))
         if references is None:
             return
 

@@ -19,10 +19,12 @@ from functools import partial
 from itertools import islice
 from typing import Any
 
+from frontend.evaluation.trigger_data import Operation
 from frontend.sql.compiler import bulk_foreign_keys, foreign_keys
 from frontend.sql.compiler.codegen import Binding, Scope
 from frontend.sql.compiler.pipeline import Consume, Derived, Needed, Pipeline
 from frontend.sql.compiler.row_writer import RowWriter, row_writer
+from frontend.sql.compiler.triggers import EventQueue, Triggers
 from frontend.sql.executor import dml_errors, spilling
 from frontend.sql.plan import logical
 from frontend.sql.plan.walk import is_repeatable, produced_columns, references, walk
@@ -44,9 +46,10 @@ def finish_statement(pipe: Pipeline) -> None:
 
 
 def _queue(pipe: Pipeline) -> str:
-    """Return the source of the statement's queue of foreign key work."""
+    """Return the source of the statement's queue of foreign key work and trigger events."""
     if pipe.plans.queue < 0:
-        pipe.plans.queue = pipe.module.slot("[]")
+        shared = f"{pipe.module.bind(EventQueue, 'EventQueue')}() if state.events is None else state.events"
+        pipe.plans.queue = pipe.module.slot(shared if pipe.plans.calls_routines else "[]")
     return f"{pipe.function.need('frame')}[{pipe.plans.queue}]"
 
 
@@ -90,6 +93,54 @@ def _before_write(pipe: Pipeline, node: Any, key: str, action: str) -> None:
     _require_current(pipe, key, action)
     if pipe.plans.calls_routines and (own := _own_rows(pipe, node)):
         pipe.function.line(f"{own}.add({key})")
+
+
+class _TriggerCode:
+    """Emits the firing of a table's triggers for one operation. It emits nothing if there are none.
+
+    Creating the object emits the BEFORE STATEMENT triggers.
+
+    Attributes:
+        changed: The attributes that an update may change. A BEFORE trigger can change any.
+    """
+
+    def __init__(
+        self, pipe: Pipeline, target: logical.WriteTarget, operation: Operation, assigned: frozenset[int] = frozenset()
+    ) -> None:
+        self._pipe, self._function = pipe, pipe.function
+        self._firing, self._has_before = "", False
+        self.changed = assigned
+        if target.triggers:
+            triggers = Triggers(target, operation, assigned)
+            self._firing, self._has_before = pipe.module.fresh("firing"), bool(triggers.before_row)
+            self.changed = triggers.changed
+            pipe.function.line(f"{self._firing} = {pipe.module.bind(triggers, 'triggers')}.begin(state, {_queue(pipe)})")
+
+    @contextmanager
+    def before_row(self, key: str, old: str, new: str) -> Iterator[None]:
+        """Make the code emitted in this context run unless a trigger skips the row. Each argument may be "None"."""
+        if not self._has_before:
+            yield
+            return
+        if key != "None":
+            _require_current(self._pipe, key, "updated")
+        call = f"{self._firing}.before_row({key}, {old}, {new})"
+        with self._function.block(f"if ({call if new == 'None' else f'{new} := {call}'}) is not None:"):
+            yield
+
+    def after_row(self, old: str, new: str, is_checked: object) -> None:
+        """Emit the queueing of AFTER ROW triggers. `is_checked` is true if foreign key work has just been queued."""
+        if self._firing:
+            self._function.line(f"{self._firing}.after_row({old}, {new}, {bool(is_checked)})")
+
+    def end(self) -> None:
+        """Emit the queueing of AFTER STATEMENT triggers."""
+        if self._firing:
+            self._function.line(f"{self._firing}.end()")
+
+
+def _assigned(assignments: Sequence[tuple[int, logical.Expression]]) -> frozenset[int]:
+    return frozenset([number for number, _ in assignments])
 
 
 def _by_column(assignments: Sequence[tuple[int, logical.Expression]]) -> list[tuple[int, logical.Expression]]:
@@ -179,10 +230,14 @@ def _check_policies(
 
 def produce_insert(pipe: Pipeline, node: logical.Insert, scope: Scope, needed: Needed, consume: Consume) -> None:
     """Emit an INSERT, which completes and stores each source row and applies ON CONFLICT."""
+    if isinstance(node.target.table, logical.ViewTarget):
+        _produce_instead(pipe, node, scope, consume)
+        return
     function, module = pipe.function, pipe.module
     writer = row_writer(node.target)
     transaction, context = function.need("transaction"), function.need("context")
     function.line("processed = 0")
+    triggers = updating = _TriggerCode(pipe, node.target, "INSERT")
     has_later_checks = bool(node.target.checked_later)
     links = (
         module.bind(foreign_keys.AffectedConstraints(node.target, writer, None), "links") if has_later_checks else ""
@@ -202,26 +257,33 @@ def produce_insert(pipe: Pipeline, node: logical.Insert, scope: Scope, needed: N
             with function.block(f"if {pipe.code(parameter, scope)} != {pipe.code(constant, scope)}:"):
                 function.line(f"raise {module.bind(dml_errors.no_arbiter, 'no_arbiter')}()")
         if conflict.assignments is not None:
-            changed = frozenset([number for number, _ in conflict.assignments])
-            conflict_links = _links(pipe, node.target, writer, changed, "key")
+            updating = _TriggerCode(pipe, node.target, "UPDATE", _assigned(conflict.assignments))
+            conflict_links = _links(pipe, node.target, writer, updating.changed, "key")
 
     def built(inner: Scope, pipe: Pipeline = pipe) -> str:
         values = new_row_code(pipe, node.values, inner)
-        if not node.target.policies:
+        if not node.target.policies or node.target.triggers:
             return values
         pipe.function.line(f"{row} = {values}")
         _check_policies(pipe, node.target, node.target.policies, inner, row, node.target.row_ids)
         return row
 
     def store(inner: Scope) -> None:
+        with triggers.before_row("None", "None", row):
+            if node.target.triggers:
+                _check_policies(pipe, node.target, node.target.policies, inner, row, node.target.row_ids)
+            write(inner)
+
+    def write(inner: Scope) -> None:
         if conflict is not None:
-            _insert_on_conflict(pipe, node, inner, row, conflict_links, has_later_checks, links, consume)
+            _insert_on_conflict(pipe, node, inner, row, conflict_links, links, (triggers, updating), consume)
             return
         if has_later_checks:
             function.line(f"key = {module.bind(writer.insert, 'insert')}({transaction}, {row}, {context})")
             function.line(f"{_queue(pipe)}.append(({links}, key, None, {row}))")
         else:
             function.line(f"{module.bind(writer.insert, 'insert')}({transaction}, {row}, {context})")
+        triggers.after_row("None", row, links)
         function.line("processed += 1")
         if node.columns:
             _returned(pipe, node, {**scope, node.xmax_id: Binding("0", False)}, row, consume)
@@ -263,6 +325,9 @@ def produce_insert(pipe: Pipeline, node: logical.Insert, scope: Scope, needed: N
             store(inner)
 
         pipe.produce(node.source, scope, used, each)
+    if updates:
+        updating.end()
+    triggers.end()
     if _count(pipe, node):
         function.line("state.processed = processed")
 
@@ -316,14 +381,15 @@ def _insert_on_conflict(
     scope: Scope,
     row: str,
     conflict_links: str,
-    has_later_checks: bool,
     links: str,
+    triggers: tuple[_TriggerCode, _TriggerCode],
     consume: Consume,
 ) -> None:
     """Emit INSERT ... ON CONFLICT for one row: look for a conflicting row, then insert or update."""
     function, module = pipe.function, pipe.module
     writer, conflict = row_writer(node.target), node.on_conflict
     assert conflict is not None
+    inserting, updating = triggers
     find = module.bind(writer.conflict_finder(conflict.arbiters), "find")
     function.line(f"{module.bind(writer.prepare, 'prepare')}({row}, context)")
     function.line(f"key = {find}(transaction, {row}, context)")
@@ -332,15 +398,16 @@ def _insert_on_conflict(
     with function.block("if key is None:"):
         function.line(f"key = {module.bind(writer.store, 'store')}(transaction, {row}, context)")
         function.line(f"{written} = {row}")
-        if has_later_checks:
+        if links:
             function.line(f"{_queue(pipe)}.append(({links}, key, None, {row}))")
+        inserting.after_row("None", row, links)
     if conflict.assignments is not None:
         with function.block("else:"):
             old, new = module.fresh("old"), module.fresh("new")
             second_time = module.bind(dml_errors.row_affected_twice, "row_affected_twice")
             is_outdated = f" or {pipe.reader()}.is_outdated(key)" if pipe.plans.calls_routines else ""
             function.line(f"if {_is_written(pipe, node, 'key')}{is_outdated}: raise {second_time}()")
-            changed = frozenset([number for number, _ in conflict.assignments])
+            changed = _assigned(conflict.assignments)
             if conflict.where is not None:  # The row is locked even if the condition is false.
                 strength = locks.UPDATE if changed & writer.referable else locks.NO_KEY_UPDATE
                 function.line(f"transaction.lock_row(key, {strength}, 'block', {node.target.table.name!r})")
@@ -361,13 +428,15 @@ def _insert_on_conflict(
                 function.line(f"{new} = {old}.copy()")
                 for number, expression in _by_column(conflict.assignments):
                     function.line(f"{new}[{number - 1}] = {pipe.code(expression, inner)}")
-                _check_policies(pipe, node.target, conflict.updated_policies, scope, new, node.target.row_ids)
-                update = module.bind(writer.updater(changed), "update")
-                _before_write(pipe, node, "key", "updated")
-                function.line(f"new_key = {update}(transaction, key, {old}, {new}, context)")
-                function.line(f"{written} = {new}")
-                if conflict_links:
-                    function.line(f"{_queue(pipe)}.append(({conflict_links}, new_key, {old}, {new}))")
+                with updating.before_row("key", old, new):
+                    _check_policies(pipe, node.target, conflict.updated_policies, scope, new, node.target.row_ids)
+                    update = module.bind(writer.updater(updating.changed), "update")
+                    _before_write(pipe, node, "key", "updated")
+                    function.line(f"new_key = {update}(transaction, key, {old}, {new}, context)")
+                    function.line(f"{written} = {new}")
+                    if conflict_links:
+                        function.line(f"{_queue(pipe)}.append(({conflict_links}, new_key, {old}, {new}))")
+                    updating.after_row(old, new, conflict_links)
     with function.block(f"if {written} is not None:"):
         function.line("processed += 1")
         if node.columns:
@@ -399,9 +468,13 @@ def _links(
 
 def produce_update(pipe: Pipeline, node: logical.Update, scope: Scope, needed: Needed, consume: Consume) -> None:
     """Emit an UPDATE. A row that matches several source rows is updated once, by the first match."""
+    if isinstance(node.target.table, logical.ViewTarget):
+        _produce_instead(pipe, node, scope, consume)
+        return
     function, module = pipe.function, pipe.module
     writer = row_writer(node.target)
-    changed = frozenset([number for number, _ in node.assignments])
+    triggers = _TriggerCode(pipe, node.target, "UPDATE", _assigned(node.assignments))
+    changed = triggers.changed
     update = module.bind(writer.updater(changed), "update")
     transaction, context = function.need("transaction"), function.need("context")
     key, old, new = module.fresh("key"), module.fresh("old"), module.fresh("new")
@@ -414,6 +487,10 @@ def produce_update(pipe: Pipeline, node: logical.Update, scope: Scope, needed: N
             pipe.function.line(f"{new}[{number - 1}] = {pipe.code(expression, inner)}")
 
     def store(inner: Scope) -> None:
+        with triggers.before_row(key, old, new):
+            write(inner)
+
+    def write(inner: Scope) -> None:
         _check_policies(pipe, node.target, node.target.policies, scope, new, node.target.row_ids)
         _before_write(pipe, node, key, "updated")
         stored = f"{update}({transaction}, {key}, {old}, {new}, {context})"
@@ -421,6 +498,7 @@ def produce_update(pipe: Pipeline, node: logical.Update, scope: Scope, needed: N
             function.line(f"{_queue(pipe)}.append(({links}, {stored}, {old}, {new}))")
         else:
             function.line(stored)
+        triggers.after_row(old, new, links)
         function.line("processed += 1")
         if node.columns:
             _returned(pipe, node, inner, new, consume)
@@ -450,14 +528,19 @@ def produce_update(pipe: Pipeline, node: logical.Update, scope: Scope, needed: N
                 store(inner)
 
         pipe.produce(node.source, scope, used, each)
+    triggers.end()
     if _count(pipe, node):
         function.line("state.processed = processed")
 
 
 def produce_delete(pipe: Pipeline, node: logical.Delete, scope: Scope, needed: Needed, consume: Consume) -> None:
     """Emit a DELETE, which writes tombstones for rows and their index entries."""
+    if isinstance(node.target.table, logical.ViewTarget):
+        _produce_instead(pipe, node, scope, consume)
+        return
     function, module = pipe.function, pipe.module
     writer = row_writer(node.target)
+    triggers = _TriggerCode(pipe, node.target, "DELETE")
     delete = module.bind(writer.delete, "delete")
     transaction, context = function.need("transaction"), function.need("context")
     key, old = module.fresh("key"), module.fresh("old")
@@ -465,16 +548,54 @@ def produce_delete(pipe: Pipeline, node: logical.Delete, scope: Scope, needed: N
     function.line("processed = 0")
 
     def each(inner: Scope) -> None:
-        with _unless_written(pipe, node, inner, key, old):
+        with _unless_written(pipe, node, inner, key, old), triggers.before_row(key, old, "None"):
             _before_write(pipe, node, key, "deleted")
             function.line(f"{delete}({transaction}, {key}, {old}, {context})")
             if links:
                 function.line(f"{_queue(pipe)}.append(({links}, {key}, {old}, None))")
+            triggers.after_row(old, "None", links)
             function.line("processed += 1")
             if node.columns:
                 _returned(pipe, node, inner, old, consume)
 
     pipe.produce(node.source, scope, {node.key_id, node.row_id, *references(node.returning)}, each)
+    triggers.end()
+    if _count(pipe, node):
+        function.line("state.processed = processed")
+
+
+def _produce_instead(
+    pipe: Pipeline, node: logical.Insert | logical.Update | logical.Delete, scope: Scope, consume: Consume
+) -> None:
+    """Emit an INSERT, UPDATE or DELETE on a view, whose INSTEAD OF triggers take the place of the write."""
+    function, module = pipe.function, pipe.module
+    operation: Any = type(node).__name__.upper()
+    assignments = node.assignments if isinstance(node, logical.Update) else ()
+    triggers = _TriggerCode(pipe, node.target, operation, _assigned(assignments))
+    old = "None" if isinstance(node, logical.Insert) else module.fresh("old")
+    new = "None" if isinstance(node, logical.Delete) else module.fresh("new")
+
+    def each(inner: Scope) -> None:
+        if isinstance(node, logical.Insert):
+            function.line(f"{new} = {new_row_code(pipe, node.values, inner)}")
+        else:
+            function.line(f"{old} = [*{inner[node.row_id].code}]")
+        if assignments:
+            function.line(f"{new} = {old}.copy()")
+        for number, expression in _by_column(assignments):
+            function.line(f"{new}[{number - 1}] = {pipe.code(expression, inner)}")
+        with triggers.before_row("None", old, new):
+            function.line("processed += 1")
+            if node.columns:
+                _returned(pipe, node, inner, old if new == "None" else new, consume)
+
+    function.line("processed = 0")
+    if isinstance(node, logical.Insert):
+        used = references(node.values)
+    else:
+        used = references((assignments, node.returning)) | {node.row_id}
+    pipe.produce(node.source, scope, used, each)
+    triggers.end()
     if _count(pipe, node):
         function.line("state.processed = processed")
 
@@ -507,8 +628,16 @@ def produce_merge(pipe: Pipeline, node: logical.Merge, scope: Scope, needed: Nee
     row_ids = frozenset([identity for identity in node.target.row_ids if identity])
     used = (references(node.actions) - row_ids) & produced_columns(node.source)
 
+    assigned = _assigned([pair for action in node.actions for pair in action.assignments])
+    operations: tuple[Operation, ...] = ("INSERT", "UPDATE", "DELETE")
+    triggers = {
+        operation.lower(): _TriggerCode(pipe, node.target, operation, assigned)
+        for operation in operations
+        if any(action.kind == operation.lower() for action in node.actions)
+    }
+
     def each(inner: Scope) -> None:
-        actions = _MergeActions(pipe, node, inner)
+        actions = _MergeActions(pipe, node, inner, triggers)
         function.line(f"{actions.key} = {inner[node.key_id].code}; {actions.old} = {inner[node.row_id].code}")
         with function.block(f"if {actions.key} is None:"):
             actions.write([action for action in node.actions if not action.matched])
@@ -532,6 +661,8 @@ def produce_merge(pipe: Pipeline, node: logical.Merge, scope: Scope, needed: Nee
         )
     else:
         pipe.produce(node.source, scope, used, each)
+    for code in reversed(triggers.values()):
+        code.end()
     if _count(pipe, node):
         function.line("state.processed = processed")
 
@@ -539,8 +670,9 @@ def produce_merge(pipe: Pipeline, node: logical.Merge, scope: Scope, needed: Nee
 class _MergeActions:
     """Code generator for the WHEN clauses applied to one row. `scope` holds the source's columns."""
 
-    def __init__(self, pipe: Pipeline, node: logical.Merge, scope: Scope) -> None:
+    def __init__(self, pipe: Pipeline, node: logical.Merge, scope: Scope, triggers: dict[str, _TriggerCode]) -> None:
         self.pipe = pipe
+        self.triggers = triggers
         self.function = pipe.function
         self.node = node
         self.target = node.target
@@ -575,17 +707,19 @@ class _MergeActions:
             self._insert(action)
         else:
             self._change(action)
-        self.function.line("processed += 1")
 
     def _insert(self, action: logical.MergeAction) -> None:
         function, module, new = self.function, self.pipe.module, self.new
         function.line(f"{new} = {new_row_code(self.pipe, action.values, self.scope)}")
-        _check_policies(self.pipe, self.target, action.policies, self.scope, new, self.target.row_ids)
-        stored = f"{module.bind(self.writer.insert, 'insert')}(transaction, {new}, context)"
-        if self.target.checked_later:
-            links = module.bind(foreign_keys.AffectedConstraints(self.target, self.writer, None), "links")
-            stored = f"{_queue(self.pipe)}.append(({links}, {stored}, None, {new}))"
-        function.line(stored)
+        with self.triggers["insert"].before_row("None", "None", new):
+            _check_policies(self.pipe, self.target, action.policies, self.scope, new, self.target.row_ids)
+            stored = f"{module.bind(self.writer.insert, 'insert')}(transaction, {new}, context)"
+            if self.target.checked_later:
+                links = module.bind(foreign_keys.AffectedConstraints(self.target, self.writer, None), "links")
+                stored = f"{_queue(self.pipe)}.append(({links}, {stored}, None, {new}))"
+            function.line(stored)
+            self.triggers["insert"].after_row("None", new, self.target.checked_later)
+            function.line("processed += 1")
 
     def _change(self, action: logical.MergeAction) -> None:
         """Emit the UPDATE or DELETE of the matched row."""
@@ -594,8 +728,9 @@ class _MergeActions:
         again = module.bind(dml_errors.merged_twice, "merged_twice")
         function.line(f"if {_is_written(pipe, self.node, key)}: raise {again}()")
         _check_policies(pipe, self.target, action.existing_policies, self.scope, old, ids, "target row")
+        triggers = self.triggers[action.kind]
         if action.kind == "delete":
-            changed = None
+            changed, new = None, "None"
             stored = f"{module.bind(self.writer.delete, 'delete')}(transaction, {key}, {old}, context)"
             queued = f"{key}, {old}, None"
         else:
@@ -607,16 +742,19 @@ class _MergeActions:
             function.line(f"{new} = {old}.copy()")
             for number, expression in _by_column(action.assignments):
                 function.line(f"{new}[{number - 1}] = {pipe.code(expression, scope)}")
-            _check_policies(pipe, self.target, action.policies, self.scope, new, ids)
-            changed = frozenset([number for number, _ in action.assignments])
+            changed = triggers.changed if self.target.triggers else _assigned(action.assignments)
             update = module.bind(self.writer.updater(changed), "update")
             stored = f"new_key = {update}(transaction, {key}, {old}, {new}, context)"
             queued = f"new_key, {old}, {new}"
-        _before_write(pipe, self.node, key, "updated or deleted")
-        function.line(stored)
-        links = _links(pipe, self.target, self.writer, changed, key)
-        if links:
-            function.line(f"{_queue(pipe)}.append(({links}, {queued}))")
+        with triggers.before_row(key, old, new):
+            _check_policies(pipe, self.target, action.policies, self.scope, new, ids)
+            _before_write(pipe, self.node, key, "updated or deleted")
+            function.line(stored)
+            links = _links(pipe, self.target, self.writer, changed, key)
+            if links:
+                function.line(f"{_queue(pipe)}.append(({links}, {queued}))")
+            triggers.after_row(old, new, links)
+            function.line("processed += 1")
 
 
 PRODUCERS: dict[type, Any] = {

@@ -11,6 +11,8 @@ The statement queues (links, key, old row, new row) for each row that it writes.
 in the order of PostgreSQL's triggers: row by row, first as a parent and then as a child. Rows written by actions are
 appended to the queue. A check is skipped if its row has been deleted in the meantime. Adjudication handles concurrent
 transactions: deleting the parent conflicts with the KEY SHARE check.
+
+The calls of AFTER triggers are in the same queue (`triggers.py`).
 """
 
 from __future__ import annotations
@@ -20,7 +22,8 @@ from functools import cached_property
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from frontend.errors import SqlError
-from frontend.sql.executor import key_ranges, key_types
+from frontend.sql.compiler.triggers import NO_ACTION, Event, EventQueue, Firing, Triggers
+from frontend.sql.executor import dml_errors, key_ranges, key_types
 from frontend.sql.executor.foreign_key_context import action_context
 from frontend.sql.executor.prefetching import BATCH_ITEMS, prefetch_keys, prefetch_ranges
 from frontend.sql.plan import logical
@@ -45,9 +48,6 @@ Yields = Generator[list[Any], None, None]
 EMPTY: list[Any] = []
 CHUNK = 128
 DEPTH_MAX = 1_000_000
-
-NO_ACTION = 0
-"""The key in the SET CONSTRAINTS state that makes every foreign key behave as NO ACTION and deferred."""
 
 
 class AffectedConstraints:
@@ -84,7 +84,7 @@ class AffectedConstraints:
         self.concerned = bool(self.referencing or (self.own and changed is not None))
 
 
-Work = tuple[AffectedConstraints, bytes, Row | None, Row | None]
+Work = tuple[AffectedConstraints, bytes, Row | None, Row | None] | Event
 
 
 class PendingCheck:
@@ -146,16 +146,31 @@ def finish_statement(state: ExecutionState, queue: list[Work]) -> Yields:
     """
     transaction, context = state.transaction, state.context
     acted_on: dict[int, ChildTable] = {}
-    is_as_written = len(queue) == 1 and queue[0][2] is None  # The only write was one inserted row.
+    is_as_written = False
+    if type(queue) is not EventQueue:  # No routine has run.
+        is_as_written = len(queue) == 1 and queue[0][2] is None  # type: ignore[index]  # one inserted row
+    elif queue.is_shared:
+        return
     parents = None if is_as_written else LockedParentCache()
     prefetched = 0 if transaction.store.is_remote else DEPTH_MAX
-    for place, (links, key, old, new) in enumerate(queue, 1):  # Actions append to the queue.
+    for place, work in enumerate(queue, 1):  # Actions append to the queue.
         if place > DEPTH_MAX:
             raise SqlError("54001", "foreign-key actions affect too many rows in one statement")
         if place > prefetched:
             ahead = queue[prefetched : prefetched + BATCH_ITEMS]
             prefetched += len(ahead)
             prefetch_checks(transaction, context, _likely_checks(ahead, state.constraints_deferred), context.catalog)
+        if not place % CHUNK:
+            yield EMPTY
+        if isinstance(work, Event):
+            constraint = work.constraint
+            if constraint and constraint.deferrable and is_deferred(constraint, state.constraints_deferred):
+                state.deferred.append(work)
+            else:
+                work.fire(state)
+                parents = LockedParentCache()
+            continue
+        links, key, old, new = work
         if old is not None:
             for table, constraint in links.referencing:
                 values = _take(old, constraint.foreign_columns)
@@ -193,13 +208,11 @@ def finish_statement(state: ExecutionState, queue: list[Work]) -> Yields:
                     _check_child_side(transaction, context, check, is_as_written)  # Hot path: no need to yield.
                 else:
                     parents.check(transaction, context, check)
-        if not place % CHUNK:
-            yield EMPTY
 
 
 def _likely_checks(queued: list[Work], overrides: dict[int | None, bool] | None) -> Iterator[PendingCheck]:
     """Yield the checks that `finish_statement` will probably run for these rows. An action reads what a check does."""
-    for links, key, old, new in queued:
+    for links, key, old, new in [work for work in queued if not isinstance(work, Event)]:
         for _, constraint in links.referencing if old is not None else ():
             values = _take(old or (), constraint.foreign_columns)
             if new is None or values != _take(new, constraint.foreign_columns):
@@ -260,6 +273,18 @@ def _require_may_suspend(
         yield EMPTY
 
 
+class _Completed(NamedTuple):
+    """An entry among the deferred checks that marks earlier ones as done. ROLLBACK TO removes it like any other."""
+
+    checks: list[Any]
+
+
+def pending_checks(deferred: list[Any]) -> list[Any]:
+    """Return the entries of a transaction's deferred checks that have yet to run."""
+    done = {id(check) for each in deferred if type(each) is _Completed for check in (each, *each.checks)}
+    return [check for check in deferred if id(check) not in done] if done else deferred[:]
+
+
 def check_no_longer_deferred(
     transaction: Transaction, context: Context, deferred: list[Any], overrides: dict[int | None, bool], *, keep: bool
 ) -> Yields:
@@ -267,14 +292,17 @@ def check_no_longer_deferred(
 
     Args:
         overrides: For each constraint OID named in SET CONSTRAINTS, whether it is deferred. The key None means ALL.
-        keep: Also run these checks at COMMIT, because rolling back to a savepoint can make them pending again.
+        keep: Only mark these checks as done, because rolling back to a savepoint can make them pending again.
 
     Raises:
         SqlError: 23503 or 23505 for a violation.
     """
-    due = [check for check in deferred if not is_deferred(check.constraint, overrides)]
-    if not keep:
-        deferred[:] = [check for check in deferred if is_deferred(check.constraint, overrides)]
+    pending = pending_checks(deferred)
+    due = [check for check in pending if not is_deferred(check.constraint, overrides)]
+    if keep:
+        deferred.append(_Completed(due[:]))
+    else:
+        deferred[:] = [check for check in pending if is_deferred(check.constraint, overrides)]
     yield from check_deferred(transaction, context, due)
 
 
@@ -284,7 +312,7 @@ def check_deferred(transaction: Transaction, context: Context, deferred: list[An
     Raises:
         SqlError: 23503 or 23505 for a violation.
     """
-    pending = deferred[:]
+    pending = pending_checks(deferred)
     deferred.clear()
     parents = LockedParentCache()
     for count, check in enumerate(pending):
@@ -296,9 +324,12 @@ def check_deferred(transaction: Transaction, context: Context, deferred: list[An
                 prefetch_checks(
                     transaction, context, [each for each in ahead if _constraint_exists(catalog, each)], catalog
                 )
-        if not _constraint_exists(context.catalog, check):
+        if isinstance(check, Event):
+            check.fire_deferred(transaction, context)
+            parents = LockedParentCache()
+        elif not _constraint_exists(context.catalog, check):
             continue
-        if not isinstance(check, PendingCheck):
+        elif not isinstance(check, PendingCheck):
             yield from check.check(transaction, context)
         elif check.parent_side or check.constraint.kind == "u":
             yield from _check(transaction, context, check)
@@ -713,13 +744,22 @@ class ChildTable:
 
     def __init__(self, catalog: Catalog, table: Table, context: Context) -> None:
         from frontend.sql.binder.statement import Query, StatementBinding
-        from frontend.sql.binder.write_targets import bind_write_target, new_row_ids
+        from frontend.sql.binder.triggers import bind_target
+        from frontend.sql.binder.write_targets import new_row_ids
         from frontend.sql.plan.virtual_relations import NoSystemRelations
 
         self.table = table
         self._assignments: dict[tuple[int, int], Callable[..., Any]] = {}
         self._binding = StatementBinding(catalog, ("pg_catalog", "public"), NoSystemRelations(), context)
-        self.target = bind_write_target(self._binding, table, new_row_ids(Query(self._binding), table))
+        self.target = bind_target(self._binding, table, new_row_ids(Query(self._binding), table), ("UPDATE", "DELETE"))
+        self._triggers: dict[frozenset[int] | None, Triggers] = {}
+
+    def triggers(self, assigned: frozenset[int] | None) -> Triggers:
+        """Return the triggers for an update of these attributes, or for a delete if `assigned` is None."""
+        if assigned not in self._triggers:
+            operation: Any = "DELETE" if assigned is None else "UPDATE"
+            self._triggers[assigned] = Triggers(self.target, operation, assigned or frozenset())
+        return self._triggers[assigned]
 
     @cached_property
     def writer(self) -> RowWriter:
@@ -778,7 +818,7 @@ def _act(
             yield EMPTY
         else:
             found.append(item)
-    if not found:
+    if not (found or table.triggers):
         return
     child = acted_on.get(table.oid)
     if child is None:
@@ -786,28 +826,86 @@ def _act(
     columns = constraint.columns
     if action != "c" and new_parent is None and constraint.on_delete_columns:
         columns = constraint.on_delete_columns
+    written = None if action == "c" and new_parent is None else columns
     try:
-        if action == "c" and new_parent is None:
-            yield from _delete_children(state, queue, child, found)
-        else:
-            yield from _update_children(state, queue, child, found, constraint, columns, action, new_parent)
+        with _ActionTriggers(state, queue, child, written) as triggers:
+            if written is None:
+                yield from _delete_children(state, queue, child, found, triggers)
+            elif found:
+                yield from _update_children(state, queue, child, found, triggers, constraint, columns, action, new_parent)
     except SqlError as error:
-        if error.context is None:
-            written = None if action == "c" and new_parent is None else columns
-            error.context = action_context(context.catalog, table, constraint, action, written)
+        statement = action_context(context.catalog, table, constraint, action, written)
+        error.context = statement if error.context is None else f"{error.context}\n{statement}"
         raise
 
 
+class _ActionTriggers:
+    """A context manager that fires a child table's triggers for one action. It does nothing if there are none.
+
+    As in PostgreSQL, BEFORE triggers run as the table's owner.
+
+    Attributes:
+        changed: The attributes that an update may change.
+    """
+
+    def __init__(
+        self, state: ExecutionState, queue: list[Work], child: ChildTable, columns: Sequence[int] | None
+    ) -> None:
+        self._state, self._queue, self._owner = state, queue, child.table.owner
+        self.changed = frozenset(columns or ())
+        self._triggers = child.triggers(None if columns is None else self.changed) if child.target.triggers else None
+        self._firing: Firing | None = None
+
+    def __enter__(self) -> _ActionTriggers:
+        if self._triggers is not None:
+            assert isinstance(self._queue, EventQueue)
+            self._view = self._state.transaction.view()
+            self.changed = self._triggers.changed
+            with self._state.context.acting_as(self._owner, ""):
+                self._firing = self._triggers.begin(self._state, self._queue)
+        return self
+
+    def __exit__(self, error: type[BaseException] | None, *_: object) -> None:
+        if self._firing is not None and error is None:
+            self._firing.end()
+
+    def before_row(self, key: bytes, old: Row, new: Row | None) -> Row | None:
+        """Return the row to write (`old` for a delete), or None to skip it. Raise 27000 if a trigger has changed it."""
+        if self._firing is None:
+            return new or old
+        assert self._triggers is not None
+        if self._triggers.before_row:
+            if self._view.is_outdated(key):
+                raise dml_errors.changed_by_routine("updated")
+            with self._state.context.acting_as(self._owner, ""):
+                if (result := self._firing.before_row(key, old, new)) is None:
+                    return None
+            new = new and result
+        if self._view.is_outdated(key):
+            raise dml_errors.changed_by_routine("deleted" if new is None else "updated")
+        return new or old
+
+    def after_row(self, old: Row, new: Row | None) -> None:
+        """Queue the AFTER triggers of a row whose foreign key work has just been queued."""
+        if self._firing is not None:
+            self._firing.after_row(old, new, True)
+
+
 def _delete_children(
-    state: ExecutionState, queue: list[Work], child: ChildTable, found: list[tuple[bytes, Row]]
+    state: ExecutionState,
+    queue: list[Work],
+    child: ChildTable,
+    found: list[tuple[bytes, Row]],
+    triggers: _ActionTriggers,
 ) -> Yields:
     transaction, writer = state.transaction, child.writer
     links = AffectedConstraints(child.target, writer, None)
     for count, (key, row) in enumerate(found):
-        if transaction.get(key) is None:
+        if triggers.before_row(key, row, None) is None or transaction.get(key) is None:
             continue
         writer.delete(transaction, key, row, state.context)
         queue.append((links, key, row, None))
+        triggers.after_row(row, None)
         if not count % CHUNK:
             yield EMPTY
 
@@ -817,6 +915,7 @@ def _update_children(
     queue: list[Work],
     child: ChildTable,
     found: list[tuple[bytes, Row]],
+    triggers: _ActionTriggers,
     constraint: Constraint,
     columns: Sequence[int],
     action: str,
@@ -838,7 +937,7 @@ def _update_children(
             if is_user_type(table.columns[number - 1].type):
                 child.assigned(number, oids.UNKNOWN, None, context)  # A domain may reject NULL.
     child.check_functions(context)
-    changed = frozenset(columns)
+    changed = triggers.changed
     links_of = {
         flag: AffectedConstraints(child.target, child.writer, changed, was_written=flag) for flag in (False, True)
     }
@@ -849,8 +948,11 @@ def _update_children(
             new[number - 1] = value
         for number, default in defaults.items():
             new[number - 1] = default(context)
+        if (result := triggers.before_row(key, row, new)) is None:
+            continue
         links = links_of[transaction.written(key) is not None]
-        queue.append((links, update(transaction, key, row, new, context), row, new))
+        queue.append((links, update(transaction, key, row, result, context), row, result))
+        triggers.after_row(row, result)
         if not count % CHUNK:
             yield EMPTY
 

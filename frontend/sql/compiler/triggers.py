@@ -142,6 +142,9 @@ class EventQueue(list[Any]):
 class Triggers:
     """The compiled triggers of a table or view for one operation. They are shared like the plan that uses them.
 
+    Attributes:
+        changed: The attribute numbers that an UPDATE may change. A BEFORE trigger can change any.
+
     Args:
         assigned: The attribute numbers in the SET list of an UPDATE.
         modes: The values of `Trigger.enabled` to keep.
@@ -175,6 +178,8 @@ class Triggers:
                 )
                 self._list_for(trigger).append(_Compiled(trigger, data, _compile_condition(bound)))
         self.is_empty = not own
+        live = [column.number for column in self.table.columns if not column.dropped]
+        self.changed = frozenset(live) if self.before_row else assigned
         self.lock_strength = 0
         if self.relation is self.table and operation != "INSERT" and not is_temporary(self.table.oid):
             from frontend.sql.compiler.row_writer import row_writer

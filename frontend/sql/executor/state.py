@@ -60,6 +60,7 @@ class ExecutionState:
         processed: Rows inserted, updated or deleted by the top-level statement, for the command tag. For SELECT, the
             session counts the rows that it receives.
         frame: Slots that the plan creates for its own use (materialized WITH queries, memoized subqueries).
+        events: An `EventQueue` that outlasts this execution, as that of COPY does, or None.
         work_bytes_max: Memory that an operator may use before it spills to disk (work_mem).
         hash_bytes_max: The same for hash tables (work_mem times hash_mem_multiplier).
         files: The temporary files to spill to.
@@ -70,8 +71,8 @@ class ExecutionState:
     """
 
     __slots__ = (
-        "_kept", "constraints_deferred", "context", "cursor_view", "deferred", "files", "frame", "hash_bytes_max",
-        "instruments", "parameters", "processed", "reader", "transaction", "work_bytes_max",
+        "_kept", "constraints_deferred", "context", "cursor_view", "deferred", "events", "files", "frame",
+        "hash_bytes_max", "instruments", "parameters", "processed", "reader", "transaction", "work_bytes_max",
     )  # fmt: skip
 
     def __init__(
@@ -94,6 +95,7 @@ class ExecutionState:
         self.processed = 0
         self.frame: list[Any] = []
         self.instruments: Any = None
+        self.events: Any = None
         self.work_bytes_max = work_bytes_max
         self.hash_bytes_max = hash_bytes_max or work_bytes_max
         self.files = files or TemporaryFiles()

@@ -23,11 +23,12 @@ from typing import TYPE_CHECKING, Any, Literal, NamedTuple
 
 from frontend.sql.plan.nodes import plan_node
 from frontend.sql.plan.value_identity import identity
+from storage.catalog.objects import Table
 
 if TYPE_CHECKING:
     from frontend.sql.plan.required_privileges import RequiredPrivileges
     from frontend.types.casts import CastPath
-    from storage.catalog.objects import Constraint, Index, Table
+    from storage.catalog.objects import Constraint, Index, Trigger, View
 
 # Pseudo attribute numbers that a Scan can produce in addition to the table's columns.
 ROW_KEY = -100  # the row's key in the storage view, without the timestamp (bytes)
