@@ -1,0 +1,24 @@
+"""Routines and triggers that read and write the calling statement's table give PostgreSQL's results.
+
+Method: see tests/compat/random_routines. A few cases run on a node with tiny thresholds, which `boreal verify` then
+checks. With BOREAL_SOAK, 200 run. `python -m tests.compat.random_routines --minutes 60` runs as many as time allows.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+
+import pytest
+
+from tests.compat.random_routines.__main__ import run_round
+from tests.oracle import Oracle
+from tests.soak import SOAK
+
+
+@pytest.mark.timeout(3600 if SOAK else 300)
+def test_random_routines_and_triggers(oracle: Oracle) -> None:
+    counts: Counter[str] = Counter()
+    found = list(run_round(range(1, 201 if SOAK else 5), oracle.dsn, counts, is_tiny=True))
+    assert not found, "\n\n".join(found[:3])
+    assert counts["waits"]
+    assert counts["27000"]
