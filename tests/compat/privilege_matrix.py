@@ -43,6 +43,7 @@ CREATE INDEX t_b ON t (b);
 CREATE TABLE child (a int CONSTRAINT child_fk REFERENCES t, n int CHECK (n > 0));
 INSERT INTO child VALUES (1, 1);
 CREATE TABLE lone (x int);
+CREATE TRIGGER same BEFORE UPDATE ON lone FOR EACH ROW EXECUTE FUNCTION suppress_redundant_updates_trigger();
 CREATE TABLE numbered (id serial, x int);
 CREATE TABLE identified (id int GENERATED ALWAYS AS IDENTITY, x int);
 CREATE SEQUENCE s;
@@ -205,6 +206,12 @@ ALTER TABLE child RENAME CONSTRAINT child_fk TO other
 ALTER TABLE lone SET SCHEMA rm_empty
 ALTER TABLE lone SET SCHEMA public
 ALTER TABLE t ENABLE ROW LEVEL SECURITY
+CREATE TRIGGER added BEFORE UPDATE ON t FOR EACH ROW EXECUTE FUNCTION suppress_redundant_updates_trigger()
+CREATE TRIGGER added BEFORE UPDATE ON v EXECUTE FUNCTION suppress_redundant_updates_trigger()
+ALTER TRIGGER same ON lone RENAME TO other
+COMMENT ON TRIGGER same ON lone IS 'x'
+DROP TRIGGER same ON lone
+ALTER TABLE lone DISABLE TRIGGER ALL
 CREATE POLICY own ON t
 CREATE POLICY own ON v
 ALTER POLICY own ON t USING (true)

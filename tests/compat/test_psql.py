@@ -52,6 +52,10 @@ CREATE TABLE letter (id int PRIMARY KEY, owner name, body text);
 ALTER TABLE letter ENABLE ROW LEVEL SECURITY;
 ALTER TABLE letter FORCE ROW LEVEL SECURITY;
 CREATE POLICY own ON letter USING (owner = current_user) WITH CHECK (length(body) < 10);
+CREATE TRIGGER same BEFORE UPDATE ON letter FOR EACH ROW WHEN (OLD.id > 1) \
+EXECUTE FUNCTION suppress_redundant_updates_trigger();
+CREATE TRIGGER off BEFORE UPDATE OF body ON letter FOR EACH ROW EXECUTE FUNCTION suppress_redundant_updates_trigger();
+ALTER TABLE letter DISABLE TRIGGER off;
 CREATE POLICY few ON letter AS RESTRICTIVE FOR SELECT TO postgres USING (id < 100);
 CREATE VIEW recent AS SELECT id, total FROM purchase;
 CREATE VIEW busy AS SELECT customer, count(*) AS purchases FROM purchase GROUP BY customer;

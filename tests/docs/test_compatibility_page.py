@@ -73,7 +73,7 @@ REFUSED: dict[str, list[str]] = {
     ],
     "Locale-based collations": [f"SELECT 'a' COLLATE \"{name}\"" for name in ("C.utf8", "de_DE", "und-x-icu")],
     "`jsonpath`": ["SELECT '$.a'::jsonpath"],
-    "Triggers": ["CREATE TRIGGER x BEFORE INSERT ON page_t FOR EACH ROW EXECUTE FUNCTION f()"],
+    "Event triggers": ["CREATE EVENT TRIGGER x ON ddl_command_start EXECUTE FUNCTION f()"],
     "In `DO`: variables, loops, `RETURN`, `RAISE … USING`, `RAISE` with a condition name, and transaction control": [
         "DO $$ DECLARE i int; BEGIN i := 1; END $$",
         "DO $$ BEGIN FOR i IN 1..3 LOOP NULL; END LOOP; END $$",

@@ -88,7 +88,6 @@ SET jit = off;
 SET server_version = '17';
 SET datestyle = iso;
 SHOW datestyle;
--- diverges: there are no triggers to disable
 SET session_replication_role = 'replica';
 RESET session_replication_role;
 SET ROLE postgres;
