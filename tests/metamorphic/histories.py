@@ -527,6 +527,22 @@ class Histories(Queries):
             Step(f"create policy {self.name('p')} on {table} using ({condition} or {table}.g = 1){check}"),
         ]
 
+    def _trigger(self, table: str) -> list[Step]:
+        """Return a trigger whose effect depends only on its row, or on the statement's whole result."""
+        body, clauses = self.pick(
+            ("new.b := (new.id + coalesce(new.a, 0)) % 10; return new", "before insert or update on {} for each row"),
+            ("return null", "before update of a on {} for each row when (old.a = 3)"),
+            (
+                "if (select sum(id) from changed) % 7 = 0 then raise 'refused'; end if; return null",
+                "after update on {} referencing new table changed",
+            ),
+        )
+        name = self.name("f")
+        return [
+            Step(f"create function {name}() returns trigger language plpgsql as $$ begin {body}; end $$"),
+            Step(f"create trigger {name} {clauses.format(table)} execute function {name}()"),
+        ]
+
     def _create_view(self, table: str) -> list[Step]:
         name, scope = self.name("v"), replace(self._scope(), repeats=10, depth=1)
         options = self.pick("", "", " with (security_barrier)", " with (security_invoker)")
@@ -585,5 +601,6 @@ class Histories(Queries):
             (1, lambda: [Step(f"truncate {table} cascade"), self._load(table)]),
             (1.5, lambda: [Step(f"analyze {table}")]),
             (1, lambda: self._policy(table)),
+            (1.5, lambda: self._trigger(table)),
             (2.5, lambda: self._create_view(table)),
         )  # fmt: skip

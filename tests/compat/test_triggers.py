@@ -1,0 +1,136 @@
+"""Where triggers meet lock waits, pg_restore, database copies, the journal and undo.
+
+Single-session behavior is compared with PostgreSQL in sql/triggers.sql, and at random in `test_random_routines.py`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from typing import Any
+
+import psycopg
+import pytest
+from psycopg import errors
+
+from tests.compat.test_pg_dump import run
+from tests.server import Server
+
+Connection = psycopg.Connection[Any]
+
+SCHEMA = """
+CREATE TABLE total (id int PRIMARY KEY, n int);
+INSERT INTO total VALUES (1, 0);
+CREATE TABLE item (id int PRIMARY KEY, parent int REFERENCES item, revision int DEFAULT 0);
+CREATE FUNCTION count_rows() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
+    UPDATE total SET n = n + (SELECT count(*) FROM added); RETURN NULL;
+END $$;
+CREATE FUNCTION revise() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
+    NEW.revision := NEW.revision + 1; RETURN NEW;
+END $$;
+CREATE TRIGGER counted AFTER INSERT ON item REFERENCING NEW TABLE added EXECUTE FUNCTION count_rows();
+CREATE TRIGGER revised BEFORE INSERT OR UPDATE ON item FOR EACH ROW EXECUTE FUNCTION revise();
+"""
+STATE = "SELECT (SELECT n FROM total), count(*), sum(revision) FROM item"
+
+
+@pytest.fixture(scope="module")
+def node() -> Iterator[Server]:
+    with Server() as server:
+        yield server
+
+
+@pytest.fixture
+def db(node: Server) -> Iterator[Connection]:
+    with node.connect(prepare_threshold=None) as connection:
+        connection.execute("DROP SCHEMA public CASCADE; CREATE SCHEMA public; GRANT USAGE ON SCHEMA public TO PUBLIC")
+        connection.execute(SCHEMA)
+        yield connection
+
+
+def commit_when_awaited(holder: Connection, waiter: Connection, work: Any) -> None:
+    """Call `work` in a thread, and commit the holder's transaction once the waiter is blocked."""
+    with ThreadPoolExecutor(1) as pool:
+        future = pool.submit(work)
+        blockers = f"SELECT pg_blocking_pids({waiter.pgconn.backend_pid})"
+        while holder.execute(blockers).fetchone() == ([],):
+            assert not future.done(), future.result()
+        holder.execute("COMMIT")
+        future.result()
+
+
+@pytest.mark.parametrize("held", ["UPDATE total SET n = n", "INSERT INTO item VALUES (3); DELETE FROM item"])
+def test_a_copy_that_waits_fires_its_triggers_once(node: Server, db: Connection, held: str) -> None:
+    def copy() -> None:
+        with db.cursor().copy("COPY item (id, parent) FROM STDIN") as sink:
+            sink.write("1\t3\n2\t1\n3\t1\n")
+
+    with node.connect() as holder:
+        holder.execute(f"BEGIN; {held}; UPDATE total SET n = 10")
+        commit_when_awaited(holder, db, copy)
+    assert db.execute(STATE).fetchall() == [(13, 3, 3)]
+
+
+@pytest.mark.parametrize("ending", ["COMMIT", "SET CONSTRAINTS ALL IMMEDIATE; COMMIT"])
+def test_deferred_triggers_that_wait_take_effect_once(node: Server, db: Connection, ending: str) -> None:
+    db.execute("""
+        CREATE TABLE late (id int);
+        CREATE FUNCTION add_item() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
+            INSERT INTO item VALUES (NEW.id); RETURN NULL;
+        END $$;
+        CREATE CONSTRAINT TRIGGER late AFTER INSERT ON late INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION add_item();
+        BEGIN; INSERT INTO late VALUES (1), (2);
+    """)
+    db.execute("COMMIT; BEGIN; INSERT INTO late VALUES (3), (4)")
+    with node.connect() as holder:
+        holder.execute("BEGIN; UPDATE total SET n = 10")
+        commit_when_awaited(holder, db, lambda: db.execute(ending))
+    assert db.execute(STATE).fetchall() == [(12, 4, 4)]
+
+
+def test_concurrent_statements_lose_no_update_of_a_trigger(node: Server, db: Connection) -> None:
+    def insert(first: int) -> None:
+        with node.connect() as connection:
+            for key in range(first, first + 25):
+                connection.execute("INSERT INTO item VALUES (%s)", [key])
+
+    with ThreadPoolExecutor(4) as pool:
+        list(pool.map(insert, range(0, 100, 25)))
+    assert db.execute(STATE).fetchall() == [(100, 100, 100)]
+
+
+def test_pg_restore_can_disable_triggers(node: Server, db: Connection, tmp_path: Path) -> None:
+    db.execute("INSERT INTO item VALUES (1, 2), (2, 1)")
+    run("pg_dump", node, "--format=custom", "--data-only", f"--file={tmp_path / 'dump'}")
+    db.execute("TRUNCATE item, total")
+    run("pg_restore", node, "--data-only", "--disable-triggers", "--exit-on-error", str(tmp_path / "dump"))
+    db.execute("INSERT INTO item VALUES (3)")
+    assert db.execute(STATE).fetchall() == [(3, 3, 3)]
+    with pytest.raises(errors.ForeignKeyViolation):
+        db.execute("INSERT INTO item VALUES (4, 5)")
+
+
+def test_a_database_copy_has_its_own_triggers_and_rewrites_fire_none(node: Server) -> None:
+    with node.connect() as admin:
+        admin.execute("CREATE DATABASE original")
+        with node.connect(dbname="original") as original:
+            original.execute(f"{SCHEMA} INSERT INTO item VALUES (1)")
+        admin.execute("CREATE DATABASE copied TEMPLATE original")
+        admin.execute("DROP DATABASE original")
+    with node.connect(dbname="copied") as copied:
+        copied.execute("ALTER TABLE item ALTER parent TYPE bigint; INSERT INTO item VALUES (2)")
+        assert copied.execute(STATE).fetchall() == [(2, 2, 2)]
+
+
+def test_an_undo_reverses_what_triggers_wrote_and_fires_none(node: Server, db: Connection) -> None:
+    db.execute("INSERT INTO item VALUES (1), (2); CREATE ROLE editor; GRANT ALL ON item, total TO editor")
+    with db.transaction():
+        db.execute("UPDATE item SET parent = 1; INSERT INTO item VALUES (3)")
+        (txid,) = db.execute("SELECT txid_current()").fetchall()[0]
+    assert db.execute("SELECT count(*) FROM sys.journal WHERE txid = %s", [txid]).fetchall() == [(4,)]
+    undo = "\n".join([statement for (statement,) in db.execute("SELECT sys.undo_sql(%s)", [txid])])
+    with pytest.raises(errors.InsufficientPrivilege, match="suspend the triggers"):
+        db.execute(f"SET LOCAL ROLE editor; {undo}")
+    db.execute(undo)
+    assert db.execute(STATE).fetchall() == [(2, 2, 2)]
