@@ -475,6 +475,10 @@ EFFECTIVE: tuple[Definition, ...] = (
         "The login role's budget on each node, beyond which its statements are delayed; 0 is no limit. The role's "
         "administrators set it with ALTER ROLE."
     )),
+    Definition(
+        "default_text_search_config", "pg_catalog.english", _string,
+        "The configuration of the text search functions that are not given one.",
+    ),
     Definition("bytea_output", "hex", _choice, "Text form of bytea.", values=("escape", "hex")),
     Definition(
         "client_connection_check_interval", "500ms", _integer,
@@ -572,6 +576,7 @@ OF_CONNECTION = (
 """The parameters that are passed to `frontend.wire.session_contract.Connection.tune`."""
 
 _PLANNER = "The planner ignores this setting; query results do not depend on it."
+_EXACT = "A search for the nearest vectors is always exact."
 _STRONGER = "Every commit is durable before it is acknowledged, regardless of this setting."
 
 _WITHOUT_EFFECT: tuple[Definition, ...] = (
@@ -597,7 +602,6 @@ _WITHOUT_EFFECT: tuple[Definition, ...] = (
         "Temporary tables are kept entirely in memory, limited by the node setting temporary_bytes_max.", unit="8kB",
     ),
     Definition("check_function_bodies", "on", _boolean, "There are no user-defined functions."),
-    Definition("default_text_search_config", "pg_catalog.english", _string, "There is no text search."),
     Definition("default_table_access_method", "heap", _choice, "There is one access method.", values=("heap",)),
     Definition("default_tablespace", "", _choice, "There are no tablespaces.", values=("", "pg_default")),
     Definition("default_transaction_deferrable", "off", _boolean, "No transaction waits for a safe snapshot."),
@@ -609,6 +613,12 @@ _WITHOUT_EFFECT: tuple[Definition, ...] = (
     Definition("synchronize_seqscans", "on", _boolean, "Scans are in key order."),
     Definition("gin_fuzzy_search_limit", "0", _integer, "All rows are found."),
     Definition("gin_pending_list_limit", "4MB", _integer, "There are no pending lists.", unit="kB"),
+    Definition("hnsw.ef_search", "40", _integer, _EXACT, minimum=1, maximum=1000),
+    Definition("hnsw.iterative_scan", "off", _choice, _EXACT, values=("off", "relaxed_order", "strict_order")),
+    Definition("hnsw.max_scan_tuples", str(20_000), _integer, _EXACT, minimum=1),
+    Definition("ivfflat.iterative_scan", "off", _choice, _EXACT, values=("off", "relaxed_order")),
+    Definition("ivfflat.max_probes", str(2**15), _integer, _EXACT, minimum=1, maximum=32768),
+    Definition("ivfflat.probes", "1", _integer, _EXACT, minimum=1, maximum=32768),
     Definition("vacuum_cost_delay", "0", _real, "There is no vacuum."),
     Definition("standard_conforming_strings", "on", _fixed_boolean, "Always on.", True, values=("on",)),
     Definition("default_with_oids", "off", _without_oids, "Tables have no OIDs."),

@@ -331,6 +331,8 @@ class _Inserter:
         self._assemble = assembler(insert, self.columns, convert, client.context) if is_bulk else None
         self._writer = row_writer(insert.target) if self._assemble is not None else None
         self._references: ReferencedKeys | None = None
+        if self._writer is not None and not self._writer.stores_batches:
+            self._writer = None
         if self._writer is not None and insert.target.checked_later:
             gatherer = bulk_foreign_keys.referenced_keys_factory(insert.target)
             if gatherer is None:

@@ -20,7 +20,7 @@ import msgspec
 
 from frontend.builtin.extensions import EXTENSIONS
 from frontend.builtin.installed_extensions import installed_functions, written_name
-from frontend.builtin.keywords import quote_identifier
+from frontend.builtin.keywords import quote_identifier, quote_literal
 from frontend.builtin.procs import proc_by_oid
 from frontend.errors import SqlError
 from frontend.sql.binder.types import Types
@@ -34,9 +34,11 @@ from frontend.sql.system_catalog.members import member_name
 from frontend.sql.system_catalog.publications import needed_columns
 from frontend.sql.system_catalog.relations import needs_btree_class, operator_class_name
 from frontend.sql.system_catalog.triggers import all_triggers
+from frontend.sql.text_search import objects as text_search
 from storage.catalog.catalog import Catalog
 from storage.catalog.objects import (
     AnyView,
+    CatalogObject,
     Column,
     CompositeType,
     Constraint,
@@ -53,6 +55,7 @@ from storage.catalog.objects import (
     SchemaMember,
     Sequence,
     Table,
+    TextSearchConfiguration,
     Trigger,
     UserRange,
     UserType,
@@ -186,7 +189,7 @@ class Removal:
                 yield DropTarget("operator class", item.oid, type_oid)
         elif item.kind == "constraint":
             constraint = self._constraint(item)
-            if constraint.kind in "pu":
+            if constraint.kind in "pux":
                 yield DropTarget("relation", constraint.index)
             owner = objects[item.oid]
             for child in partitions_of(self.catalog, owner) if isinstance(owner, Table) else ():
@@ -201,11 +204,11 @@ class Removal:
                 return
             yield from self._owned(table.oid, item.part)
             for constraint in table.constraints:
-                if item.part in constraint.columns:
+                if item.part in constraint.columns and constraint.kind != "x":
                     yield DropTarget("constraint", table.oid, constraint.oid)
             for index in self.catalog.indexes_of(table):
-                used = {part.number for part in index.key} | set(index.include) | self._expression_columns(table, index)
-                if item.part in used:
+                used = {part.number for part in index.key} | set(index.include)
+                if item.part in used or (not index.operators and item.part in self._expression_columns(table, index)):
                     yield DropTarget("relation", index.oid)
             yield DropTarget("default", table.oid, item.part)
 
@@ -245,6 +248,8 @@ class Removal:
         elif item.kind == "type":
             name = objects[objects[item.oid].schema].name, objects[item.oid].name  # type: ignore[union-attr]
             yield from self._triggers(lambda _, trigger: names_type(trigger.condition, *name))
+        if item.kind in ("member", "extension"):
+            yield from self._text_search_users(objects[item.oid])
         match item.kind:
             case "schema":
                 for other in objects.values():
@@ -299,6 +304,9 @@ class Removal:
                                 yield DropTarget("policy", other.oid, policy.oid)
                 if isinstance(table, Table):
                     yield from self._publication_entries(table, item.part)
+                    for constraint in table.constraints:
+                        if constraint.kind == "x" and item.part in constraint.columns:
+                            yield DropTarget("constraint", table.oid, constraint.oid)
                     if item.part in partition_keys.key_columns(self.environment, table):
                         yield DropTarget("relation", table.oid)
                     for oid in table.referenced_by:
@@ -320,6 +328,20 @@ class Removal:
     def _triggers(self, is_wanted: Callable[[int, Trigger], bool]) -> list[DropTarget]:
         """Return the triggers for which `is_wanted(relation OID, trigger)` is true."""
         return [DropTarget("trigger", on.oid, each.oid) for on, each in self._all_triggers if is_wanted(on.oid, each)]
+
+    def _text_search_users(self, item: CatalogObject) -> Iterator[DropTarget]:
+        """Yield the objects that use `item`, if it is a text search object or the extension unaccent."""
+        is_unaccent = isinstance(item, Extension) and item.name == "unaccent"
+        oid = text_search.UNACCENT_OID if is_unaccent else item.oid
+        for other in text_search.outside_pg_catalog(self.catalog):
+            if other.oid == oid:
+                yield from callers(self.catalog).get(("", text_search.constant(self.catalog, other)), ())
+            elif (
+                oid in other.dictionaries
+                if isinstance(other, TextSearchConfiguration)
+                else (is_unaccent and other.template == "unaccent")
+            ):
+                yield DropTarget("member", other.oid)
 
     def _classed_indexes(self, extension: int) -> Iterator[tuple[int, int]]:
         """Yield (index OID, key type OID) for each index key that needs an operator class of the extension."""
@@ -412,6 +434,8 @@ class Removal:
             return f"schema {quote_identifier(self.catalog.objects[item.oid].name)}"
         if item.kind == "operator class":
             classes = EXTENSIONS[self.catalog.objects[item.oid].name].operator_classes
+            if self.catalog.objects[item.oid].name == "vector":
+                return "an operator class of extension vector"
             if self.catalog.objects[item.oid].name == "btree_gist":
                 return f"operator class gist_{operator_class_name(item.part)} for access method gist"
             return f"operator class {classes[0] if classes else operator_class_name(item.part)} for access method gin"
@@ -613,7 +637,7 @@ def named_in_constants(catalog: Catalog) -> dict[str, list[DropTarget]]:
 def callers(catalog: Catalog) -> dict[tuple[str, str], list[DropTarget]]:
     """Map (schema, function name) to the objects whose stored text calls that function with a schema.
 
-    Stored text qualifies only functions outside pg_catalog.
+    Stored text qualifies only functions outside pg_catalog. A constant with a cast is listed as ("", its text).
     """
     found: dict[tuple[str, str], list[DropTarget]] = {}
 
@@ -621,6 +645,10 @@ def callers(catalog: Catalog) -> dict[tuple[str, str], list[DropTarget]]:
         for node in walk(tree):
             if isinstance(node, ast.FunctionCall) and len(node.names) == 2:
                 found.setdefault((node.names[0], node.names[1]), []).append(caller)
+            elif isinstance(node, ast.Cast) and isinstance(node.operand, ast.Constant):
+                found.setdefault(("", f"{quote_literal(str(node.operand.value))}::{node.type.names[-1]}"), []).append(
+                    caller
+                )
 
     for relation, trigger in all_triggers(catalog.objects.values()):
         if trigger.condition is not None:

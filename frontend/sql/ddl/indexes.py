@@ -12,21 +12,29 @@ from typing import TYPE_CHECKING, cast
 import msgspec
 
 from frontend.builtin import catalog_rows as system_facts
+from frontend.builtin.extensions import VECTOR_METHODS
+from frontend.builtin.procs import proc_by_oid
 from frontend.errors import SqlError, unsupported
+from frontend.sql.binder.operations import make_operator
+from frontend.sql.binder.statement import StatementBinding
 from frontend.sql.binder.types import Types
-from frontend.sql.ddl import expressions, index_jobs, inherited, names, partition_keys, table_rewrite
+from frontend.sql.ddl import expressions, index_jobs, inherited, names, partition_keys, table_rewrite, vector_indexes
 from frontend.sql.ddl.columns import resolve_collation
 from frontend.sql.ddl.options import INDEX_OPTIONS, checked_options
 from frontend.sql.parser import ast
+from frontend.sql.plan import logical
+from frontend.sql.system_catalog import registry
 from frontend.sql.system_catalog.relations import (
     ACCESS_METHODS,
     TRIGRAM_CLASSES,
     default_operator_class,
     needs_btree_class,
+    operator_family_name,
 )
 from frontend.types import oids
 from frontend.types.casts import is_binary_coercible
 from storage.catalog.objects import Index, IndexMethod, IndexStructure, KeyPart, Table, is_temporary
+from storage.catalog.type_oids import form_of
 from storage.encoding import keys
 
 if TYPE_CHECKING:
@@ -35,6 +43,7 @@ if TYPE_CHECKING:
     from frontend.sql.ddl.environment import DdlEnvironment, Steps, Work
 
 KEY_COLUMNS_MAX = 32
+_SEARCH_TYPES = (oids.TSVECTOR, oids.TSQUERY)
 
 
 def create_index(environment: DdlEnvironment, node: ast.CreateIndex) -> Steps:
@@ -56,10 +65,11 @@ def create_index(environment: DdlEnvironment, node: ast.CreateIndex) -> Steps:
         raise SqlError("0A000", f'cannot create index on partitioned table "{found.name}" concurrently')
     if node.tablespace not in (None, "pg_default"):
         raise SqlError("42704", f'tablespace "{node.tablespace}" does not exist')
+    if node.method in VECTOR_METHODS and "vector" not in environment.draft.catalog.extensions:
+        raise SqlError("42704", f'access method "{node.method}" does not exist')
     check_method(node.method, unique=node.unique)
     method = cast(IndexMethod, node.method or "btree")
-    if method != "btree":
-        _check_simple(method, node)
+    check_features(method, node.elements, node.including)
     schema = names.schema_of(environment, found)
     environment.context.principal.require_schema(schema, "C")
     if node.name is not None and environment.draft.catalog.relation(schema.oid, node.name) is not None:
@@ -122,19 +132,47 @@ def check_method(method: str | None, *, unique: bool = False) -> None:
         raise SqlError("0A000", f'access method "{method}" does not support unique indexes')
 
 
-def _check_simple(method: IndexMethod, node: ast.CreateIndex) -> None:
+def check_features(method: IndexMethod, elements: Sequence[ast.IndexElement], including: Sequence[object]) -> None:
     """Raise 0A000 if the statement uses an index feature that the non-btree access method lacks."""
+    if method == "btree":
+        return
     refused = None
-    if node.including and method not in ("gist", "spgist"):
+    if including and method not in ("gist", "spgist"):
         refused = "included columns"
-    elif len(node.elements) > 1 and method in ("hash", "spgist"):
+    elif len(elements) > 1 and method in ("hash", "spgist", *VECTOR_METHODS):
         refused = "multicolumn indexes"
-    elif any(element.descending for element in node.elements):
+    elif any(element.descending for element in elements):
         refused = "ASC/DESC options"
-    elif any(element.nulls_first is not None for element in node.elements):
+    elif any(element.nulls_first is not None for element in elements):
         refused = "NULLS FIRST/LAST options"
     if refused is not None:
         raise SqlError("0A000", f'access method "{method}" does not support {refused}')
+
+
+def check_exclusion(environment: DdlEnvironment, index: Index) -> None:
+    """Raise 42883 or 42809 unless each operator of an exclusion constraint is commutative and fits the index."""
+    binding = StatementBinding(environment.draft.catalog, expressions.STORED_PATH, registry, environment.context)
+    for part, name in zip(index.key, index.operators, strict=False):
+        value = logical.CaseValue(type=part.type)
+        call = make_operator(binding, name, value, value, 0)
+        types = (
+            [binding.types.name(oid) for oid in proc_by_oid(call.proc_oid).argument_types]
+            if isinstance(call, logical.Call)
+            else []
+        )
+        shown = f"{name}({','.join(types)})"
+        if name not in ("=", "<>", "&&", "-|-"):
+            detail = "Only commutative operators can be used in exclusion constraints."
+            raise SqlError("42809", f"operator {shown} is not commutative", detail=detail)
+        is_range = bool(default_operator_class(part.type, "gist"))
+        if name != "=" and (index.method in ("btree", "hash") or (is_range and name == "<>")):
+            raise SqlError(
+                "42809",
+                f'operator {shown} is not a member of operator family "{operator_family_name(part, index.method)}"',
+                detail="The exclusion operator must be related to the index operator class for the constraint.",
+            )
+        if not keys.is_indexable(part.type) or part.operator_class in TRIGRAM_CLASSES:
+            raise unsupported(f"an exclusion constraint with operator {shown}")
 
 
 def attach(environment: DdlEnvironment, table: Table, index: Index) -> Table:
@@ -202,8 +240,8 @@ def _structure(method: IndexMethod, parts: Sequence[KeyPart]) -> IndexStructure:
     pattern searches. Nothing speeds up the search for overlapping ranges or networks, so such an index has no entries.
     """
     if method not in ("gist", "spgist"):
-        return ""
-    if all(part.operator_class == "gist_trgm_ops" for part in parts):
+        return "none" if method in VECTOR_METHODS else ""
+    if all(part.operator_class == "gist_trgm_ops" or form_of(part.type) == oids.TSVECTOR for part in parts):
         return "inverted"
     is_scalar = not parts[0].operator_class and not default_operator_class(parts[0].type, "gist")
     return "" if is_scalar and all(keys.is_indexable(part.type) for part in parts) else "none"
@@ -244,7 +282,10 @@ def rebound_index(environment: DdlEnvironment, index: Index, before: Table, afte
     key, predicate = tuple([rebound(part) for part in index.key]), index.predicate
     if predicate is not None and is_affected(predicate):
         predicate = _predicate_text(environment, after, expressions.parse_expression(predicate))
-    return msgspec.structs.replace(index, key=key, predicate=predicate, structure=_structure(index.method, key))
+    structure = "" if index.operators else _structure(index.method, key)
+    index = msgspec.structs.replace(index, key=key, predicate=predicate, structure=structure)
+    check_exclusion(environment, index)
+    return index
 
 
 def choose_index_name(
@@ -316,8 +357,12 @@ def key_part(environment: DdlEnvironment, table: Table, element: ast.IndexElemen
     collation = resolve_collation(name or "expr", type_oid, element.collation, types)
     extensions = environment.draft.catalog.extensions
     has_extended_class = f"btree_{method}" in extensions and needs_btree_class(type_oid, method)
-    if not element.opclass or not keys.is_indexable(type_oid):
-        _check_indexable(types, type_oid, "btree" if has_extended_class else method)
+    if method in VECTOR_METHODS:
+        operator_class = vector_indexes.checked_class(environment.draft.catalog, element, method, type_oid, typmod)
+    else:
+        if not element.opclass or not keys.is_indexable(type_oid):
+            _check_indexable(types, type_oid, "btree" if has_extended_class else method)
+        operator_class = _operator_class(element, type_oid, types, method, extensions)
     return KeyPart(
         number=number,
         expression=expression,
@@ -325,7 +370,7 @@ def key_part(environment: DdlEnvironment, table: Table, element: ast.IndexElemen
         typmod=typmod,
         descending=element.descending,
         nulls_first=element.descending if element.nulls_first is None else element.nulls_first,
-        operator_class=_operator_class(element, type_oid, types, method, extensions),
+        operator_class=operator_class,
         collation=collation if element.collation and collation != own else 0,
     )
 
@@ -345,7 +390,7 @@ def _check_indexable(types: Types, type_oid: int, method: IndexMethod) -> None:
                 "You must specify an operator class for the index or define a default operator class for the data type."
             ),
         )
-    if not keys.is_indexable(type_oid):
+    if not keys.is_indexable(type_oid) and (method in ("btree", "hash") or form_of(type_oid) not in _SEARCH_TYPES):
         raise unsupported(f"an index on values of type {types.name(type_oid)}")
 
 

@@ -17,7 +17,7 @@ import msgspec
 
 from frontend.access.acl import owned_by
 from frontend.errors import SqlError, unsupported
-from frontend.sql.ddl import databases, names, policies, publications, triggers, user_types
+from frontend.sql.ddl import databases, names, policies, publications, text_search, triggers, user_types
 from frontend.sql.ddl.environment import as_generator
 from frontend.sql.ddl.roles import check_role_name, require_administrator
 from frontend.sql.ddl.sequences import regclass_literal, regclass_literals, renamed_in
@@ -289,7 +289,7 @@ def _rename_constraint(environment: DdlEnvironment, node: ast.Rename) -> str:
         if any(item.name == node.new_name for item in child.constraints):
             raise SqlError("42710", f'constraint "{node.new_name}" for relation "{child.name}" already exists')
         changes[child.oid] = _with_constraint_name(child, names.require_constraint(child, old).oid, node.new_name)
-    if constraint.kind in "pu":
+    if constraint.kind in "pux":
         if environment.draft.catalog.relation(found.schema, node.new_name) is not None:
             raise names.duplicate_relation(node.new_name)
         index = environment.draft.catalog.index(constraint.index)
@@ -349,7 +349,9 @@ def _rename_schema(environment: DdlEnvironment, node: ast.Rename) -> None:
                     )
             if text != view.query:
                 changes[view.oid] = msgspec.structs.replace(view, query=text)
+    before = draft.catalog
     draft.apply({**changes, schema.oid: msgspec.structs.replace(schema, name=node.new_name)})
+    text_search.update_constants(environment, before)
     renamed = [regclass_literal(environment, item) for item in relations]
     _replace_literals(environment, dict(zip(literals, renamed, strict=True)))
 

@@ -26,6 +26,7 @@ from frontend.sql.system_catalog.relations import (
     default_oid,
     rule_oid,
 )
+from frontend.sql.system_catalog.text_search import text_search_dependencies
 from storage.catalog.catalog import Catalog
 from storage.catalog.objects import (
     BOOTSTRAP_ROLE_OID,
@@ -63,6 +64,7 @@ def _sequences_by_text(catalog: Catalog) -> dict[str, int]:
 def _pg_depend(context: Context) -> Iterator[Row]:
     yield from extension_members(context)
     catalog = context.catalog
+    yield from text_search_dependencies(catalog)
     sequences = _sequences_by_text(catalog)
     for item in catalog.objects.values():
         if isinstance(item, Publication):
@@ -157,6 +159,9 @@ def _table(table: Table, sequences: dict[str, int]) -> Iterator[Row]:
             if sequence is not None:
                 yield (ATTRDEF_OID, oid, 0, CLASS_OID, sequence, 0, "n")
     for constraint in table.constraints:
+        if constraint.parent and constraint.kind != "c":
+            yield (CONSTRAINT_OID, constraint.oid, 0, CONSTRAINT_OID, constraint.parent, 0, "P")
+            yield (CONSTRAINT_OID, constraint.oid, 0, CLASS_OID, table.oid, 0, "S")
         for number in constraint.columns:
             yield (CONSTRAINT_OID, constraint.oid, 0, CLASS_OID, table.oid, number, "a")
             if constraint.kind == "c":
