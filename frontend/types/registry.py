@@ -159,6 +159,7 @@ _BEHAVIORS: dict[int, TypeBehavior] = {
 _BEHAVIORS[type_oids.CASELESS_TEXT] = replace(
     characters.BEHAVIORS[oids.TEXT], sort_key=lower_ascii, hash_key=lower_ascii
 )
+_BEHAVIORS[oids.REFCURSOR] = characters.BEHAVIORS[oids.TEXT]
 _BEHAVIORS[type_oids.HSTORE] = hstore.BEHAVIOR
 _BEHAVIORS[type_oids.VECTOR] = pgvector.VECTOR.behavior()
 _BEHAVIORS[type_oids.HALFVEC] = pgvector.HALFVEC.behavior()

@@ -16,6 +16,7 @@ from frontend.offload.tasks import TICK, Signal
 from frontend.session.commands.transactions import require_outside_block
 from frontend.sql.compiler.foreign_keys import pending_checks
 from frontend.sql.ddl import (
+    aggregates,
     alter,
     comments,
     composites,
@@ -35,6 +36,7 @@ from frontend.sql.ddl import (
     renames,
     role_grants,
     roles,
+    routines,
     schemas,
     sequences,
     tables,
@@ -143,6 +145,9 @@ _HANDLERS: dict[type[ast.Statement], Callable[[DdlEnvironment, Any], Steps]] = {
     ast.CreatePolicy: policies.create_policy,
     ast.AlterPolicy: policies.alter_policy,
     ast.CreateTrigger: triggers.create_trigger,
+    ast.CreateRoutine: routines.create_routine,
+    ast.CreateAggregate: aggregates.create_aggregate,
+    ast.AlterRoutine: routines.alter_routine,
     ast.CreateEnum: user_types.create_enum,
     ast.AlterEnum: user_types.alter_enum,
     ast.CreateComposite: composites.create_composite,

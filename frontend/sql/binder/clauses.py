@@ -25,6 +25,7 @@ _DESCRIBED: dict[str, str] = {
     "GENERATED AS": "column generation expressions",
     "USING": "transform expressions",
     "EXECUTE": "EXECUTE parameters",
+    "CALL": "CALL arguments",
     "POLICY": "policy expressions",
     "MERGE WHEN": "MERGE WHEN conditions",
     "trigger WHEN": "trigger WHEN conditions",
@@ -32,7 +33,7 @@ _DESCRIBED: dict[str, str] = {
 _ALL_REFUSED = frozenset(
     {"WHERE", "FILTER", "LIMIT", "OFFSET", "RETURNING", "VALUES", "UPDATE", "INSERT", "JOIN/ON", "JOIN/USING"}
     | {"CHECK", "DEFAULT", "index expression", "index predicate", "GENERATED AS", "USING", "EXECUTE", "POLICY"}
-    | {"MERGE WHEN", "trigger WHEN"}
+    | {"MERGE WHEN", "CALL", "trigger WHEN"}
 )
 _WINDOW_PARTS = frozenset({"window PARTITION BY", "window ORDER BY"})
 _WINDOW_FRAMES = frozenset({"window RANGE", "window ROWS", "window GROUPS"})

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from functools import lru_cache
+from typing import Any
 
 from frontend.errors import SqlError, unsupported
 from frontend.sql.binder.coercion import coerce, common_type, to_boolean
@@ -31,6 +32,7 @@ from frontend.sql.binder.statement import CommonTableEntry, Query, StatementBind
 from frontend.sql.parser import ast
 from frontend.sql.plan import logical
 from frontend.sql.plan.required_privileges import RequiredPrivileges
+from frontend.sql.plan.transition_tables import TransitionTable
 from frontend.sql.plan.virtual_relations import VirtualRelation
 from frontend.types import oids
 from storage.catalog.objects import Column, Index, Table, View
@@ -135,8 +137,12 @@ def _bind_table_item(query: Query, item: ast.TableItem) -> Bound:
             from frontend.sql.binder.ctes import bind_reference
 
             return bind_reference(query, found[0], found[1], item)
-    relation, schema = find_relation(binding, node)
     alias = item.alias.name if item.alias is not None else node.name
+    variables = None if binding.view_depth or node.schema is not None else binding.variables
+    if variables is not None and node.name in variables.transition_tables:
+        table: Any = TransitionTable(node.name, binding.context.firing[-1].relation)
+        return _bind_virtual(query, table, alias, None, item.alias, position, None)
+    relation, schema = find_relation(binding, node)
     shown_schema = schema if item.alias is None else None
     if isinstance(relation, Table):
         scanned, items = table_item(query, relation, alias, shown_schema, item.alias, position, "r")
@@ -155,15 +161,25 @@ def _bind_table_item(query: Query, item: ast.TableItem) -> Bound:
     if isinstance(relation, SequenceRecord):
         binding.use_relation(relation.oid, relation.version)
         relation = binding.system.sequence_relation(shown_schema or "", relation)
+    return _bind_virtual(query, relation, alias, shown_schema, item.alias, position, privileges)
+
+
+def _bind_virtual(
+    query: Query,
+    relation: VirtualRelation,
+    alias: str,
+    schema: str | None,
+    written: ast.Alias | None,
+    position: int,
+    privileges: RequiredPrivileges | None,
+) -> Bound:
     source = VirtualSource(query, alias, relation)
     source.privileges = privileges
     columns = [
         ScopeColumn(name, type_oid, typmod, source, number, privileges=privileges)
         for number, (name, type_oid, typmod) in enumerate(relation.columns, 1)
     ]
-    names = NamespaceItem(
-        alias, rename(columns, item.alias, position), source, schema=shown_schema, relation_oid=relation.oid
-    )
+    names = NamespaceItem(alias, rename(columns, written, position), source, schema=schema, relation_oid=relation.oid)
     return source, [names]
 
 

@@ -37,6 +37,8 @@ def as_written(relation: Found, operation: str) -> Found | logical.ViewTarget:
 
 def find_target(binding: StatementBinding, node: ast.RelationName, operation: str = "") -> tuple[Table | View, str]:
     """Return (table or view, schema name) for a DML target. Raise an error for other relation kinds."""
+    if binding.variables is not None and node.schema is None and node.name in binding.variables.transition_tables:
+        raise SqlError("0A000", f'relation "{node.name}" cannot be the target of a modifying statement')
     relation, schema = find_relation(binding, node)
     relation = as_written(relation, operation)
     if isinstance(relation, MaterializedView):

@@ -977,7 +977,7 @@ class _ActionTriggers:
             assert isinstance(self._queue, EventQueue)
             self._view = self._state.transaction.view()
             self.changed = self._triggers.changed
-            with self._state.context.acting_as(self._owner, ""):
+            with self._state.context.acting_as(self._owner):
                 self._firing = self._triggers.begin(self._state, self._queue)
         return self
 
@@ -993,7 +993,7 @@ class _ActionTriggers:
         if self._triggers.before_row:
             if self._view.is_outdated(key):
                 raise dml_errors.changed_by_routine("updated")
-            with self._state.context.acting_as(self._owner, ""):
+            with self._state.context.acting_as(self._owner):
                 if (result := self._firing.before_row(key, old, new)) is None:
                     return None
             new = new and result

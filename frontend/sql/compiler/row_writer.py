@@ -24,12 +24,13 @@ exist, and takes 1 µs per row. Benchmarked by tests/frontend/bench_statements.p
 from __future__ import annotations
 
 from collections import OrderedDict
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
 from functools import partial
 from struct import Struct
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from frontend.builtin.keywords import quote_identifier
+from frontend.builtin.lookup import is_routine
 from frontend.errors import SqlError
 from frontend.sql.binder.stored_expressions import is_immutable
 from frontend.sql.compiler.codegen import Binding, Function, Module, Scope
@@ -39,7 +40,7 @@ from frontend.sql.compiler.partition_routing import bound_test
 from frontend.sql.executor import key_ranges
 from frontend.sql.executor.gin import entry_maker, index_classes
 from frontend.sql.executor.prefetching import prefetch_keys
-from frontend.sql.plan import logical
+from frontend.sql.plan import logical, walk
 from frontend.sql.plan.walk import references
 from frontend.transaction.dpu import ACCESS_BYTES_MIN
 from frontend.transaction.transaction import (
@@ -85,7 +86,7 @@ _LOCK_OLD_ROW = f"transaction.lock(key, {EXCLUSIVE}); "
 which case there is nothing to update.
 """
 
-_writers: OrderedDict[tuple[int, ...], tuple[tuple[object, ...], RowWriter]] = OrderedDict()
+_writers: OrderedDict[tuple[Hashable, ...], tuple[tuple[object, ...], RowWriter]] = OrderedDict()
 
 
 def index_columns(bound: logical.BoundIndex) -> list[KeyColumn]:
@@ -106,7 +107,7 @@ def row_writer(target: logical.WriteTarget) -> RowWriter:
     parts: tuple[object, ...] = (target.table, *[bound.index for bound in target.indexes])
     if target.table.parent or target.keys:
         parts += (*[key.table for key in target.ancestors], target.keys, target.routed_from)
-    identity = tuple([id(part) for part in parts])
+    identity = (*[id(part) for part in parts], *_routine_calls(target))
     found = _writers.get(identity)
     if found is not None:
         _writers.move_to_end(identity)
@@ -118,6 +119,13 @@ def row_writer(target: logical.WriteTarget) -> RowWriter:
     if len(_writers) > WRITERS_MAX:
         _writers.popitem(last=False)
     return writer
+
+
+def _routine_calls(target: logical.WriteTarget) -> Iterator[Hashable]:
+    """Yield what can change in the target's calls of user-defined functions while the table stays the same."""
+    for item in walk.walk((target.generated, target.checks, target.indexes)):
+        if isinstance(item, logical.Call) and is_routine(item.proc_oid):
+            yield item.proc_oid, item.strict, *[argument for argument in item.arguments if not argument.position]
 
 
 class RowWriter:

@@ -19,13 +19,15 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from frontend.builtin.extensions import EXTENSIONS
-from frontend.builtin.installed_extensions import installed_functions, written_name
+from frontend.builtin.installed_extensions import installed_functions
 from frontend.builtin.keywords import quote_identifier, quote_literal
+from frontend.builtin.lookup import written_name
 from frontend.builtin.procs import proc_by_oid
 from frontend.errors import SqlError
 from frontend.sql.binder.types import Types
 from frontend.sql.ddl import constraints, names, partition_keys
 from frontend.sql.ddl.attributes import dropped_column, refresh_column_fields
+from frontend.sql.ddl.routine_calls import calls_of
 from frontend.sql.ddl.sequences import regclass_literal, regclass_literals
 from frontend.sql.ddl.stored_texts import names_type
 from frontend.sql.deparse.stored_text import parse_view, parsed_expression, walk
@@ -250,6 +252,7 @@ class Removal:
             yield from self._triggers(lambda _, trigger: names_type(trigger.condition, *name))
         if item.kind in ("member", "extension"):
             yield from self._text_search_users(objects[item.oid])
+        yield from self._routine_dependencies(item)
         match item.kind:
             case "schema":
                 for other in objects.values():
@@ -328,6 +331,24 @@ class Removal:
     def _triggers(self, is_wanted: Callable[[int, Trigger], bool]) -> list[DropTarget]:
         """Return the triggers for which `is_wanted(relation OID, trigger)` is true."""
         return [DropTarget("trigger", on.oid, each.oid) for on, each in self._all_triggers if is_wanted(on.oid, each)]
+
+    def _routine_dependencies(self, item: DropTarget) -> Iterator[DropTarget]:
+        """Yield the routines that depend on `item`, and if that is a routine, the objects that call it."""
+        catalog = self.catalog
+        used = catalog.objects.get(item.oid) if item.kind in ("member", "relation", "type") else None
+        for routine in catalog.all_members(Routine):
+            if used is None:
+                is_user = (item.oid, item.part) in routine.column_uses if item.kind == "column" else False
+            else:
+                kinds = [routine.type, *[each.type for each in routine.parameters], *dict(routine.state_types).values()]
+                owners = [catalog.user_type(oid) or catalog.relation_of_type(oid) for oid in kinds]
+                is_user = used in owners or item.oid in (*routine.depends_on, *dict(routine.support).values())
+            if is_user:
+                yield DropTarget("member", routine.oid)
+        if isinstance(used, Routine):
+            for caller, trees in callers(catalog).get((catalog.objects[used.schema].name, used.name), {}).items():
+                if any(calls_of(self.environment, used, catalog.objects[caller.oid], tree) for tree in trees):
+                    yield caller
 
     def _text_search_users(self, item: CatalogObject) -> Iterator[DropTarget]:
         """Yield the objects that use `item`, if it is a text search object or the extension unaccent."""
@@ -634,21 +655,20 @@ def named_in_constants(catalog: Catalog) -> dict[str, list[DropTarget]]:
 
 
 @lru_cache(maxsize=1)
-def callers(catalog: Catalog) -> dict[tuple[str, str], list[DropTarget]]:
-    """Map (schema, function name) to the objects whose stored text calls that function with a schema.
+def callers(catalog: Catalog) -> dict[tuple[str, str], dict[DropTarget, list[ast.Node]]]:
+    """Map (schema, function name) to the objects whose stored text calls that function with a schema, and that text.
 
     Stored text qualifies only functions outside pg_catalog. A constant with a cast is listed as ("", its text).
     """
-    found: dict[tuple[str, str], list[DropTarget]] = {}
+    found: dict[tuple[str, str], dict[DropTarget, list[ast.Node]]] = {}
 
     def look(caller: DropTarget, tree: ast.Node) -> None:
         for node in walk(tree):
             if isinstance(node, ast.FunctionCall) and len(node.names) == 2:
-                found.setdefault((node.names[0], node.names[1]), []).append(caller)
+                found.setdefault((node.names[0], node.names[1]), {}).setdefault(caller, []).append(tree)
             elif isinstance(node, ast.Cast) and isinstance(node.operand, ast.Constant):
-                found.setdefault(("", f"{quote_literal(str(node.operand.value))}::{node.type.names[-1]}"), []).append(
-                    caller
-                )
+                constant = f"{quote_literal(str(node.operand.value))}::{node.type.names[-1]}"
+                found.setdefault(("", constant), {}).setdefault(caller, [])
 
     for relation, trigger in all_triggers(catalog.objects.values()):
         if trigger.condition is not None:
@@ -660,7 +680,12 @@ def callers(catalog: Catalog) -> dict[tuple[str, str], list[DropTarget]]:
             for text in (item.predicate, *[part.expression for part in item.key]):
                 if text is not None:
                     look(DropTarget("relation", item.oid), parsed_expression(text))
+        elif isinstance(item, Routine):
+            for text in filter(None, [parameter.default for parameter in item.parameters]):
+                look(DropTarget("member", item.oid), parsed_expression(text))
         elif isinstance(item, Domain):
+            if item.default is not None:
+                look(DropTarget("type", item.oid), parsed_expression(item.default))
             for constraint in item.constraints:
                 if constraint.expression is not None:
                     look(DropTarget("constraint", item.oid, constraint.oid), parsed_expression(constraint.expression))

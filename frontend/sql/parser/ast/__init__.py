@@ -142,6 +142,18 @@ from frontend.sql.parser.ast.roles import (
     Privilege,
     ReassignOwned,
 )
+from frontend.sql.parser.ast.routines import (
+    AggregateOption,
+    AlterRoutine,
+    CreateAggregate,
+    CreateRoutine,
+    ProcedureArguments,
+    RoutineOptions,
+    RoutineParameter,
+    SetFromCurrent,
+    is_job_wait,
+    query_of_call,
+)
 from frontend.sql.parser.ast.session import (
     Call,
     CloseCursor,
@@ -219,6 +231,8 @@ __all__ = [
     "FrameBound", "FrameBoundKind", "FromItem", "FunctionCall", "FunctionItem", "FunctionItemCall", "FunctionSignature",
     "Grant", "GrantRole", "Grouping", "GroupingSet", "IamGrant", "In", "Index", "IndexElement", "Insert",
     "InsertColumn", "CreateTrigger",
+    "AggregateOption", "AlterRoutine", "CreateAggregate", "CreateRoutine", "ProcedureArguments", "RoutineOptions",
+    "RoutineParameter", "SetFromCurrent",
     "IntoTable", "IsTest", "JoinItem", "JsonConstructor", "JsonFormat", "JsonTest", "LiftedKind", "Like", "Listen",
     "Lock", "Locking", "Merge", "MergeWhen", "MinMax", "NamedArgument", "Node", "Notify", "NullIf", "OnConflict",
     "Operator", "OperatorName", "Option", "Parameter", "PartitionBound", "PartitionBy", "PartitionElement",
@@ -229,5 +243,6 @@ __all__ = [
     "Statement", "SubqueryExpression", "SubqueryItem", "Subscript", "TableItem", "TableLike", "TableSample", "Target",
     "Transaction", "TransactionModes", "Truncate", "TypeName", "Unlisten", "UnsupportedStatement", "Update", "Vacuum",
     "VacuumTarget", "When", "WindowDefinition", "With", "has_star", "is_transaction_exit", "nodes", "same",
+    "is_job_wait", "query_of_call",
 ]  # fmt: skip
 __all__ += ["AlterTextSearchDictionary", "AlterTextSearchMapping", "CreateTextSearch"]
