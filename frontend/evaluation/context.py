@@ -97,8 +97,8 @@ class Context(Protocol):
     def database_name(self) -> str: ...
 
     @property
-    def firing(self) -> list[TriggerData]:
-        """Return the stack of triggers whose functions are running, outermost first."""
+    def firing(self) -> list[TriggerData | None]:
+        """Return the stack of triggers whose functions are running, outermost first. None is a foreign key action."""
 
     @property
     def backend_pid(self) -> int: ...

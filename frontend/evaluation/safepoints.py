@@ -43,6 +43,9 @@ No other function that the entry points call can be offloaded.
 """
 
 
+STATEMENT_METHODS = FunctionSet()
+"""Methods whose `self` has the method `context_line(error)`, which returns a line of CONTEXT or None."""
+
 OPTIONAL = FunctionSet()
 """Functions whose work is optional: they catch `ValueTooLarge` from everything they call, and skip the work."""
 

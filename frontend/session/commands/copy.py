@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING, Any
 from frontend.access.privileges import object_kind
 from frontend.errors import SqlError, unsupported
 from frontend.evaluation.large_values import VALUE_BYTES_MAX
-from frontend.evaluation.safepoints import SUSPENDABLE
+from frontend.evaluation.safepoints import STATEMENT_METHODS, SUSPENDABLE
 from frontend.gateway.plan_cache import NO_ARGUMENTS
 from frontend.offload.offloadable import run_offloadable
 from frontend.offload.tasks import COPY_WAIT, TICK, Signal
@@ -445,8 +445,13 @@ class _Inserter:
 
     def _locate(self, error: SqlError, decoder: Decoder[Row], number: int) -> None:
         # PostgreSQL updates indexes after it has discarded the line, so a unique violation does not quote it.
-        line = decoder.error_context(self.table.name, number, quoted=error.sqlstate != "23505")
-        error.context = line if error.context is None else f"{error.context}\n{line}"
+        if not error.has_stack:
+            error.context = decoder.error_context(self.table.name, number, quoted=error.sqlstate != "23505")
+
+    def context_line(self, error: SqlError) -> str | None:
+        """Return the line of CONTEXT for a routine that `_store` has called."""
+        decoder, number = self._storing
+        return decoder.error_context(self.table.name, number)
 
     def _with_lock_wait(self, insert: Callable[[], Any]) -> Generator[Signal, None, Any]:
         """Call `insert` and return its result. On a lock conflict, wait for the other transaction and retry.
@@ -496,6 +501,7 @@ class _Inserter:
     def _store(self, fields: Row, row: Row, decoder: Decoder[Row], number: int) -> None:
         """Insert `row`, the converted form of `fields`."""
         insert_row = self._plain if COPY_DEFAULT not in fields else self._with_defaults(fields)
+        self._storing = decoder, number
         try:
             insert_row(row)
         except SqlError as error:
@@ -575,6 +581,8 @@ class _Inserter:
         except (LockConflict, SqlError) as error:
             yield from client.runner.execute(attempt, after=error)
 
+
+STATEMENT_METHODS.add(_Inserter._store)
 
 Assembler = Callable[[Sequence[Row]], list[Any]]
 

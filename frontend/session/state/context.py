@@ -111,7 +111,7 @@ class SessionContext:
         self._first_schema = ""
         self._acting_role = 0
         self._principal: Principal | None = None
-        self.firing: list[TriggerData] = []
+        self.firing: list[TriggerData | None] = []
         self._scope = 0
         self._scope_key: object = None
 

@@ -18,13 +18,14 @@ from frontend.builtin.procs import Proc, aggregate_by_oid
 from frontend.errors import SqlError, unsupported
 from frontend.sql.binder.clauses import LATERAL_HINT, check_aggregate, check_set_returning
 from frontend.sql.binder.coercion import apply_typmod, cast_path, coerce, coerce_to, to_boolean
-from frontend.sql.binder.expressions import bind, binds
+from frontend.sql.binder.expressions import bind, binds, shifted
 from frontend.sql.binder.operations import call, call_by_name, require_equality, signature
 from frontend.sql.binder.polymorphism import unify
 from frontend.sql.binder.range_constructors import construct
 from frontend.sql.binder.resolution import Candidate, call_signature, find_function, missing_function, visible_functions
 from frontend.sql.binder.statement import Query, StatementBinding, reference
 from frontend.sql.binder.types import POLYMORPHIC
+from frontend.sql.binder.variables import is_trigger_arguments
 from frontend.sql.parser import ast
 from frontend.sql.plan import logical
 from frontend.sql.plan.walk import free_columns, map_children
@@ -40,6 +41,8 @@ def bind_call(query: Query, node: ast.FunctionCall) -> logical.Expression:
     if isinstance(bound, logical.SetReturningCall):
         check_set_returning(query, node.position)
         return place_set_returning(query, bound, node.names[-1])
+    if isinstance(bound, logical.Call) and node.names[-1] in ("array_lower", "array_upper", "array_position"):
+        return shifted(query, bound, -1) or bound if is_trigger_arguments(query.binding, bound.arguments[0]) else bound
     return bound
 
 
@@ -223,7 +226,7 @@ def _function_style_cast(
 
 
 def _field_of(query: Query, argument: logical.Expression, name: str, position: int) -> logical.Expression | None:
-    from frontend.sql.binder.expressions import field_at
+    from frontend.sql.binder.expressions import field_at, shifted
 
     shape = query.binding.types.shape_of(argument, query.binding.shapes)
     for place, column in enumerate(shape or ()):

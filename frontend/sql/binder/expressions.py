@@ -25,7 +25,7 @@ from frontend.sql.binder.coercion import (
 )
 from frontend.sql.binder.operations import call_by_name, comparison_between, leftmost, make_operator
 from frontend.sql.binder.statement import Query
-from frontend.sql.binder.variables import find_variable, variable_or_column
+from frontend.sql.binder.variables import find_variable, is_trigger_arguments, variable_or_column
 from frontend.sql.parser import ast
 from frontend.sql.plan import logical
 from frontend.types import oids
@@ -498,6 +498,8 @@ def bind_subscript(query: Query, node: ast.Subscript) -> logical.Expression:
         raise SqlError("54000", count)
     is_slice = any(index.slice for index in node.indexes)
     subscripts = tuple([bind_index(query, index, is_slice) for index in node.indexes])
+    if is_trigger_arguments(query.binding, operand):
+        subscripts = tuple([(shifted(query, lower, 1), shifted(query, upper, 1)) for lower, upper in subscripts])
     return logical.Subscript(
         type=operand.type if is_slice else element,
         typmod=operand.typmod,
@@ -506,6 +508,12 @@ def bind_subscript(query: Query, node: ast.Subscript) -> logical.Expression:
         slice=is_slice,
         position=operand.position,
     )
+
+
+def shifted(query: Query, subscript: logical.Expression | None, distance: int) -> logical.Expression | None:
+    """Return an integer expression plus `distance`, or None if there is no expression."""
+    added = logical.Constant(type=oids.INT4, value=distance)
+    return subscript and call_by_name(query.binding, "int4pl", (oids.INT4, oids.INT4), [subscript, added])
 
 
 def bind_index(

@@ -18,12 +18,13 @@ The calls of AFTER triggers are in the same queue (`triggers.py`).
 from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
-from functools import cached_property
+from functools import cached_property, partial
 from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
 from msgspec.structs import replace
 
 from frontend.errors import SqlError
+from frontend.evaluation.safepoints import STATEMENT_METHODS
 from frontend.sql.compiler.partition_bounds import bounds_of
 from frontend.sql.compiler.triggers import NO_ACTION, Event, EventQueue, Firing, Triggers
 from frontend.sql.executor import dml_errors, key_ranges, key_types
@@ -943,15 +944,16 @@ def _act(
     if action != "c" and new_parent is None and constraint.on_delete_columns:
         columns = constraint.on_delete_columns
     written = None if action == "c" and new_parent is None else columns
+    describe = partial(action_context, context.catalog, table, constraint, action, written)
     try:
-        with _ActionTriggers(state, queue, child, written) as triggers:
+        with _ActionTriggers(state, queue, child, written, describe) as triggers:
             if written is None:
                 yield from _delete_children(state, queue, child, found, triggers)
             elif found:
                 yield from _update_children(state, queue, child, found, triggers, constraint, columns, action, new_parent)
     except SqlError as error:
-        statement = action_context(context.catalog, table, constraint, action, written)
-        error.context = statement if error.context is None else f"{error.context}\n{statement}"
+        if error.context is None:
+            error.context = describe()
         raise
 
 
@@ -965,8 +967,14 @@ class _ActionTriggers:
     """
 
     def __init__(
-        self, state: ExecutionState, queue: list[Work], child: ChildTable, columns: Sequence[int] | None
+        self,
+        state: ExecutionState,
+        queue: list[Work],
+        child: ChildTable,
+        columns: Sequence[int] | None,
+        describe: Callable[[], str],
     ) -> None:
+        self._describe = describe
         self._state, self._queue, self._owner = state, queue, child.table.owner
         self.changed = frozenset(columns or ())
         self._triggers = child.triggers(None if columns is None else self.changed) if child.target.triggers else None
@@ -977,13 +985,12 @@ class _ActionTriggers:
             assert isinstance(self._queue, EventQueue)
             self._view = self._state.transaction.view()
             self.changed = self._triggers.changed
-            with self._state.context.acting_as(self._owner):
-                self._firing = self._triggers.begin(self._state, self._queue)
+            self._firing = self._in_action(self._triggers.begin, self._state, self._queue)
         return self
 
     def __exit__(self, error: type[BaseException] | None, *_: object) -> None:
         if self._firing is not None and error is None:
-            self._firing.end()
+            self._in_action(self._firing.end)
 
     def before_row(self, key: bytes, old: Row, new: Row | None) -> Row | None:
         """Return the row to write (`old` for a delete), or None to skip it. Raise 27000 if a trigger has changed it."""
@@ -993,9 +1000,8 @@ class _ActionTriggers:
         if self._triggers.before_row:
             if self._view.is_outdated(key):
                 raise dml_errors.changed_by_routine("updated")
-            with self._state.context.acting_as(self._owner):
-                if (result := self._firing.before_row(key, old, new)) is None:
-                    return None
+            if (result := self._in_action(self._firing.before_row, key, old, new)) is None:
+                return None
             new = new and result
         if self._view.is_outdated(key):
             raise dml_errors.changed_by_routine("deleted" if new is None else "updated")
@@ -1004,7 +1010,24 @@ class _ActionTriggers:
     def after_row(self, old: Row, new: Row | None) -> None:
         """Queue the AFTER triggers of a row whose foreign key work has just been queued."""
         if self._firing is not None:
-            self._firing.after_row(old, new, True)
+            self._in_action(self._firing.after_row, old, new, True)
+
+    def _in_action(self, call: Callable[..., Any], *arguments: object) -> Any:
+        """Make a call as if inside PostgreSQL's trigger for the action, which counts for pg_trigger_depth."""
+        context = self._state.context
+        context.firing.append(None)
+        try:
+            with context.acting_as(self._owner):
+                return call(*arguments)
+        finally:
+            context.firing.pop()
+
+    def context_line(self, error: SqlError) -> str:
+        """Return the line of CONTEXT for the action."""
+        return self._describe()
+
+
+STATEMENT_METHODS.add(_ActionTriggers._in_action)
 
 
 def _delete_children(

@@ -193,7 +193,7 @@ def _rename_own_column(environment: DdlEnvironment, found: Table | View, column:
     refuse_if_used(environment, "renaming a column of a relation", lambda routine: found.oid in routine.depends_on)
     policies.column_renamed(environment, found.oid, column.number, new_name)
     if isinstance(found, Table):
-        found = triggers.with_column_renamed(environment.draft.catalog.table(found.oid), old, node.new_name)
+        found = triggers.with_column_renamed(environment.draft.catalog.table(found.oid), column.name, new_name)
     columns = list(found.columns)
     columns[column.number - 1] = msgspec.structs.replace(column, name=new_name)
     draft = environment.draft

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
 
+from frontend.errors import SqlError
+
 if TYPE_CHECKING:
     from frontend.evaluation.context import Context
     from storage.catalog.objects import Table, View
@@ -27,5 +29,8 @@ class TransitionTable:
 
     def rows(self, context: Context) -> Iterator[tuple[Any, ...]]:
         """Return the rows, without dropped columns."""
-        rows, places = dict(context.firing[-1].transition_tables)[self.name], self._places
+        data = context.firing[-1] if context.firing else None
+        rows, places = dict(data.transition_tables if data else ()).get(self.name), self._places
+        if rows is None:  # A cursor has outlived its trigger.
+            raise SqlError("55000", f'transition table "{self.name}" is no longer available')
         return (tuple([row[place] for place in places]) for row in rows)

@@ -30,7 +30,7 @@ from frontend.sql.plan import logical, walk
 from frontend.sql.plan.required_privileges import check_functions
 from frontend.sql.planner.rewrite import simplify_tree
 from frontend.sql.routines.results import Result
-from frontend.sql.routines.stack import STATEMENT_METHODS
+from frontend.evaluation.safepoints import STATEMENT_METHODS
 from frontend.sql.system_catalog import registry
 from frontend.types import oids
 from frontend.types.records import field_types

@@ -18,7 +18,7 @@ from frontend.sql.plan import logical
 from frontend.sql.routines import conversions, sites
 from frontend.sql.routines.results import ALL, Result
 from frontend.sql.routines.signatures import Body, CallTypes
-from frontend.sql.routines.stack import STATEMENT_METHODS
+from frontend.evaluation.safepoints import STATEMENT_METHODS
 from frontend.sql.system_catalog import registry
 from frontend.types import oids
 

@@ -10,13 +10,10 @@ from traceback import walk_stack, walk_tb
 from types import FrameType
 
 from frontend.errors import SqlError
-from frontend.evaluation.safepoints import FunctionSet
+from frontend.evaluation.safepoints import STATEMENT_METHODS
 
 PLACES = "PLACES"
 """The global of a compiled body that maps its line numbers to lines of CONTEXT."""
-
-STATEMENT_METHODS = FunctionSet()
-"""Methods whose `self` has the method `context_line(error)`, which returns a line of CONTEXT or None."""
 
 LINES_MAX = 1000
 
