@@ -451,7 +451,7 @@ class _Inserter:
     def context_line(self, error: SqlError) -> str | None:
         """Return the line of CONTEXT for a routine that `_store` has called."""
         decoder, number = self._storing
-        return decoder.error_context(self.table.name, number)
+        return decoder.error_context(self.table.name, number, quoted=True)
 
     def _with_lock_wait(self, insert: Callable[[], Any]) -> Generator[Signal, None, Any]:
         """Call `insert` and return its result. On a lock conflict, wait for the other transaction and retry.

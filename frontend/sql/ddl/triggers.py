@@ -210,6 +210,8 @@ def _condition(
         written[whole] = Word(f"{side}.*")
 
     def as_column(item: logical.Expression) -> logical.Expression | None:
+        if isinstance(item, logical.Cast) and item.type == oids.RECORD:
+            return as_column(item.operand)
         if isinstance(item, logical.RowConstructor) and item.type == table.type and references(item) in whole_rows:
             return logical.ColumnRef(type=item.type, id=whole_rows[references(item)], position=item.position)
         return None
