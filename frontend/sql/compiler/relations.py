@@ -108,6 +108,15 @@ def produce_values(pipe: Pipeline, node: logical.Values, scope: Scope, needed: N
         consume(found)
         return
     row = module.fresh("r")
+    if pipe.plans.calls_routines and walk.is_volatile(node):  # A routine sees what was done with the earlier rows.
+
+        def push_each(lazy: Pipeline, inner: Scope) -> None:
+            for line in node.rows:
+                lazy.function.push("(" + "".join([lazy.code(line[place], inner) + ", " for place, _ in wanted]) + ")")
+
+        columns = pipe.unpack(row, {column.id: (at, True) for at, (_, column) in enumerate(wanted)})
+        pipe.consume_batches(pipe.rows_function("values", node, scope, push_each), row, lambda: consume(scope | columns))
+        return
     nullable = [False] * len(wanted)
     if all(isinstance(item, logical.Constant) for line in node.rows for item in line):
         rows = [tuple([line[place].value for place, _ in wanted]) for line in node.rows]  # type: ignore[attr-defined]

@@ -27,11 +27,19 @@ TRANSACTIONS = 10
 ANSWER_SECONDS_MAX = 300.0
 _CONTENTS = "; ".join([f"SELECT * FROM {name} AS r ORDER BY r::text" for name in TABLES])
 _BY_INDEX = "SELECT id FROM t WHERE v >= -100 ORDER BY v, id; SELECT id FROM t WHERE k > 0 ORDER BY k"
+_UPDATED_CHILDREN = "SELECT WHERE pg_stat_get_xact_tuples_updated('c'::regclass) > 0"
 _SPILL = "INSERT INTO log SELECT repeat('x', 400) FROM generate_series(1, 100); DELETE FROM log WHERE what LIKE 'x%'"
 
 
 class Difference(Exception):
     """The servers have answered differently. The message is a script that reproduces it."""
+
+
+class _Undecided(Exception):
+    """Only PostgreSQL has waited, perhaps for a lock that it takes needlessly. The case ends here.
+
+    It checks a foreign key again, and locks the parent, whenever a transaction updates a row that it has written.
+    """
 
 
 class Answer(NamedTuple):
@@ -99,7 +107,7 @@ class Case:
         path = f"SET search_path = {self._schema}"
         settings = "".join([f"; SET {name} = off" for name in SETTINGS])
         self._ours = [_Session(boreal, path) for _ in range(2)]
-        self._theirs = [_Session(oracle, f"{path}{settings}; SET lock_timeout = '2s'") for _ in range(2)]
+        self._theirs = [_Session(oracle, f"{path}{settings}; SET lock_timeout = '50ms'") for _ in range(2)]
 
     def run(self) -> None:
         """Run the case and close its sessions. Raise `Difference` at the first difference."""
@@ -109,10 +117,13 @@ class Case:
             for _ in range(TRANSACTIONS):
                 self._transaction()
                 self._both(f"{_CONTENTS}; {_BY_INDEX}", is_shown=False)
-            if self._both("SELECT FROM c WHERE p NOT IN (SELECT id FROM t)").results != [(b"SELECT 0", [])]:
-                self._both("ALTER TABLE c DROP CONSTRAINT c_p_fkey")  # A trigger has kept an action from its work.
+        except _Undecided:
+            self._counts["undecided"] += 1
         finally:
-            self._theirs[0].ask("ROLLBACK")
+            for session in self._ours[0], self._theirs[0]:
+                session.ask("ROLLBACK")
+            if self._ours[0].ask("SELECT FROM c WHERE p NOT IN (SELECT id FROM t)").results != [(b"SELECT 0", [])]:
+                self._ours[0].ask("ALTER TABLE c DROP CONSTRAINT c_p_fkey")  # A trigger has skipped an action's write.
             self._theirs[0].ask(f"DROP SCHEMA {self._schema} CASCADE")
             for session in (*self._ours, *self._theirs):
                 session.connection.close()
@@ -174,7 +185,10 @@ class Case:
             while not (has_answer := ours.has_answer(0.002)) and observer.execute(blockers).fetchone() == ([],):
                 pass
         if has_answer:
-            self._compare(ours.answer(), theirs.ask(sql))
+            expected = theirs.ask(sql)
+            if expected.results == ["55P03"] and self._theirs[0].ask(_UPDATED_CHILDREN).results[0][1]:  # type: ignore[index]
+                raise _Undecided
+            self._compare(ours.answer(), expected)
             return False
         self._counts["waits"] += 1
         # Deferred triggers could wait for the second session's locks, which it would not hold yet in PostgreSQL.

@@ -230,8 +230,8 @@ class Program:
                 action = f"DO UPDATE SET v = {self._value(names, ['excluded.v', 't.v'])}"
                 rows_of = f"SELECT n, {self._value(names, ['n'])} FROM {source}"
                 return f"INSERT INTO t {rows_of} ON CONFLICT (id) {self._one(action, 'DO NOTHING')}{returning}"
-            case 8:  # Each row is matched twice.
-                return f"UPDATE t SET v = v + 1 FROM (VALUES (1), (1)) s (n) WHERE {self._range(names, width)}"
+            case 8:  # The row is matched twice.
+                return f"UPDATE t SET v = v + 1 FROM (VALUES (1), (1)) s (n) WHERE {self._range(names, 0)}"
         matched = self._one("DELETE", f"UPDATE SET v = {value}", f"UPDATE SET v = {value}")
         return (
             f"MERGE INTO t USING (SELECT {low} AS n) s ON id = n WHEN MATCHED THEN {matched} "
