@@ -39,12 +39,7 @@ REFUSED: dict[str, list[str]] = {
         "SEARCH DEPTH FIRST BY n SET o SELECT * FROM r",
     ],
     "`WITH CHECK OPTION` on views": ["CREATE VIEW page_v AS SELECT * FROM page_t WHERE a > 1 WITH CHECK OPTION"],
-    "Databases with an encoding other than UTF8 or a locale other than `C`": [
-        "CREATE DATABASE page_d ENCODING 'LATIN1'",
-        "CREATE DATABASE page_d LOCALE 'en_US.UTF-8'",
-        "CREATE DATABASE page_d LC_COLLATE 'de_DE.UTF-8'",
-        "CREATE DATABASE page_d LOCALE_PROVIDER icu",
-    ],
+    "Databases with an encoding other than UTF8": ["CREATE DATABASE page_d ENCODING 'LATIN1'"],
     "Deferrable primary keys": ["CREATE TABLE x (a int PRIMARY KEY DEFERRABLE)"],
     "Parameters in `ON CONFLICT … WHERE` that choose among several partial indexes": [
         "CREATE TABLE page_u (a int); CREATE UNIQUE INDEX ON page_u (a) WHERE a > 1; "
@@ -71,22 +66,18 @@ REFUSED: dict[str, list[str]] = {
         "COMMENT ON COLUMN pg_am.oid IS 'x'",
         "REINDEX TABLE pg_am",
     ],
-    "Locale-based collations": [f"SELECT 'a' COLLATE \"{name}\"" for name in ("C.utf8", "de_DE", "und-x-icu")],
+    "Range types over text with a collation other than `C`": [
+        "CREATE TYPE x AS RANGE (subtype = text, collation = unicode)"
+    ],
     "Event triggers": ["CREATE EVENT TRIGGER x ON ddl_command_start EXECUTE FUNCTION f()"],
-    "In `DO`: variables, loops, `RETURN`, `RAISE … USING`, `RAISE` with a condition name, and transaction control": [
-        "DO $$ DECLARE i int; BEGIN i := 1; END $$",
-        "DO $$ BEGIN FOR i IN 1..3 LOOP NULL; END LOOP; END $$",
-        "DO $$ BEGIN RETURN; END $$",
-        "DO $$ BEGIN RAISE NOTICE 'x' USING HINT = 'y'; END $$",
-        "DO $$ BEGIN RAISE division_by_zero; END $$",
-        "DO $$ BEGIN COMMIT; END $$",
+    "Functions in languages other than SQL and PL/pgSQL, and [a few features of routines](routines.md#not-supported)": [
+        "CREATE FUNCTION f(int) RETURNS int LANGUAGE internal AS 'int4abs'",
+        "CREATE FUNCTION f() RETURNS int LANGUAGE sql WINDOW AS 'SELECT 1'",
+        "CREATE FUNCTION f() RETURNS int LANGUAGE sql SET role = postgres AS 'SELECT 1'",
+        "CREATE AGGREGATE page_a (int ORDER BY int) (SFUNC = int4pl, STYPE = int)",
+        "DO $$ BEGIN COPY page_t TO STDOUT; END $$",
     ],
-    "User-defined functions and procedures": [
-        "CREATE FUNCTION f() RETURNS int LANGUAGE sql AS 'SELECT 1'",
-        "CREATE PROCEDURE p() LANGUAGE sql AS 'SELECT 1'",
-    ],
-    "User-defined aggregates, operators and casts": [
-        "CREATE AGGREGATE page_a (int) (SFUNC = int4pl, STYPE = int)",
+    "User-defined operators and casts": [
         "CREATE OPERATOR === (FUNCTION = int4eq, LEFTARG = int, RIGHTARG = int)",
         "CREATE CAST (int AS text) WITH INOUT",
     ],

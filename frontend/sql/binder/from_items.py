@@ -13,6 +13,7 @@ from typing import Any
 
 from frontend.errors import SqlError, unsupported
 from frontend.sql.binder.coercion import coerce, common_type, to_boolean
+from frontend.sql.binder.collations import inherit
 from frontend.sql.binder.expressions import bind
 from frontend.sql.binder.locking import with_locking
 from frontend.sql.binder.operations import make_operator
@@ -284,7 +285,7 @@ def _as_declared(query: Query, plan: logical.Plan, declared: Sequence[Column]) -
         if actual.type != wanted:
             value = coerce(query.binding, value, wanted, "a")
         expressions.append(value)
-        columns.append(query.column(name, wanted, column.typmod))
+        columns.append(inherit(query.binding, query.column(name, wanted, column.typmod), [value]))
     return logical.Project(columns=tuple(columns), input=plan, expressions=tuple(expressions))
 
 

@@ -11,6 +11,7 @@ from frontend.errors import SqlError
 from frontend.sql.binder.calls import bind_filter
 from frontend.sql.binder.clauses import LATERAL_HINT, check_window
 from frontend.sql.binder.coercion import can_coerce, coerce, to_specific
+from frontend.sql.binder.collations import inherit, with_collation
 from frontend.sql.binder.expressions import bind
 from frontend.sql.binder.operations import apply_operator, require_equality, signature
 from frontend.sql.binder.resolution import find_operator
@@ -63,7 +64,7 @@ def bind_window_call(
     window = _window_for(query, node.over)
     call = logical.WindowCall(
         proc_oid=proc.oid,
-        signature=signature(proc),
+        signature=with_collation(query.binding, signature(proc), arguments),
         arguments=tuple(arguments),
         type=result,
         aggregate=proc.kind == "a",
@@ -73,7 +74,7 @@ def bind_window_call(
     for existing, column in window.calls:
         if existing == call:
             return reference(column, node.position)
-    column = query.column(node.names[-1], result)
+    column = inherit(query.binding, query.column(node.names[-1], result), arguments, is_call=True)
     window.calls.append((call, column))
     return reference(column, node.position)
 

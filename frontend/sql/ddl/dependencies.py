@@ -41,6 +41,7 @@ from storage.catalog.catalog import Catalog
 from storage.catalog.objects import (
     AnyView,
     CatalogObject,
+    Collation,
     Column,
     CompositeType,
     Constraint,
@@ -48,6 +49,7 @@ from storage.catalog.objects import (
     Domain,
     Extension,
     Index,
+    KeyPart,
     MaterializedView,
     Policy,
     Publication,
@@ -92,9 +94,15 @@ def _oldest_first(item: DropTarget) -> int:
     return item.part if item.kind in ("constraint", "policy", "trigger", "publication entry") else item.oid
 
 
+def _key_parts(item: CatalogObject) -> tuple[KeyPart, ...]:
+    """Return the key of an index or of a partitioned table."""
+    if isinstance(item, Table) and item.partition_key is not None:
+        return item.partition_key.parts
+    return item.key if isinstance(item, Index) else ()
+
+
 def _key_expressions(table: Table) -> list[str]:
-    parts = () if table.partition_key is None else table.partition_key.parts
-    return [part.expression for part in parts if part.expression is not None]
+    return [part.expression for part in _key_parts(table) if part.expression is not None]
 
 
 class Removal:
@@ -169,8 +177,9 @@ class Removal:
                 for partition in relation.partitions:
                     yield DropTarget("relation", partition.table)
             elif isinstance(relation, Index):
-                if relation.constraint:
-                    yield DropTarget("constraint", relation.table, relation.constraint)
+                owning = DropTarget("constraint", relation.table, relation.constraint)
+                if relation.constraint and not (relation.operators and owning in self._causes):
+                    yield owning
                 for child in partitions_of(self.catalog, self.catalog.table(relation.table)):
                     copies = [index for index in self.catalog.indexes_of(child) if index.parent == item.oid]
                     yield from [DropTarget("relation", index.oid) for index in copies]
@@ -264,6 +273,8 @@ class Removal:
                         yield DropTarget("extension", other.oid)
                     elif isinstance(other, SchemaMember) and other.schema == item.oid:
                         yield DropTarget("member", other.oid)
+            case "member" if isinstance(collation := objects[item.oid], Collation):
+                yield from self._collation_users(collation)
             case "type":
                 yield from self._type_users(item.oid)
             case "function":
@@ -308,7 +319,8 @@ class Removal:
                 if isinstance(table, Table):
                     yield from self._publication_entries(table, item.part)
                     for constraint in table.constraints:
-                        if constraint.kind == "x" and item.part in constraint.columns:
+                        parts = self.catalog.index(constraint.index).key if constraint.kind == "x" else ()
+                        if parts and item.part in set(constraint.columns) - {part.number for part in parts}:
                             yield DropTarget("constraint", table.oid, constraint.oid)
                     if item.part in partition_keys.key_columns(self.environment, table):
                         yield DropTarget("relation", table.oid)
@@ -393,6 +405,23 @@ class Removal:
                 for column in other.columns:
                     if not column.dropped and column.type in (relation.type, relation.array_type) and relation.type:
                         yield DropTarget("column", other.oid, column.number)
+
+    def _collation_users(self, collation: Collation) -> Iterator[DropTarget]:
+        """Yield the objects that have a collation or name it in stored SQL text."""
+        for other in self.catalog.objects.values():
+            columns = other.attributes if isinstance(other, CompositeType) else getattr(other, "columns", ())
+            numbers = [column.number for column in columns if column.collation == collation.oid and not column.dropped]
+            if isinstance(other, AnyView):
+                yield from [DropTarget("relation", other.oid)] * bool(numbers)
+            elif isinstance(other, Domain | UserRange) and other.collation == collation.oid:
+                yield DropTarget("type", other.oid)
+            elif any(part.collation == collation.oid for part in _key_parts(other)):
+                yield DropTarget("relation", other.oid)
+            else:
+                kind = "attribute" if isinstance(other, CompositeType) else "column"
+                yield from [DropTarget(kind, other.oid, number) for number in numbers]
+        schema = self.catalog.objects[collation.schema].name
+        yield from callers(self.catalog).get((schema, f"COLLATE {collation.name}"), ())
 
     def _type_users(self, oid: int) -> Iterator[DropTarget]:
         """Yield the objects that use a user-defined type or its array type, or name it in stored SQL text."""
@@ -665,7 +694,8 @@ def named_in_constants(catalog: Catalog) -> dict[str, list[DropTarget]]:
 def callers(catalog: Catalog) -> dict[tuple[str, str], dict[DropTarget, list[ast.Node]]]:
     """Map (schema, function name) to the objects whose stored text calls that function with a schema, and that text.
 
-    Stored text qualifies only functions outside pg_catalog. A constant with a cast is listed as ("", its text).
+    Stored text qualifies only functions outside pg_catalog. A constant with a cast is listed as ("", its text), and a
+    collation like a function "COLLATE name".
     """
     found: dict[tuple[str, str], dict[DropTarget, list[ast.Node]]] = {}
 
@@ -673,6 +703,8 @@ def callers(catalog: Catalog) -> dict[tuple[str, str], dict[DropTarget, list[ast
         for node in walk(tree):
             if isinstance(node, ast.FunctionCall) and len(node.names) == 2:
                 found.setdefault((node.names[0], node.names[1]), {}).setdefault(caller, []).append(tree)
+            elif len(written := ast.collation_of(node)) == 2:
+                found.setdefault((written[0], f"COLLATE {written[1]}"), {}).setdefault(caller, [])
             elif isinstance(node, ast.Cast) and isinstance(node.operand, ast.Constant):
                 constant = f"{quote_literal(str(node.operand.value))}::{node.type.names[-1]}"
                 found.setdefault(("", constant), {}).setdefault(caller, [])

@@ -18,7 +18,7 @@ import msgspec
 
 from frontend.access.acl import owned_by
 from frontend.errors import SqlError, unsupported
-from frontend.sql.ddl import databases, names, policies, publications, text_search, triggers, user_types
+from frontend.sql.ddl import collations, databases, names, policies, publications, text_search, triggers, user_types
 from frontend.sql.ddl.environment import as_generator
 from frontend.sql.ddl.roles import check_role_name, require_administrator
 from frontend.sql.ddl.routine_calls import refuse_if_used
@@ -36,6 +36,7 @@ from frontend.sql.system_catalog import registry
 from storage.catalog.objects import (
     AnyView,
     CatalogObject,
+    Collation,
     Column,
     Index,
     KeyPart,
@@ -81,6 +82,8 @@ def rename(environment: DdlEnvironment, node: ast.Rename) -> str:
         case "publication":
             publications.rename_publication(environment, node.names[-1], node.new_name)
             return "ALTER PUBLICATION"
+        case "collation":
+            return collations.rename_collation(environment, node.names, node.new_name)
         case "type" | "domain":
             user_types.rename_type(environment, node.kind, node.names, node.new_name)
             return f"ALTER {node.kind.upper()}"
@@ -343,6 +346,9 @@ def _rename_schema(environment: DdlEnvironment, node: ast.Rename) -> None:
         environment, "renaming the schema of a relation", lambda each: bool(renames.keys() & each.depends_on)
     )
     policies.relations_renamed(environment, renames)
+    for collation in draft.catalog.all_members(Collation):
+        if collation.schema == schema.oid:
+            collations.collation_moved(environment, [schema.name, collation.name], [node.new_name, collation.name])
     for name in {routine.name for routine in draft.catalog.all_members(Routine) if routine.schema == schema.oid}:
         user_types.edit_stored_texts(environment, name, partial(_call_moved, [schema.name, name], node.new_name))
     for made in list(draft.catalog.types):
@@ -404,6 +410,8 @@ def _rename_role(environment: DdlEnvironment, node: ast.Rename) -> None:
 def set_schema(environment: DdlEnvironment, node: ast.SetSchema) -> str:
     """Execute ALTER … SET SCHEMA. A table's indexes and owned sequences move with it."""
     tag = f"ALTER {node.kind.upper()}"
+    if node.kind == "collation":
+        return collations.set_schema(environment, node.names, node.schema)
     if node.kind in ("type", "domain"):
         user_types.set_schema(environment, node.kind, node.names, node.schema)
         return tag
@@ -458,6 +466,8 @@ def set_owner(environment: DdlEnvironment, node: ast.SetOwner) -> str:
     if node.kind in ("type", "domain"):
         user_types.set_owner(environment, node.kind, node.names, node.role)
         return f"ALTER {node.kind.upper()}"
+    if node.kind == "collation":
+        return collations.set_owner(environment, node.names, node.role)
     if node.kind == "database":
         databases.set_owner(environment, node.names[-1], node.role)
         return "ALTER DATABASE"

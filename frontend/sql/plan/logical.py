@@ -28,6 +28,7 @@ from storage.catalog.objects import Table
 if TYPE_CHECKING:
     from frontend.sql.plan.required_privileges import RequiredPrivileges
     from frontend.types.casts import CastPath
+    from frontend.types.collators import Collator
     from storage.catalog.objects import Constraint, Index, Trigger, View
 
 # Pseudo attribute numbers that a Scan can produce in addition to the table's columns.
@@ -50,6 +51,9 @@ class Expression:
 
     `position` is the 1-based offset in the statement text that errors about this expression point to, or 0 if unknown.
     It is ignored in comparisons, so that two occurrences of the same expression are equal.
+
+    `collation` is 0 wherever it follows from the operands or the column (`binder/collations.py`). A node whose result
+    depends on the collation has a `collator`, which is None for C. That of a call is also part of its `signature`.
     """
 
     type: int
@@ -108,6 +112,14 @@ class Call(Expression):
     operator: str = ""  # the operator's name if written as one; for EXPLAIN, access paths and column names
     variadic: bool = False  # the call passed an array with the VARIADIC keyword
     columns: tuple[Column, ...] = ()  # the fields of the result, if the function has several OUT parameters
+    collator: Collator | None = None
+
+
+@plan_node
+class Collate(Expression):
+    """`operand COLLATE name`, with the value of its operand. Only the binder needs it."""
+
+    operand: Expression
 
 
 @plan_node
@@ -232,6 +244,7 @@ class MinMax(Expression):
 
     greatest: bool
     arguments: tuple[Expression, ...]
+    collator: Collator | None = None
 
 
 @plan_node
@@ -437,7 +450,7 @@ class Append(Plan):
         tables: The OID of each arm's partition.
         select: If set, a function from the results of `values` to the OIDs of the partitions that must be read.
         is_single: At most one arm is selected.
-        sorted_by: An expression whose values in each arm are less than those in the next, or None.
+        sorted_by: A key by which the rows of each arm precede those of the next, or None.
     """
 
     arms: tuple[Plan, ...]
@@ -445,7 +458,7 @@ class Append(Plan):
     values: tuple[Expression, ...] = ()
     select: Any = None
     is_single: bool = False
-    sorted_by: Expression | None = field(default=None, metadata={"evaluated": False})
+    sorted_by: SortKey | None = field(default=None, metadata={"evaluated": False})
 
 
 @plan_node
@@ -574,6 +587,7 @@ class AggregateCall:
     direct: tuple[Expression, ...] = ()
     within_group: bool = False
     star: bool = False
+    collators: tuple[Collator | None, ...] = ()  # of the arguments, for DISTINCT, min and max
 
 
 @plan_node
@@ -596,11 +610,16 @@ class Aggregate(Plan):
 
 @plan_node
 class SortKey:
-    """One sort key. Values are ordered by their type's `sort_key` (see `frontend.types`)."""
+    """One sort key. Values are ordered by `frontend.types.collators.order_key`.
+
+    `any_order` marks a key that only has to bring equal values together, which an index with any collation does.
+    """
 
     expression: Expression
     descending: bool = False
     nulls_first: bool = False
+    collator: Collator | None = None
+    any_order: bool = field(default=False, compare=False)
 
 
 @plan_node
@@ -685,6 +704,7 @@ class SetOperation(Plan):
     all: bool
     left: Plan
     right: Plan
+    collators: tuple[Collator | None, ...] = ()  # of the columns, if any is not exact
 
 
 @plan_node
@@ -701,6 +721,7 @@ class CteDefinition:
     distinct: bool = False  # UNION rather than UNION ALL
     materialized: bool | None = None
     modifies: bool = False  # a data-modifying CTE, which runs exactly once, to completion
+    collators: tuple[Collator | None, ...] = ()  # as in `SetOperation`
 
 
 @plan_node

@@ -11,12 +11,12 @@ from collections.abc import Sequence as Items
 from typing import TYPE_CHECKING
 
 from frontend.access.acl import HISTORY
-from frontend.builtin import catalog_rows
 from frontend.builtin.extensions import EXTENSIONS
 from frontend.builtin.installed_extensions import extension_function
 from frontend.builtin.keywords import quote_identifier, quote_literal
 from frontend.sql.parser.ast import FunctionCall
 from frontend.sql.text_search import objects as text_search
+from frontend.types.collations import written_collation
 from storage.catalog.catalog import Catalog
 from storage.catalog.objects import (
     AnyView,
@@ -308,10 +308,6 @@ def _key_text(context: Context, table: Table, part: KeyPart, *, readable: bool =
     return text if _FUNCTION_CALL.match(text) and not text.startswith("(") else f"({text})"
 
 
-def _collation_name(oid: int) -> str:
-    return next(quote_identifier(row[1]) for row in catalog_rows.builtin_rows("pg_collation") if row[0] == oid)
-
-
 def _operator_class_text(context: Context, name: str) -> str:
     catalog = context.catalog
     for extension in catalog.extensions.values():
@@ -326,7 +322,7 @@ def key_definition(context: Context, table: Table, part: KeyPart, *, readable: b
     """Return one part of an index key or partition key, with its collation, operator class and order."""
     text = _key_text(context, table, part, readable=readable)
     if part.collation:
-        text += f" COLLATE {_collation_name(part.collation)}"
+        text += f" COLLATE {written_collation(context.catalog, part.collation, context.search_path)}"
     if part.operator_class:
         text += f" {_operator_class_text(context, part.operator_class)}"
     if part.descending:

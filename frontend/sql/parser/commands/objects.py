@@ -20,7 +20,6 @@ from frontend.sql.parser.token_stream import COLUMN_NAMES
 UNSUPPORTED_KINDS = (
     ("access", "method"),
     ("cast",),
-    ("collation",),
     ("conversion",),
     ("default", "conversion"),
     ("event", "trigger"),

@@ -72,7 +72,6 @@ BUILT_IN = {
         "aggfnoid::oid, aggkind, aggnumdirectargs, aggtransfn::oid, aggfinalfn::oid, aggcombinefn::oid, aggsortop, "
         "aggtranstype, agginitval"
     ),
-    "pg_collation": "*",
     "pg_range": "rngtypid, rngsubtype, rngmultitypid, rngcollation, rngsubopc, rngcanonical::oid, rngsubdiff::oid",
     "pg_tablespace": "*",
 }
