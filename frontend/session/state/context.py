@@ -29,11 +29,11 @@ from frontend.wire.codec import messages
 from storage.catalog.objects import Role, is_temporary
 
 if TYPE_CHECKING:
-    from frontend.evaluation.trigger_data import TriggerData
     from collections.abc import Iterator, Sequence
 
     from frontend.evaluation.routines import Routines
     from frontend.evaluation.system_information import SystemInformation
+    from frontend.evaluation.trigger_data import TriggerData
     from frontend.gateway.node_state import Gateway
     from frontend.session.state.transaction_block import TransactionBlock
     from frontend.settings.settings import Settings

@@ -230,7 +230,7 @@ def _function_style_cast(
 
 
 def _field_of(query: Query, argument: logical.Expression, name: str, position: int) -> logical.Expression | None:
-    from frontend.sql.binder.expressions import field_at, shifted
+    from frontend.sql.binder.expressions import field_at
 
     shape = query.binding.types.shape_of(argument, query.binding.shapes)
     for place, column in enumerate(shape or ()):

@@ -93,7 +93,9 @@ def _reached_by_actions(binding: StatementBinding, parent: Table) -> Iterator[Ta
     while waiting:
         parent = waiting.pop()
         for table in map(binding.catalog.table, parent.referenced_by):
-            actions = [each.on_delete + each.on_update for each in table.constraints if each.foreign_table == parent.oid]
+            actions = [
+                each.on_delete + each.on_update for each in table.constraints if each.foreign_table == parent.oid
+            ]
             if table.oid not in seen and "".join(actions).strip("ar"):
                 seen.add(table.oid)
                 waiting.append(table)

@@ -114,7 +114,9 @@ class _TriggerCode:
             triggers = Triggers(target, operation, assigned)
             self._firing, self._has_before = pipe.module.fresh("firing"), bool(triggers.before_row)
             self.changed = triggers.changed
-            pipe.function.line(f"{self._firing} = {pipe.module.bind(triggers, 'triggers')}.begin(state, {_queue(pipe)})")
+            pipe.function.line(
+                f"{self._firing} = {pipe.module.bind(triggers, 'triggers')}.begin(state, {_queue(pipe)})"
+            )
 
     @contextmanager
     def before_row(self, key: str, old: str, new: str) -> Iterator[None]:

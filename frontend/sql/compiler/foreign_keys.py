@@ -949,7 +949,9 @@ def _act(
             if written is None:
                 yield from _delete_children(state, queue, child, found, triggers)
             elif found:
-                yield from _update_children(state, queue, child, found, triggers, constraint, columns, action, new_parent)
+                yield from _update_children(
+                    state, queue, child, found, triggers, constraint, columns, action, new_parent
+                )
     except SqlError as error:
         if error.context is None:
             error.context = describe()

@@ -116,7 +116,9 @@ def produce_values(pipe: Pipeline, node: logical.Values, scope: Scope, needed: N
                 lazy.function.push("(" + "".join([lazy.code(line[place], inner) + ", " for place, _ in wanted]) + ")")
 
         columns = pipe.unpack(row, {column.id: (at, True) for at, (_, column) in enumerate(wanted)})
-        pipe.consume_batches(pipe.rows_function("values", node, scope, push_each), row, lambda: consume(scope | columns))
+        pipe.consume_batches(
+            pipe.rows_function("values", node, scope, push_each), row, lambda: consume(scope | columns)
+        )
         return
     nullable = [False] * len(wanted)
     if all(isinstance(item, logical.Constant) for line in node.rows for item in line):

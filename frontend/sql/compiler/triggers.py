@@ -133,7 +133,7 @@ class EventQueue(list[Any]):
         def restore() -> None:
             del self[count:]
             self.changes = dict(changes)
-            for each, old_count, new_count, each.is_closed, each.last in saved:  # noqa: B020
+            for each, old_count, new_count, each.is_closed, each.last in saved:
                 del each.old[old_count:], each.new[new_count:]
 
         return restore
@@ -151,7 +151,11 @@ class Triggers:
     """
 
     def __init__(
-        self, target: logical.WriteTarget, operation: Operation, assigned: frozenset[int] = frozenset(), modes: str = "AOR"
+        self,
+        target: logical.WriteTarget,
+        operation: Operation,
+        assigned: frozenset[int] = frozenset(),
+        modes: str = "AOR",
     ) -> None:
         self._arguments = target, operation, assigned
         self.table, self.operation = target.table, operation
@@ -159,7 +163,9 @@ class Triggers:
         self.generated = [number - 1 for number, _ in target.generated]
         assigned_ids = {target.row_ids[number - 1] for number in assigned}
         updated = assigned | {number for number, value in target.generated if references(value) & assigned_ids}
-        own = [each for each in target.triggers if operation in each.trigger.operations and each.trigger.enabled in modes]
+        own = [
+            each for each in target.triggers if operation in each.trigger.operations and each.trigger.enabled in modes
+        ]
         if any(each.trigger.timing == "BEFORE" and each.trigger.per_row for each in own):
             updated |= {number for number, _ in target.generated}  # The trigger may change what they depend on.
         self.keeps_old = any(each.trigger.old_table for each in own)
@@ -281,7 +287,9 @@ class Firing:
         """Queue the AFTER STATEMENT triggers."""
         triggers, changes, context = self._triggers, self._changes, self._state.context
         if triggers.after_statement and not self._queue.is_shared:
-            due = [each for each in triggers.after_statement if each.applies is None or each.applies(context, None, None)]
+            due = [
+                each for each in triggers.after_statement if each.applies is None or each.applies(context, None, None)
+            ]
             changes.last = [Event(each, changes, None, None) for each in due]
             self._queue += changes.last
 

@@ -26,8 +26,8 @@ from frontend.sql.ddl import (
     partitions,
     policies,
     storage_options,
-    triggers,
     table_rewrite,
+    triggers,
 )
 from frontend.sql.ddl.dependencies import DropTarget, Removal
 from frontend.sql.ddl.environment import as_generator

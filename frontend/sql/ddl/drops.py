@@ -8,7 +8,17 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from frontend.errors import SqlError, unsupported
-from frontend.sql.ddl import collations, extensions, names, policies, publications, routines, text_search, triggers, user_types
+from frontend.sql.ddl import (
+    collations,
+    extensions,
+    names,
+    policies,
+    publications,
+    routines,
+    text_search,
+    triggers,
+    user_types,
+)
 from frontend.sql.ddl.dependencies import DropTarget, Removal
 from frontend.sql.ddl.environment import as_generator
 from frontend.sql.ddl.sequences import is_identity

@@ -20,6 +20,7 @@ import msgspec
 
 from frontend.builtin.lookup import is_routine
 from frontend.errors import SqlError, unsupported
+from frontend.evaluation.safepoints import STATEMENT_METHODS
 from frontend.sql.binder import statement as binder
 from frontend.sql.binder.expressions import bind
 from frontend.sql.binder.variables import parameter_value
@@ -30,7 +31,6 @@ from frontend.sql.plan import logical, walk
 from frontend.sql.plan.required_privileges import check_functions
 from frontend.sql.planner.rewrite import simplify_tree
 from frontend.sql.routines.results import Result
-from frontend.evaluation.safepoints import STATEMENT_METHODS
 from frontend.sql.system_catalog import registry
 from frontend.types import oids
 from frontend.types.records import field_types

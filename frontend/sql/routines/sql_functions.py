@@ -7,6 +7,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from frontend.errors import SqlError
+from frontend.evaluation.safepoints import STATEMENT_METHODS
 from frontend.sql import binder
 from frontend.sql.binder.coercion import can_coerce, coerce_to
 from frontend.sql.binder.statement import Query, Variables, reference
@@ -18,7 +19,6 @@ from frontend.sql.plan import logical
 from frontend.sql.routines import conversions, sites
 from frontend.sql.routines.results import ALL, Result
 from frontend.sql.routines.signatures import Body, CallTypes
-from frontend.evaluation.safepoints import STATEMENT_METHODS
 from frontend.sql.system_catalog import registry
 from frontend.types import oids
 
