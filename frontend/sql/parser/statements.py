@@ -39,6 +39,7 @@ from frontend.sql.parser.commands import (
     tables,
     text_search,
     transactions,
+    triggers,
     user_types,
     views,
 )
@@ -98,6 +99,7 @@ STATEMENTS: dict[str, Callable[[Parser], Statement]] = {
     "alter text search": text_search.parse_alter_text_search,
     "create policy": policies.parse_create_policy,
     "alter policy": policies.parse_alter_policy,
+    "alter trigger": triggers.parse_alter_trigger,
     "create database": databases.parse_create_database,
     "alter database": databases.parse_alter_database,
     "drop database": databases.parse_drop_database,
