@@ -29,8 +29,8 @@ def exercise(table: str, *, use_halfvec: bool) -> None:
         host=os.environ["PGHOST"], port=os.environ["PGPORT"], user="postgres", password="postgres", database="postgres",
         table_name=table, embed_dim=DIMENSIONS, hybrid_search=True, use_jsonb=True, use_halfvec=use_halfvec,
         hnsw_kwargs={"hnsw_m": 16, "hnsw_ef_construction": 64, "hnsw_ef_search": 400},
-        initialization_fail_on_error=True,
     )  # fmt: skip
+    store.initialization_fail_on_error = True
     nodes = [
         TextNode(id_=str(n), text=f"report {n} about sailing ships", embedding=embedding(n), metadata={"number": n})
         for n in range(NODES)

@@ -72,7 +72,8 @@ class Analyzer(dict[str, bytes | None]):
     def tokens(self, context: Context, text: str) -> list[tuple[TokenType, str]]:
         """Return the (type, text) of all tokens that are not too long."""
         check_value_size(len(text))
-        return [token for token in self._parser.tokens(text, self.is_unicode) if _fits(context, token[1])]
+        found: list[tuple[TokenType, str]] = self._parser.tokens(text, self.is_unicode)
+        return [token for token in found if len(token[1]) < 100 or _fits(context, token[1])]
 
     def lexemes(self, context: Context, text: str) -> list[bytes]:
         """Return the lexeme at each position of a text, with b"" for stop words."""

@@ -99,13 +99,15 @@ class Headline:
         self._repeats: set[int] = set()
         """Indexes of the extra copies of tokens that match several terms. PostgreSQL counts them as words."""
         wanted, position = terms(tree), 0
+        starts = tuple([term.lexeme for term in wanted])
         for kind, token in analyzer.tokens(context, text):
-            lexeme = analyzer.lexeme(kind, token)
-            position = min(position + (lexeme is not None), POSITION_MAX)
+            lexeme = analyzer[token] if kind <= TokenType.WORD else analyzer.lexeme(kind, token)
+            position += lexeme is not None and position < POSITION_MAX
+            if not lexeme or not lexeme.startswith(starts):
+                self._tokens.append((kind, token, False))
+                continue
             own = [
-                term
-                for term in (wanted if lexeme else ())
-                if lexeme and (lexeme.startswith(term.lexeme) if term.is_prefix else lexeme == term.lexeme)
+                term for term in wanted if (lexeme.startswith(term.lexeme) if term.is_prefix else lexeme == term.lexeme)
             ]
             index = len(self._tokens)
             self._hits += [(position, index + place, term) for place, term in enumerate(own)]

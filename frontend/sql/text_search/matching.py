@@ -44,13 +44,20 @@ def needle(term: Term) -> bytes:
     return START + term.lexeme + (b"" if term.is_prefix else END)
 
 
-def entries_with(vector: bytes, wanted: bytes) -> list[bytes]:
-    """Return the encoded occurrences of each lexeme of a tsvector that matches the `needle` `wanted`."""
-    return [part.partition(START)[0].rpartition(END)[2] for part in vector.split(wanted)[1:]]
+def entries_with(vector: bytes, wanted: bytes) -> dict[int, bytes]:
+    """Return the encoded occurrences of each lexeme that matches a `needle`, by their offset in the tsvector."""
+    found = {}
+    place = vector.find(wanted)
+    while place >= 0:
+        start = vector.find(END, place) + 1
+        place = vector.find(START, start)
+        found[start] = vector[start:place] if place >= 0 else vector[start:]
+        place = place if vector.startswith(wanted, place) else -1  # Lexemes with the same prefix are adjacent.
+    return found
 
 
 def _positions(vector: bytes, term: Term) -> set[int] | None:
-    found = entries_with(vector, needle(term))
+    found = entries_with(vector, needle(term)).values()
     if b"" in found:
         return None
     weights = term.weights or 15

@@ -59,6 +59,7 @@ _TOKEN = _first_of(
 )
 _TYPES = {kind.name.lower(): kind for kind in TokenType}
 _LABELS = _pattern(r"(?!\d++[eE][+-]?\d)[A-Za-z0-9]++(?>(?:[._-][A-Za-z0-9]++)*)")
+_BEFORE_ADDRESS = _pattern(r"[%part]++[._@-][A-Za-z0-9]")
 _HOST = _pattern(r".*\.[A-Za-z]{2,}+(?![0-9])")
 _PORT = _pattern(r"(?::\d++)?")
 _URL_PATH = _pattern(r"/[!#-;=?-\[\]_a-z~]++")
@@ -67,6 +68,7 @@ _COMPOUND_PART = _pattern(rf"{_PART}|-(?=[%part])")
 _SCRIPT = _pattern(r"(?i)<(/?)(?:script|style)[>%space]")
 _IGNORED = _pattern(r".[^<]*+")
 _RUN = _pattern(r"(?>(?:[%letter][%word]{0,99}+(?:[%pause]|[.:][ \n])[%pause.:]{0,99}+(?=[%letter])){1,1000})")
+_RUN_PAIR = _pattern(r"([^%pause.:]++)([%pause.:]++)")
 _RUN_WORD = _pattern(r"[^%pause.:]++")
 
 _WORDS = (TokenType.ASCIIWORD, TokenType.WORD, TokenType.NUMWORD)
@@ -84,7 +86,7 @@ class _Shapes(dict[int, str]):
             shape = character
         elif category[0] == "L" or category in ("Nd", "Nl") or character.isupper() or character.islower():
             shape = _LETTER
-        elif category[0] == "M" or (category == "Cf" and code != 0xAD):
+        elif category[0] == "M" or category == "Cf":
             shape = _MARK
         else:
             shape = _SPACE if character.isspace() and character not in "\x85\xa0\u2007\u202f" else _OTHER
@@ -122,8 +124,8 @@ def _address(shape: str, start: int) -> tuple[TokenType, int] | None:
     return (TokenType.HOST, end) if (end := _host_end(shape, start)) else None
 
 
-def _scan(text: str, is_unicode: bool, *, joins_runs: bool) -> Iterator[tuple[TokenType | None, str]]:
-    """Yield (type, text) for each token. With `joins_runs`, a run of words and blanks may be one token of type None."""
+def _scan(text: str, is_unicode: bool) -> Iterator[tuple[TokenType | None, str]]:
+    """Yield (type, text) for each token. A run of words and blanks is one token of type None."""
     shape = _shape_of(text, is_unicode)
     place, is_script = 0, False
     while place < len(shape):
@@ -137,10 +139,10 @@ def _scan(text: str, is_unicode: bool, *, joins_runs: bool) -> Iterator[tuple[To
             assert found is not None
             place = found.end()
             yield TokenType.TAG if is_tag else TokenType.BLANK, text[start:place]
-        elif joins_runs and (found := _RUN.match(shape, start)):
+        elif found := _RUN.match(shape, start):
             place = found.end()
             yield None, text[start:place]
-        elif (shape[start].isalnum() or shape[start] == _LETTER) and (address := _address(shape, start)):
+        elif _BEFORE_ADDRESS.match(shape, start) and (address := _address(shape, start)):
             kind, place = address
             path = _URL_PATH.match(shape, place) if kind is TokenType.HOST else None
             if path is not None:
@@ -168,7 +170,14 @@ def _scan(text: str, is_unicode: bool, *, joins_runs: bool) -> Iterator[tuple[To
 
 def tokens(text: str, is_unicode: bool) -> list[tuple[TokenType, str]]:
     """Return (type, text) for each token. A URL or a hyphenated word is followed by its parts."""
-    return [(kind, token) for kind, token in _scan(text, is_unicode, joins_runs=False) if kind is not None]
+    found: list[tuple[TokenType, str]] = []
+    for kind, token in _scan(text, is_unicode):
+        if kind is not None:
+            found.append((kind, token))
+        else:
+            for word, blank in _RUN_PAIR.findall(token):
+                found += (_WORDS[not word.isascii()], word), (TokenType.BLANK, blank)
+    return found
 
 
 def words(text: str, is_unicode: bool) -> Iterator[tuple[TokenType | None, list[str]]]:
@@ -176,5 +185,5 @@ def words(text: str, is_unicode: bool) -> Iterator[tuple[TokenType | None, list[
 
     The type None stands for ASCIIWORD or WORD, according to each text.
     """
-    for kind, token in _scan(text, is_unicode, joins_runs=True):
+    for kind, token in _scan(text, is_unicode):
         yield kind, _RUN_WORD.findall(token) if kind is None else [token]

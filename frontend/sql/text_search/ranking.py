@@ -65,7 +65,7 @@ def _by_frequency(needles: list[bytes], weights: Weights) -> Callable[[bytes], f
     def rank(vector: bytes) -> float:
         total = 0.0
         for wanted in needles:
-            for encoded in entries_with(vector, wanted):
+            for encoded in entries_with(vector, wanted).values():
                 total = single(total + score(encoded))
         return single(total / len(needles)) if len(needles) > 1 else total
 
@@ -83,7 +83,7 @@ def _by_proximity(needles: list[bytes], weights: Weights) -> Callable[[bytes], f
         earlier: list[list[int]] = []
         for wanted in needles:
             own = None
-            for encoded in entries_with(vector, wanted):
+            for encoded in entries_with(vector, wanted).values():
                 own = occurrences(encoded) or _NO_POSITIONS
                 for others in earlier:
                     for one in own:
@@ -101,16 +101,20 @@ def _by_proximity(needles: list[bytes], weights: Weights) -> Callable[[bytes], f
     return rank
 
 
+@lru_cache(maxsize=64)
+def _needles(query: bytes) -> list[tuple[Term, bytes]]:
+    return [(term, needle(term)) for term in set(terms(tree_of(query)))]
+
+
 def cover_density(vector: bytes, query: bytes, method: int = 0, weights: Weights = DEFAULT_WEIGHTS) -> float:
     """Compute ts_rank_cd: the sum over the query's covers of their mean weight, reduced by the other words in them."""
-    tree = tree_of(query)
-    matched: dict[tuple[int, bytes], list[Term]] = {}
-    for term in set(terms(tree)):
-        for part in vector.split(START + term.lexeme)[1:]:
-            rest, _, encoded = part.partition(START)[0].partition(b"\xff")
-            for each in occurrences(encoded) if term.is_prefix or not rest else ():
+    tree, wanted = tree_of(query), _needles(query)
+    matched: dict[tuple[int, int], list[Term]] = {}
+    for term, own in wanted:
+        for place, encoded in entries_with(vector, own).items():
+            for each in occurrences(encoded):
                 if (term.weights or 15) >> (each & 3) & 1:
-                    matched.setdefault((each, term.lexeme + rest), []).append(term)
+                    matched.setdefault((each, place), []).append(term)
     if tree is None or not matched:
         return 0.0
     found = [(key[0], matched[key]) for key in sorted(matched)]
@@ -125,6 +129,8 @@ def cover_density(vector: bytes, query: bytes, method: int = 0, weights: Weights
         if count and middle > previous:
             inverse_distances += 1 / (middle - previous)
         previous, count = middle, count + 1
+    if not method:
+        return single(total)
     if method & _BY_DISTANCE and inverse_distances:
         total /= count / inverse_distances
     return _normalized(total, vector, method, math.e, float)
@@ -142,6 +148,9 @@ def _covers(tree: Node, found: list[tuple[int, list[Term]]]) -> Iterator[tuple[i
                 return index
         return None
 
+    if isinstance(tree, Term):
+        yield from enumerate(range(len(found)))
+        return
     start = 0
     while (last := extend(range(start, len(found)))) is not None:
         first = extend(range(last, start - 1, -1))
