@@ -55,8 +55,6 @@ UNSUPPORTED = [
     "EXECUTE 'CREATE TEMP TABLE heir () INHERITS (t)'",
     "PERFORM '1'::money",
     "PERFORM pg_input_is_valid('[0:1]={1,2}', 'int[]')",
-    "ALTER TABLE t ADD s text COLLATE unicode",
-    "PERFORM 'a' COLLATE unicode",
     "ALTER TABLE t ADD s information_schema.sql_identifier",
     "PERFORM NULL::pg_class",
     "PERFORM ctid FROM pg_class",

@@ -39,12 +39,7 @@ REFUSED: dict[str, list[str]] = {
         "SEARCH DEPTH FIRST BY n SET o SELECT * FROM r",
     ],
     "`WITH CHECK OPTION` on views": ["CREATE VIEW page_v AS SELECT * FROM page_t WHERE a > 1 WITH CHECK OPTION"],
-    "Databases with an encoding other than UTF8 or a locale other than `C`": [
-        "CREATE DATABASE page_d ENCODING 'LATIN1'",
-        "CREATE DATABASE page_d LOCALE 'en_US.UTF-8'",
-        "CREATE DATABASE page_d LC_COLLATE 'de_DE.UTF-8'",
-        "CREATE DATABASE page_d LOCALE_PROVIDER icu",
-    ],
+    "Databases with an encoding other than UTF8": ["CREATE DATABASE page_d ENCODING 'LATIN1'"],
     "Deferrable primary keys": ["CREATE TABLE x (a int PRIMARY KEY DEFERRABLE)"],
     "Parameters in `ON CONFLICT … WHERE` that choose among several partial indexes": [
         "CREATE TABLE page_u (a int); CREATE UNIQUE INDEX ON page_u (a) WHERE a > 1; "
@@ -71,7 +66,9 @@ REFUSED: dict[str, list[str]] = {
         "COMMENT ON COLUMN pg_am.oid IS 'x'",
         "REINDEX TABLE pg_am",
     ],
-    "Locale-based collations": [f"SELECT 'a' COLLATE \"{name}\"" for name in ("C.utf8", "de_DE", "und-x-icu")],
+    "Range types over text with a collation other than `C`": [
+        "CREATE TYPE x AS RANGE (subtype = text, collation = unicode)"
+    ],
     "Triggers": ["CREATE TRIGGER x BEFORE INSERT ON page_t FOR EACH ROW EXECUTE FUNCTION f()"],
     "In `DO`: variables, loops, `RETURN`, `RAISE … USING`, `RAISE` with a condition name, and transaction control": [
         "DO $$ DECLARE i int; BEGIN i := 1; END $$",
