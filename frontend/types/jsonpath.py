@@ -292,7 +292,7 @@ def json_number(value: Decimal) -> JsonNumber:
     return JsonNumber(format_numeric(value if value else value.copy_abs()))
 
 
-@lru_cache(maxsize=256)
+@lru_cache(maxsize=64)
 def parse_path(text: str) -> Path:
     """Parse a path. Raises 42601 for a syntax error, or 22P02 if it is empty."""
     check_value_size(len(text))

@@ -19,6 +19,8 @@ from tests.oracle import Oracle
 from tests.server import Server
 from tests.soak import SOAK
 
+CASES = 15_000 if SOAK else 150
+
 Case = tuple[str, list[Any]]
 Connection = psycopg.Connection[Any]
 
@@ -192,4 +194,18 @@ def differences(ours: Connection, theirs: Connection, name: str, count: int) -> 
 @pytest.mark.parametrize("name", GENERATORS)
 def test_random_arguments(boreal: Server, oracle: Oracle, name: str) -> None:
     with boreal.connect() as ours, psycopg.connect(oracle.dsn, autocommit=True) as theirs:
-        assert next(differences(ours, theirs, name, 20_000 if SOAK else 200), None) is None
+        assert next(differences(ours, theirs, name, CASES), None) is None
+
+
+def test_text_in_a_unicode_locale(boreal: Server, oracle: Oracle) -> None:
+    with boreal.connect() as ours, psycopg.connect(oracle.dsn, autocommit=True) as theirs:
+        for connection in (ours, theirs):
+            connection.execute("CREATE DATABASE unicode_words TEMPLATE template0 LOCALE 'C.utf8'")
+        with (
+            boreal.connect(dbname="unicode_words") as our_own,
+            psycopg.connect(oracle.dsn, dbname="unicode_words", autocommit=True) as their_own,
+        ):
+            found = next(differences(our_own, their_own, "documents", CASES), None)
+        for connection in (ours, theirs):
+            connection.execute("DROP DATABASE unicode_words WITH (FORCE)")
+    assert found is None

@@ -14,6 +14,7 @@ from frontend.sql.text_search import objects
 from frontend.sql.text_search.dictionaries import Lexize, lexizer
 from frontend.sql.text_search.objects import TokenType
 from frontend.types import tsquery, tsvector
+from frontend.types.character_types import is_c
 from frontend.types.tsquery import AND, NOT, OR, PHRASE, Node, Operation, Term, Token
 from frontend.types.tsvector import LEXEME_BYTES_MAX, OCCURRENCES_MAX, POSITION_MAX
 from storage.catalog.catalog import Catalog
@@ -34,7 +35,7 @@ def parser() -> ModuleType:
 
 def has_unicode_classes(catalog: Catalog) -> bool:
     """Check whether the database's locale defines letters and their case by Unicode."""
-    return False
+    return not is_c(catalog.database.locale.ctype)
 
 
 class Analyzer(dict[str, bytes | None]):

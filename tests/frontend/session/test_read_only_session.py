@@ -11,6 +11,7 @@ every eligible statement in a forked worker. Plain READ ONLY transactions are co
 from __future__ import annotations
 
 from collections.abc import Iterator
+from functools import partial
 from types import CodeType, FunctionType
 from typing import Any
 
@@ -305,7 +306,7 @@ def test_how_a_session_enters_the_mode(node: Server) -> None:
 
 def names_used(function: object, seen: set[int]) -> set[str]:
     """Return the attribute and global names in a function and in the functions that it refers to."""
-    function = getattr(function, "func", function)
+    function = function.func if isinstance(function, partial) else function
     if not isinstance(function, FunctionType) or id(function) in seen:
         return set()
     seen.add(id(function))

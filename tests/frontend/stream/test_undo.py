@@ -168,14 +168,18 @@ VALUES = {
     "pair": ["row(null, null)", "row('2024-02-03', 'a,\"b')"],
     "positive": ["1"],
     "citext": ["'Ab'", "'aB'"],
+    "tsvector": ["$$'it''s':1A,3 b$$"],
+    "tsquery": ["'a:* & (b <2> !c)'"],
+    "vector": ["'[0.1,-2]'"],
     "hstore": ['\'a=>NULL, "b c"=>""\''],
 }
-NOT_KEYS = ("json", "hstore", "nummultirange", "tstzrange", "pair")
+NOT_KEYS = ("json", "tsvector", "tsquery", "vector", "hstore", "nummultirange", "tstzrange", "pair")
 
 
 def test_every_type_is_restored_exactly_under_any_settings(db: Connection) -> None:
     db.execute(
-        "create extension citext; create extension hstore; create type mood as enum ('fine', 'so ''so');"
+        "create extension citext; create extension hstore; create extension vector;"
+        "create type mood as enum ('fine', 'so ''so');"
         "create type pair as (d date, t text); create domain positive as int check (value > 0)"
     )
     for number, (kind, values) in enumerate(VALUES.items()):

@@ -58,7 +58,15 @@ class SessionDouble(Superuser):
         self.settings[name.lower()] = value
         return value
 
-    def notice(self, sqlstate: str, message: str, *, severity: str = "NOTICE", hint: str | None = None) -> None:
+    def notice(
+        self,
+        sqlstate: str,
+        message: str,
+        *,
+        severity: str = "NOTICE",
+        detail: str | None = None,
+        hint: str | None = None,
+    ) -> None:
         self.notices.append(message)
 
 

@@ -248,7 +248,11 @@ _FOREIGN_DIGITS = [
     )
     + ("[#:#]={1}", "{#}", "1.1.1.1/#", "::#", "(#,#)", "0x#", "1e#", "GMT+#", "UTC-#:##")
 ]
-TEXTS = [*_NUMBERS, *_DATETIMES, *_STRUCTURES, *_PATTERNS, *_FOREIGN_DIGITS]
+_SEARCHES = [
+    f"a:{_MANY} b:1A,2", "a:1 b:2B c", "!a:*A <16384> (b | !c)", f"a <{_MANY}> b", "a & b", f"$[{_SOME}]", "$.** / 0",
+    f"$.**{{{_SOME}}}", "$.*.datetime()", "-$.keyvalue().double()", '"\\ud800"', '$ like_regex "("',
+]  # fmt: skip
+TEXTS = [*_SEARCHES, *_NUMBERS, *_DATETIMES, *_STRUCTURES, *_PATTERNS, *_FOREIGN_DIGITS]
 BYTES = [
     *(b"", b"\0", b"\1", b"\xff\xfe", b"abc", b"\1{}", b"\1[1", b"\1[" + b"9" * 5000 + b"]"),
     *(bytes(size) for size in (2, 4, 6, 8, 12, 16, 20)),
