@@ -43,6 +43,9 @@ No other function that the entry points call can be offloaded.
 """
 
 
+STATEMENT_METHODS = FunctionSet()
+"""Methods whose `self` has the method `context_line(error)`, which returns a line of CONTEXT or None."""
+
 OPTIONAL = FunctionSet()
 """Functions whose work is optional: they catch `ValueTooLarge` from everything they call, and skip the work."""
 
@@ -53,6 +56,12 @@ SUSPENDABLE = FunctionSet()
 """Functions that may be suspended while other sessions run.
 
 They either build plans that are revalidated before use, or change only their own transaction.
+"""
+
+ROUTINE_STEPS = FunctionSet()
+"""Methods that compile or run a routine or one of its statements. Their `self.tasks` is the session's task runner.
+
+Routines are not offloaded, so the preemptible code that these methods call may be suspended whatever has called them.
 """
 
 SHARED_CACHE_BUILDERS = FunctionSet()

@@ -11,7 +11,7 @@ import struct
 from collections.abc import Callable
 
 from frontend.builtin import procs
-from frontend.builtin.installed_extensions import written_name
+from frontend.builtin.lookup import written_name
 from frontend.errors import SqlError
 from frontend.evaluation.context import Context
 from frontend.types import oids

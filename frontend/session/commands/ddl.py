@@ -15,7 +15,9 @@ from frontend.errors import unsupported
 from frontend.evaluation.safepoints import SUSPENDABLE
 from frontend.offload.tasks import TICK, Signal
 from frontend.session.commands.transactions import require_outside_block
+from frontend.sql.compiler.foreign_keys import pending_checks
 from frontend.sql.ddl import (
+    aggregates,
     alter,
     collations,
     comments,
@@ -36,10 +38,12 @@ from frontend.sql.ddl import (
     renames,
     role_grants,
     roles,
+    routines,
     schemas,
     sequences,
     tables,
     text_search,
+    triggers,
     truncate,
     user_types,
     vacuum_analyze,
@@ -49,7 +53,7 @@ from frontend.sql.ddl.draft import CatalogDraft
 from frontend.sql.ddl.environment import Batch, DdlEnvironment, QueryRun, Steps
 from frontend.sql.dsql import checks
 from frontend.sql.dsql.transaction import StrictTransaction
-from frontend.sql.executor.state import Sleep
+from frontend.sql.executor.state import ExecutionState, Sleep
 from frontend.sql.parser import ast
 
 if TYPE_CHECKING:
@@ -94,7 +98,11 @@ class SessionEnvironment:
 
     def has_deferred_checks(self, table: int) -> bool:
         """Check whether the table with this OID has constraint checks deferred until COMMIT."""
-        return any(check.table.oid == table for check in self._client.block.deferred)
+        return any(check.table.oid == table for check in pending_checks(self._client.block.deferred))
+
+    def execution(self) -> ExecutionState:
+        """Return a new execution state in the current transaction."""
+        return self._client.runner.execution(())
 
     def run_query(self, query: ast.Statement, *, stored: bool = False) -> QueryRun:
         """Plan and start a query, as for CREATE TABLE AS."""
@@ -139,6 +147,10 @@ _HANDLERS: dict[type[ast.Statement], Callable[[DdlEnvironment, Any], Steps]] = {
     ast.Comment: comments.comment,
     ast.CreatePolicy: policies.create_policy,
     ast.AlterPolicy: policies.alter_policy,
+    ast.CreateTrigger: triggers.create_trigger,
+    ast.CreateRoutine: routines.create_routine,
+    ast.CreateAggregate: aggregates.create_aggregate,
+    ast.AlterRoutine: routines.alter_routine,
     ast.CreateEnum: user_types.create_enum,
     ast.AlterEnum: user_types.alter_enum,
     ast.CreateComposite: composites.create_composite,

@@ -28,6 +28,7 @@ from frontend.offload.interruptible import Work, offloaded_to
 from frontend.offload.offloadable import run_offloadable
 from frontend.offload.tasks import PARK, TICK
 from frontend.session.state.retry import is_region_conflict
+from frontend.sql.compiler.triggers import Event
 from frontend.sql.executor.state import ExecutionState
 from frontend.sql.plan.logical import LockRows
 from frontend.sql.plan.walk import walk
@@ -117,7 +118,8 @@ class Runner:
     ) -> Work:
         """Run a statement to completion, retrying it after conflicts, and return the result of its last attempt.
 
-        Under READ COMMITTED, each attempt sees all data committed before it starts.
+        Under READ COMMITTED, each attempt sees all data committed before it starts. A nested statement has one
+        attempt, because it is retried with the statement that has called its routine.
 
         Args:
             is_compound: The attempt calls `execute` for statements of its own. Each of those waits for locks and is
@@ -127,9 +129,11 @@ class Runner:
 
         Raises:
             SqlError: Any error of the attempt; 40P01 on deadlock; 55P03 after lock_timeout; 40001 on a conflict with
-                another region that a retry cannot resolve; 54001 if compound statements are nested too deeply.
+                another region that a retry cannot resolve.
         """
         block, retry, notices = self._block, self._retry, self._context.notices
+        if block.is_nested:
+            return (yield from attempt())
         meter = block.meter
         if after is None:
             if meter.has_budget:
@@ -169,6 +173,10 @@ class Runner:
             if is_compound:
                 block.end_compound()
             self._end_statement()
+
+    def wait_for(self, conflict: LockConflict) -> Generator[Signal, None, None]:
+        """Wait for a lock without undoing the statement. Raise 40P01 on deadlock, and 55P03 after lock_timeout."""
+        return self._retry.wait(conflict)
 
     def _start(self, attempt: Attempt, where: Placement) -> Work:
         if where == "node":
@@ -225,9 +233,14 @@ class Runner:
         block, tasks = self._block, self.session.tasks
         block.may_retry = False
         while block.deferred:
+            if any(isinstance(check, Event) for check in block.deferred):
+                # Triggers write, so they are retried like a statement. `until_committed` may still undo the one before.
+                earlier = dict(block.restorers)
+                yield from self.execute(self._check_deferred)
+                block.restorers.update(earlier)
+                continue
             try:
-                for _ in block.check_deferred():
-                    yield TICK
+                yield from self._check_deferred()
             except LockConflict as conflict:
                 yield from self._retry.wait(conflict)
         decided: list[SqlError | None] = []
@@ -246,6 +259,10 @@ class Runner:
         tasks.uninterruptible = False
         if decided[0] is not None:
             raise decided[0]
+
+    def _check_deferred(self) -> Generator[Signal, None, None]:
+        for _ in self._block.check_deferred():
+            yield TICK
 
     # ── plans in a task ───────────────────────────────────────────────────────────────────────────────────────────────
 

@@ -25,13 +25,15 @@ _DESCRIBED: dict[str, str] = {
     "GENERATED AS": "column generation expressions",
     "USING": "transform expressions",
     "EXECUTE": "EXECUTE parameters",
+    "CALL": "CALL arguments",
     "POLICY": "policy expressions",
     "MERGE WHEN": "MERGE WHEN conditions",
+    "trigger WHEN": "trigger WHEN conditions",
 }
 _ALL_REFUSED = frozenset(
     {"WHERE", "FILTER", "LIMIT", "OFFSET", "RETURNING", "VALUES", "UPDATE", "INSERT", "JOIN/ON", "JOIN/USING"}
     | {"CHECK", "DEFAULT", "index expression", "index predicate", "GENERATED AS", "USING", "EXECUTE", "POLICY"}
-    | {"MERGE WHEN"}
+    | {"MERGE WHEN", "CALL", "trigger WHEN"}
 )
 _WINDOW_PARTS = frozenset({"window PARTITION BY", "window ORDER BY"})
 _WINDOW_FRAMES = frozenset({"window RANGE", "window ROWS", "window GROUPS"})
@@ -46,6 +48,7 @@ _SUBQUERIES_REFUSED: dict[str, str] = {
     "GENERATED AS": "column generation expression",
     "USING": "transform expression",
     "EXECUTE": "EXECUTE parameter",
+    "trigger WHEN": "trigger WHEN condition",
 }
 LATERAL_HINT = "You might be able to move the set-returning function into a LATERAL FROM item."
 

@@ -64,7 +64,7 @@ def bind_window_call(
     window = _window_for(query, node.over)
     call = logical.WindowCall(
         proc_oid=proc.oid,
-        signature=with_collation(query.binding, signature(proc.oid), arguments),
+        signature=with_collation(query.binding, signature(proc), arguments),
         arguments=tuple(arguments),
         type=result,
         aggregate=proc.kind == "a",

@@ -7,6 +7,7 @@ a default only if the column has no value.
 from __future__ import annotations
 
 from dataclasses import replace
+from typing import TypeVar
 
 from frontend.access.privileges import denied, object_kind
 from frontend.builtin.registry import IDENTITY_VALUE
@@ -24,10 +25,22 @@ from storage.catalog.objects import Column, Index, KeyPart, MaterializedView, Se
 from storage.catalog.partitions import ancestors, references_to
 from storage.catalog.type_oids import is_user_type
 
+Found = TypeVar("Found")
 
-def find_target(binding: StatementBinding, node: ast.RelationName) -> tuple[Table | View, str]:
+
+def as_written(relation: Found, operation: str) -> Found | logical.ViewTarget:
+    """Return a view whose INSTEAD OF trigger performs `operation` as a `ViewTarget`, and other relations unchanged."""
+    if isinstance(relation, View) and relation.has_instead_trigger(operation):
+        return logical.ViewTarget.of(relation)
+    return relation
+
+
+def find_target(binding: StatementBinding, node: ast.RelationName, operation: str = "") -> tuple[Table | View, str]:
     """Return (table or view, schema name) for a DML target. Raise an error for other relation kinds."""
+    if binding.variables is not None and node.schema is None and node.name in binding.variables.transition_tables:
+        raise SqlError("0A000", f'relation "{node.name}" cannot be the target of a modifying statement')
     relation, schema = find_relation(binding, node)
+    relation = as_written(relation, operation)
     if isinstance(relation, MaterializedView):
         raise SqlError("42809", f'cannot change materialized view "{relation.name}"')
     if isinstance(relation, Table):
@@ -166,12 +179,11 @@ def _bind_table(binding: StatementBinding, table: Table, row_ids: tuple[int, ...
 
 def _bind_index(query: Query, table: Table, index: Index, ids: dict[int, int]) -> logical.BoundIndex:
     keys = tuple([bind_key_part(query, table, part, ids) for part in index.key])
-    operators = [
-        make_operator(
-            query.binding, name, logical.CaseValue(type=key.type), logical.CaseValue(type=key.type, slot=1), 0
-        )
-        for name, key in zip(index.operators, keys, strict=False)
-    ]
+    operators = []
+    for name, key, part in zip(index.operators, keys, index.key, strict=False):
+        collation = part.collation or (table.columns[part.number - 1].collation if part.number else 0)
+        left, right = (logical.CaseValue(type=key.type, collation=collation, slot=slot) for slot in (0, 1))
+        operators.append(make_operator(query.binding, name, left, right, 0))
     return logical.BoundIndex(
         index=index,
         keys=keys,

@@ -12,15 +12,16 @@ from copy import deepcopy
 from decimal import Decimal
 from typing import Any
 
-from frontend.builtin.installed_extensions import written_name
 from frontend.builtin.keywords import quote_identifier, quote_literal
-from frontend.builtin.procs import proc_by_oid, procs_by_name
+from frontend.builtin.lookup import function_by_oid, is_routine, written_name
+from frontend.builtin.procs import procs_by_name
 from frontend.evaluation.context import PLAIN_CONTEXT, plain_context
 from frontend.sql.binder.collations import is_key
 from frontend.sql.binder.types import Types
 from frontend.sql.deparse.statements import deparse_expression
 from frontend.sql.deparse.stored_text import walk
 from frontend.sql.parser import ast
+from frontend.sql.parser.statements import parse_expression
 from frontend.sql.plan import logical
 from frontend.sql.plan.walk import walk as walk_bound
 from frontend.sql.system_catalog.object_ddl import parenthesised
@@ -51,6 +52,8 @@ def canonical_text(
     catalog: Catalog,
     node: ast.Expression,
     search_path: Sequence[str],
+    *,
+    keeps_qualifiers: bool = False,
 ) -> str:
     """Return the text that the catalog stores for a bound expression.
 
@@ -58,37 +61,60 @@ def canonical_text(
         columns: Column names by column id.
         node: The syntax tree from which `expression` was bound.
         search_path: The search path under which it was bound.
+        keeps_qualifiers: Columns are qualified by something other than a table's name, such as OLD or NEW.
     """
     if any(isinstance(item, ast.SqlValue) for item in walk(node)):
         # CURRENT_DATE and similar keywords keep their spelling.
-        return _as_written(node, expression, catalog, search_path)
+        return _as_written(node, expression, catalog, search_path, keeps_qualifiers)
     try:
         return _Printer(columns, catalog).top(expression)
     except _NotPrinted:
-        return _as_written(node, expression, catalog, search_path)
+        return _as_written(node, expression, catalog, search_path, keeps_qualifiers)
 
 
 def _as_written(
-    node: ast.Expression, expression: logical.Expression, catalog: Catalog, search_path: Sequence[str]
+    node: ast.Expression, expression: logical.Expression, catalog: Catalog, search_path: Sequence[str], keeps: bool
 ) -> str:
     """Return the text of the syntax tree, with columns unqualified because the table may be renamed."""
     tree = deepcopy(node)
     constants = [item for item in walk_bound(expression) if isinstance(item, logical.Constant)]
     normalize_literals(tree, {item.position: (item.type, item.value) for item in constants}, catalog, search_path)
     calls = [item for item in walk_bound(expression) if isinstance(item, logical.Call) and not item.operator]
-    schemas = {item.position: written_name(catalog, proc_by_oid(item.proc_oid))[0] for item in calls}
+    schemas = {item.position: written_name(catalog, function_by_oid(catalog, item.proc_oid))[0] for item in calls}
     qualify_functions(tree, {position: schema for position, schema in schemas.items() if schema is not None})
     for item in walk(tree):
-        if isinstance(item, ast.ColumnReference) and not item.star:
+        if isinstance(item, ast.ColumnReference) and not (item.star or keeps):
             item.names = item.names[-1:]
     return deparse_expression(tree)
 
 
 def qualify_functions(tree: ast.Node, schemas: Mapping[int, str]) -> None:
-    """Schema-qualify calls of extension functions in place. `schemas` maps call positions to schemas."""
+    """Schema-qualify calls of functions outside pg_catalog in place. `schemas` maps call positions to schemas."""
     for node in walk(tree) if schemas else ():
         if isinstance(node, ast.FunctionCall) and node.position in schemas:
             node.names = [schemas[node.position], node.names[-1]]
+
+
+def pin_overloads(tree: ast.Node, routines: Mapping[int, tuple[int, list[int]]], catalog: Catalog) -> None:
+    """Write out the implicit casts in calls of routines, so that an overload that is added later cannot capture them.
+
+    Args:
+        routines: As in `frontend.sql.binder.statement.ResolvedShorthand`.
+    """
+
+    def cast(value: ast.Expression, oid: int) -> ast.Expression:
+        if isinstance(value, ast.NamedArgument):
+            return ast.NamedArgument(value.name, cast(value.value, oid))
+        has_type = isinstance(value, ast.Cast) and value.position == value.operand.position  # from `_write_types`
+        if has_type or not oid or catalog.relation_of_type(oid) is not None:
+            return value
+        typed = parse_expression(f"NULL::{Types(catalog).written(oid, ())}")
+        assert isinstance(typed, ast.Cast)
+        return ast.Cast(value, typed.type)
+
+    for node in list(walk(tree)) if routines else ():
+        if isinstance(node, ast.FunctionCall) and node.position in routines:
+            node.arguments = list(map(cast, node.arguments, routines[node.position][1]))
 
 
 _NAMED_TYPES = frozenset({oids.REGCLASS, oids.REGCONFIG, oids.REGDICTIONARY})
@@ -264,13 +290,15 @@ class _Printer:
                 return f"({node.operator} {self.text(node.arguments[0])})"
             left, right = node.arguments
             return f"({self.text(left)} {node.operator} {self.text(right)})"
-        proc = proc_by_oid(node.proc_oid)
+        proc = function_by_oid(self.catalog, node.proc_oid)
         schema, name = written_name(self.catalog, proc)
         if proc.name in _SPECIAL_FUNCTIONS or node.variadic or proc.variadic:
             raise _NotPrinted
+        if is_routine(proc.oid) and not all(argument.position for argument in node.arguments):
+            raise _NotPrinted  # An omitted argument must follow later changes of its default.
         if not name.isidentifier():
             raise _NotPrinted
-        if is_user_type(node.type) and is_known_type(proc.result_type):  # The constructor of a user-defined range type.
+        if is_user_type(node.type) and schema is None and is_known_type(proc.result_type):  # A range constructor.
             return f"{self.types.written(node.type)}({self.list(node.arguments)})"
         qualifier = "" if schema is None else f"{quote_identifier(schema)}."
         return f"{qualifier}{quote_identifier(name)}({self.list(node.arguments)})"

@@ -9,7 +9,18 @@ import msgspec
 from frontend.access.memberships import is_admin_of, is_superuser
 from frontend.access.privileges import not_owner
 from frontend.errors import SqlError, unsupported
-from frontend.sql.ddl import collations, composites, domains, extensions, names, policies, publications, user_types
+from frontend.sql.ddl import (
+    collations,
+    composites,
+    domains,
+    extensions,
+    names,
+    policies,
+    publications,
+    routines,
+    triggers,
+    user_types,
+)
 from frontend.sql.ddl.environment import as_generator
 from storage.catalog.objects import Relation, Role, Table, View
 
@@ -51,6 +62,8 @@ def comment(environment: DdlEnvironment, node: ast.Comment) -> str:
         case "constraint":
             table = names.require_table(environment, names.relation_name(node.names[:-1]))
             _require_owner_of_part(environment, table)
+            if triggers.change_constraint(environment, table, node.names[-1], comment=text):
+                return "COMMENT"
             constraint = next((item for item in table.constraints if item.name == node.names[-1]), None)
             if constraint is None:
                 raise SqlError("42704", f'constraint "{node.names[-1]}" for table "{table.name}" does not exist')
@@ -66,6 +79,8 @@ def comment(environment: DdlEnvironment, node: ast.Comment) -> str:
             _require_owner_of_part(environment, table)
             policy = policies.require_policy(table, node.names[-1])
             policies.replace_policy(environment, table, msgspec.structs.replace(policy, comment=text))
+        case "trigger":
+            triggers.comment_on_trigger(environment, node.names, text)
         case "schema":
             schema = names.find_schema(environment, node.names[-1])
             names.require_owner(environment, schema)
@@ -83,6 +98,8 @@ def comment(environment: DdlEnvironment, node: ast.Comment) -> str:
         case "domain constraint":
             domain = domains.require_domain(environment, node.names[:-1])
             draft.put(domains.with_comment(domain, node.names[-1], text))
+        case "function" | "procedure" | "routine" | "aggregate" if node.function is not None:
+            routines.comment(environment, node.kind, node.function, text)
         case "extension":
             extensions.comment(environment, node.names[-1], text)
         case "database":

@@ -11,21 +11,23 @@ objects as PostgreSQL does ("constraint c on table t"). A dropped object has thr
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
-from functools import lru_cache
+from functools import cached_property, lru_cache
 from typing import TYPE_CHECKING
 
 import msgspec
 
 from frontend.builtin.extensions import EXTENSIONS
-from frontend.builtin.installed_extensions import installed_functions, written_name
+from frontend.builtin.installed_extensions import installed_functions
 from frontend.builtin.keywords import quote_identifier, quote_literal
+from frontend.builtin.lookup import written_name
 from frontend.builtin.procs import proc_by_oid
 from frontend.errors import SqlError
 from frontend.sql.binder.types import Types
 from frontend.sql.ddl import constraints, names, partition_keys
 from frontend.sql.ddl.attributes import dropped_column, refresh_column_fields
+from frontend.sql.ddl.routine_calls import calls_of
 from frontend.sql.ddl.sequences import regclass_literal, regclass_literals
 from frontend.sql.ddl.stored_texts import names_type
 from frontend.sql.deparse.stored_text import parse_view, parsed_expression, walk
@@ -33,6 +35,7 @@ from frontend.sql.parser import ast
 from frontend.sql.system_catalog.members import member_name
 from frontend.sql.system_catalog.publications import needed_columns
 from frontend.sql.system_catalog.relations import needs_btree_class, operator_class_name
+from frontend.sql.system_catalog.triggers import all_triggers
 from frontend.sql.text_search import objects as text_search
 from storage.catalog.catalog import Catalog
 from storage.catalog.objects import (
@@ -46,6 +49,7 @@ from storage.catalog.objects import (
     Domain,
     Extension,
     Index,
+    KeyPart,
     MaterializedView,
     Policy,
     Publication,
@@ -56,6 +60,7 @@ from storage.catalog.objects import (
     Sequence,
     Table,
     TextSearchConfiguration,
+    Trigger,
     UserRange,
     UserType,
     View,
@@ -78,7 +83,7 @@ class DropTarget:
     """
 
     # One of: relation, schema, type, attribute, extension, function, operator class, column, constraint, policy,
-    # default, publication entry, member (any `SchemaMember`).
+    # trigger, default, publication entry, member (any `SchemaMember`).
     kind: str
     oid: int
     part: int = 0
@@ -86,12 +91,18 @@ class DropTarget:
 
 def _oldest_first(item: DropTarget) -> int:
     """Return the sort key for dependents. PostgreSQL lists them in OID order."""
-    return item.part if item.kind in ("constraint", "policy", "publication entry") else item.oid
+    return item.part if item.kind in ("constraint", "policy", "trigger", "publication entry") else item.oid
+
+
+def _key_parts(item: CatalogObject) -> tuple[KeyPart, ...]:
+    """Return the key of an index or of a partitioned table."""
+    if isinstance(item, Table) and item.partition_key is not None:
+        return item.partition_key.parts
+    return item.key if isinstance(item, Index) else ()
 
 
 def _key_expressions(table: Table) -> list[str]:
-    parts = () if table.partition_key is None else table.partition_key.parts
-    return [part.expression for part in parts if part.expression is not None]
+    return [part.expression for part in _key_parts(table) if part.expression is not None]
 
 
 class Removal:
@@ -145,7 +156,7 @@ class Removal:
     def _covered(self, item: DropTarget) -> bool:
         """Check whether `item` is part of a relation that is being dropped as a whole."""
         return (
-            item.kind in ("column", "constraint", "policy", "default")
+            item.kind in ("column", "constraint", "policy", "trigger", "default")
             and DropTarget("relation", item.oid) in self._chosen
         )
 
@@ -156,6 +167,7 @@ class Removal:
         objects = self.catalog.objects
         if item.kind == "relation":
             relation = objects[item.oid]
+            yield from self._triggers(lambda _, trigger: trigger.foreign_table == item.oid)
             if isinstance(relation, Table):
                 for oid in relation.indexes:
                     yield DropTarget("relation", oid)
@@ -186,7 +198,7 @@ class Removal:
                 yield DropTarget("relation", relation_oid)
             for type_oid in sorted({type_oid for _, type_oid in self._classed_indexes(item.oid)}):
                 yield DropTarget("operator class", item.oid, type_oid)
-        elif item.kind == "constraint":
+        elif item.kind == "constraint" and not isinstance(objects[item.oid], Domain):
             constraint = self._constraint(item)
             if constraint.kind in "pux":
                 yield DropTarget("relation", constraint.index)
@@ -240,8 +252,16 @@ class Removal:
     def _dependents(self, item: DropTarget) -> Iterator[DropTarget]:
         """Yield the objects that depend on `item` and are not part of it."""
         objects = self.catalog.objects
+        if item.kind == "member":
+            yield from self._triggers(lambda _, trigger: trigger.function == item.oid)
+        elif item.kind == "column":
+            yield from self._triggers(lambda oid, each: oid == item.oid and item.part in each.columns_used)
+        elif item.kind == "type":
+            name = objects[objects[item.oid].schema].name, objects[item.oid].name  # type: ignore[union-attr]
+            yield from self._triggers(lambda _, trigger: names_type(trigger.condition, *name))
         if item.kind in ("member", "extension"):
             yield from self._text_search_users(objects[item.oid])
+        yield from self._routine_dependencies(item)
         match item.kind:
             case "schema":
                 for other in objects.values():
@@ -316,6 +336,32 @@ class Removal:
                             if item.part in expressions.columns_of_text(self.environment, text, table):
                                 yield DropTarget("column", table.oid, column.number)
 
+    @cached_property
+    def _all_triggers(self) -> list[tuple[Table | View, Trigger]]:
+        return list(all_triggers(self.catalog.objects.values()))
+
+    def _triggers(self, is_wanted: Callable[[int, Trigger], bool]) -> list[DropTarget]:
+        """Return the triggers for which `is_wanted(relation OID, trigger)` is true."""
+        return [DropTarget("trigger", on.oid, each.oid) for on, each in self._all_triggers if is_wanted(on.oid, each)]
+
+    def _routine_dependencies(self, item: DropTarget) -> Iterator[DropTarget]:
+        """Yield the routines that depend on `item`, and if that is a routine, the objects that call it."""
+        catalog = self.catalog
+        used = catalog.objects.get(item.oid) if item.kind in ("member", "relation", "type") else None
+        for routine in catalog.all_members(Routine):
+            if used is None:
+                is_user = (item.oid, item.part) in routine.column_uses if item.kind == "column" else False
+            else:
+                kinds = [routine.type, *[each.type for each in routine.parameters], *dict(routine.state_types).values()]
+                owners = [catalog.user_type(oid) or catalog.relation_of_type(oid) for oid in kinds]
+                is_user = used in owners or item.oid in (*routine.depends_on, *dict(routine.support).values())
+            if is_user:
+                yield DropTarget("member", routine.oid)
+        if isinstance(used, Routine):
+            for caller, trees in callers(catalog).get((catalog.objects[used.schema].name, used.name), {}).items():
+                if any(calls_of(self.environment, used, catalog.objects[caller.oid], tree) for tree in trees):
+                    yield caller
+
     def _text_search_users(self, item: CatalogObject) -> Iterator[DropTarget]:
         """Yield the objects that use `item`, if it is a text search object or the extension unaccent."""
         is_unaccent = isinstance(item, Extension) and item.name == "unaccent"
@@ -369,7 +415,7 @@ class Removal:
                 yield from [DropTarget("relation", other.oid)] * bool(numbers)
             elif isinstance(other, Domain | UserRange) and other.collation == collation.oid:
                 yield DropTarget("type", other.oid)
-            elif isinstance(other, Index) and any(part.collation == collation.oid for part in other.key):
+            elif any(part.collation == collation.oid for part in _key_parts(other)):
                 yield DropTarget("relation", other.oid)
             else:
                 kind = "attribute" if isinstance(other, CompositeType) else "column"
@@ -473,11 +519,21 @@ class Removal:
         if item.kind == "policy":
             return f"policy {quote_identifier(self._policy(item).name)} on {whole}"
         assert isinstance(relation, Table | View)
+        if item.kind == "trigger":
+            name = next(each.name for each in relation.triggers if each.oid == item.part)
+            return f"trigger {name} on {whole}"
         column = f"column {quote_identifier(relation.columns[item.part - 1].name)} of {whole}"
         return f"default value for {column}" if item.kind == "default" else column
 
+    def _describe_cause(self, item: DropTarget) -> str:
+        cause, user = self._causes[item], self.catalog.objects[item.oid]
+        used = self.catalog.objects[cause.oid] if cause.kind == "relation" else None
+        if isinstance(user, Routine) and isinstance(used, Table | View) and used.oid not in user.depends_on:
+            return f"type {Types(self.catalog).written(used.type, self.environment.context.search_path)}"
+        return self.describe(cause)
+
     def _refusal(self, others: list[DropTarget]) -> SqlError:
-        lines = [f"{self.describe(item)} depends on {self.describe(self._causes[item])}" for item in others]
+        lines = [f"{self.describe(item)} depends on {self._describe_cause(item)}" for item in others]
         if len(lines) > NOTICE_LINES_MAX:
             extra = len(lines) - NOTICE_LINES_MAX
             lines = [
@@ -521,6 +577,11 @@ class Removal:
                     secured = draft.catalog.table(item.oid)
                     kept = tuple([policy for policy in secured.policies if policy.oid != item.part])
                     draft.put(msgspec.structs.replace(secured, policies=kept))
+                case "trigger":
+                    fired = draft.catalog.objects[item.oid]
+                    assert isinstance(fired, Table | View)
+                    others = tuple([each for each in fired.triggers if each.oid != item.part])
+                    draft.put(msgspec.structs.replace(fired, triggers=others))
                 case "default":
                     self._change_column(item, default=True)
         for item in self._chosen:
@@ -630,25 +691,27 @@ def named_in_constants(catalog: Catalog) -> dict[str, list[DropTarget]]:
 
 
 @lru_cache(maxsize=1)
-def callers(catalog: Catalog) -> dict[tuple[str, str], list[DropTarget]]:
-    """Map (schema, function name) to the objects whose stored text calls that function with a schema.
+def callers(catalog: Catalog) -> dict[tuple[str, str], dict[DropTarget, list[ast.Node]]]:
+    """Map (schema, function name) to the objects whose stored text calls that function with a schema, and that text.
 
     Stored text qualifies only functions outside pg_catalog. A constant with a cast is listed as ("", its text), and a
     collation like a function "COLLATE name".
     """
-    found: dict[tuple[str, str], list[DropTarget]] = {}
+    found: dict[tuple[str, str], dict[DropTarget, list[ast.Node]]] = {}
 
     def look(caller: DropTarget, tree: ast.Node) -> None:
         for node in walk(tree):
             if isinstance(node, ast.FunctionCall) and len(node.names) == 2:
-                found.setdefault((node.names[0], node.names[1]), []).append(caller)
+                found.setdefault((node.names[0], node.names[1]), {}).setdefault(caller, []).append(tree)
             elif len(written := ast.collation_of(node)) == 2:
-                found.setdefault((written[0], f"COLLATE {written[1]}"), []).append(caller)
+                found.setdefault((written[0], f"COLLATE {written[1]}"), {}).setdefault(caller, [])
             elif isinstance(node, ast.Cast) and isinstance(node.operand, ast.Constant):
-                found.setdefault(("", f"{quote_literal(str(node.operand.value))}::{node.type.names[-1]}"), []).append(
-                    caller
-                )
+                constant = f"{quote_literal(str(node.operand.value))}::{node.type.names[-1]}"
+                found.setdefault(("", constant), {}).setdefault(caller, [])
 
+    for relation, trigger in all_triggers(catalog.objects.values()):
+        if trigger.condition is not None:
+            look(DropTarget("trigger", relation.oid, trigger.oid), parsed_expression(trigger.condition))
     for item in catalog.objects.values():
         if isinstance(item, AnyView):
             look(DropTarget("relation", item.oid), parse_view(item.query))
@@ -656,7 +719,12 @@ def callers(catalog: Catalog) -> dict[tuple[str, str], list[DropTarget]]:
             for text in (item.predicate, *[part.expression for part in item.key]):
                 if text is not None:
                     look(DropTarget("relation", item.oid), parsed_expression(text))
+        elif isinstance(item, Routine):
+            for text in filter(None, [parameter.default for parameter in item.parameters]):
+                look(DropTarget("member", item.oid), parsed_expression(text))
         elif isinstance(item, Domain):
+            if item.default is not None:
+                look(DropTarget("type", item.oid), parsed_expression(item.default))
             for constraint in item.constraints:
                 if constraint.expression is not None:
                     look(DropTarget("constraint", item.oid, constraint.oid), parsed_expression(constraint.expression))

@@ -33,11 +33,13 @@ from frontend.sql.parser.commands import (
     policies,
     publications,
     roles,
+    routines,
     session,
     settings,
     tables,
     text_search,
     transactions,
+    triggers,
     user_types,
     views,
 )
@@ -88,6 +90,7 @@ STATEMENTS: dict[str, Callable[[Parser], Statement]] = {
     "alter collation": collations.parse_alter_collation,
     "create domain": user_types.parse_create_domain,
     "alter domain": user_types.parse_alter_domain,
+    "alter function, alter procedure, alter routine, alter aggregate": routines.parse_alter_routine,
     "create extension": extensions.parse_create_extension,
     "alter extension": extensions.parse_alter_extension,
     "create publication": publications.parse_create_publication,
@@ -96,6 +99,7 @@ STATEMENTS: dict[str, Callable[[Parser], Statement]] = {
     "alter text search": text_search.parse_alter_text_search,
     "create policy": policies.parse_create_policy,
     "alter policy": policies.parse_alter_policy,
+    "alter trigger": triggers.parse_alter_trigger,
     "create database": databases.parse_create_database,
     "alter database": databases.parse_alter_database,
     "drop database": databases.parse_drop_database,
@@ -312,6 +316,11 @@ def parse_expression(text: str) -> Expression:
     if parser.type != "EOF":
         raise parser.error()
     return result
+
+
+def parse_standard_body(text: str) -> list[Statement]:
+    """Parse the SQL-standard body of a routine, `RETURN …` or `BEGIN ATOMIC … END`. Raise 42601 for a syntax error."""
+    return routines.parse_standard_body(_StatementParser(tokenize(text)))
 
 
 def parse_type(text: str) -> TypeName:
