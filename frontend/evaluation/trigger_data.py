@@ -6,7 +6,6 @@ from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, Literal, NamedTuple
 
 if TYPE_CHECKING:
-    from frontend.evaluation.context import Context
     from storage.catalog.objects import Table, View
 
 Row = list[Any]
@@ -33,7 +32,7 @@ class TriggerData(NamedTuple):
     transition_tables: tuple[tuple[str, Sequence[Row]], ...] = ()
 
 
-BuiltinTrigger = Callable[["Context", TriggerData, Row | None, Row | None], Row | None]
+BuiltinTrigger = Callable[[Any, TriggerData, Row | None, Row | None], Row | None]
 """A function from (context, data, OLD, NEW) to the row to write, or None to skip it. It must not modify either row."""
 
 BUILTIN_TRIGGERS: dict[str, BuiltinTrigger] = {}

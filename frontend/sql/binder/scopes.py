@@ -176,7 +176,7 @@ class TableSource(Source):
             attributes=attributes,
         )
         is_partitioned = self.table.partition_key is not None and not self.is_only
-        scan = partitioned_scan(self.query.binding, own) if is_partitioned else own
+        scan: logical.Plan = partitioned_scan(self.query.binding, own) if is_partitioned else own
         if self.view_plan is not None:
             scan = _view_as_scan(self.view_plan, own.columns, attributes)
         if self._security is None:

@@ -31,8 +31,7 @@ if TYPE_CHECKING:
     from frontend.transaction.transaction import Transaction
 
 NO_ACTION = 0
-"""The key in the SET CONSTRAINTS state that makes foreign keys behave as NO ACTION and deferred, and suspends triggers.
-"""
+"""The key in the SET CONSTRAINTS state that defers foreign keys, as NO ACTION, and suspends triggers."""
 
 EVENTS_MAX = 1_000_000
 """The limit on a statement's queue, and on the rows of each of its transition tables. Both are kept in memory."""
@@ -133,7 +132,8 @@ class EventQueue(list[Any]):
         def restore() -> None:
             del self[count:]
             self.changes = dict(changes)
-            for each, old_count, new_count, each.is_closed, each.last in saved:
+            for each, old_count, new_count, is_closed, last in saved:
+                each.is_closed, each.last = is_closed, last
                 del each.old[old_count:], each.new[new_count:]
 
         return restore

@@ -257,8 +257,8 @@ class Removal:
         elif item.kind == "column":
             yield from self._triggers(lambda oid, each: oid == item.oid and item.part in each.columns_used)
         elif item.kind == "type":
-            name = objects[objects[item.oid].schema].name, objects[item.oid].name  # type: ignore[union-attr]
-            yield from self._triggers(lambda _, trigger: names_type(trigger.condition, *name))
+            written = Types(self.catalog).qualified_name(item.oid)
+            yield from self._triggers(lambda _, trigger: names_type(trigger.condition, written[0], written[1]))
         if item.kind in ("member", "extension"):
             yield from self._text_search_users(objects[item.oid])
         yield from self._routine_dependencies(item)
@@ -580,8 +580,8 @@ class Removal:
                 case "trigger":
                     fired = draft.catalog.objects[item.oid]
                     assert isinstance(fired, Table | View)
-                    others = tuple([each for each in fired.triggers if each.oid != item.part])
-                    draft.put(msgspec.structs.replace(fired, triggers=others))
+                    triggers = tuple([each for each in fired.triggers if each.oid != item.part])
+                    draft.put(msgspec.structs.replace(fired, triggers=triggers))
                 case "default":
                     self._change_column(item, default=True)
         for item in self._chosen:

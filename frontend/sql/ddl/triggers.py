@@ -219,8 +219,8 @@ def _condition(
     condition = rewrite(condition, as_column)
     numbers = {identity: number for ids in (old_ids, new_ids) for number, identity in enumerate(ids, 1)}
     used = [item for item in walk_bound(condition) if isinstance(item, logical.ColumnRef)]
-    for item in used:
-        _check_reference(node, table, written[item.id][:3], numbers.get(item.id), item.position)
+    for each in used:
+        _check_reference(node, table, written[each.id][:3], numbers.get(each.id), each.position)
     text = canonical_text(condition, written, catalog, node.condition, path, keeps_qualifiers=True)
     return text, tuple(sorted({numbers[item.id] for item in used if item.id in numbers}))
 

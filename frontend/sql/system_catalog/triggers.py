@@ -20,8 +20,8 @@ _TYPE_BITS = {"BEFORE": 2, "INSERT": 4, "DELETE": 8, "UPDATE": 16, "TRUNCATE": 3
 def all_triggers(objects: Objects) -> Iterator[tuple[Table | View, Trigger]]:
     """Yield (relation, trigger) for the tables and views among `objects`."""
     for item in objects:
-        for trigger in item.triggers if isinstance(item, Table | View) else ():
-            yield item, trigger
+        if isinstance(item, Table | View):
+            yield from [(item, trigger) for trigger in item.triggers]
 
 
 @rows_by_object("pg_catalog", "pg_trigger", keys=("tgrelid",))

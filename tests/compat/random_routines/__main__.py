@@ -1,8 +1,9 @@
 """Run random routines and triggers on Boreal and on PostgreSQL, and print the differences.
 
-Usage: `python -m tests.compat.random_routines --minutes 60`. Cases run in rounds, each on a new node that `boreal verify`
-checks afterward. Rounds alternate between an ordinary node and one with tiny thresholds (`tests.tiny_thresholds`), which
-preempts or forks nearly every statement and spills write buffers. The exit status is 1 if anything differs.
+Usage: `python -m tests.compat.random_routines --minutes 60`. Cases run in rounds, each on a new node that
+`boreal verify` checks afterward. Rounds alternate between an ordinary node and one with tiny thresholds
+(`tests.tiny_thresholds`), which preempts or forks nearly every statement and spills write buffers. The exit status is 1
+if anything differs.
 """
 
 from __future__ import annotations

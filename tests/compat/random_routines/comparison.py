@@ -176,7 +176,7 @@ class Case:
         self._both("ROLLBACK TO s" if has_failed or self._random.random() < 0.15 else "RELEASE s")
 
     def _concurrently(self, sql: str) -> bool:
-        """Run a statement in the second session. Return True if it waited, and the first session's transaction ended."""
+        """Run a statement in the second session. Return True if it waited, which ends the transaction."""
         ours, theirs = self._ours[1], self._theirs[1]
         self._script.append(f"-- in a second session: {sql};")
         ours.send(sql)

@@ -22,8 +22,8 @@ ReferentialAction = Literal["no action", "restrict", "cascade", "set null", "set
 
 
 ConstraintKind = Literal[
-    "null", "not null", "default", "generated", "identity", "check", "primary key", "unique", "foreign key", "exclusion",
-    "trigger",
+    "null", "not null", "default", "generated", "identity", "check", "primary key", "unique", "foreign key",
+    "exclusion", "trigger",
 ]  # fmt: skip
 
 
