@@ -23,11 +23,18 @@ from tests.compat.random_routines.programs import TABLES, Program
 SETTINGS = ("enable_seqscan", "enable_bitmapscan", "enable_hashjoin", "enable_mergejoin", "enable_sort", "jit")
 """Turned off in PostgreSQL, so that it visits rows in primary key order."""
 
-TRANSACTIONS = 10
+TRANSACTIONS = 15
 ANSWER_SECONDS_MAX = 300.0
 _CONTENTS = "; ".join([f"SELECT * FROM {name} AS r ORDER BY r::text" for name in TABLES])
 _BY_INDEX = "SELECT id FROM t WHERE v >= -100 ORDER BY v, id; SELECT id FROM t WHERE k > 0 ORDER BY k"
 _UPDATED_CHILDREN = "SELECT WHERE pg_stat_get_xact_tuples_updated('c'::regclass) > 0"
+_RECHECKS = """
+CREATE FUNCTION recheck() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
+    IF NOT EXISTS (SELECT FROM t WHERE id = NEW.p) THEN RAISE NOTICE 'recheck'; END IF; RETURN NULL;
+END $$;
+CREATE CONSTRAINT TRIGGER "RI_ConstraintTrigger_b" AFTER UPDATE ON c {} FOR EACH ROW WHEN (OLD.p = NEW.p)
+EXECUTE FUNCTION recheck()
+"""
 _SPILL = "INSERT INTO log SELECT repeat('x', 400) FROM generate_series(1, 100); DELETE FROM log WHERE what LIKE 'x%'"
 
 
@@ -36,9 +43,10 @@ class Difference(Exception):
 
 
 class _Undecided(Exception):
-    """Only PostgreSQL has waited, perhaps for a lock that it takes needlessly. The case ends here.
+    """A known difference may have had an effect, so the case ends here.
 
-    It checks a foreign key again, and locks the parent, whenever a transaction updates a row that it has written.
+    Whenever a transaction updates a row that it has written, PostgreSQL checks the row's foreign key again. It thus
+    locks the parent, and notices at another point that the parent is missing. `_RECHECKS` reports the latter.
     """
 
 
@@ -114,6 +122,7 @@ class Case:
         try:
             for sql in (f"CREATE SCHEMA {self._schema}", *self._program.definitions):
                 assert isinstance(self._both(sql).results[0], tuple), f"the generator is wrong: {sql}"
+            self._theirs[0].ask(_RECHECKS.format(self._program.deferral))
             for _ in range(TRANSACTIONS):
                 self._transaction()
                 self._both(f"{_CONTENTS}; {_BY_INDEX}", is_shown=False)
@@ -130,6 +139,10 @@ class Case:
 
     def _compare(self, ours: Answer, theirs: Answer) -> Answer:
         self._counts.update(["statements", *[result for result in theirs.results if isinstance(result, str)]])
+        has_rechecked = "recheck" in theirs.notices
+        theirs = theirs._replace(notices=[notice for notice in theirs.notices if notice != "recheck"])
+        if ours != theirs and has_rechecked:
+            raise _Undecided
         if ours != theirs:
             raise Difference("\n".join([*self._script, f"-- Boreal:     {ours}", f"-- PostgreSQL: {theirs}"]))
         return theirs
@@ -194,8 +207,9 @@ class Case:
         # Deferred triggers could wait for the second session's locks, which it would not hold yet in PostgreSQL.
         ending = "ROLLBACK" if self._has_deferred_events() or self._random.random() < 0.3 else "COMMIT"
         self._both(ending)
-        # The first attempt has sent notices too.
-        self._compare(ours.answer()._replace(notices=[]), theirs.ask(sql)._replace(notices=[]))
+        answer, expected = ours.answer(), theirs.ask(sql)
+        # The first attempt has sent notices too, so they cannot be compared.
+        self._compare(answer._replace(notices=[each for each in expected.notices if each != "recheck"]), expected)
         return True
 
     def _has_deferred_events(self) -> bool:

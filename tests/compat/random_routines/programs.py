@@ -33,6 +33,7 @@ class Program:
 
     Attributes:
         definitions: The statements that create and fill the schema.
+        deferral: The clause that defers the foreign key, or "".
     """
 
     def __init__(self, seed: int) -> None:
@@ -59,11 +60,12 @@ class Program:
     def _tables(self) -> list[str]:
         actions = "CASCADE", "CASCADE", "SET NULL", "NO ACTION"
         key = f"REFERENCES t ON DELETE {self._one(*actions)} ON UPDATE {self._one(*actions)}"
+        self.deferral = self._one("", "INITIALLY DEFERRED")
         return [
             "CREATE TABLE t (id int PRIMARY KEY, v int CHECK (v <> 13), k int UNIQUE, "
             "g int GENERATED ALWAYS AS (v * 2) STORED)",
             "CREATE INDEX ON t (v)",
-            f"CREATE TABLE c (id int PRIMARY KEY, v int, p int {key} {self._one('', 'INITIALLY DEFERRED')})",
+            f"CREATE TABLE c (id int PRIMARY KEY, v int, p int {key} {self.deferral})",
             "CREATE INDEX ON c (p, id)",
             "CREATE TABLE log (what text)",
             "CREATE VIEW w AS SELECT id, v FROM t",
