@@ -41,6 +41,8 @@ WITHOUT_EFFECTS = frozenset({
     "current_query", "currval", "inet_client_addr", "inet_client_port", "lastval", "pg_advisory_unlock",
     "pg_advisory_unlock_all", "pg_advisory_unlock_shared", "pg_listening_channels", "pg_trgm.set_limit", "set_config",
     "sys.current_session_id", "system_user",
+    # The query that these run is checked when it is planned.
+    "ts_rewrite", "ts_stat",
     # Reading the state of the node. The functions named pg_stat_get_… belong here too.
     "pg_collation_actual_version", "pg_database_collation_actual_version",
     "pg_blocking_pids", "pg_control_checkpoint", "pg_control_system", "pg_current_wal_flush_lsn",

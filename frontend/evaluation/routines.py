@@ -61,6 +61,9 @@ class Routines(Protocol):
     def rows(self, site: CallSite, arguments: Sequence[Any]) -> Iterable[Any]:
         """Run a function to completion and return its rows. One that does not return a set has one row."""
 
+    def query(self, text: str, types: Sequence[int]) -> Iterable[Sequence[Any]]:
+        """Run a read-only query for a built-in function. Raises 42804 unless its columns have these types."""
+
     def accumulator(self, site: CallSite) -> Accumulator:
         """Return the initial state of a user-defined aggregate."""
 

@@ -39,7 +39,7 @@ from frontend.sql.routines.results import ALL, Result
 from frontend.sql.routines.stack import add_stack
 from frontend.transaction.locks import LockConflict, MustRetry, WritesTooMuch
 from frontend.types import oids
-from storage.catalog.objects import Routine
+from storage.catalog.objects import Parameter, Routine
 from storage.encoding.records import Record, record_class
 from storage.optimizations import ENABLED
 from storage.waiting import ReadFailed
@@ -121,6 +121,15 @@ class SessionRoutines:
             return iter(() if routine.returns_set else (None,))
         result = self.call(site, arguments)
         return iter(result if routine.returns_set else (result,))
+
+    def query(self, text: str, types: Sequence[int]) -> Iterable[Sequence[Any]]:
+        routine = Routine(
+            oid=0, name="query", schema=0, kind="f", type=oids.RECORD, returns_set=True, volatility="s",
+            parameters=(Parameter(name="", type=oids.TEXT),), language="plpgsql", body="BEGIN RETURN QUERY EXECUTE $1; END",
+        )  # fmt: skip
+        site = CallSite(0, (oids.TEXT,), oids.RECORD, tuple([(f"c{n}", oid, -1) for n, oid in enumerate(types)]))
+        rows: Iterable[Sequence[Any]] = self._run(routine, self._compile(routine, site), (text,))
+        return rows
 
     def accumulator(self, site: CallSite) -> Accumulator:
         found: Accumulator = self.call(site, ())

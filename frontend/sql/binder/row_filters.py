@@ -11,7 +11,8 @@ from frontend.builtin.procs import proc_by_signature
 from frontend.errors import SqlError
 from frontend.sql.plan import logical
 from frontend.sql.plan.walk import walk
-from frontend.types.oids import FIRST_USER_OID
+from frontend.sql.text_search.objects import built_in
+from frontend.types.oids import FIRST_USER_OID, REGCONFIG, REGDICTIONARY
 
 ONLY_SIMPLE = (
     "Only columns, constants, built-in operators, built-in data types, built-in collations, "
@@ -69,4 +70,7 @@ def _objection(item: object) -> str | None:
         return ONLY_SIMPLE
     if item.type >= FIRST_USER_OID:
         return "User-defined types are not allowed."
+    if isinstance(item, logical.Constant) and item.type in (REGCONFIG, REGDICTIONARY) and item.value not in built_in():
+        # Nothing would prevent a later DROP, which would break the stream.
+        return "User-defined text search configurations and dictionaries are not allowed."
     return mutable if volatile != "i" else None

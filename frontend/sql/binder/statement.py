@@ -112,6 +112,10 @@ class ResolvedShorthand:
     stars: dict[int, tuple[Query, list[tuple[str, logical.Expression]]]] = field(default_factory=dict)
 
 
+_RUN_QUERIES = frozenset({"ts_stat1", "ts_stat2", "tsquery_rewrite_query"})
+"""The built-in functions that run a query, by `Proc.source`."""
+
+
 class Variables(NamedTuple):
     """The variables that a statement in a routine's body can use. They are its parameters.
 
@@ -222,7 +226,7 @@ class StatementBinding:
         self.functions.add(proc.oid)
         if proc.volatility == "v":
             self.volatile = True
-        if is_routine(proc.oid):
+        if is_routine(proc.oid) or proc.source in _RUN_QUERIES:
             self.calls_routines = True
 
     def literal(self, type_oid: int, text: str, typmod: int = -1) -> Any:

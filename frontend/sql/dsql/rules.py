@@ -110,8 +110,8 @@ _STATEMENT_NAMES = {
     "AlterDatabase": "AlterDatabaseSet", "CloseCursor": "ClosePortal", "Checkpoint": "CheckPoint",
     "ALTER SYSTEM": "AlterSystem", "CREATE TABLESPACE": "CreateTableSpace", "CREATE RULE": "Rule",
     "CREATE FOREIGN TABLE": "CreateForeignTable", "CREATE SUBSCRIPTION": "CreateSubscription",
-    "CreateAggregate": "Define", "CREATE TEXT SEARCH CONFIGURATION": "Define",
-    "CREATE TEXT SEARCH DICTIONARY": "Define", "CreateCollation": "Define", "RefreshCollation": "AlterCollation",
+    "CreateAggregate": "Define", "CreateTextSearch": "Define",
+    "CreateCollation": "Define", "RefreshCollation": "AlterCollation",
 }  # fmt: skip
 """DSQL names a statement after PostgreSQL's parse node. These are the names that differ from Boreal's."""
 
@@ -255,6 +255,8 @@ def _text_search_configuration(node: ast.FunctionCall) -> str | None:
     if _builtin_function(node) not in _TEXT_SEARCH or len(node.arguments) != 2:
         return None
     first = node.arguments[0]
+    if isinstance(first, ast.Parameter) and first.lifted:
+        return "?"  # After this refusal, the statement is planned again with its literals.
     return first.value if isinstance(first, ast.Constant) and first.value != "simple" else None
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
 from typing import Any
 
@@ -345,6 +345,39 @@ def indexable_part(query: bytes) -> str:
 @scalar("ts_rewrite(tsquery,tsquery,tsquery)")
 def rewrite(query: bytes, target: bytes, substitute: bytes) -> bytes:
     return value_of(matching.rewritten(tree_of(query), tree_of(target), tree_of(substitute)))
+
+
+def _rows_of(context: Context, query: str, types: tuple[int, ...], message: str) -> Iterable[Sequence[Any]]:
+    try:
+        return context.routines.query(query, types)
+    except SqlError as error:
+        if error.message.startswith("structure of query"):
+            raise SqlError("22023", message) from None
+        raise
+
+
+@scalar("ts_rewrite(tsquery,text)", context=True)
+def rewrite_by_table(context: Context, query: bytes, rules: str) -> bytes:
+    message = "ts_rewrite query must return two tsquery columns"
+    for target, substitute in _rows_of(context, rules, (oids.TSQUERY, oids.TSQUERY), message):
+        if target is not None and substitute is not None:
+            query = rewrite(query, target, substitute)
+    return query
+
+
+@set_returning("ts_stat(text)", "ts_stat(text,text)", context=True)
+def statistics(context: Context, query: str, letters: str = "") -> Iterator[tuple[str, int, int]]:
+    """Yield each lexeme with its numbers of documents and occurrences. `letters` selects occurrences by weight."""
+    weights = {weight for weight, letter in enumerate(WEIGHT_LETTERS) if letter in letters.upper()}
+    found: dict[bytes, tuple[int, int]] = {}
+    for (vector,) in _rows_of(context, query, (oids.TSVECTOR,), "ts_stat query must return one tsvector column"):
+        for lexeme, encoded in entries(vector or b""):
+            own = occurrences(encoded)
+            if count := sum([each & 3 in weights for each in own]) if weights else len(own) or 1:
+                documents, total = found.get(lexeme, (0, 0))
+                found[lexeme] = documents + 1, total + count
+    for lexeme in sorted(found, reverse=True):
+        yield lexeme.decode(), *found[lexeme]
 
 
 # ── testing and debugging ───────────────────────────────────────────────────────────────────────────────────────────

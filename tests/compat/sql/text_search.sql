@@ -17,6 +17,13 @@ select to_tsvector('{"a": "the cats", "b": ["sail", 1, true]}'::jsonb), json_to_
 select ts_headline('{"a": "the cats", "cat": [1, "cat"]}'::json, 'cat'), ts_headline('{"a": "the cats", "cat": [1, "cat"]}'::jsonb, 'cat', 'StartSel=[, StopSel=]');
 select to_tsvector('simple', repeat('x', 3000) || ' y'), length(to_tsvector('simple', repeat('a b ', 9000) || 'c')::text);
 select ts_lexize('german_stem', 'Katzen'), ts_lexize('russian_stem', 'книгами'), ts_lexize('english_stem', 'The');
+select * from ts_stat('select words from notes') order by nentry desc, word limit 3;
+create table posts (title text, body varchar, language regconfig, fixed tsvector, chosen tsvector);
+create trigger fixed before insert or update on posts for each row execute function tsvector_update_trigger(fixed, 'pg_catalog.english', title, body);
+create trigger chosen before insert or update on posts for each row execute function tsvector_update_trigger_column(chosen, language, title, body);
+insert into posts values ('Cats of the', 'Häuser', 'german'), (null, 'Ships', 'simple') returning fixed, chosen;
+update posts set body = 'dogs' returning fixed, chosen;
+update posts set language = null;
 create domain searched as tsvector check (length(value) > 0);
 select 'a:1'::searched @@ 'a', array['b', 'a:2']::tsvector[];
 select ''::searched;

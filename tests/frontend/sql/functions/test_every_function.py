@@ -214,6 +214,8 @@ INSTEAD: dict[str, tuple[str, ...]] = {
     "jsonb_to_tsvector": ("jsonb_to_tsvector('simple', '{\"cats\": 1}', '[\"key\"]')",),
     "setweight": ("setweight('a:1 b:2', 'b')", "setweight('a:1 b:2', 'A', '{b}')"),
     "ts_parse": ("array(select ts_parse(3722, 'a-b'))", "array(select ts_parse('nothing', 'a'))"),
+    "ts_rewrite": ("ts_rewrite('a & b', 'a'::tsquery, 'c')", "ts_rewrite('a', $$select 'a'::tsquery, 'c'::tsquery$$)"),
+    "ts_stat": ("array(select ts_stat($$select 'a:1A,2 b'::tsvector$$, 'a'))", "array(select ts_stat('select 1'))"),
     "ts_token_type": ("array(select ts_token_type(3722))", "array(select ts_token_type('default'))"),
     "to_regtype": ("to_regtype('integer')", "to_regtype('nothing')"),
 }  # fmt: skip
