@@ -75,7 +75,7 @@ def _headline(random: Random) -> Case:
 
 
 def _rewrite(random: Random) -> Case:
-    queries = [_query(random, _LEXEMES[:3], depth, has_flags=False) for depth in (3, 1, 1)]
+    queries = [_query(random, _LEXEMES[:3], depth, has_flags=False) for depth in (3, 1, 2)]
     return "ts_rewrite(%s::tsquery, %s::tsquery, %s::tsquery)", [*queries[:2], random.choice((queries[2], "z", ""))]
 
 

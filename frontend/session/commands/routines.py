@@ -125,7 +125,8 @@ class SessionRoutines:
     def query(self, text: str, types: Sequence[int]) -> Iterable[Sequence[Any]]:
         routine = Routine(
             oid=0, name="query", schema=0, kind="f", type=oids.RECORD, returns_set=True, volatility="s",
-            parameters=(Parameter(name="", type=oids.TEXT),), language="plpgsql", body="BEGIN RETURN QUERY EXECUTE $1; END",
+            parameters=(Parameter(name="", type=oids.TEXT),), language="plpgsql",
+            body="BEGIN RETURN QUERY EXECUTE $1; END",
         )  # fmt: skip
         site = CallSite(0, (oids.TEXT,), oids.RECORD, tuple([(f"c{n}", oid, -1) for n, oid in enumerate(types)]))
         rows: Iterable[Sequence[Any]] = self._run(routine, self._compile(routine, site), (text,))

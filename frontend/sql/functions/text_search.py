@@ -359,10 +359,11 @@ def _rows_of(context: Context, query: str, types: tuple[int, ...], message: str)
 @scalar("ts_rewrite(tsquery,text)", context=True)
 def rewrite_by_table(context: Context, query: bytes, rules: str) -> bytes:
     message = "ts_rewrite query must return two tsquery columns"
+    tree = tree_of(query)
     for target, substitute in _rows_of(context, rules, (oids.TSQUERY, oids.TSQUERY), message):
         if target is not None and substitute is not None:
-            query = rewrite(query, target, substitute)
-    return query
+            tree = matching.rewritten(tree, tree_of(target), tree_of(substitute))
+    return value_of(matching.canonical(tree))
 
 
 @set_returning("ts_stat(text)", "ts_stat(text,text)", context=True)

@@ -191,7 +191,7 @@ def rewritten(tree: Node | None, target: Node | None, substitute: Node | None) -
                     break
                 del rest[keys.index(key)], keys[keys.index(key)]
             else:
-                added = [] if substitute is None else [substitute]
+                added = [] if substitute is None else [_flattened(substitute, merges=False)]
                 rest = sorted(rest + added, key=node_key, reverse=True)
         kept = [each if added and each is added[0] else replaced(each) for each in rest]
         operands = tuple([each for each in kept if each is not None])
@@ -203,18 +203,23 @@ def rewritten(tree: Node | None, target: Node | None, substitute: Node | None) -
     return result and _binary(result)
 
 
-def _flattened(node: Node) -> Node:
-    """Merge nested & and | into operations with many operands, in a canonical order."""
+def canonical(tree: Node | None) -> Node | None:
+    """Return an equivalent tree in which the operands of & and | are sorted."""
+    return tree and _binary(_flattened(tree))
+
+
+def _flattened(node: Node, *, merges: bool = True) -> Node:
+    """Sort the operands of & and |. With `merges`, nested operations become one with many operands."""
     if isinstance(node, Term):
         return node
-    operands = [_flattened(each) for each in node.operands]
+    operands = [_flattened(each, merges=merges) for each in node.operands]
     if node.operator in (AND, OR):
         merged = [
             part
             for each in operands
             for part in (each.operands if isinstance(each, Operation) and each.operator == node.operator else (each,))
         ]
-        operands = sorted(merged, key=node_key, reverse=True)
+        operands = sorted(merged if merges else operands, key=node_key, reverse=True)
     return node._replace(operands=tuple(operands))
 
 
