@@ -20,7 +20,7 @@ import msgspec
 
 from frontend.errors import SqlError
 from storage.catalog.catalog import Catalog
-from storage.catalog.objects import CatalogObject, Index, Sequence, Table, View, is_temporary
+from storage.catalog.objects import CatalogObject, ExtendedStatistics, Index, Sequence, Table, View, is_temporary
 from storage.encoding.keys import TEMPORARY_KEYS
 from storage.local.write_spill import SpilledWrites, in_memory
 
@@ -220,7 +220,7 @@ def _without(objects: Objects, dropped: Iterable[int]) -> Objects:
 
 def _needs(item: CatalogObject, gone: set[int]) -> bool:
     match item:
-        case Index():
+        case Index() | ExtendedStatistics():
             return item.table in gone
         case Sequence():
             return item.owned_by_table in gone

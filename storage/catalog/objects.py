@@ -759,6 +759,21 @@ class SchemaMember(Record, frozen=True, kw_only=True):
         return None
 
 
+class ExtendedStatistics(SchemaMember, frozen=True, kw_only=True, tag="statistics object"):
+    """The definition given in CREATE STATISTICS. It is kept for display and dumps; the planner does not use it.
+
+    Attributes:
+        numbers, expressions: The attribute numbers of the columns in ascending order, and canonical SQL texts.
+        kinds: Letters as in pg_statistic_ext.stxkind: d (ndistinct), f (dependencies) and m (mcv).
+    """
+
+    table: int
+    numbers: tuple[int, ...]
+    expressions: tuple[str, ...]
+    kinds: str
+    target: int = -1
+
+
 class Collation(SchemaMember, frozen=True, kw_only=True, tag="collation"):
     """A collation: a name for a locale."""
 
@@ -871,6 +886,7 @@ CatalogObject = (
     | Extension
     | Routine
     | Collation
+    | ExtendedStatistics
 )
 Relation = Table | View | Index | Sequence
 

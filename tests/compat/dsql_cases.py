@@ -12,6 +12,7 @@ FIXTURE = (
     "CREATE TABLE t (id int PRIMARY KEY, n int NOT NULL, s text, b bytea, j jsonb, js json, i interval, z timetz)",
     "CREATE TABLE bare (n bigint NOT NULL, g bigint GENERATED ALWAYS AS (n + 1) STORED, CONSTRAINT c CHECK (n > 0))",
     "CREATE TABLE child (id int PRIMARY KEY, t int CONSTRAINT fk REFERENCES t ON DELETE CASCADE)",
+    *["CREATE STATISTICS ON n, g FROM bare"] * 5,
     "CREATE VIEW v AS SELECT id FROM t",
     "CREATE SEQUENCE q CACHE 1",
     "CREATE DOMAIN d AS int",
@@ -194,6 +195,7 @@ REFUSED = [
     *_unsupported("datatype bytea is not supported in a key", "CREATE TABLE x (a bytea PRIMARY KEY)"),
     Refused(_key(9), "54011", "more than 8 column keys in an index are not supported"),
     Refused(f"CREATE TABLE x ({_columns(25, 'UNIQUE')})", "54000", "more than 24 indexes per table are not allowed"),
+    Refused("CREATE STATISTICS ON n, g FROM bare", "54000", "more than 5 extended statistics per table are not allowed"),
     Refused("CREATE TABLE x (a varchar(2001) PRIMARY KEY)", "54000", "key size greater than 2000 bytes not supported"),
     # Sequences
     *_unsupported(f"CREATE SEQUENCE {_CACHE}", "CREATE SEQUENCE x"),

@@ -132,6 +132,9 @@ CREATE TABLE booking (
     room int, during int4range, EXCLUDE USING gist (during WITH &&) WHERE (room > 0) DEFERRABLE,
     CONSTRAINT one_room EXCLUDE ((room + 1) WITH =)
 );
+CREATE STATISTICS (mcv) ON shop, (n + 1), abs(id) FROM sale;
+ALTER STATISTICS sale_shop_expr_expr_stat SET STATISTICS 50;
+COMMENT ON STATISTICS sale_shop_expr_expr_stat IS 'dumped too';
 INSERT INTO shop SELECT n, n FROM generate_series(1, 9) n;
 INSERT INTO sale (at, stage, shop) VALUES ('2025-01-01 00:00+00', 'done', 1), ('2027-01-01 00:00+00', 'new', 3);
 INSERT INTO booking VALUES (1, '[1,2)'), (2, '[2,3)');

@@ -46,6 +46,7 @@ CREATE TABLE purchase (
 CREATE TABLE visit (day date PRIMARY KEY, customer bigint REFERENCES customer) PARTITION BY RANGE (day);
 CREATE TABLE visit_old PARTITION OF visit FOR VALUES FROM (MINVALUE) TO ('2020-01-01');
 CREATE TABLE visit_new PARTITION OF visit DEFAULT;
+CREATE STATISTICS visit_both (ndistinct) ON day, customer FROM visit;
 CREATE TABLE stay (days daterange, EXCLUDE USING gist (days WITH &&));
 CREATE INDEX purchase_placed ON purchase (placed DESC NULLS LAST, total);
 CREATE INDEX purchase_lower ON purchase (lower(note)) WHERE total > 10;

@@ -111,7 +111,6 @@ REFUSED: dict[str, list[str]] = {
         "CREATE INDEX ON page_t (to_tsvector('simple', 'a' || a::text))"
     ],
     "Rules": ["CREATE RULE page_r AS ON INSERT TO page_t DO INSTEAD NOTHING"],
-    "`CREATE STATISTICS`": ["CREATE STATISTICS page_s ON a, b FROM page_t"],
     "`pg_reload_conf()`, `pg_stat_reset()` and similar functions": [
         "SELECT pg_reload_conf()",
         "SELECT pg_stat_reset()",

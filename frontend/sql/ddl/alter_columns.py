@@ -34,7 +34,7 @@ from frontend.sql.ddl.sequences import altered
 from frontend.sql.parser import ast
 from frontend.sql.system_catalog.publications import identity_index, needed_columns
 from frontend.types import oids
-from storage.catalog.objects import AnyView, Column, Constraint, Index, Sequence, Table, View
+from storage.catalog.objects import AnyView, Column, Constraint, ExtendedStatistics, Index, Sequence, Table, View
 from storage.catalog.type_oids import is_user_type
 from storage.encoding.rows import encode_value
 
@@ -357,6 +357,12 @@ def alter_types(environment: DdlEnvironment, before: Table, actions: list[Action
         rebound = rebound_index(environment, index, source, after, {column.number for column, _ in changes})
         if rebound != index:
             draft.put(rebound)
+    for item in [item for item in draft.catalog.all_members(ExtendedStatistics) if item.table == source.oid]:
+        nodes = map(expressions.parse_expression, item.expressions)
+        rebound_texts = [
+            expressions.bind_row_expression(environment, node, after, "USING", None).text for node in nodes
+        ]
+        draft.put(msgspec.structs.replace(item, expressions=tuple(rebound_texts)))
     for _, changed in changes:
         after = _rebound_checks(environment, after, changed)
         for child, constraint in constraints.check_reference_types(environment, after, changed):

@@ -13,6 +13,7 @@ from frontend.sql.ddl import (
     collations,
     composites,
     domains,
+    extended_statistics,
     extensions,
     names,
     policies,
@@ -84,6 +85,8 @@ def comment(environment: DdlEnvironment, node: ast.Comment) -> str:
             publication = publications.require_publication(environment, node.names[-1])
             names.require_owner(environment, publication)
             draft.put(msgspec.structs.replace(publication, comment=text))
+        case "statistics":
+            extended_statistics.comment(environment, node.names, text)
         case "collation":
             collations.comment(environment, node.names, text)
         case "type" | "domain":

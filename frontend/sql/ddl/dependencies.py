@@ -46,6 +46,7 @@ from storage.catalog.objects import (
     Constraint,
     Database,
     Domain,
+    ExtendedStatistics,
     Extension,
     Index,
     KeyPart,
@@ -171,6 +172,7 @@ class Removal:
                 for constraint in relation.constraints:
                     yield DropTarget("constraint", relation.oid, constraint.oid)
                 yield from self._owned(relation.oid, None)
+                yield from self._statistics(relation, None)
                 for partition in relation.partitions:
                     yield DropTarget("relation", partition.table)
             elif isinstance(relation, Index):
@@ -211,6 +213,7 @@ class Removal:
             if not isinstance(table, Table):
                 return
             yield from self._owned(table.oid, item.part)
+            yield from self._statistics(table, item.part)
             for constraint in table.constraints:
                 if item.part in constraint.columns and constraint.kind != "x":
                     yield DropTarget("constraint", table.oid, constraint.oid)
@@ -234,6 +237,14 @@ class Removal:
                 and (column is None or item.owned_by_column == column)
             ):
                 yield DropTarget("relation", item.oid)
+
+    def _statistics(self, table: Table, column: int | None) -> Iterator[DropTarget]:
+        """Yield the statistics objects of a table, or those that read one of its columns."""
+        for item in [item for item in self.catalog.all_members(ExtendedStatistics) if item.table == table.oid]:
+            parts = [KeyPart(number=0, expression=text) for text in item.expressions]
+            read = [partition_keys.part_columns(self.environment, table, part) for part in parts]
+            if column is None or column in set(item.numbers).union(*read):
+                yield DropTarget("member", item.oid)
 
     def _expression_columns(self, table: Table, index: Index) -> set[int]:
         from frontend.sql.ddl import expressions
@@ -444,6 +455,9 @@ class Removal:
                     for policy in other.policies:
                         if names_type(policy.using, *name) or names_type(policy.check, *name):
                             yield DropTarget("policy", other.oid, policy.oid)
+                case ExtendedStatistics():
+                    if any(names_type(text, *name) for text in other.expressions):
+                        yield DropTarget("member", other.oid)
                 case Index():
                     texts = [other.predicate, *[part.expression for part in other.key]]
                     if any(names_type(text, *name) for text in texts):
@@ -690,6 +704,9 @@ def callers(catalog: Catalog) -> dict[tuple[str, str], dict[DropTarget, list[ast
             for text in (item.predicate, *[part.expression for part in item.key]):
                 if text is not None:
                     look(DropTarget("relation", item.oid), parsed_expression(text))
+        elif isinstance(item, ExtendedStatistics):
+            for expression in item.expressions:
+                look(DropTarget("member", item.oid), parsed_expression(expression))
         elif isinstance(item, Routine):
             for text in filter(None, [parameter.default for parameter in item.parameters]):
                 look(DropTarget("member", item.oid), parsed_expression(text))

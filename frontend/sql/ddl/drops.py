@@ -8,7 +8,17 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from frontend.errors import SqlError, unsupported
-from frontend.sql.ddl import collations, extensions, names, policies, publications, routines, text_search, user_types
+from frontend.sql.ddl import (
+    collations,
+    extended_statistics,
+    extensions,
+    names,
+    policies,
+    publications,
+    routines,
+    text_search,
+    user_types,
+)
 from frontend.sql.ddl.dependencies import DropTarget, Removal
 from frontend.sql.ddl.environment import as_generator
 from frontend.sql.ddl.sequences import is_identity
@@ -26,7 +36,6 @@ _RELATIONS = frozenset(names.KIND_NAMES.values())
 _NEVER_EXISTING = {
     "foreign table": "foreign table",
     "subscription": "subscription",
-    "statistics": "statistics object",
     "foreign data wrapper": "foreign-data wrapper",
     "server": "server",
     "event trigger": "event trigger",
@@ -47,6 +56,9 @@ def drop(environment: DdlEnvironment, node: ast.Drop) -> str:
         return tag
     if node.kind in ("type", "domain"):
         user_types.drop_types(environment, node)
+        return tag
+    if node.kind == "statistics":
+        extended_statistics.drop_statistics(environment, node)
         return tag
     if node.kind == "collation":
         collations.drop_collations(environment, node)

@@ -38,6 +38,7 @@ from storage.catalog.objects import (
     CatalogObject,
     Collation,
     Column,
+    ExtendedStatistics,
     Index,
     KeyPart,
     MaterializedView,
@@ -260,6 +261,10 @@ def _renamed_texts(
         if predicate is not None:
             predicate = expression_with_column_renamed(predicate, old, new)
         changes[index.oid] = msgspec.structs.replace(index, key=key, predicate=predicate)
+    for item in environment.draft.catalog.all_members(ExtendedStatistics):
+        if item.table == table.oid:
+            texts = [expression_with_column_renamed(text, old, new) for text in item.expressions]
+            changes[item.oid] = msgspec.structs.replace(item, expressions=tuple(texts))
     for publication in environment.draft.catalog.publications:
         entries = [
             msgspec.structs.replace(entry, filter=expression_with_column_renamed(entry.filter, old, new))

@@ -14,6 +14,7 @@ from storage.catalog.objects import (
     CatalogObject,
     Column,
     Domain,
+    ExtendedStatistics,
     Index,
     MaterializedView,
     Publication,
@@ -76,6 +77,8 @@ def with_texts(
                 item = replace(item, body=body_text(statements, is_return=item.body.startswith("RETURN")))
             parameters = [replace(each, default=changed(each.default)) for each in item.parameters]
             return replace(item, parameters=tuple(parameters))
+        case ExtendedStatistics():
+            return replace(item, expressions=tuple(map(expression, item.expressions)))
         case Publication():
             return replace(item, tables=tuple([replace(table, filter=changed(table.filter)) for table in item.tables]))
     return item

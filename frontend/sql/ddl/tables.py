@@ -26,6 +26,7 @@ from frontend.sql.ddl.columns import (
 )
 from frontend.sql.ddl.default_privileges import initial_acl
 from frontend.sql.ddl.environment import as_generator
+from frontend.sql.ddl.extended_statistics import copy_statistics
 from frontend.sql.ddl.options import TABLE_OPTIONS, checked_options, without_oids
 from frontend.sql.ddl.sequences import owned_sequence
 from frontend.sql.ddl.table_rewrite import RowSink
@@ -258,6 +259,8 @@ def _like_constraints(
                 parent=0,
             )
             draft.put(constraints.with_constraint(draft.catalog.table(table_oid), copied))
+    if "statistics" in node.including:
+        copy_statistics(environment, source.oid, draft.catalog.table(table_oid), mapping, with_comments=with_comments)
     if "indexes" in node.including:
         for index in draft.catalog.indexes_of(source):
             owner = next((item for item in source.constraints if item.oid == index.constraint), None)

@@ -27,7 +27,7 @@ from frontend.types import oids
 from frontend.types.pg_type import type_oids_by_name
 from frontend.types.registry import format_type
 from storage.catalog.catalog import Catalog
-from storage.catalog.objects import CatalogObject, Column, Index, Schema, Sequence, Table, View
+from storage.catalog.objects import CatalogObject, Column, ExtendedStatistics, Index, Schema, Sequence, Table, View
 
 MIB = 1 << 20
 
@@ -68,7 +68,7 @@ STATEMENTS = frozenset({
     "SetConstraints", "Set", "Reset", "Show", "Deallocate", "CreateTable", "CreateIndex", "CreateView", "CreateSchema",
     "CreateSequence", "CreateDomain", "AlterTable", "AlterSequence", "AlterDomain", "Rename", "SetSchema", "SetOwner",
     "Drop", "Comment", "Vacuum", "CreateRole", "AlterRole", "AlterRoleSetting", "DropRole", "Grant", "GrantRole",
-    "AlterDefaultPrivileges", "IamGrant", "CreateRoutine", "AlterRoutine",
+    "AlterDefaultPrivileges", "IamGrant", "CreateStatistics", "AlterStatistics", "CreateRoutine", "AlterRoutine",
 })  # fmt: skip
 """The classes of the statements that DSQL runs in some form. A statement that Boreal gains is refused until listed."""
 
@@ -436,6 +436,11 @@ def _declared_key_bytes(change: Change) -> int:
     return sum(typmod - 4 for oid, typmod in _new_key(change) if oid in (oids.VARCHAR, oids.BPCHAR) and typmod > 0)
 
 
+def _too_many_statistics(change: Change) -> bool:
+    tables = [item.table for item in change.catalog.all_members(ExtendedStatistics)]
+    return change.before is None and tables.count(change.after.table) > 5
+
+
 def _drops_primary_key(change: Change) -> bool:
     return isinstance(change.before, Table) and bool(change.before.primary_key) and not change.after.primary_key
 
@@ -452,6 +457,8 @@ SCHEMA_RULES = (
     Rule("More than 24 indexes on a table, including the primary key", "more than 24 indexes per table are not allowed",
          Table, lambda change: len(change.after.indexes) > max(24, len(getattr(change.before, "indexes", ()))),
          "54000"),
+    _inferred("More than 5 statistics objects on a table", "more than 5 extended statistics per table are not allowed",
+              ExtendedStatistics, _too_many_statistics, "54000"),
     Rule("More than 8 columns in a key", "more than 8 column keys in an index are not supported", Index,
          lambda change: len([*_new_key(change)]) > 8, "54011"),
     Rule("Keys on `bytea`, `json`, `jsonb`, `interval` or `timetz`", "datatype {} is not supported in a key", Index,

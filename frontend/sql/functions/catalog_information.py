@@ -73,7 +73,6 @@ for _function, _relation in {
     "pg_opclass_is_visible": "pg_opclass",
     "pg_opfamily_is_visible": "pg_opfamily",
     "pg_conversion_is_visible": "pg_conversion",
-    "pg_statistics_obj_is_visible": "pg_statistic_ext",
     "pg_ts_parser_is_visible": "pg_ts_parser",
     "pg_ts_template_is_visible": "pg_ts_template",
 }.items():

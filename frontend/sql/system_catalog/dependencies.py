@@ -21,6 +21,7 @@ from frontend.sql.system_catalog.relations import (
     PUBLICATION_OID,
     PUBLICATION_REL_OID,
     REWRITE_OID,
+    STATISTICS_OID,
     TYPE_OID,
     class_of,
     default_oid,
@@ -35,6 +36,7 @@ from storage.catalog.objects import (
     CompositeType,
     Database,
     Domain,
+    ExtendedStatistics,
     Index,
     MaterializedView,
     Publication,
@@ -67,6 +69,10 @@ def _pg_depend(context: Context) -> Iterator[Row]:
     yield from text_search_dependencies(catalog)
     sequences = _sequences_by_text(catalog)
     for item in catalog.objects.values():
+        if isinstance(item, ExtendedStatistics):
+            yield (STATISTICS_OID, item.oid, 0, NAMESPACE_OID, item.schema, 0, "n")
+            for number in item.numbers or (0,):
+                yield (STATISTICS_OID, item.oid, 0, CLASS_OID, item.table, number, "a")
         if isinstance(item, Collation):
             yield (COLLATION_OID, item.oid, 0, NAMESPACE_OID, item.schema, 0, "n")
         if isinstance(item, Publication):

@@ -156,8 +156,6 @@ def pg_get_serial_sequence(context: Context, table: str, column: str) -> str | N
 @scalar(
     "pg_get_triggerdef(oid)",
     "pg_get_triggerdef(oid,bool)",
-    "pg_get_statisticsobjdef(oid)",
-    "pg_get_statisticsobjdef_columns(oid)",
     "pg_get_function_sqlbody(oid)",
 )
 def no_such_definition(*arguments: object) -> None:

@@ -63,6 +63,7 @@ _ROW_MODULES = (
     "frontend.sql.system_catalog.dependencies",
     "frontend.sql.system_catalog.types",
     "frontend.sql.system_catalog.roles",
+    "frontend.sql.system_catalog.extended_statistics",
     "frontend.sql.system_catalog.partitions",
     "frontend.sql.system_catalog.policies",
     "frontend.sql.system_catalog.publications",

@@ -33,6 +33,7 @@ from storage.catalog.objects import (
     Database,
     Domain,
     EnumType,
+    ExtendedStatistics,
     Extension,
     Index,
     KeyPart,
@@ -63,6 +64,7 @@ PUBLICATION_OID = 6104
 PUBLICATION_REL_OID = 6106
 PUBLICATION_NAMESPACE_OID = 6237
 COLLATION_OID = 3456
+STATISTICS_OID = 3381
 TYPE_OID = 1247
 INT4_ARRAY_OID = 1007
 EXTENSION_OID = 3079
@@ -90,6 +92,8 @@ def class_of(item: CatalogObject) -> int:
             return NAMESPACE_OID
         case Publication():
             return PUBLICATION_OID
+        case ExtendedStatistics():
+            return STATISTICS_OID
         case Collation():
             return COLLATION_OID
         case EnumType() | Domain() | CompositeType() | UserRange() | UserMultirange():

@@ -175,6 +175,7 @@ from frontend.sql.parser.ast.session import (
 )
 from frontend.sql.parser.ast.tables import (
     AlterSequence,
+    AlterStatistics,
     AlterTable,
     AlterTableAction,
     AlterTableKind,
@@ -184,6 +185,7 @@ from frontend.sql.parser.ast.tables import (
     CreateIndex,
     CreateMaterializedView,
     CreateSequence,
+    CreateStatistics,
     CreateTable,
     CreateView,
     ForeignKey,
@@ -226,7 +228,7 @@ __all__ = [
     "Between", "BooleanExpression", "Call", "Case", "Cast", "Checkpoint", "CloseCursor", "Cluster", "Coalesce",
     "Collate", "ColumnDefinition", "ColumnReference", "Comment", "CommonTable", "ConflictTarget", "Constant",
     "ConstantKind", "Constraint", "ConstraintKind", "Copy", "CreateComposite", "CreateDatabase", "CreateDomain",
-    "CreateCollation",
+    "CreateCollation", "AlterStatistics", "CreateStatistics",
     "CreateEnum", "CreateExtension", "CreateIndex", "CreateMaterializedView", "CreatePolicy", "CreatePublication",
     "CreateRange", "CreateRole", "CreateSchema", "CreateSequence", "CreateTable", "CreateView", "CurrentOf",
     "Deallocate", "DeclareCursor", "Delete", "Discard", "Do", "Drop", "DropDatabase", "DropOwned", "DropRole",

@@ -34,7 +34,6 @@ UNSUPPORTED_KINDS = (
     ("operator",),
     ("rule",),
     ("server",),
-    ("statistics",),
     ("subscription",),
     ("system",),
     ("tablespace",),

@@ -476,16 +476,21 @@ def _parse_partition_by(parser: Parser) -> ast.PartitionBy:
     return ast.PartitionBy(strategy, elements, position=position)
 
 
-def _parse_partition_element(parser: Parser) -> ast.PartitionElement:
+def parse_key_expression(parser: Parser) -> ast.Expression:
+    """Parse a column name, a function call, or an expression in parentheses."""
     position = parser.position
     if parser.accept("("):
-        result = ast.PartitionElement(parser.expression(), position=position)
+        expression = parser.expression()
         parser.expect(")")
-    elif parser.type in COLUMN_NAMES and parser.ahead() not in ("(", "."):
-        column = ast.ColumnReference([parser.name()], position=position)
-        result = ast.PartitionElement(column, position=position)
-    else:
-        result = ast.PartitionElement(parser.function_without_window(), position=position)
+        return expression
+    if parser.type in COLUMN_NAMES and parser.ahead() not in ("(", "."):
+        return ast.ColumnReference([parser.name()], position=position)
+    return parser.function_without_window()
+
+
+def _parse_partition_element(parser: Parser) -> ast.PartitionElement:
+    position = parser.position
+    result = ast.PartitionElement(parse_key_expression(parser), position=position)
     if parser.accept("collate"):
         result.collation = parser.qualified_name()
     if parser.accept("using") or parser.type in COLUMN_NAMES:

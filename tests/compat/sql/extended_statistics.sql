@@ -1,0 +1,28 @@
+-- Statistics objects: their definitions and dependencies.
+CREATE TABLE place (zip int, city text, doc json, gone int);
+CREATE STATISTICS both_columns ON city, zip FROM place;
+CREATE STATISTICS both_columns ON city, zip FROM place;
+CREATE STATISTICS IF NOT EXISTS both_columns ON city, zip FROM place;
+CREATE STATISTICS (mcv, ndistinct) ON lower(city), (zip / 100), gone FROM place;
+CREATE STATISTICS one ON (zip + 1) FROM place;
+CREATE STATISTICS bad ON zip FROM place;
+CREATE STATISTICS bad ON zip, zip FROM place;
+CREATE STATISTICS bad ON zip, doc FROM place;
+CREATE STATISTICS bad (other) ON zip, city FROM place;
+CREATE STATISTICS bad (mcv) ON (zip + 1) FROM place;
+CREATE STATISTICS bad ON zip, city FROM place, place;
+ALTER STATISTICS both_columns SET STATISTICS 7;
+ALTER STATISTICS IF EXISTS missing SET STATISTICS 7;
+ALTER STATISTICS one RENAME TO both_columns;
+ALTER STATISTICS one RENAME TO next_code;
+ALTER TABLE place RENAME zip TO code;
+ALTER TABLE place ALTER code TYPE numeric;
+CREATE TABLE place_copy (LIKE place INCLUDING STATISTICS);
+SELECT stxname, stxstattarget, stxkeys::text, stxkind, pg_get_statisticsobjdef(oid), pg_get_statisticsobjdef_expressions(oid), pg_statistics_obj_is_visible(oid) FROM pg_statistic_ext WHERE stxrelid::regclass::text LIKE 'place%' ORDER BY 1;
+ALTER TABLE place DROP city;
+DROP TABLE place_copy;
+SELECT stxname FROM pg_statistic_ext WHERE stxrelid::regclass::text LIKE 'place%';
+DROP STATISTICS next_code;
+DROP STATISTICS next_code;
+DROP STATISTICS IF EXISTS next_code;
+DROP TABLE place;
