@@ -195,7 +195,9 @@ REFUSED = [
     *_unsupported("datatype bytea is not supported in a key", "CREATE TABLE x (a bytea PRIMARY KEY)"),
     Refused(_key(9), "54011", "more than 8 column keys in an index are not supported"),
     Refused(f"CREATE TABLE x ({_columns(25, 'UNIQUE')})", "54000", "more than 24 indexes per table are not allowed"),
-    Refused("CREATE STATISTICS ON n, g FROM bare", "54000", "more than 5 extended statistics per table are not allowed",),
+    Refused(
+        "CREATE STATISTICS ON n, g FROM bare", "54000", "more than 5 extended statistics per table are not allowed"
+    ),  # fmt: skip
     Refused("CREATE TABLE x (a varchar(2001) PRIMARY KEY)", "54000", "key size greater than 2000 bytes not supported"),
     # Sequences
     *_unsupported(f"CREATE SEQUENCE {_CACHE}", "CREATE SEQUENCE x"),
