@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from functools import lru_cache
+from typing import Any
 
 from frontend.errors import SqlError, unsupported
 from frontend.sql.binder.coercion import coerce, common_type, to_boolean
@@ -32,6 +33,7 @@ from frontend.sql.binder.statement import CommonTableEntry, Query, StatementBind
 from frontend.sql.parser import ast
 from frontend.sql.plan import logical
 from frontend.sql.plan.required_privileges import RequiredPrivileges
+from frontend.sql.plan.transition_tables import TransitionTable
 from frontend.sql.plan.virtual_relations import VirtualRelation
 from frontend.types import oids
 from storage.catalog.objects import Column, Index, Table, View
@@ -136,8 +138,12 @@ def _bind_table_item(query: Query, item: ast.TableItem) -> Bound:
             from frontend.sql.binder.ctes import bind_reference
 
             return bind_reference(query, found[0], found[1], item)
-    relation, schema = find_relation(binding, node)
     alias = item.alias.name if item.alias is not None else node.name
+    variables = None if binding.view_depth or node.schema is not None else binding.variables
+    if variables is not None and node.name in variables.transition_tables:
+        table: Any = TransitionTable(node.name, binding.catalog.table(variables.relation))
+        return _bind_virtual(query, table, alias, None, item.alias, position, None)
+    relation, schema = find_relation(binding, node)
     shown_schema = schema if item.alias is None else None
     if isinstance(relation, Table):
         scanned, items = table_item(query, relation, alias, shown_schema, item.alias, position, "r")
@@ -156,15 +162,25 @@ def _bind_table_item(query: Query, item: ast.TableItem) -> Bound:
     if isinstance(relation, SequenceRecord):
         binding.use_relation(relation.oid, relation.version)
         relation = binding.system.sequence_relation(shown_schema or "", relation)
+    return _bind_virtual(query, relation, alias, shown_schema, item.alias, position, privileges)
+
+
+def _bind_virtual(
+    query: Query,
+    relation: VirtualRelation,
+    alias: str,
+    schema: str | None,
+    written: ast.Alias | None,
+    position: int,
+    privileges: RequiredPrivileges | None,
+) -> Bound:
     source = VirtualSource(query, alias, relation)
     source.privileges = privileges
     columns = [
         ScopeColumn(name, type_oid, typmod, source, number, privileges=privileges)
         for number, (name, type_oid, typmod) in enumerate(relation.columns, 1)
     ]
-    names = NamespaceItem(
-        alias, rename(columns, item.alias, position), source, schema=shown_schema, relation_oid=relation.oid
-    )
+    names = NamespaceItem(alias, rename(columns, written, position), source, schema=schema, relation_oid=relation.oid)
     return source, [names]
 
 
@@ -190,6 +206,8 @@ def table_item(
     """
     query.binding.use_relation(table.oid, table.version)
     source = TableSource(query, alias, table, row_ids)
+    if isinstance(table, logical.ViewTarget):
+        source.view_plan = _view_plan(query, table.view, alias)
     privileges = source.privileges = query.binding.require(table, privilege_codes, query, written_through)
     columns = [
         ScopeColumn(column.name, column.type, column.typmod, source, column.number, privileges=privileges)
@@ -225,29 +243,33 @@ def parse_view(text: str) -> ast.Select:
     return statement
 
 
-def _bind_view(
-    query: Query, view: View, alias: str, schema: str | None, written: ast.Alias | None, position: int
-) -> Bound:
+def _view_plan(query: Query, view: View, alias: str) -> logical.Plan:
     from frontend.sql.binder.queries import bind_query
 
     binding = query.binding
     binding.use_relation(view.oid, view.version)
     binding.check_unrestricted(view)
-    privileges = binding.require(view, "r", query)
     select = parse_view(view.query)
     with binding.inside_view(view.name, view):
         plan = bind_query(binding, with_locking(query, select, alias), None).finish()
-    live = [column for column in view.columns if not column.dropped]
-    plan = _as_declared(query, plan, live)
+    plan = _as_declared(query, plan, view.columns)
     if has_option(view, "security_barrier"):
         nothing = logical.Constant(type=oids.BOOL, value=True)
         plan = logical.Filter(columns=plan.columns, input=plan, condition=nothing, security=True)
+    return plan
+
+
+def _bind_view(
+    query: Query, view: View, alias: str, schema: str | None, written: ast.Alias | None, position: int
+) -> Bound:
+    privileges = query.binding.require(view, "r", query)
+    plan = _view_plan(query, view, alias)
     source = PlanSource(query, alias, plan, view.oid)
     source.privileges = privileges
-    source.keeps_locks = bool(select.locking)
+    source.keeps_locks = bool(parse_view(view.query).locking)
     columns = [
         ScopeColumn(column.name, column.type, column.typmod, None, declared.number, reference(column), privileges)
-        for column, declared in zip(plan.columns, live, strict=True)
+        for column, declared in zip(plan.columns, view.columns, strict=True)
     ]
     item = NamespaceItem(alias, rename(columns, written, position), source, schema=schema, relation_oid=view.oid)
     return source, [item]

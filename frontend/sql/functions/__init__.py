@@ -44,5 +44,6 @@ def load() -> None:
         "policies",
         "publications",
         "text_search",
+        "triggers",
     ):
         import_module(f"frontend.sql.system_catalog.{name}")

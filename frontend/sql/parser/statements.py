@@ -40,6 +40,7 @@ from frontend.sql.parser.commands import (
     tables,
     text_search,
     transactions,
+    triggers,
     user_types,
     views,
 )
@@ -101,6 +102,7 @@ STATEMENTS: dict[str, Callable[[Parser], Statement]] = {
     "alter statistics": statistics.parse_alter_statistics,
     "create policy": policies.parse_create_policy,
     "alter policy": policies.parse_alter_policy,
+    "alter trigger": triggers.parse_alter_trigger,
     "create database": databases.parse_create_database,
     "alter database": databases.parse_alter_database,
     "drop database": databases.parse_drop_database,

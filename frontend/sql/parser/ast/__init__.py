@@ -207,6 +207,7 @@ from frontend.sql.parser.ast.transactions import (
     TransactionModes,
     is_transaction_exit,
 )
+from frontend.sql.parser.ast.triggers import CreateTrigger
 from frontend.sql.parser.ast.types import (
     AlterComposite,
     AlterDomain,
@@ -235,7 +236,7 @@ __all__ = [
     "EmptyStatement", "Execute", "Explain", "Expression", "Fetch", "FieldSelection", "ForeignKey", "Frame",
     "FrameBound", "FrameBoundKind", "FromItem", "FunctionCall", "FunctionItem", "FunctionItemCall", "FunctionSignature",
     "Grant", "GrantRole", "Grouping", "GroupingSet", "IamGrant", "In", "Index", "IndexElement", "Insert",
-    "InsertColumn",
+    "InsertColumn", "CreateTrigger",
     "AggregateOption", "AlterRoutine", "CreateAggregate", "CreateRoutine", "ProcedureArguments", "RoutineOptions",
     "RoutineParameter", "SetFromCurrent",
     "IntoTable", "IsTest", "JoinItem", "JsonConstructor", "JsonFormat", "JsonTest", "LiftedKind", "Like", "Listen",
