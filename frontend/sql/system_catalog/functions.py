@@ -154,13 +154,9 @@ def pg_get_serial_sequence(context: Context, table: str, column: str) -> str | N
     return None
 
 
-@scalar(
-    "pg_get_statisticsobjdef(oid)",
-    "pg_get_statisticsobjdef_columns(oid)",
-    "pg_get_function_sqlbody(oid)",
-)
+@scalar("pg_get_function_sqlbody(oid)")
 def no_such_definition(*arguments: object) -> None:
-    """Return NULL for objects that Boreal does not have: extended statistics."""
+    """Return NULL, as for a function whose body is a string."""
     return
 
 
