@@ -35,7 +35,6 @@ UNSUPPORTED_KINDS = (
     ("operator",),
     ("rule",),
     ("server",),
-    ("statistics",),
     ("subscription",),
     ("system",),
     ("tablespace",),
