@@ -87,7 +87,8 @@ class _Session:
             if result is None:
                 return Answer(results, self._notices)
             if result.status == pq.ExecStatus.FATAL_ERROR:
-                results.append((result.error_field(Field.SQLSTATE) or b"lost").decode())
+                # Boreal sends no result ahead of a COMMIT that fails.
+                results = [(result.error_field(Field.SQLSTATE) or b"lost").decode()]
             else:
                 columns = range(result.nfields)
                 rows = [[result.get_value(row, column) for column in columns] for row in range(result.ntuples)]
@@ -186,7 +187,8 @@ class Case:
             return
         self._both("SAVEPOINT s")
         has_failed = isinstance(self._both(sql).results[-1], str)
-        self._both("ROLLBACK TO s" if has_failed or self._random.random() < 0.15 else "RELEASE s")
+        # Savepoints do not nest: PostgreSQL's ROLLBACK TO keeps the SET CONSTRAINTS of a released inner one.
+        self._both("ROLLBACK TO s; RELEASE s" if has_failed or self._random.random() < 0.15 else "RELEASE s")
 
     def _concurrently(self, sql: str) -> bool:
         """Run a statement in the second session. Return True if it waited, which ends the transaction."""
@@ -213,4 +215,4 @@ class Case:
         return True
 
     def _has_deferred_events(self) -> bool:
-        return self._script[-2] != "RELEASE s;" and "IMMEDIATE" not in self._script[-2]
+        return self._script[-2].startswith("ROLLBACK TO")
