@@ -329,6 +329,7 @@ class Trigger(msgspec.Struct, frozen=True, kw_only=True):
         enabled: As in pg_trigger.tgenabled: O unless session_replication_role is replica, R only then, A always,
             D never.
         constraint, foreign_table: A constraint trigger's constraint, and the OID of the table named by its FROM.
+        parent: For a partition's copy of a row trigger, the OID of the trigger of the partitioned table.
     """
 
     oid: int
@@ -347,6 +348,7 @@ class Trigger(msgspec.Struct, frozen=True, kw_only=True):
     constraint: Constraint | None = None
     foreign_table: int = 0
     comment: str | None = None
+    parent: int = 0
 
     @property
     def columns_used(self) -> set[int]:

@@ -38,7 +38,6 @@ REFUSED: dict[str, list[str]] = {
         "WITH RECURSIVE r(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM r WHERE n < 3) "
         "SEARCH DEPTH FIRST BY n SET o SELECT * FROM r",
     ],
-    "`WITH CHECK OPTION` on views": ["CREATE VIEW page_v AS SELECT * FROM page_t WHERE a > 1 WITH CHECK OPTION"],
     "Databases with an encoding other than UTF8": ["CREATE DATABASE page_d ENCODING 'LATIN1'"],
     "Deferrable primary keys": ["CREATE TABLE x (a int PRIMARY KEY DEFERRABLE)"],
     "Parameters in `ON CONFLICT … WHERE` that choose among several partial indexes": [

@@ -66,6 +66,8 @@ PRODUCTS = (
     Product("wagtail", "wagtail_search.py", ("wagtail", "psycopg[binary]")),
     Product("miniflux", "miniflux_feeds.py", ("miniflux",), on_path="miniflux"),
     Product("synapse", "synapse_rooms.py", ("matrix-synapse", "psycopg2-binary")),
+    Product("mlflow", "mlflow_tracking.py", ("mlflow", "psycopg2-binary")),
+    Product("pgboss", "pgboss_jobs.mjs", ("pg-boss",)),
     Product("pgadmin", "pgadmin_browser.py", ("pgadmin4",)),
     Product("postgres_exporter", "exporter_scrape.py", ("psycopg[binary]",), on_path="prometheus-postgres-exporter"),
     Product("postgraphile", "postgraphile_api.mjs", ("postgraphile@4", "pg")),

@@ -223,5 +223,10 @@ def _constraint_oids(client: Client, name: ast.RelationName, deferred: bool) -> 
         if deferred and not all(constraint.deferrable for constraint in found):
             raise SqlError("42809", f'constraint "{name.name}" is not deferrable')
         if found:
-            return [constraint.oid for constraint in found]
+            oids = [constraint.oid for constraint in found]
+            partitions = [item for item in catalog.objects.values() if isinstance(item, Table) and item.parent]
+            level = set(oids)
+            while level := {each.oid for item in partitions for each in item.all_constraints if each.parent in level}:
+                oids += level  # the copies in partitions
+            return oids
     raise SqlError("42704", f'constraint "{name.name}" does not exist')

@@ -242,6 +242,8 @@ class InsertBinding:
         columns, returning = bind_returning(query, node.returning, self.view, self.written)
         privileges = self.privileges if self.written is None else self.written.levels[-1][0]
         target = replace(target, policies=row_checks(query, privileges, row_ids, "a"), partition_id=partition_id)
+        if self.written is not None:
+            target = replace(target, view_checks=self.written.checks)
         if on_conflict is not None and on_conflict.assignments is not None:
             existing, updated = conflict_checks(query, privileges, on_conflict.existing_ids, row_ids)
             on_conflict = replace(on_conflict, existing_policies=existing, updated_policies=updated)
@@ -534,7 +536,8 @@ def _bind_update(query: Query, node: ast.Update) -> logical.Plan:
             + tuple([record for _, record in assigned.records]),
         )
     write_target = bind_target(query.binding, target.table, target.row_ids, ("UPDATE",))
-    write_target = replace(write_target, partition_id=partition_id)
+    view_checks = () if target.written is None else target.written.checks
+    write_target = replace(write_target, partition_id=partition_id, view_checks=view_checks)
     assert source.privileges is not None
     return logical.Update(
         columns=columns,

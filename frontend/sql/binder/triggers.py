@@ -14,9 +14,10 @@ from frontend.sql.binder.coercion import to_boolean
 from frontend.sql.binder.expressions import bind
 from frontend.sql.binder.statement import Query, StatementBinding
 from frontend.sql.binder.stored_expressions import parse_stored, row_namespace
-from frontend.sql.binder.write_targets import bind_write_target, by_number, default_value, new_row_ids
+from frontend.sql.binder.write_targets import any_constraints, bind_write_target, by_number, default_value, new_row_ids
 from frontend.sql.plan import logical
 from storage.catalog.objects import Routine, Table, Trigger
+from storage.catalog.partitions import references_to, subtree
 
 if TYPE_CHECKING:
     from frontend.sql.parser import ast
@@ -27,6 +28,18 @@ def bind_target(
 ) -> logical.WriteTarget:
     """Bind the target of a statement that performs `operations`, with the triggers and foreign keys that apply."""
     target = bind_write_target(binding, table, row_ids)
+    if target.keys:
+        of_rows = {*operations, "INSERT", "DELETE"} if "UPDATE" in operations else operations  # Rows can move.
+        leaves = tuple([_with_enabled(binding, leaf, of_rows, (True,)) for leaf in target.leaves])
+        return replace(_with_enabled(binding, target, operations, (False,)), leaves=leaves, **any_constraints(leaves))
+    return _with_enabled(binding, target, operations, (False, True))
+
+
+def _with_enabled(
+    binding: StatementBinding, target: logical.WriteTarget, operations: Collection[str], per_row: tuple[bool, ...]
+) -> logical.WriteTarget:
+    """Return the target without disabled foreign keys, and with the enabled triggers of these levels."""
+    table = target.table
     if not (table.triggers or target.checked_later or target.referencing):
         return target
     is_replica = binding.context.get_setting("session_replication_role") == "replica"
@@ -41,6 +54,7 @@ def bind_target(
         )
     modes = "AR" if is_replica else "AO"
     enabled = [each for each in table.triggers if each.enabled in modes and set(each.operations) & set(operations)]
+    enabled = [each for each in enabled if each.per_row in per_row]
     if enabled or isinstance(table, logical.ViewTarget):
         binding.calls_routines = binding.volatile = True
         bound = tuple([_bind_trigger(binding, table, trigger) for trigger in enabled])
@@ -92,12 +106,10 @@ def _reached_by_actions(binding: StatementBinding, parent: Table) -> Iterator[Ta
     waiting = [parent]
     while waiting:
         parent = waiting.pop()
-        for table in map(binding.catalog.table, parent.referenced_by):
-            actions = [
-                each.on_delete + each.on_update for each in table.constraints if each.foreign_table == parent.oid
-            ]
-            if table.oid not in seen and "".join(actions).strip("ar"):
-                seen.add(table.oid)
-                waiting.append(table)
-                binding.use_relation(table.oid, table.version)  # A concurrent CREATE TRIGGER must conflict.
-                yield table
+        for child, constraint in references_to(binding.catalog, parent):
+            if child.oid not in seen and (constraint.on_delete + constraint.on_update).strip("ar"):
+                seen.add(child.oid)
+                for table in subtree(binding.catalog, child):
+                    waiting.append(table)
+                    binding.use_relation(table.oid, table.version)  # A concurrent CREATE TRIGGER must conflict.
+                    yield table

@@ -13,14 +13,14 @@ from dataclasses import dataclass
 
 import msgspec
 
-from frontend.errors import SqlError, unsupported
+from frontend.errors import SqlError
 from frontend.sql.binder.coercion import to_boolean
 from frontend.sql.binder.expressions import bind
-from frontend.sql.binder.from_items import find_relation, parse_view, rename
+from frontend.sql.binder.from_items import find_relation, parse_view, rename, table_item
 from frontend.sql.binder.scopes import NamespaceItem, ScopeColumn, TableSource
 from frontend.sql.binder.statement import Query, StatementBinding, has_option
 from frontend.sql.binder.targets import bind_targets
-from frontend.sql.binder.write_targets import as_written
+from frontend.sql.binder.write_targets import as_written, new_row_ids
 from frontend.sql.parser import ast
 from frontend.sql.plan import logical
 from frontend.sql.plan.required_privileges import RequiredPrivileges
@@ -49,6 +49,7 @@ class WrittenView:
         barrier: Whether the view or any underlying view has security_barrier.
         levels: One pair for this view, each underlying view, and finally the table: (required privileges, map from the
             table's attribute numbers to the relation's own).
+        checks: The conditions that CHECK OPTION imposes on written rows, innermost view first.
     """
 
     item: NamespaceItem
@@ -56,6 +57,7 @@ class WrittenView:
     attributes: dict[str, int]
     barrier: bool
     levels: tuple[tuple[RequiredPrivileges, dict[int, int]], ...]
+    checks: tuple[logical.ViewCheck, ...]
 
     def require_columns(self, names: Iterable[str], written: Callable[[RequiredPrivileges], set[int]]) -> None:
         """Record that the statement writes these view columns, in the required privileges of every level.
@@ -70,8 +72,6 @@ class WrittenView:
 def base_table(binding: StatementBinding, view: View, command: str) -> Table:
     """Return the base table of an updatable view. Raise 55000 if the view is not updatable."""
     binding.use_relation(view.oid, view.version)
-    if view.check_option:
-        raise unsupported(f"{command} on a view with CHECK OPTION")
     inner = _simple_source(view, command)
     with binding.inside_view(view.name):
         relation = as_written(find_relation(binding, inner.relation)[0], command)
@@ -119,12 +119,14 @@ def view_target(
     row_ids: tuple[int, ...],
     make: MakeItem,
     privileges: RequiredPrivileges,
+    is_checked: bool = False,
 ) -> WrittenView:
     """Bind a view as a DML target, over the base table row whose column ids are `row_ids`.
 
     Args:
         make: Builds the namespace item of the base table.
         privileges: The privileges that the statement requires on this view.
+        is_checked: A view above this one has a cascaded CHECK OPTION.
     """
     binding = query.binding
     binding.check_unrestricted(view)
@@ -136,10 +138,12 @@ def view_target(
         condition = None
         barrier = has_option(view, "security_barrier")
         levels: tuple[tuple[RequiredPrivileges, dict[int, int]], ...]
+        checks: tuple[logical.ViewCheck, ...] = ()
         if isinstance(relation, View):
             lower = binding.require(relation, "", query, privileges)
-            below = view_target(query, relation, inner_alias, None, command, row_ids, make, lower)
-            inner, condition, levels = below.item, below.condition, below.levels
+            cascades = is_checked or view.check_option == "cascaded"
+            below = view_target(query, relation, inner_alias, None, command, row_ids, make, lower, cascades)
+            inner, condition, levels, checks = below.item, below.condition, below.levels, below.checks
             barrier = barrier or below.barrier
         else:
             assert isinstance(relation, Table)
@@ -157,6 +161,9 @@ def view_target(
         if select.where is not None:
             with query.clause("WHERE"):
                 where = to_boolean(binding, bind(query, select.where), "WHERE")
+                if command != "DELETE" and (is_checked or view.check_option):
+                    again = to_boolean(binding, bind(query, select.where), "WHERE")  # with subqueries of its own
+                    checks += (logical.ViewCheck(condition=again, view=view.name),)
             condition = where if condition is None else _both(condition, where)
         query.namespace = before
     for count, now, what in zip(
@@ -180,7 +187,25 @@ def view_target(
     if not attributes and command != "DELETE":
         raise _not_updatable(view, command, "Views that have no updatable columns")
     item = NamespaceItem(alias, columns, None, schema=schema, relation_oid=view.oid)
-    return WrittenView(item, condition, attributes, barrier, ((privileges, own), *levels))
+    return WrittenView(item, condition, attributes, barrier, ((privileges, own), *levels), checks)
+
+
+def require_checkable(binding: StatementBinding, view: View) -> None:
+    """Raise 0A000 if the view's own query is not automatically updatable, and so cannot have a CHECK OPTION."""
+    query = Query(binding)
+
+    def make(table: Table, alias: str, above: RequiredPrivileges) -> NamespaceItem:
+        return table_item(query, table, alias, None, None, 0, "", row_ids, above)[1][0]
+
+    try:
+        row_ids = new_row_ids(query, base_table(binding, view, "UPDATE"))
+        view_target(query, view, view.name, None, "UPDATE", row_ids, make, binding.require(view, "", query))
+    except SqlError as error:
+        if error.sqlstate != "55000":
+            raise
+        if error.message == _not_updatable(view, "UPDATE", "").message:
+            message = "WITH CHECK OPTION is supported only on automatically updatable views"
+            raise SqlError("0A000", message, hint=error.detail) from None
 
 
 def _both(left: logical.Expression, right: logical.Expression) -> logical.Expression:

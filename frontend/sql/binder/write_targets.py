@@ -6,8 +6,9 @@ a default only if the column has no value.
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from dataclasses import replace
-from typing import TypeVar
+from typing import Any, TypeVar
 
 from frontend.access.privileges import denied, object_kind
 from frontend.builtin.registry import IDENTITY_VALUE
@@ -95,9 +96,16 @@ def bind_write_target(binding: StatementBinding, table: Table, row_ids: tuple[in
         target,
         keys=bind_keys(binding, partitioned, table, by_number(table, row_ids)),
         leaves=tuple([replace(leaf, routed_from=table) for leaf in leaves]),
-        checked_later=next((leaf.checked_later for leaf in leaves if leaf.checked_later), ()),
-        referencing=next((leaf.referencing for leaf in leaves if leaf.referencing), ()),
+        **any_constraints(leaves),
     )
+
+
+def any_constraints(leaves: Collection[logical.WriteTarget]) -> dict[str, Any]:
+    """Return `checked_later` and `referencing` for a partitioned table: those of any leaf that has some."""
+    return {
+        "checked_later": next((leaf.checked_later for leaf in leaves if leaf.checked_later), ()),
+        "referencing": next((leaf.referencing for leaf in leaves if leaf.referencing), ()),
+    }
 
 
 def bind_own_target(binding: StatementBinding, table: Table, row_ids: tuple[int, ...]) -> logical.WriteTarget:

@@ -23,7 +23,7 @@ from frontend.evaluation.trigger_data import Operation
 from frontend.sql.compiler import bulk_foreign_keys, foreign_keys
 from frontend.sql.compiler.codegen import Binding, Scope
 from frontend.sql.compiler.pipeline import Consume, Derived, Needed, Pipeline
-from frontend.sql.compiler.row_writer import RowWriter, row_writer
+from frontend.sql.compiler.row_writer import RowWriter, check_option_violation, row_writer
 from frontend.sql.compiler.triggers import EventQueue, Triggers
 from frontend.sql.executor import dml_errors, spilling
 from frontend.sql.plan import logical
@@ -110,9 +110,9 @@ class _TriggerCode:
         self._pipe, self._function = pipe, pipe.function
         self._firing, self._has_before = "", False
         self.changed = assigned
-        if target.triggers:
+        if target.has_triggers:
             triggers = Triggers(target, operation, assigned)
-            self._firing, self._has_before = pipe.module.fresh("firing"), bool(triggers.before_row)
+            self._firing, self._has_before = pipe.module.fresh("firing"), triggers.has_before_row
             self.changed = triggers.changed
             pipe.function.line(
                 f"{self._firing} = {pipe.module.bind(triggers, 'triggers')}.begin(state, {_queue(pipe)})"
@@ -230,6 +230,15 @@ def _check_policies(
             function.line(f"raise {pipe.module.bind(violation, 'violation')}()")
 
 
+def _check_views(pipe: Pipeline, target: logical.WriteTarget, scope: Scope, row: str) -> None:
+    """Emit the checks of CHECK OPTION for a row that has been written."""
+    own = {identity: Binding(f"{row}[{at}]", True, row, at) for at, identity in enumerate(target.row_ids) if identity}
+    for check in target.view_checks:
+        violation = pipe.module.bind(partial(check_option_violation, check.view, target.table), "violation")
+        with pipe.function.block(f"if not ({pipe.test(check.condition, {**scope, **own})}):"):
+            pipe.function.line(f"raise {violation}({row}, {pipe.function.need('context')})")
+
+
 # ── insert ──────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
@@ -267,7 +276,7 @@ def produce_insert(pipe: Pipeline, node: logical.Insert, scope: Scope, needed: N
 
     def built(inner: Scope, pipe: Pipeline = pipe) -> str:
         values = new_row_code(pipe, node.values, inner)
-        if not node.target.policies or node.target.triggers:
+        if not node.target.policies or node.target.has_triggers:
             return values
         pipe.function.line(f"{row} = {values}")
         _check_policies(pipe, node.target, node.target.policies, inner, row, node.target.row_ids)
@@ -275,7 +284,7 @@ def produce_insert(pipe: Pipeline, node: logical.Insert, scope: Scope, needed: N
 
     def store(inner: Scope) -> None:
         with triggers.before_row("None", "None", row):
-            if node.target.triggers:
+            if node.target.has_triggers:
                 _check_policies(pipe, node.target, node.target.policies, inner, row, node.target.row_ids)
             write(inner)
 
@@ -289,6 +298,7 @@ def produce_insert(pipe: Pipeline, node: logical.Insert, scope: Scope, needed: N
         else:
             function.line(f"{module.bind(writer.insert, 'insert')}({transaction}, {row}, {context})")
         triggers.after_row("None", row, links)
+        _check_views(pipe, node.target, scope, row)
         function.line("processed += 1")
         if node.columns:
             _returned(pipe, node, {**scope, node.xmax_id: Binding("0", False)}, row, consume)
@@ -300,7 +310,7 @@ def produce_insert(pipe: Pipeline, node: logical.Insert, scope: Scope, needed: N
         and ENABLED.bulk_inserts
         and writer.stores_batches
     )
-    many = many and not is_row_by_row
+    many = many and not is_row_by_row and not node.target.view_checks
     # Bulk checks assume that the new rows remain, but foreign key actions of another modification could delete them.
     gatherer = (
         bulk_foreign_keys.referenced_keys_factory(node.target)
@@ -309,7 +319,8 @@ def produce_insert(pipe: Pipeline, node: logical.Insert, scope: Scope, needed: N
     )
     new_rows = None
     expressions = node.values, node.target.policies
-    is_ahead = pipe.may_compute_ahead((node.source, expressions), (conflict, node.returning, node.target.checks))
+    later = conflict, node.returning, node.target.checks, node.target.view_checks
+    is_ahead = pipe.may_compute_ahead((node.source, expressions), later)
     if is_ahead and len(writer.checked_keys()) > (1 if isinstance(node.source, logical.OneRow) else 0):
         new_rows = _new_rows(pipe, writer, expressions, lambda ahead, inner: built(inner, ahead), with_rows=updates)
     if many and (gatherer is not None or not has_later_checks):
@@ -512,11 +523,14 @@ def produce_update(pipe: Pipeline, node: logical.Update, scope: Scope, needed: N
         else:
             function.line(stored)
         triggers.after_row(old, new, links)
+        _check_views(pipe, node.target, inner, new)
         function.line("processed += 1")
         if node.columns:
             _returned(pipe, node, inner, new, consume)
 
-    used = frozenset({node.key_id, node.row_id, *references((node.assignments, node.returning))})
+    used = frozenset(
+        {node.key_id, node.row_id, *references((node.assignments, node.returning, node.target.view_checks))}
+    )
     is_ahead = pipe.may_compute_ahead((node.source, node.assignments), (node.returning, node.target))
     if is_ahead and function.kind != "plain" and writer.checked_keys(changed):
 
@@ -598,6 +612,7 @@ def _produce_instead(
         for number, expression in _by_column(assignments):
             function.line(f"{new}[{number - 1}] = {pipe.code(expression, inner)}")
         with triggers.before_row("None", old, new):
+            _check_views(pipe, node.target, inner, new)
             function.line("processed += 1")
             if node.columns:
                 _returned(pipe, node, inner, old if new == "None" else new, consume)
@@ -755,7 +770,7 @@ class _MergeActions:
             function.line(f"{new} = {old}.copy()")
             for number, expression in _by_column(action.assignments):
                 function.line(f"{new}[{number - 1}] = {pipe.code(expression, scope)}")
-            changed = triggers.changed if self.target.triggers else _assigned(action.assignments)
+            changed = triggers.changed if self.target.has_triggers else _assigned(action.assignments)
             update = module.bind(self.writer.updater(changed), "update")
             stored = f"new_key = {update}(transaction, {key}, {old}, {new}, context)"
             queued = f"new_key, {old}, {new}"

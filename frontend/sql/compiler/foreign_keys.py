@@ -978,7 +978,9 @@ class _ActionTriggers:
         self._describe = describe
         self._state, self._queue, self._owner = state, queue, child.table.owner
         self.changed = frozenset(columns or ())
-        self._triggers = child.triggers(None if columns is None else self.changed) if child.target.triggers else None
+        self._triggers = (
+            child.triggers(None if columns is None else self.changed) if child.target.has_triggers else None
+        )
         self._firing: Firing | None = None
 
     def __enter__(self) -> _ActionTriggers:
@@ -998,7 +1000,7 @@ class _ActionTriggers:
         if self._firing is None:
             return new or old
         assert self._triggers is not None
-        if self._triggers.before_row:
+        if self._triggers.has_before_row:
             if self._view.is_outdated(key):
                 raise dml_errors.changed_by_routine("updated")
             if (result := self._in_action(self._firing.before_row, key, old, new)) is None:

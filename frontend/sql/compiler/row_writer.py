@@ -57,7 +57,7 @@ from frontend.transaction.transaction import (
     UPDATE,
 )
 from frontend.types.registry import type_by_oid
-from storage.catalog.objects import Index
+from storage.catalog.objects import Index, Table
 from storage.catalog.partitions import row_converter
 from storage.encoding.keys import PREFIX_LENGTH, KeyColumn, column_encoder, prefix, successor
 from storage.encoding.rows import heads_decoder, row_encoder, table_decoder
@@ -360,28 +360,37 @@ class RowWriter:
         return error
 
     def _failing_row(self, row: Row, context: Context | None) -> str | None:
-        """Return the "Failing row contains" DETAIL with the values that the role may see, or None if none.
-
-        Column names are included if some columns are hidden.
-        """
-        from frontend.access.privileges import may_reveal_values
-
         table = self.target.routed_from or self.table
-        if (convert := row_converter(self.table, table)) is not None:
-            row = convert(row)
-        live = [column for column in table.columns if not column.dropped]
-        visible = live
-        if context is not None and not may_reveal_values(context.principal, table, [0]):
-            visible = [column for column in live if may_reveal_values(context.principal, table, [column.number])]
-            if not visible:
-                return None
-        texts = []
-        for column in visible:
-            value = row[column.number - 1]
-            text = value_text(column.type, value, context)
-            texts.append(text if len(text.encode()) <= 64 else text.encode()[:64].decode(errors="ignore") + "...")
-        names = "" if visible is live else f"({', '.join([column.name for column in visible])}) = "
-        return f"Failing row contains {names}({', '.join(texts)})."
+        convert = row_converter(self.table, table)
+        return _failing_row(table, row if convert is None else convert(row), context)
+
+
+def check_option_violation(view: str, table: Table, row: Row, context: Context) -> SqlError:
+    """Build the 44000 error for a row of `table` that the view through which it was written does not show."""
+    message = f'new row violates check option for view "{view}"'
+    return SqlError("44000", message, detail=_failing_row(table, row, context))
+
+
+def _failing_row(table: Table, row: Row, context: Context | None) -> str | None:
+    """Return the "Failing row contains" DETAIL with the values that the role may see, or None if none.
+
+    Column names are included if some columns are hidden.
+    """
+    from frontend.access.privileges import may_reveal_values
+
+    live = [column for column in table.columns if not column.dropped]
+    visible = live
+    if context is not None and not may_reveal_values(context.principal, table, [0]):
+        visible = [column for column in live if may_reveal_values(context.principal, table, [column.number])]
+        if not visible:
+            return None
+    texts = []
+    for column in visible:
+        value = row[column.number - 1]
+        text = value_text(column.type, value, context)
+        texts.append(text if len(text.encode()) <= 64 else text.encode()[:64].decode(errors="ignore") + "...")
+    names = "" if visible is live else f"({', '.join([column.name for column in visible])}) = "
+    return f"Failing row contains {names}({', '.join(texts)})."
 
 
 def value_text(type_oid: int, value: Any, context: Context | None) -> str:

@@ -28,6 +28,7 @@ from storage.catalog.objects import FIRST_USER_OID, Table, Trigger, View, is_tem
 
 if TYPE_CHECKING:
     from frontend.evaluation.context import Context
+    from frontend.sql.compiler.partition_writer import Leaf
     from frontend.transaction.transaction import Transaction
 
 NO_ACTION = 0
@@ -41,7 +42,7 @@ _FOREIGN_KEY_TRIGGERS = "RI_ConstraintTrigger"
 
 
 class _Compiled(NamedTuple):
-    """A trigger for one operation. `applies` is its WHEN condition, a function of (context, OLD, NEW), if it has one."""
+    """A trigger for one operation. `applies` is its WHEN condition, if any: a function of (context, OLD, NEW)."""
 
     trigger: Trigger
     data: TriggerData
@@ -61,7 +62,7 @@ def _call(state: ExecutionState, trigger: Trigger, data: TriggerData, old: Row |
         context.firing.pop()
 
 
-class _Changes:
+class Changes:
     """What one statement, with its WITH queries and foreign key actions, has done to a table with one operation.
 
     Attributes:
@@ -84,7 +85,7 @@ class Event:
 
     __slots__ = ("_changes", "_data", "_new", "_old", "constraint", "table", "trigger")
 
-    def __init__(self, compiled: _Compiled, changes: _Changes | None, old: Row | None, new: Row | None) -> None:
+    def __init__(self, compiled: _Compiled, changes: Changes | None, old: Row | None, new: Row | None) -> None:
         self.trigger, self._data, _ = compiled
         self.table = self._data.relation
         self.constraint = self.trigger.constraint
@@ -122,7 +123,7 @@ class EventQueue(list[Any]):
     __slots__ = ("changes", "is_shared")
 
     def __init__(self) -> None:
-        self.changes: dict[tuple[int, str], _Changes] = {}
+        self.changes: dict[tuple[int, str], Changes] = {}
         self.is_shared = False
 
     def restorer(self) -> Callable[[], None]:
@@ -144,6 +145,7 @@ class Triggers:
 
     Attributes:
         changed: The attribute numbers that an UPDATE may change. A BEFORE trigger can change any.
+        has_before_row: The table or one of its leaves has a BEFORE ROW or INSTEAD OF trigger.
 
     Args:
         assigned: The attribute numbers in the SET list of an UPDATE.
@@ -183,11 +185,20 @@ class Triggers:
                     trigger.name, trigger.timing, level, operation, self.relation, target.schema, trigger.arguments
                 )
                 self._list_for(trigger).append(_Compiled(trigger, data, _compile_condition(bound)))
-        self.is_empty = not own
+        of_leaves = [each.trigger for leaf in target.leaves for each in leaf.triggers if each.trigger.enabled in modes]
+        self.is_empty = not (own or of_leaves)
+        self.has_before_row = bool(self.before_row) or any(each.timing == "BEFORE" for each in of_leaves)
+        self._modes = modes
+        self._of_leaves: dict[tuple[Leaf, Operation], Triggers] = {}
         live = [column.number for column in self.table.columns if not column.dropped]
-        self.changed = frozenset(live) if self.before_row else assigned
+        self.changed = frozenset(live) if self.has_before_row else assigned
         self.lock_strength = 0
-        if self.relation is self.table and operation != "INSERT" and not is_temporary(self.table.oid):
+        if (
+            self.before_row
+            and self.relation is self.table
+            and operation != "INSERT"
+            and not is_temporary(self.table.oid)
+        ):
             from frontend.sql.compiler.row_writer import row_writer
 
             is_key = operation == "DELETE" or updated & row_writer(target).referable
@@ -203,6 +214,14 @@ class Triggers:
     @cached_property
     def _suspended(self) -> Triggers:
         return Triggers(*self._arguments, modes="A")
+
+    def of_leaf(self, leaf: Leaf, operation: Operation) -> Triggers:
+        """Return the row triggers of one leaf of a partitioned table."""
+        found = self._of_leaves.get((leaf, operation))
+        if found is None:
+            assigned = leaf.numbers(self._arguments[2])
+            found = self._of_leaves[leaf, operation] = Triggers(leaf.target, operation, assigned, self._modes)
+        return found
 
     def begin(self, state: ExecutionState, queue: EventQueue) -> Firing:
         """Start one execution, and fire the BEFORE STATEMENT triggers unless they have fired for this queue.
@@ -222,21 +241,30 @@ class Triggers:
         key = self.table.oid, self.operation
         changes = queue.changes.get(key)
         if changes is None or changes.is_closed:
-            changes = queue.changes[key] = _Changes()
+            changes = queue.changes[key] = Changes()
             for trigger, data, applies in triggers.before_statement:
                 is_due = applies is None or applies(state.context, None, None)
                 if is_due and _call(state, trigger, data, None, None) is not None:
                     raise SqlError("39P01", "BEFORE STATEMENT trigger cannot return a value")
+        if (target := self._arguments[0]).keys and self.operation != "TRUNCATE":
+            from frontend.sql.compiler.partition_triggers import PartitionFiring
+
+            return PartitionFiring(target, triggers, state, queue, changes)
         return Firing(triggers, state, queue, changes)
 
 
 class Firing:
-    """One execution of an INSERT, UPDATE, DELETE or TRUNCATE on a table with triggers."""
+    """One execution of an INSERT, UPDATE, DELETE or TRUNCATE on a table with triggers.
 
-    __slots__ = ("_changes", "_queue", "_state", "_triggers")
+    Attributes:
+        check: Is called with each BEFORE ROW trigger and the new row that it has returned.
+    """
 
-    def __init__(self, triggers: Triggers, state: ExecutionState, queue: EventQueue, changes: _Changes) -> None:
+    __slots__ = ("_changes", "_queue", "_state", "_triggers", "check")
+
+    def __init__(self, triggers: Triggers, state: ExecutionState, queue: EventQueue, changes: Changes) -> None:
         self._triggers, self._state, self._queue, self._changes = triggers, state, queue, changes
+        self.check: Callable[[Trigger, Row], None] | None = None
 
     def before_row(self, key: bytes | None, old: Row | None, new: Row | None) -> Row | None:
         """Lock the row under `key`, and fire the BEFORE ROW or INSTEAD OF triggers.
@@ -257,6 +285,8 @@ class Firing:
                     return None
                 if new is not None:
                     new = result.copy() if result is old else result  # The writer computes generated columns in place.
+                    if self.check is not None:
+                        self.check(trigger, new)
         return old if new is None else new
 
     def after_row(self, old: Row | None, new: Row | None, is_checked: bool) -> None:

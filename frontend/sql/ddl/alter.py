@@ -32,6 +32,7 @@ from frontend.sql.ddl import (
 from frontend.sql.ddl.dependencies import DropTarget, Removal
 from frontend.sql.ddl.environment import as_generator
 from frontend.sql.ddl.options import INDEX_OPTIONS, TABLE_OPTIONS, VIEW_OPTIONS, checked_options
+from frontend.sql.ddl.views import put_view
 from frontend.types import oids
 from storage.catalog.objects import (
     CatalogObject,
@@ -333,15 +334,19 @@ def _set_options(environment: DdlEnvironment, oid: int, action: Action) -> None:
         known = INDEX_OPTIONS[relation.method]
     assert isinstance(relation, Table | View | Index)
     options = dict(relation.options)
+    if isinstance(relation, View) and relation.check_option:
+        options["check_option"] = relation.check_option
     if action.kind == "set options":
         said = checked_options(action.options, known)
         options = {name: value for name, value in options.items() if name not in said} | said
-        if "check_option" in options:
-            raise unsupported("WITH CHECK OPTION")
     else:
         for option in action.options:
             options.pop(option.name if option.namespace is None else f"{option.namespace}.{option.name}", None)
-    environment.draft.put(msgspec.structs.replace(relation, options=options))
+    if isinstance(relation, View):
+        check_option = options.pop("check_option", "")
+        put_view(environment, msgspec.structs.replace(relation, options=options), check_option)
+    else:
+        environment.draft.put(msgspec.structs.replace(relation, options=options))
 
 
 _HANDLERS: dict[str, Handler] = {

@@ -11,10 +11,10 @@ from typing import TYPE_CHECKING
 from msgspec.structs import replace
 
 from frontend.errors import SqlError
-from frontend.sql.ddl import alter_columns, inherited, names, partition_keys, renames
+from frontend.sql.ddl import alter_columns, inherited, names, partition_keys, renames, triggers
 from frontend.transaction.write_only_buffer import make_readable
 from storage.catalog.objects import Column, Constraint, Table
-from storage.catalog.partitions import partitions_of, subtree
+from storage.catalog.partitions import partitions_of, references_to, subtree
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -76,6 +76,12 @@ def run(
     if action.kind == "add column" and len(after.columns) > len(before.columns):
         for table in below:
             yield from _add_column(environment, table.oid, after.columns[-1])
+    if action.kind in ("enable trigger", "disable trigger") and not only:
+        switched = [each.oid for each in after.triggers if action.name in (None, each.name)]
+        if action.name is None and action.value == "all":
+            switched += [each.oid for each in after.constraints if each.kind == "f"]
+            switched += [each.oid for _, each in references_to(draft.catalog, after)]
+        triggers.switch_copies(environment, after, switched)
     known = {constraint.oid: constraint for constraint in before.constraints}
     for constraint in sorted(after.constraints, key=lambda each: each.oid) if below else ():
         if constraint.oid not in known and only:

@@ -15,7 +15,7 @@ from frontend.errors import SqlError
 from frontend.sql.compiler.foreign_keys import parent_finder
 from frontend.sql.compiler.partition_bounds import bounds_of
 from frontend.sql.compiler.row_writer import value_text
-from frontend.sql.ddl import inherited, names, partition_keys, table_rewrite
+from frontend.sql.ddl import inherited, names, partition_keys, table_rewrite, triggers
 from frontend.sql.ddl.columns import DefinedColumn, define_column
 from frontend.sql.executor.key_types import in_parent_types
 from frontend.sql.parser import ast
@@ -90,6 +90,7 @@ def attach(
         replace(parent, partitions=partition_keys.with_partition(parent, partition)), replace(child, parent=parent.oid)
     )
     yield from inherited.inherit_all(environment, parent.oid, child.oid, fresh=fresh)
+    triggers.inherit_triggers(environment, parent, draft.catalog.table(child.oid))
     if not fresh:
         yield from _validate(environment, child.oid, _VIOLATED)
     if default:
@@ -170,6 +171,12 @@ def _attach_partition(environment: DdlEnvironment, oid: int, action: ast.AlterTa
             each.name == constraint.name and each.kind == "c" for each in child.constraints
         ):
             raise SqlError("42804", f'child table is missing constraint "{constraint.name}"')
+    for trigger in child.triggers:
+        if trigger.per_row and (trigger.old_table or trigger.new_table):
+            message = f'trigger "{trigger.name}" prevents table "{child.name}" from becoming a partition'
+            raise SqlError(
+                "0A000", message, detail="ROW triggers with transition tables are not supported on partitions."
+            )
     assert action.bound is not None
     yield from attach(environment, oid, child.oid, action.bound, fresh=False)
 
@@ -208,6 +215,8 @@ def _detach_partition(environment: DdlEnvironment, oid: int, action: ast.AlterTa
         replace(child, parent=0, constraints=tuple([replace(each, parent=0) for each in child.constraints])),
         *[replace(index, parent=0) for index in draft.catalog.indexes_of(child)],
     )
+    own = [each for each in child.triggers if not each.parent]
+    triggers.put_triggers(environment, draft.catalog.table(child.oid), own)
 
 
 def _require_unreferenced(environment: DdlEnvironment, parent: Table, child: Table) -> Work:

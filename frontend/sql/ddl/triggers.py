@@ -6,7 +6,7 @@ trigger also holds its constraint. `frontend.sql.compiler.triggers` fires them.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from typing import TYPE_CHECKING, Any
 
 from msgspec.structs import replace
@@ -30,6 +30,7 @@ from frontend.sql.plan.walk import walk as walk_bound
 from frontend.sql.system_catalog import registry
 from frontend.types import oids
 from storage.catalog.objects import FIRST_USER_OID, Constraint, MaterializedView, Relation, Table, Trigger, View
+from storage.catalog.partitions import column_numbers, partitions_of, references_to
 
 if TYPE_CHECKING:
     from frontend.sql.ddl.environment import DdlEnvironment
@@ -57,6 +58,9 @@ def create_trigger(environment: DdlEnvironment, node: ast.CreateTrigger) -> str:
         raise SqlError("42710", f'trigger "{node.name}" for relation "{relation.name}" already exists')
     if old is not None and old.constraint is not None:
         raise SqlError("42710", f'trigger "{node.name}" for relation "{relation.name}" is a constraint trigger')
+    if old is not None and old.parent:
+        message = f'trigger "{node.name}" for relation "{relation.name}" is an internal or a child trigger'
+        raise SqlError("42710", message)
     constraint = None
     if node.is_constraint:
         if isinstance(relation, Table) and any(each.name == node.name for each in relation.all_constraints):
@@ -136,6 +140,11 @@ def _transition_tables(node: ast.CreateTrigger, relation: Table | View) -> dict[
         if isinstance(relation, View):
             detail = "Triggers on views cannot have transition tables."
             raise SqlError("42809", f'"{relation.name}" is a view', detail=detail)
+        if node.per_row and relation.partition_key is not None:
+            detail = "ROW triggers with transition tables are not supported on partitioned tables."
+            raise SqlError("0A000", f'"{relation.name}" is a partitioned table', detail=detail)
+        if node.per_row and relation.parent:
+            raise SqlError("0A000", "ROW triggers with transition tables are not supported on partitions")
         without, having = ("DELETE", "an INSERT") if side == "new" else ("INSERT", "a DELETE")
         several = "transition tables cannot be specified for triggers with"
         for wrong, sqlstate, message in (
@@ -263,8 +272,57 @@ def require_trigger(relation: Relation, name: str) -> Trigger:
 
 
 def put_triggers(environment: DdlEnvironment, relation: Table | View, triggers: Iterable[Trigger]) -> None:
-    """Replace all triggers of a relation."""
-    environment.draft.put(replace(relation, triggers=tuple(sorted(triggers, key=lambda trigger: trigger.name))))
+    """Replace all triggers of a relation, and update the copies in its partitions."""
+    changed = replace(relation, triggers=tuple(sorted(triggers, key=lambda trigger: trigger.name)))
+    environment.draft.put(changed)
+    if isinstance(changed, Table):
+        for partition in changed.partitions:
+            inherit_triggers(environment, changed, environment.draft.catalog.table(partition.table))
+
+
+def inherit_triggers(environment: DdlEnvironment, parent: Table, child: Table) -> None:
+    """Give a partition exactly one copy of each row trigger of its parent. Existing copies stay enabled or disabled."""
+    own = {each.name: each for each in child.triggers if not each.parent}
+    copies = {each.parent: each for each in child.triggers if each.parent}
+    numbers, new_oid = column_numbers(parent, child), environment.draft.new_oid
+    for trigger in [each for each in parent.triggers if each.per_row]:
+        if trigger.name in own:
+            raise SqlError("42710", f'trigger "{trigger.name}" for relation "{child.name}" already exists')
+        old = copies.get(trigger.oid)
+        constraint = trigger.constraint and replace(
+            trigger.constraint,
+            oid=old.constraint.oid if old and old.constraint else new_oid(child.oid),
+            parent=trigger.constraint.oid,
+            comment=None,
+        )
+        own[trigger.name] = replace(
+            trigger,
+            oid=old.oid if old else new_oid(child.oid),
+            columns=tuple([numbers[number] for number in trigger.columns]),
+            condition_columns=tuple(sorted([numbers[number] for number in trigger.condition_columns])),
+            enabled=(old or trigger).enabled,
+            constraint=constraint,
+            comment=old and old.comment,
+            parent=trigger.oid,
+        )
+    if own != {each.name: each for each in child.triggers}:
+        put_triggers(environment, child, own.values())
+
+
+def switch_copies(environment: DdlEnvironment, table: Table, switched: Collection[int]) -> None:
+    """Enable or disable the copies of the table's triggers and foreign keys with these OIDs like their originals."""
+    modes = {each.oid: each.enabled for each in table.triggers if each.oid in switched}
+    for child in partitions_of(environment.draft.catalog, table):
+        triggers = [replace(each, enabled=modes.get(each.parent, each.enabled)) for each in child.triggers]
+        keys = {each.oid: each.parent for each in child.constraints if each.parent in switched}
+        keys |= {
+            each.oid: each.oid for _, each in references_to(environment.draft.catalog, child) if each.oid in switched
+        }
+        off = {oid for oid, original in keys.items() if original in table.disabled_constraints}
+        off |= set(child.disabled_constraints) - set(keys)
+        changed = replace(child, triggers=tuple(triggers), disabled_constraints=tuple(sorted(off)))
+        environment.draft.put(changed)
+        switch_copies(environment, changed, {*keys, *[each.oid for each in triggers if each.parent in modes]})
 
 
 def change_trigger(environment: DdlEnvironment, relation: Relation, trigger: Trigger, **changes: Any) -> None:
@@ -286,6 +344,10 @@ def drop_trigger(environment: DdlEnvironment, parts: list[str]) -> None:
     """Execute DROP TRIGGER. `parts` is the relation's dotted name followed by the trigger's name."""
     relation, trigger = _owned(environment, parts)
     assert isinstance(relation, Table | View)
+    if trigger.parent and isinstance(relation, Table):
+        original = f"trigger {trigger.name} on table {environment.draft.catalog.table(relation.parent).name}"
+        message = f"cannot drop trigger {trigger.name} on table {relation.name} because {original} requires it"
+        raise SqlError("2BP01", message, hint=f"You can drop {original} instead.")
     put_triggers(environment, relation, [each for each in relation.triggers if each is not trigger])
 
 
@@ -300,6 +362,10 @@ def rename_trigger(environment: DdlEnvironment, node: ast.Rename) -> str:
     relation = _relation(environment, node.relation)
     names.require_owner(environment, relation)
     trigger = require_trigger(relation, node.object or "")
+    if trigger.parent and isinstance(relation, Table):
+        parent = environment.draft.catalog.table(relation.parent)
+        hint = f'Rename the trigger on the partitioned table "{parent.name}" instead.'
+        raise SqlError("0A000", f'cannot rename trigger "{trigger.name}" on table "{relation.name}"', hint=hint)
     if find_trigger(relation, node.new_name) not in (None, trigger):
         raise SqlError("42710", f'trigger "{node.new_name}" for relation "{relation.name}" already exists')
     change_trigger(environment, relation, trigger, name=node.new_name)

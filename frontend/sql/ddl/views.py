@@ -12,8 +12,10 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from frontend.errors import SqlError, unsupported
+from frontend.errors import SqlError
+from frontend.sql.binder.statement import StatementBinding
 from frontend.sql.binder.types import Types
+from frontend.sql.binder.updatable_views import require_checkable
 from frontend.sql.ddl import expressions, names
 from frontend.sql.ddl.columns import derived_collation, require_usage
 from frontend.sql.ddl.default_privileges import initial_acl
@@ -21,13 +23,12 @@ from frontend.sql.ddl.environment import as_generator
 from frontend.sql.ddl.options import VIEW_OPTIONS, checked_options
 from frontend.sql.ddl.renames import update_dependent_views
 from frontend.sql.parser import ast
+from frontend.sql.system_catalog import registry
 from frontend.types import oids
 from frontend.types.collations import C_COLLATIONS, collation_names
 from storage.catalog.objects import C_LOCALE, Column, View, is_temporary
 
 if TYPE_CHECKING:
-    from typing import Literal
-
     from frontend.sql.ddl.environment import DdlEnvironment
 
 
@@ -64,9 +65,9 @@ def create_view(environment: DdlEnvironment, node: ast.CreateView) -> str:
             raise names.not_a(old, "view")
     columns = _columns(environment, node, query)
     options = checked_options(node.options, VIEW_OPTIONS)
+    if node.check_option and "check_option" in options:
+        raise SqlError("22023", 'parameter "check_option" specified more than once')
     check_option = node.check_option or options.pop("check_option", "")
-    if check_option:
-        raise unsupported("WITH CHECK OPTION")
     if old is not None:
         _check_replacement(environment, old, columns)
     draft = environment.draft
@@ -80,7 +81,6 @@ def create_view(environment: DdlEnvironment, node: ast.CreateView) -> str:
         query=query.text,
         type=draft.new_oid(schema.oid) if old is None else old.type,
         array_type=draft.new_oid(schema.oid) if old is None else old.array_type,
-        check_option=_check_option(check_option),
         depends_on=query.relations,
         column_uses=query.column_uses,
         grouped_keys=query.grouped_keys,
@@ -94,13 +94,19 @@ def create_view(environment: DdlEnvironment, node: ast.CreateView) -> str:
         raise SqlError("42P17", f'infinite recursion detected in rules for relation "{old.name}"')
     if old is not None:
         update_dependent_views(environment, old, view.columns)
-    draft.put(view)
+    put_view(environment, view, check_option)
     draft.rely_on(schema.oid, *query.relations)
     return "CREATE VIEW"
 
 
-def _check_option(text: str) -> Literal["", "local", "cascaded"]:
-    return "local" if text == "local" else "cascaded" if text == "cascaded" else ""
+def put_view(environment: DdlEnvironment, view: View, check_option: str) -> None:
+    """Store a view with this CHECK OPTION, or with none. Raise 0A000 if it cannot have one."""
+    draft, context = environment.draft, environment.context
+    draft.put(msgspec.structs.replace(view, check_option=check_option))
+    if check_option:
+        binding = StatementBinding(draft.catalog, context.search_path, registry, context)
+        binding.row_security = False
+        require_checkable(binding, view)
 
 
 def _columns(environment: DdlEnvironment, node: ast.CreateView, query: expressions.BoundView) -> tuple[Column, ...]:

@@ -793,6 +793,14 @@ class PolicyCheck:
 
 
 @plan_node
+class ViewCheck:
+    """The WHERE clause of a view, which a row written through it must satisfy. FALSE or NULL raises 44000."""
+
+    condition: Expression
+    view: str
+
+
+@plan_node
 class BoundTrigger:
     """An enabled trigger. Its WHEN `condition` refers to OLD and NEW by these column ids, indexed like `row_ids`."""
 
@@ -833,7 +841,9 @@ class WriteTarget:
             rows are routed. `checked_later` and `referencing` then only tell whether any leaf has such constraints.
         routed_from: For such a leaf, the partitioned table. Errors show rows as that table's.
         partition_id: The column id by which RETURNING refers to the OID of the leaf that holds the row.
+        view_checks: The CHECK OPTION conditions over `row_ids`, innermost view first, applied to written rows.
         triggers: The enabled triggers for the statement's operations, in name order. They are compiled separately.
+            A partitioned table has the statement triggers, and its leaves have the row triggers.
         schema: The name of the table's schema, if it has such triggers.
     """
 
@@ -852,8 +862,14 @@ class WriteTarget:
     routed_from: Table | None = None
     partition_id: int = 0
     policies: tuple[PolicyCheck, ...] = ()
+    view_checks: tuple[ViewCheck, ...] = ()
     triggers: tuple[BoundTrigger, ...] = field(default=(), metadata={"evaluated": False})
     schema: str = ""
+
+    @property
+    def has_triggers(self) -> bool:
+        """Check whether the table or any of its leaves has triggers to fire."""
+        return bool(self.triggers) or any(leaf.triggers for leaf in self.leaves)
 
 
 @plan_node

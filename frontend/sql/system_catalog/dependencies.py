@@ -145,6 +145,9 @@ def _triggers(relation: Table | View) -> Iterator[Row]:
             yield (TRIGGER_OID, trigger.oid, 0, CLASS_OID, oid, 0, "a")
         for number in sorted(trigger.columns_used):
             yield (TRIGGER_OID, trigger.oid, 0, CLASS_OID, relation.oid, number, "n")
+        if trigger.parent:
+            yield (TRIGGER_OID, trigger.oid, 0, TRIGGER_OID, trigger.parent, 0, "P")
+            yield (TRIGGER_OID, trigger.oid, 0, CLASS_OID, relation.oid, 0, "S")
         if trigger.constraint is not None:
             yield (CONSTRAINT_OID, trigger.constraint.oid, 0, TRIGGER_OID, trigger.oid, 0, "i")
 

@@ -30,7 +30,7 @@ def _pg_trigger(context: Context, objects: Objects) -> Iterator[Row]:
         kind = trigger.per_row + sum([_TYPE_BITS[word] for word in (trigger.timing, *trigger.operations)])
         own = trigger.constraint
         yield (
-            trigger.oid, relation.oid, 0, trigger.name, trigger.function, kind, trigger.enabled, False,
+            trigger.oid, relation.oid, trigger.parent, trigger.name, trigger.function, kind, trigger.enabled, False,
             trigger.foreign_table, 0, own.oid if own else 0, bool(own and own.deferrable),
             bool(own and own.initially_deferred), len(trigger.arguments), list(trigger.columns),
             "".join([f"{text}\0" for text in trigger.arguments]).encode(), trigger.condition,

@@ -17,9 +17,7 @@ DELETE FROM joined;
 CREATE VIEW aggregated AS SELECT count(*) AS n, max(v) FROM base;
 SELECT * FROM aggregated;
 UPDATE aggregated SET n = 1;
--- diverges: WITH CHECK OPTION is not supported
 CREATE VIEW checked AS SELECT * FROM base WHERE id > 1 WITH CHECK OPTION;
--- diverges: WITH CHECK OPTION is not supported
 DROP VIEW checked;
 CREATE VIEW filtered AS SELECT * FROM base WHERE id > 1;
 INSERT INTO filtered VALUES (5, 'x');
