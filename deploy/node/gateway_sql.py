@@ -87,6 +87,7 @@ class GatewaySql(SqlPart):
         super().__init__(part, backend, limits, has_tls=has_tls)
         self.gateway.region_locks.frontier.hurry = partial(client.barrier, lambda _: None)
         self.gateway.usage.is_multi_region = client.is_multi_region
+        self.gateway.older_members = client.older_members
         self.gateway.slot_retention = SlotRetention(  # only to report the state of slots; the members enforce it
             self.gateway.slots, part.log, bytes_max=config.slot_bytes_max, retention_us=self.context.retention_us
         )

@@ -48,6 +48,7 @@ class MemberSql(SqlPart):
         gateway.region_locks.frontier.hurry = partial(replica.reads.barrier, lambda _: None)
         if config.members:
             gateway.usage.is_multi_region = replica.transport.is_multi_region
+            gateway.older_members = replica.transport.older_members
             self.cancel_elsewhere = replica.broadcast_note
         replica.on_note = self.registry.forwarded
         gateway.slot_retention = member.slot_retention = SlotRetention(

@@ -75,6 +75,9 @@ _ACKNOWLEDGEMENT = "next_node_idx"
 _RAFT_FRAME = b"\x00"
 _SIDE_FRAME = b"\x01"
 
+RECORD_FORMAT = 2
+"""The newest format of the records in events that this release can read. See `storage.catalog.formats`."""
+
 Message = dict[str, Any]
 
 
@@ -90,6 +93,7 @@ class Hello(msgspec.Struct, array_like=True):
         takes_region_messages: Always False now. If it were True, some earlier releases would send side messages that
             this one cannot decode.
         has_gateway: Whether the sender serves SQL and accepts channels. False from earlier releases.
+        record_format: The newest format of records that the sender can read (`RECORD_FORMAT`).
     """
 
     version: int
@@ -104,6 +108,7 @@ class Hello(msgspec.Struct, array_like=True):
     region: str = ""
     takes_region_messages: bool = False
     has_gateway: bool = False
+    record_format: int = 1
 
 
 class Welcome(msgspec.Struct, array_like=True):
@@ -197,6 +202,7 @@ async def dial(
     async with asyncio.timeout(_CONNECT_SECONDS_MAX):
         reader, writer = await environment.network.connect(peer.host, peer.port, tls)
     hello = Hello(PROTOCOL_VERSION, cluster, name, purpose, identity, region=region, has_gateway=has_gateway)
+    hello.record_format = RECORD_FORMAT
     if own_membership is not None:
         own = own_membership.peer
         hello.added, hello.host, hello.port, hello.witness = own_membership.added, own.host, own.port, own.witness
@@ -503,6 +509,14 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
     def has_gateway_at(self, name: str) -> bool:
         """Check whether a peer served SQL and accepted channels when it last connected to this node."""
         return name in self._hellos and self._hellos[name].has_gateway
+
+    def older_members(self) -> list[str]:
+        """Return the peers with a storage view that are not known to read `RECORD_FORMAT`.
+
+        These run an earlier release, or have not connected since this node started.
+        """
+        current = {name for name, hello in self._hellos.items() if hello.record_format >= RECORD_FORMAT}
+        return [peer.name for peer in self.peers if not peer.witness and peer.name not in current]
 
     def identity_of(self, name: str) -> int:
         """Return the directory identity from the peer's inbound connection, or 0 if there is no such connection."""

@@ -155,6 +155,11 @@ class JournalClient:
         """Check whether any member is known to be in another region than this node."""
         return any(region not in ("", self.endpoint.region) for _, region in self.status.members)
 
+    def older_members(self) -> list[str]:
+        """Return the members that are not known to read this release's records (`journal.raft.transport`)."""
+        names = self.status.older_members
+        return [peer.name for peer, _ in self.status.members if not peer.witness] if names is None else names
+
     def now_us(self) -> int:
         """Return a timestamp from this host's clock that is later than every event that the subscriber has."""
         self.clock.observe(self.frontier.commit_ts)

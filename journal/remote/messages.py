@@ -69,6 +69,7 @@ class Status(msgspec.Struct, array_like=True):
         first_position: The oldest position in its event log.
         members: Each member with its region, or "" if that is not known yet.
         entry_bytes_max, transaction_bytes_max, bulk_keys_max: As in `journal.settings.ReplicaSettings`.
+        older_members: As in `journal.raft.transport`. None from a release that is itself older.
     """
 
     is_ready: bool
@@ -82,6 +83,7 @@ class Status(msgspec.Struct, array_like=True):
     entry_bytes_max: int
     transaction_bytes_max: int
     bulk_keys_max: int
+    older_members: list[str] | None = None
 
 
 class Read(msgspec.Struct, array_like=True):

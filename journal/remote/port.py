@@ -133,6 +133,7 @@ class MemberPort:
             settings.entry_bytes_max,
             settings.transaction_bytes_max,
             settings.bulk_keys_max,
+            transport.older_members(),
         )
 
     def _closed_us(self) -> int:
