@@ -46,6 +46,8 @@ class Switches:
             rows. A window or WITH query that stops early is not volatile and locks no rows.
         repeated_limits: a LIMIT, or a bound on a rank, also cuts the arms of UNION ALL and the input of a window. The
             skipped rows cannot affect the first ones, and computing them has no effects.
+        partition_pruning: a scan of a partitioned table skips partitions, when it is planned or each time it starts.
+            Their bounds contradict a comparison of the partition key with a value that is not volatile.
         primary_key_scans: read a key or a range of the primary key that rows are stored under. The compared values do
             not depend on the row and are not volatile.
         index_scans: the same through a B-tree index. It is valid, and the conditions include its predicate.
@@ -58,6 +60,8 @@ class Switches:
         implied_predicates: a partial index serves conditions that do not repeat its predicate. They imply it.
         inverted_index_scans: a GIN index proposes rows. Its operator class knows the operator; the condition is tested
             again.
+        skipped_rechecks: a text search by an expression index does not compute the expression again. The query has only
+            & and | of lexemes without weights, and all their posting lists were read.
         or_scans: an OR reads the union of several paths. Each arm has a path; the condition is tested again.
         ordered_scans: an index supplies a sort order. Directions and NULL placement agree, forward or in reverse.
         incremental_sort: under a LIMIT, a sort stops reading early. The input is ordered by the leading sort keys.
@@ -170,6 +174,7 @@ class Switches:
     repeated_limits: bool = True
 
     # Access paths
+    partition_pruning: bool = True
     primary_key_scans: bool = True
     index_scans: bool = True
     list_scans: bool = True
@@ -178,6 +183,7 @@ class Switches:
     compound_bounds: bool = True
     implied_predicates: bool = True
     inverted_index_scans: bool = True
+    skipped_rechecks: bool = True
     or_scans: bool = True
     ordered_scans: bool = True
     incremental_sort: bool = True

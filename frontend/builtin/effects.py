@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
+from frontend.builtin.lookup import is_routine
 from frontend.builtin.procs import Proc, proc_by_oid
 
 WITH_EFFECTS = frozenset({
@@ -40,7 +41,10 @@ WITHOUT_EFFECTS = frozenset({
     "current_query", "currval", "inet_client_addr", "inet_client_port", "lastval", "pg_advisory_unlock",
     "pg_advisory_unlock_all", "pg_advisory_unlock_shared", "pg_listening_channels", "pg_trgm.set_limit", "set_config",
     "sys.current_session_id", "system_user",
+    # The query that these run is checked when it is planned.
+    "ts_rewrite", "ts_stat",
     # Reading the state of the node. The functions named pg_stat_get_… belong here too.
+    "pg_collation_actual_version", "pg_database_collation_actual_version",
     "pg_blocking_pids", "pg_control_checkpoint", "pg_control_system", "pg_current_wal_flush_lsn",
     "pg_current_wal_insert_lsn", "pg_current_wal_lsn", "pg_database_size", "pg_hba_file_rules",
     "pg_ident_file_mappings", "pg_indexes_size", "pg_is_in_recovery", "pg_is_wal_replay_paused", "pg_jit_available",
@@ -59,8 +63,11 @@ def is_declared_harmless(proc: Proc) -> bool:
 
 
 def first_with_effects(functions: Iterable[int], *, is_rollback_only: bool = False) -> str | None:
-    """Return "name()" for one of these functions (pg_proc OIDs) that may have effects, or None if none may."""
-    for proc in map(proc_by_oid, sorted(functions)):
+    """Return "name()" for one of these functions (pg_proc OIDs) that may have effects, or None if none may.
+
+    User-defined routines are ignored, because each statement and expression in their bodies is checked.
+    """
+    for proc in [proc_by_oid(oid) for oid in sorted(functions) if not is_routine(oid)]:
         if is_rollback_only and proc.name in ("nextval", "setval"):  # such a session has private sequences
             continue
         if proc.name in WITH_EFFECTS or (proc.volatility == "v" and not is_declared_harmless(proc)):

@@ -50,6 +50,11 @@ IDENTITY_VALUE = "identity nextval(regclass)"
 It corresponds to PostgreSQL's NextValueExpr and cannot be called from SQL.
 """
 
+COLLATION_KEY = "collation_key(anyelement)"
+"""The pseudo-function that gives a value's key under a collation (`frontend.sql.binder.collations`)."""
+COLLATION_KEYS = f"{COLLATION_KEY} of each element"
+
+Implementation = TypeVar("Implementation")
 Function = TypeVar("Function", bound=Callable[..., Any])
 
 
@@ -78,7 +83,8 @@ class ScalarImplementation:
     @property
     def may_return_null(self) -> bool:
         """Check whether non-NULL arguments can produce NULL, based on the mypy-checked return annotation."""
-        return "None" in str(getattr(self.call, "__annotations__", {}).get("return", ""))
+        call = getattr(self.call, "func", self.call)  # of a partial
+        return "None" in str(getattr(call, "__annotations__", {}).get("return", ""))
 
 
 class Accumulator(Protocol):
@@ -150,10 +156,51 @@ class SetReturningImplementation:
     blocking: bool = False
 
 
-SCALARS: dict[str, ScalarImplementation] = {}
-AGGREGATES: dict[str, AggregateImplementation] = {}
+_WITH_COLLATOR: dict[str, Any] = {}
+
+
+class _Implementations(dict[str, Implementation]):
+    """Implementations by signature. A lookup also finds those of `collated_signature`, which iteration leaves out."""
+
+    def __init__(self, kind: type[Implementation]) -> None:
+        self._kind = kind
+
+    def __missing__(self, signature: str) -> Implementation:
+        found = _WITH_COLLATOR.get(signature)
+        if not isinstance(found, self._kind):
+            raise KeyError(signature)
+        return found
+
+    def get(self, signature: str) -> Implementation | None:  # type: ignore[override]
+        """Return the implementation with this signature, or None."""
+        try:
+            return self[signature]
+        except KeyError:
+            return None
+
+
+SCALARS = _Implementations(ScalarImplementation)
+AGGREGATES = _Implementations(AggregateImplementation)
 WINDOWS: dict[str, WindowFunction] = {}
-SET_RETURNING: dict[str, SetReturningImplementation] = {}
+SET_RETURNING = _Implementations(SetReturningImplementation)
+
+COLLATED: dict[str, Callable[[Any, int], Any]] = {}
+"""The functions that depend on the collation (`frontend.sql.functions.collated`)."""
+
+
+def collated_signature(signature: str, collator: object, type_oid: int) -> str:
+    """Return the signature under which a function in `COLLATED` is implemented for a collator and argument type.
+
+    The implementation is registered on first use, so everything that looks up a call by its signature finds it. If the
+    collator makes no difference, the result is `signature` itself.
+    """
+    collated = f"{signature} for {type_oid} with {collator!r}"
+    if collated not in _WITH_COLLATOR:
+        implementation = COLLATED[signature](collator, type_oid)
+        if implementation is None:
+            return signature
+        _WITH_COLLATOR[collated] = implementation
+    return collated
 
 
 def scalar(

@@ -19,7 +19,9 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
     from contextlib import AbstractContextManager
 
+    from frontend.evaluation.routines import Routines
     from frontend.evaluation.system_information import SystemInformation
+    from frontend.evaluation.trigger_data import TriggerData
     from storage.catalog.catalog import Catalog
 
 
@@ -73,10 +75,10 @@ class Context(Protocol):
         or at an older snapshot.
         """
 
-    def acting_as(self, role: int, schema: str) -> AbstractContextManager[None]:
+    def acting_as(self, role: int, schema: str = "") -> AbstractContextManager[None]:
         """Return a context manager that switches to `role` and searches `schema` before all other schemas.
 
-        Objects that a statement creates inside the context belong to `role`.
+        Objects that a statement creates inside the context belong to `role`, and SET ROLE is refused.
         """
 
     @property
@@ -93,6 +95,10 @@ class Context(Protocol):
 
     @property
     def database_name(self) -> str: ...
+
+    @property
+    def firing(self) -> list[TriggerData | None]:
+        """Return the stack of triggers whose functions are running, outermost first. None is a foreign key action."""
 
     @property
     def backend_pid(self) -> int: ...
@@ -155,6 +161,13 @@ class Context(Protocol):
     @property
     def system(self) -> SystemInformation:
         """Return the runtime state that the system catalog shows, such as settings, sessions, and sizes."""
+
+    def overridden(self, settings: Sequence[tuple[str, str]]) -> AbstractContextManager[None]:
+        """Return a context manager that applies the SET clauses of a routine."""
+
+    @property
+    def routines(self) -> Routines:
+        """Return the part of the session that runs user-defined routines."""
 
     def notice(
         self,

@@ -93,6 +93,30 @@ class Field(msgspec.Struct, frozen=True, array_like=True):
     dropped: bool = False
 
 
+class Locale(msgspec.Struct, frozen=True, array_like=True):
+    """The rules for comparing text and for mapping its case. `frontend.types.collators` implements them.
+
+    Attributes:
+        collate, ctype: LC_COLLATE and LC_CTYPE, as an operating system names them.
+        icu: An ICU locale. If set, it applies instead of those two.
+        rules: Additional ICU collation rules.
+        is_deterministic: Only identical texts are equal.
+        folding: For citext, the name of the locale that converts values to lowercase before they are compared.
+        version: The ICU version that computed the index keys, or "" if the order is that of the bytes.
+    """
+
+    collate: str = "C"
+    ctype: str = "C"
+    icu: str = ""
+    rules: str = ""
+    is_deterministic: bool = True
+    folding: str = ""
+    version: str = ""
+
+
+C_LOCALE = Locale()
+
+
 class Column(msgspec.Struct, frozen=True, kw_only=True):
     """A column of a table or view, or an attribute of a composite type.
 
@@ -107,6 +131,7 @@ class Column(msgspec.Struct, frozen=True, kw_only=True):
             type's default.
         fields: The attributes of the column's composite type, also for an array of or a domain over such a type. ALTER
             TYPE keeps them current.
+        locale: What `collation` means for a table's row keys. None if they hold the value's own bytes.
     """
 
     number: int
@@ -128,9 +153,10 @@ class Column(msgspec.Struct, frozen=True, kw_only=True):
     compressed: str = ""
     options: dict[str, str] = {}
     fields: tuple[Field, ...] = ()
+    locale: Locale | None = None
 
 
-IndexMethod = Literal["btree", "hash", "gin", "gist", "spgist", "brin"]
+IndexMethod = Literal["btree", "hash", "gin", "gist", "spgist", "hnsw", "ivfflat", "brin"]
 IndexStructure = Literal["", "inverted", "none"]
 
 
@@ -139,6 +165,7 @@ class KeyPart(msgspec.Struct, frozen=True, kw_only=True):
 
     Attributes:
         collation: OID of the collation given with COLLATE, or 0 if it is the column's or the type's own.
+        locale: The locale by which the keys are ordered. None if they hold the value's own bytes.
     """
 
     number: int
@@ -149,6 +176,7 @@ class KeyPart(msgspec.Struct, frozen=True, kw_only=True):
     nulls_first: bool = False
     operator_class: str | None = None
     collation: int = 0
+    locale: Locale | None = None
 
 
 class Index(Record, frozen=True, kw_only=True, tag="index"):
@@ -169,6 +197,8 @@ class Index(Record, frozen=True, kw_only=True, tag="index"):
         method: The access method given with USING. All but gin are B-trees, unless `structure` says otherwise.
         structure: "inverted" for an index that is stored like a GIN index although its method is another. "none" for
             an index without entries, which only exists in the catalog because no structure would speed its queries up.
+        operators: For the index of an exclusion constraint, the operator of each key part.
+        parent: OID of the partitioned table's index that this index of a partition is attached to, or 0.
     """
 
     schema: int
@@ -187,6 +217,21 @@ class Index(Record, frozen=True, kw_only=True, tag="index"):
     immediate: bool = True
     method: IndexMethod = "btree"
     structure: IndexStructure = ""
+    operators: tuple[str, ...] = ()
+    parent: int = 0
+
+    @property
+    def entry_order(self) -> list[int]:
+        """Return the places of the key parts in the order in which entries hold them.
+
+        In the index of an exclusion constraint, the parts that are compared with = come first.
+        """
+        return sorted(range(len(self.key)), key=lambda place: self.operators[place : place + 1] != ("=",))
+
+    @property
+    def is_searchable(self) -> bool:
+        """Check whether the index is a B-tree whose entries are sorted by `key`."""
+        return self.is_ordered and (not self.operators or self.entry_order == [*range(len(self.key))])
 
     @property
     def is_inverted(self) -> bool:
@@ -223,15 +268,17 @@ class Index(Record, frozen=True, kw_only=True, tag="index"):
 class Constraint(msgspec.Struct, frozen=True, kw_only=True):
     """A table constraint.
 
-    `kind` is p (primary key), u (unique), c (check) or f (foreign key). NOT NULL is stored on the column instead.
+    `kind` is p (primary key), u (unique), c (check), f (foreign key), x (exclusion) or t (constraint trigger, stored in
+    its `Trigger`). NOT NULL is stored on the column instead. The `columns` of a check or exclusion constraint are all
+    those that it reads.
     """
 
     oid: int
     name: str
-    kind: Literal["p", "u", "c", "f"]
+    kind: Literal["p", "u", "c", "f", "x", "t"]
     columns: tuple[int, ...] = ()
     expression: str | None = None
-    index: int = 0  # OID of the backing index for p and u, or of the referenced index for f
+    index: int = 0  # OID of the backing index for p, u and x, or of the referenced index for f
     foreign_table: int = 0
     foreign_columns: tuple[int, ...] = ()
     on_update: Literal["a", "r", "c", "n", "d"] = "a"
@@ -242,6 +289,7 @@ class Constraint(msgspec.Struct, frozen=True, kw_only=True):
     initially_deferred: bool = False
     validated: bool = True
     no_inherit: bool = False
+    parent: int = 0  # in a partition, OID of the partitioned table's constraint that this one is a copy of
     comment: str | None = None
 
 
@@ -269,6 +317,72 @@ class Policy(msgspec.Struct, frozen=True, kw_only=True):
     comment: str | None = None
 
 
+class Trigger(msgspec.Struct, frozen=True, kw_only=True):
+    """A trigger of a table or view.
+
+    Attributes:
+        function: pg_proc OID of a routine or of a built-in trigger function.
+        operations: Some of "INSERT", "DELETE", "UPDATE" and "TRUNCATE", in this order.
+        columns: Attribute numbers of UPDATE OF.
+        condition, condition_columns: Canonical SQL text of WHEN, and the attribute numbers that it names.
+        old_table, new_table: The names of the transition tables, or "".
+        enabled: As in pg_trigger.tgenabled: O unless session_replication_role is replica, R only then, A always,
+            D never.
+        constraint, foreign_table: A constraint trigger's constraint, and the OID of the table named by its FROM.
+    """
+
+    oid: int
+    name: str
+    function: int
+    timing: Literal["BEFORE", "AFTER", "INSTEAD OF"]
+    operations: tuple[str, ...]
+    per_row: bool = False
+    columns: tuple[int, ...] = ()
+    condition: str | None = None
+    condition_columns: tuple[int, ...] = ()
+    arguments: tuple[str, ...] = ()
+    old_table: str = ""
+    new_table: str = ""
+    enabled: str = "O"
+    constraint: Constraint | None = None
+    foreign_table: int = 0
+    comment: str | None = None
+
+    @property
+    def columns_used(self) -> set[int]:
+        """Return the attribute numbers of the columns that the trigger depends on."""
+        return {*self.columns, *self.condition_columns}
+
+
+class PartitionKey(msgspec.Struct, frozen=True, kw_only=True):
+    """The PARTITION BY clause of a table. `strategy` is r (range), l (list) or h (hash)."""
+
+    strategy: Literal["r", "l", "h"]
+    parts: tuple[KeyPart, ...]
+
+
+MINVALUE, MAXVALUE = -1, 1
+
+
+class Partition(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """One partition of a table, with its bound. Values are encoded by `rows.encode_value`.
+
+    Attributes:
+        table: OID of the partition.
+        values: The values of a list partition.
+        low, high: The bounds of a range partition, with a value, `MINVALUE` or `MAXVALUE` for each part of the key.
+        modulus, remainder: The bound of a hash partition.
+    """
+
+    table: int
+    is_default: bool = False
+    values: tuple[bytes, ...] = ()
+    low: tuple[bytes | int, ...] = ()
+    high: tuple[bytes | int, ...] = ()
+    modulus: int = 0
+    remainder: int = 0
+
+
 class Table(Record, frozen=True, kw_only=True, tag="table"):
     """A table.
 
@@ -286,11 +400,17 @@ class Table(Record, frozen=True, kw_only=True, tag="table"):
         constraints: Ordered by name.
         referenced_by: OIDs of the tables with foreign keys that reference this table.
         policies: Ordered by name. They apply if `row_security` is on, and to the owner too if it is forced.
+        triggers: Ordered by name.
+        disabled_constraints: OIDs of the foreign keys, from or to this table, that its writers ignore because of
+            DISABLE TRIGGER ALL.
         clustered_on: As set by ALTER TABLE, kept for display only.
         replica_identity: How CDC consumers identify a changed row, as in pg_class.relreplident: d the primary key, n
             nothing, f the whole row, i the key of `replica_index` (which may have been dropped since).
         unlogged: As set by CREATE TABLE or ALTER TABLE, kept for display only.
         on_commit: The ON COMMIT action of a temporary table.
+        partition_key: Set for a partitioned table. Its own storage and indexes stay empty.
+        partitions: In the order of their bounds, with the default partition last.
+        parent: OID of the table that this one is a partition of, or 0. Columns correspond by name.
     """
 
     schema: int
@@ -307,12 +427,22 @@ class Table(Record, frozen=True, kw_only=True, tag="table"):
     row_security: bool = False
     row_security_forced: bool = False
     policies: tuple[Policy, ...] = ()
+    triggers: tuple[Trigger, ...] = ()
+    disabled_constraints: tuple[int, ...] = ()
     clustered_on: int = 0
     replica_identity: str = "d"
     replica_index: int = 0
     generation: int = 0
     unlogged: bool = False
     on_commit: Literal["", "delete rows", "drop"] = ""
+    partition_key: PartitionKey | None = None
+    partitions: tuple[Partition, ...] = ()
+    parent: int = 0
+
+    @property
+    def all_constraints(self) -> list[Constraint]:
+        """Return `constraints`, followed by those of constraint triggers."""
+        return [*self.constraints, *[each.constraint for each in self.triggers if each.constraint is not None]]
 
     @property
     def primary_key(self) -> Constraint | None:
@@ -342,6 +472,11 @@ class View(Record, frozen=True, kw_only=True, tag="view"):
     column_uses: tuple[tuple[int, int], ...] = ()  # (relation OID, attribute number) of the columns its query reads
     grouped_keys: tuple[int, ...] = ()  # OIDs of the primary keys that allow the query to select ungrouped columns
     options: dict[str, str] = {}
+    triggers: tuple[Trigger, ...] = ()  # ordered by name
+
+    def has_instead_trigger(self, operation: str) -> bool:
+        """Check whether an INSTEAD OF trigger performs `operation`: "INSERT", "UPDATE" or "DELETE"."""
+        return any(each.timing == "INSTEAD OF" and operation in each.operations for each in self.triggers)
 
 
 class MaterializedView(Table, frozen=True, kw_only=True, tag="materialized view"):
@@ -480,6 +615,7 @@ class Database(Record, frozen=True, kw_only=True, tag="database"):
         settings: Defaults for all sessions in the database.
         default_settings: Defaults for all databases (ALTER ROLE ALL), with the lowest precedence. They are stored in
             the record of `postgres`.
+        locale: The locale of the collation "default".
     """
 
     connection_limit: int = -1
@@ -490,6 +626,7 @@ class Database(Record, frozen=True, kw_only=True, tag="database"):
 
     builtin_acls: tuple[BuiltinAcl, ...] = ()
     default_acls: tuple[DefaultAcl, ...] = ()
+    locale: Locale = C_LOCALE
 
 
 class PublishedRelation(msgspec.Struct, frozen=True, kw_only=True):
@@ -519,7 +656,7 @@ class Publication(Record, frozen=True, kw_only=True, tag="publication"):
 
     Attributes:
         all_tables: Publish every table, including future ones. `tables` and `schemas` are then empty.
-        via_root: As given in the statement, kept for display only because there are no partitions.
+        via_root: Publish the changes of a partition as changes of its topmost published ancestor.
         tables, schemas: In the order in which they were added.
         database: OID of the database that contains the publication.
     """
@@ -675,6 +812,27 @@ class SchemaMember(Record, frozen=True, kw_only=True):
         return None
 
 
+class ExtendedStatistics(SchemaMember, frozen=True, kw_only=True, tag="statistics object"):
+    """The definition given in CREATE STATISTICS. It is kept for display and dumps; the planner does not use it.
+
+    Attributes:
+        numbers, expressions: The attribute numbers of the columns in ascending order, and canonical SQL texts.
+        kinds: Letters as in pg_statistic_ext.stxkind: d (ndistinct), f (dependencies) and m (mcv).
+    """
+
+    table: int
+    numbers: tuple[int, ...]
+    expressions: tuple[str, ...]
+    kinds: str
+    target: int = -1
+
+
+class Collation(SchemaMember, frozen=True, kw_only=True, tag="collation"):
+    """A collation: a name for a locale."""
+
+    locale: Locale
+
+
 class Parameter(msgspec.Struct, frozen=True, kw_only=True):
     """A parameter of a routine.
 
@@ -746,6 +904,26 @@ class Routine(SchemaMember, frozen=True, kw_only=True, tag="routine"):
         return tuple([parameter.type for parameter in self.inputs])
 
 
+class TextSearchDictionary(SchemaMember, frozen=True, kw_only=True, tag="text search dictionary"):
+    """A text search dictionary: the name of a template, and its options by their names in lower case."""
+
+    template: str
+    options: dict[str, str] = {}
+
+
+class TextSearchConfiguration(SchemaMember, frozen=True, kw_only=True, tag="text search configuration"):
+    """A text search configuration. `mappings` has (token type, OIDs of the dictionaries to try), by token type."""
+
+    mappings: tuple[tuple[int, tuple[int, ...]], ...] = ()
+
+    @property
+    def dictionaries(self) -> set[int]:
+        """Return the OIDs of all dictionaries that the configuration uses."""
+        return {oid for _, dictionaries in self.mappings for oid in dictionaries}
+
+
+TextSearchObject = TextSearchDictionary | TextSearchConfiguration
+
 CatalogObject = (
     Schema
     | Table
@@ -753,12 +931,15 @@ CatalogObject = (
     | View
     | Index
     | Sequence
+    | TextSearchObject
     | Role
     | Database
     | Publication
     | UserType
     | Extension
     | Routine
+    | Collation
+    | ExtendedStatistics
 )
 Relation = Table | View | Index | Sequence
 

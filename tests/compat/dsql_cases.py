@@ -12,6 +12,7 @@ FIXTURE = (
     "CREATE TABLE t (id int PRIMARY KEY, n int NOT NULL, s text, b bytea, j jsonb, js json, i interval, z timetz)",
     "CREATE TABLE bare (n bigint NOT NULL, g bigint GENERATED ALWAYS AS (n + 1) STORED, CONSTRAINT c CHECK (n > 0))",
     "CREATE TABLE child (id int PRIMARY KEY, t int CONSTRAINT fk REFERENCES t ON DELETE CASCADE)",
+    *["CREATE STATISTICS ON n, g FROM bare"] * 5,
     "CREATE VIEW v AS SELECT id FROM t",
     "CREATE SEQUENCE q CACHE 1",
     "CREATE DOMAIN d AS int",
@@ -75,6 +76,8 @@ REFUSED = [
                 "CREATE MATERIALIZED VIEW x AS TABLE t"),
     *_statement("CreatePolicy", "CREATE POLICY p ON t USING (true)"),
     *_statement("CompositeType", "CREATE TYPE x AS (a int)"),
+    *_statement("Define", 'CREATE COLLATION x FROM "C"'),
+    *_statement("AlterCollation", 'ALTER COLLATION "C" REFRESH VERSION'),
     *_statement("CreateRange", "CREATE TYPE x AS RANGE (subtype = int)"),
     *_statement("CreatePublication", "CREATE PUBLICATION p FOR ALL TABLES"),
     *_statement("Createdb", "CREATE DATABASE x"),
@@ -90,7 +93,9 @@ REFUSED = [
     *_unsupported("DO with language plpgsql not supported", "DO $$ BEGIN END $$"),
     *_unsupported("CREATE TRIGGER not supported", "CREATE TRIGGER x BEFORE INSERT ON t EXECUTE FUNCTION f()",
                   is_supported=False),
-    *_unsupported("PROCEDURE is not supported", "CREATE PROCEDURE p() LANGUAGE sql AS ''", is_supported=False),
+    *_unsupported("PROCEDURE is not supported", "CREATE PROCEDURE p() LANGUAGE sql AS ''"),
+    *_unsupported("CREATE FUNCTION with language plpgsql not supported",
+                  "CREATE FUNCTION f() RETURNS void LANGUAGE plpgsql AS 'BEGIN END'"),
     *_unsupported("DEALLOCATE with a name not supported", "DEALLOCATE p", is_supported=False),
     *_unsupported("unsupported VACUUM statement", "VACUUM t"),
     *_unsupported("unsupported ANALYZE statement", "ANALYZE", "ANALYZE t (n)"),
@@ -128,7 +133,7 @@ REFUSED = [
     *_unsupported("function pg_try_advisory_lock not supported", "SELECT * FROM pg_try_advisory_lock(1)"),
     *_unsupported("function pg_notify not supported", "SELECT pg_notify('c', '')"),
     Refused("CREATE TABLE x (id uuid DEFAULT uuidv7())", "42883", "function uuidv7 does not exist"),
-    Refused("SELECT to_tsvector('english', 'a')", "42704", 'text search configuration "english" does not exist', False),
+    Refused("SELECT to_tsvector('english', 'a')", "42704", 'text search configuration "english" does not exist'),
     Refused("SELECT sys.wait_for_job(s) FROM t WHERE false", "42809", "sys.wait_for_job(text) is a procedure"),
     # Tables
     *_unsupported("TEMPORARY or TEMP table not supported for CREATE TABLE", "CREATE TEMP TABLE x (a int)",
@@ -148,8 +153,8 @@ REFUSED = [
     *[
         Refused(f"CREATE TABLE x (a {name})", "0A000", f"datatype {name} not supported", is_supported)
         for is_supported, names in (
-            (True, ("text[]", "integer[]", "inet", "cidr", "macaddr", "int4range", "bit", "pg_lsn")),
-            (False, ("money", "xml", "point", "tsvector")),
+            (True, ("text[]", "integer[]", "inet", "cidr", "macaddr", "int4range", "bit", "pg_lsn", "tsvector")),
+            (False, ("money", "xml", "point")),
         )
         for name in names
     ],
@@ -190,6 +195,9 @@ REFUSED = [
     *_unsupported("datatype bytea is not supported in a key", "CREATE TABLE x (a bytea PRIMARY KEY)"),
     Refused(_key(9), "54011", "more than 8 column keys in an index are not supported"),
     Refused(f"CREATE TABLE x ({_columns(25, 'UNIQUE')})", "54000", "more than 24 indexes per table are not allowed"),
+    Refused(
+        "CREATE STATISTICS ON n, g FROM bare", "54000", "more than 5 extended statistics per table are not allowed"
+    ),  # fmt: skip
     Refused("CREATE TABLE x (a varchar(2001) PRIMARY KEY)", "54000", "key size greater than 2000 bytes not supported"),
     # Sequences
     *_unsupported(f"CREATE SEQUENCE {_CACHE}", "CREATE SEQUENCE x"),

@@ -43,6 +43,11 @@ CREATE TABLE purchase (
     note char(10) DEFAULT 'none',
     UNIQUE (customer, placed)
 );
+CREATE TABLE visit (day date PRIMARY KEY, customer bigint REFERENCES customer) PARTITION BY RANGE (day);
+CREATE TABLE visit_old PARTITION OF visit FOR VALUES FROM (MINVALUE) TO ('2020-01-01');
+CREATE TABLE visit_new PARTITION OF visit DEFAULT;
+CREATE STATISTICS visit_both (ndistinct) ON day, customer FROM visit;
+CREATE TABLE stay (days daterange, EXCLUDE USING gist (days WITH &&));
 CREATE INDEX purchase_placed ON purchase (placed DESC NULLS LAST, total);
 CREATE INDEX purchase_lower ON purchase (lower(note)) WHERE total > 10;
 CREATE UNIQUE INDEX purchase_including ON purchase (customer, id) INCLUDE (total);
@@ -52,6 +57,10 @@ CREATE TABLE letter (id int PRIMARY KEY, owner name, body text);
 ALTER TABLE letter ENABLE ROW LEVEL SECURITY;
 ALTER TABLE letter FORCE ROW LEVEL SECURITY;
 CREATE POLICY own ON letter USING (owner = current_user) WITH CHECK (length(body) < 10);
+CREATE TRIGGER same BEFORE UPDATE ON letter FOR EACH ROW WHEN (OLD.id > 1) \
+EXECUTE FUNCTION suppress_redundant_updates_trigger();
+CREATE TRIGGER off BEFORE UPDATE OF body ON letter FOR EACH ROW EXECUTE FUNCTION suppress_redundant_updates_trigger();
+ALTER TABLE letter DISABLE TRIGGER off;
 CREATE POLICY few ON letter AS RESTRICTIVE FOR SELECT TO postgres USING (id < 100);
 CREATE VIEW recent AS SELECT id, total FROM purchase;
 CREATE VIEW busy AS SELECT customer, count(*) AS purchases FROM purchase GROUP BY customer;
@@ -126,7 +135,7 @@ DESCRIPTIONS = [
     r"\d+ purchase_lower", r"\d+ purchase_including", r"\df", r"\df lower",
     r"\dT", r"\dC", r"\dd", r"\dD", r"\db", r"\dc", r"\dE", r"\dm", r"\dO C", r"\des", r"\dew",
     r"\det", r"\deu", r"\dy", r"\dRp", r"\dRs", r"\dX", r"\drds", r"\ddp", r"\dA", r"\dAc btree int4", r"\sv recent",
-    r"\dP", r"\drg psql*",
+    r"\dP", r"\drg psql*", r"\d+ visit", r"\d+ visit_old", r"\d visit_new", r"\d+ visit_pkey", r"\d stay",
 ]  # fmt: skip
 
 

@@ -39,12 +39,7 @@ REFUSED: dict[str, list[str]] = {
         "SEARCH DEPTH FIRST BY n SET o SELECT * FROM r",
     ],
     "`WITH CHECK OPTION` on views": ["CREATE VIEW page_v AS SELECT * FROM page_t WHERE a > 1 WITH CHECK OPTION"],
-    "Databases with an encoding other than UTF8 or a locale other than `C`": [
-        "CREATE DATABASE page_d ENCODING 'LATIN1'",
-        "CREATE DATABASE page_d LOCALE 'en_US.UTF-8'",
-        "CREATE DATABASE page_d LC_COLLATE 'de_DE.UTF-8'",
-        "CREATE DATABASE page_d LOCALE_PROVIDER icu",
-    ],
+    "Databases with an encoding other than UTF8": ["CREATE DATABASE page_d ENCODING 'LATIN1'"],
     "Deferrable primary keys": ["CREATE TABLE x (a int PRIMARY KEY DEFERRABLE)"],
     "Parameters in `ON CONFLICT … WHERE` that choose among several partial indexes": [
         "CREATE TABLE page_u (a int); CREATE UNIQUE INDEX ON page_u (a) WHERE a > 1; "
@@ -71,23 +66,18 @@ REFUSED: dict[str, list[str]] = {
         "COMMENT ON COLUMN pg_am.oid IS 'x'",
         "REINDEX TABLE pg_am",
     ],
-    "Locale-based collations": [f"SELECT 'a' COLLATE \"{name}\"" for name in ("C.utf8", "de_DE", "und-x-icu")],
-    "`jsonpath`": ["SELECT '$.a'::jsonpath"],
-    "Triggers": ["CREATE TRIGGER x BEFORE INSERT ON page_t FOR EACH ROW EXECUTE FUNCTION f()"],
-    "In `DO`: variables, loops, `RETURN`, `RAISE … USING`, `RAISE` with a condition name, and transaction control": [
-        "DO $$ DECLARE i int; BEGIN i := 1; END $$",
-        "DO $$ BEGIN FOR i IN 1..3 LOOP NULL; END LOOP; END $$",
-        "DO $$ BEGIN RETURN; END $$",
-        "DO $$ BEGIN RAISE NOTICE 'x' USING HINT = 'y'; END $$",
-        "DO $$ BEGIN RAISE division_by_zero; END $$",
-        "DO $$ BEGIN COMMIT; END $$",
+    "Range types over text with a collation other than `C`": [
+        "CREATE TYPE x AS RANGE (subtype = text, collation = unicode)"
     ],
-    "User-defined functions and procedures": [
-        "CREATE FUNCTION f() RETURNS int LANGUAGE sql AS 'SELECT 1'",
-        "CREATE PROCEDURE p() LANGUAGE sql AS 'SELECT 1'",
+    "Event triggers": ["CREATE EVENT TRIGGER x ON ddl_command_start EXECUTE FUNCTION f()"],
+    "Functions in languages other than SQL and PL/pgSQL, and [a few features of routines](routines.md#not-supported)": [
+        "CREATE FUNCTION f(int) RETURNS int LANGUAGE internal AS 'int4abs'",
+        "CREATE FUNCTION f() RETURNS int LANGUAGE sql WINDOW AS 'SELECT 1'",
+        "CREATE FUNCTION f() RETURNS int LANGUAGE sql SET role = postgres AS 'SELECT 1'",
+        "CREATE AGGREGATE page_a (int ORDER BY int) (SFUNC = int4pl, STYPE = int)",
+        "DO $$ BEGIN COPY page_t TO STDOUT; END $$",
     ],
-    "User-defined aggregates, operators and casts": [
-        "CREATE AGGREGATE page_a (int) (SFUNC = int4pl, STYPE = int)",
+    "User-defined operators and casts": [
         "CREATE OPERATOR === (FUNCTION = int4eq, LEFTARG = int, RIGHTARG = int)",
         "CREATE CAST (int AS text) WITH INOUT",
     ],
@@ -102,7 +92,6 @@ REFUSED: dict[str, list[str]] = {
         "SELECT pg_read_file('x')",
         "SELECT pg_ls_dir('.')",
     ],
-    "Table partitioning": ["CREATE TABLE p (a int) PARTITION BY RANGE (a)"],
     "Table inheritance": ["CREATE TABLE i () INHERITS (page_t)"],
     "User-defined base types": ["CREATE TYPE b (INPUT = f, OUTPUT = g)"],
     "Columns of a table's row type": ["CREATE TABLE x (a page_t)"],
@@ -111,9 +100,17 @@ REFUSED: dict[str, list[str]] = {
     "Extensions other than those [listed below](#extensions)": ["CREATE EXTENSION postgis", "CREATE EXTENSION ltree"],
     "Large objects": ["SELECT lo_create(0)"],
     "Two-phase commit (`PREPARE TRANSACTION`)": ["BEGIN; PREPARE TRANSACTION 'x'"],
-    "Full-text search": ["SELECT to_tsvector('a b')"],
+    "Text search parsers and templates, and dictionaries that read files (Ispell, synonym, thesaurus)": [
+        "CREATE TEXT SEARCH TEMPLATE x (LEXIZE = dsimple_lexize)",
+        "CREATE TEXT SEARCH DICTIONARY x (TEMPLATE = synonym, SYNONYMS = synonym_sample)",
+    ],
+    "Changes to the built-in text search configurations and dictionaries": [
+        "ALTER TEXT SEARCH CONFIGURATION english DROP MAPPING FOR email"
+    ],
+    "B-tree and hash indexes on `tsvector`, `tsquery` and `vector`": [
+        "CREATE INDEX ON page_t (to_tsvector('simple', 'a' || a::text))"
+    ],
     "Rules": ["CREATE RULE page_r AS ON INSERT TO page_t DO INSTEAD NOTHING"],
-    "`CREATE STATISTICS`": ["CREATE STATISTICS page_s ON a, b FROM page_t"],
     "`pg_reload_conf()`, `pg_stat_reset()` and similar functions": [
         "SELECT pg_reload_conf()",
         "SELECT pg_stat_reset()",
@@ -124,10 +121,6 @@ REFUSED: dict[str, list[str]] = {
         "CREATE TABLE x (a point)",
         "CREATE TABLE x (a xml)",
         "CREATE TABLE x (a money)",
-    ],
-    "Exclusion constraints": [
-        "CREATE TABLE x (a int4range, EXCLUDE USING gist (a WITH &&))",
-        "ALTER TABLE page_t ADD EXCLUDE (a WITH =)",
     ],
     "`COPY` with a server-side file or program": ["COPY page_t TO '/tmp/x'", "COPY page_t FROM PROGRAM 'true'"],
     "`COPY FROM … WHERE`": ["COPY page_t FROM STDIN WHERE a > 1"],

@@ -11,7 +11,7 @@ import time
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import ExitStack, closing
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from random import Random
 
@@ -30,15 +30,18 @@ Record = list[tuple[Step, Outcome]]
 
 @dataclass(frozen=True)
 class Variant:
-    """How a node is configured; `build` is another checkout to run it from."""
+    """How a node is configured; `build` is another checkout to run it from. `has_icu` selects the default locale."""
 
     off: str = ""
     tiny: bool = False
     build: Path | None = None
+    has_icu: bool = False
 
     def server(self) -> Server:
         """Return such a node, not yet started."""
         server = Server(optimizations_off=self.off)
+        if self.has_icu:
+            server.settings["locale"] = ""
         if not self.off:
             del server.settings["optimizations_off"]  # an older build may not know the setting
         server.module = "tests.tiny_thresholds" if self.tiny else "deploy.cli"
@@ -103,13 +106,17 @@ class Run:
         oracle: PostgreSQL's connection string.
         reduce_seconds: how long to reduce each difference.
         build: a checkout whose default configuration is the only node.
+        has_icu: PostgreSQL has the ICU locale en-US, so the nodes get their default locale instead of C.
 
     Attributes:
         histories: how many were run.
         outcomes: PostgreSQL's, counted by "rows" (some were returned or written), "no rows", "done" or the SQLSTATE.
     """
 
-    def __init__(self, oracle: str, reduce_seconds: float = 60.0, build: Path | None = None) -> None:
+    def __init__(
+        self, oracle: str, reduce_seconds: float = 60.0, build: Path | None = None, *, has_icu: bool = False
+    ) -> None:
+        self._has_icu = has_icu
         self._oracle = oracle
         self._reduce_seconds = reduce_seconds
         self._build = build
@@ -121,6 +128,7 @@ class Run:
         """Run the histories of one round until `time.monotonic()` passes `deadline`; yield a report of each failure."""
         with ExitStack() as stack:
             chosen = variants(seeds[0]) if self._build is None else [Variant(build=self._build)]
+            chosen = [replace(variant, has_icu=self._has_icu) for variant in chosen]
             nodes = {variant: stack.enter_context(variant.server()) for variant in chosen}
             for node in nodes.values():
                 _create_role(node.dsn)

@@ -22,6 +22,6 @@ def test_product(product: Product) -> None:
         pytest.skip("needs Node.js with npm")
     if product.on_path and shutil.which(product.on_path) is None:
         pytest.skip(f"needs {product.on_path}")
-    with Server() as boreal:
+    with Server(locale="") as boreal:
         outcome = try_out(product, boreal.port, boreal.http_port)
     assert outcome.right, outcome.output

@@ -8,20 +8,25 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterator
+from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
 from frontend.errors import unsupported
 from frontend.evaluation.safepoints import SUSPENDABLE
 from frontend.offload.tasks import TICK, Signal
 from frontend.session.commands.transactions import require_outside_block
+from frontend.sql.compiler.foreign_keys import pending_checks
 from frontend.sql.ddl import (
+    aggregates,
     alter,
+    collations,
     comments,
     composites,
     databases,
     default_privileges,
     domains,
     drops,
+    extended_statistics,
     extensions,
     indexes,
     materialized_views,
@@ -34,9 +39,12 @@ from frontend.sql.ddl import (
     renames,
     role_grants,
     roles,
+    routines,
     schemas,
     sequences,
     tables,
+    text_search,
+    triggers,
     truncate,
     user_types,
     vacuum_analyze,
@@ -46,7 +54,7 @@ from frontend.sql.ddl.draft import CatalogDraft
 from frontend.sql.ddl.environment import Batch, DdlEnvironment, QueryRun, Steps
 from frontend.sql.dsql import checks
 from frontend.sql.dsql.transaction import StrictTransaction
-from frontend.sql.executor.state import Sleep
+from frontend.sql.executor.state import ExecutionState, Sleep
 from frontend.sql.parser import ast
 
 if TYPE_CHECKING:
@@ -91,7 +99,11 @@ class SessionEnvironment:
 
     def has_deferred_checks(self, table: int) -> bool:
         """Check whether the table with this OID has constraint checks deferred until COMMIT."""
-        return any(check.table.oid == table for check in self._client.block.deferred)
+        return any(check.table.oid == table for check in pending_checks(self._client.block.deferred))
+
+    def execution(self) -> ExecutionState:
+        """Return a new execution state in the current transaction."""
+        return self._client.runner.execution(())
 
     def run_query(self, query: ast.Statement, *, stored: bool = False) -> QueryRun:
         """Plan and start a query, as for CREATE TABLE AS."""
@@ -106,7 +118,8 @@ class SessionEnvironment:
         planned.check_privileges()
         state = client.runner.start(planned, () if stored else self._arguments.values)
         batches: Iterator[Batch] = iter(planned.compiled.run(state))
-        return QueryRun(planned.bound.plan.columns, batches)
+        described = zip(planned.bound.plan.columns, planned.bound.columns, strict=True)
+        return QueryRun(tuple([replace(column, collation=shown.collation) for column, shown in described]), batches)
 
 
 def _create_schema(environment: DdlEnvironment, node: ast.CreateSchema) -> Steps:
@@ -135,10 +148,18 @@ _HANDLERS: dict[type[ast.Statement], Callable[[DdlEnvironment, Any], Steps]] = {
     ast.Comment: comments.comment,
     ast.CreatePolicy: policies.create_policy,
     ast.AlterPolicy: policies.alter_policy,
+    ast.CreateTrigger: triggers.create_trigger,
+    ast.CreateRoutine: routines.create_routine,
+    ast.CreateAggregate: aggregates.create_aggregate,
+    ast.AlterRoutine: routines.alter_routine,
     ast.CreateEnum: user_types.create_enum,
     ast.AlterEnum: user_types.alter_enum,
     ast.CreateComposite: composites.create_composite,
     ast.AlterComposite: composites.alter_composite,
+    ast.CreateStatistics: extended_statistics.create_statistics,
+    ast.AlterStatistics: extended_statistics.alter_statistics,
+    ast.CreateCollation: collations.create_collation,
+    ast.RefreshCollation: collations.refresh_collation,
     ast.CreateRange: ranges.create_range,
     ast.CreateDomain: domains.create_domain,
     ast.AlterDomain: domains.alter_domain,
@@ -146,6 +167,9 @@ _HANDLERS: dict[type[ast.Statement], Callable[[DdlEnvironment, Any], Steps]] = {
     ast.AlterPublication: publications.alter_publication,
     ast.CreateExtension: extensions.create_extension,
     ast.AlterExtension: extensions.alter_extension,
+    ast.CreateTextSearch: text_search.create,
+    ast.AlterTextSearchDictionary: text_search.alter_dictionary,
+    ast.AlterTextSearchMapping: text_search.alter_mapping,
     ast.CreateRole: roles.create_role,
     ast.AlterRole: roles.alter_role,
     ast.AlterRoleSetting: roles.alter_role_setting,
@@ -171,6 +195,8 @@ DDL_STATEMENTS: tuple[type[ast.Statement], ...] = tuple(_HANDLERS)
 
 def run_statement(environment: DdlEnvironment, statement: ast.Statement) -> Steps:
     """Run one DDL statement. Raises SqlError as PostgreSQL does."""
+    if isinstance(statement, text_search.Change) and statement.kind in text_search.KINDS:
+        return (yield from text_search.alter_object(environment, statement))
     return (yield from _HANDLERS[type(statement)](environment, statement))
 
 

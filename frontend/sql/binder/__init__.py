@@ -14,6 +14,7 @@ follow the structure of PostgreSQL's parse analysis:
 - `expressions`: dispatch by node type, literals, CASE, arrays and so on.
 - `predicates`: IN, LIKE, BETWEEN, row comparisons, ANY.
 - `calls`, `aggregates`, `windows`: function calls, GROUP BY, OVER.
+- `variables`, `procedures`: the variables of a routine; the arguments of CALL.
 - `operations`: construction of call nodes.
 - `targets`, `frontend.sql.binder.column_names`: select lists, and the names of columns without AS.
 - `sorting`: ORDER BY.
@@ -40,13 +41,13 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Literal
 
 from frontend.errors import unsupported
-from frontend.sql.binder import calls, json_syntax, predicates
+from frontend.sql.binder import calls, json_syntax, predicates, procedures
+from frontend.sql.binder.collations import collation_of_column
 from frontend.sql.binder.dml import bind_modification
 from frontend.sql.binder.merge import bind_merge
 from frontend.sql.binder.queries import bind_query
-from frontend.sql.binder.statement import StatementBinding
+from frontend.sql.binder.statement import StatementBinding, Variables
 from frontend.sql.binder.stored_expressions import BoundExpression, bind_expression
-from frontend.sql.binder.types import Types
 from frontend.sql.parser import ast
 from frontend.sql.plan import logical
 from frontend.sql.plan.virtual_relations import NoSystemRelations, SystemRelations, VirtualRelation
@@ -65,13 +66,18 @@ __all__ = [
 ]
 
 # Importing these modules registers their binding functions in the expression dispatch table.
-_RULES = (calls, json_syntax, predicates)
+_RULES = (calls, json_syntax, predicates, procedures)
 
 
-def _with_base_type(column: logical.Column, types: Types) -> logical.Column:
-    """Replace a domain type by its base type, which is the type that PostgreSQL reports to clients."""
-    base, typmod = types.base(column.type, column.typmod)
-    return column if base == column.type else replace(column, type=base, typmod=typmod)
+def _described(column: logical.Column, binding: StatementBinding) -> logical.Column:
+    """Add the collation, and replace a domain type by its base type, which PostgreSQL reports to clients."""
+    base, typmod = binding.types.base(column.type, column.typmod)
+    collation = collation_of_column(binding, column)
+    return (
+        column
+        if base == column.type and not collation
+        else replace(column, type=base, typmod=typmod, collation=collation)
+    )
 
 
 def bind(
@@ -83,6 +89,7 @@ def bind(
     context: Context,
     lifted: bool = False,
     stored: bool = False,
+    variables: Variables | None = None,
 ) -> logical.BoundStatement:
     """Resolve the names and types of a SELECT, VALUES, INSERT, UPDATE, DELETE or MERGE into a logical plan.
 
@@ -95,12 +102,18 @@ def bind(
         lifted: Whether the statement's Parameter nodes stand for literals that were extracted for plan caching.
         stored: Whether the statement comes from the catalog. Such a statement was checked when it was created, so its
             names require no schema privileges.
+        variables: For a statement in a routine's body, its variables, which replace `parameter_types`.
 
     Raises:
         SqlError: The errors of PostgreSQL's parse analysis, or 0A000 for a feature that Boreal does not support.
     """
-    binding = StatementBinding(catalog, search_path, system, context, parameter_types, lifted)
+    binding = StatementBinding(catalog, search_path, system, context, parameter_types, lifted, variables)
     binding.view_depth = int(stored)
+    return bind_statement(binding, statement)
+
+
+def bind_statement(binding: StatementBinding, statement: ast.Statement) -> logical.BoundStatement:
+    """Do what `bind` does, with a binding that the caller has prepared and can inspect afterward."""
     command: Literal["SELECT", "INSERT", "UPDATE", "DELETE", "MERGE"]
     columns: tuple[logical.Column, ...]
     if isinstance(statement, ast.Select):
@@ -124,7 +137,7 @@ def bind(
         raise unsupported(type(statement).__name__.upper(), position=statement.position or None)
     return logical.BoundStatement(
         plan=plan,
-        columns=tuple([_with_base_type(column, binding.types) for column in columns]),
+        columns=tuple([_described(column, binding) for column in columns]),
         command=command,
         parameters=binding.finished_parameters(),
         relations=tuple(binding.relations.items()),

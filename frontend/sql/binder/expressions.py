@@ -7,7 +7,6 @@ calls in `calls.py` and for queries in `queries.py`; they register in the same t
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any, TypeVar
@@ -23,12 +22,15 @@ from frontend.sql.binder.coercion import (
     to_boolean,
     to_common,
 )
+from frontend.sql.binder.collations import collator_for, standing_for
 from frontend.sql.binder.operations import call_by_name, comparison_between, leftmost, make_operator
 from frontend.sql.binder.statement import Query
+from frontend.sql.binder.variables import find_variable, is_trigger_arguments, variable_or_column
 from frontend.sql.parser import ast
 from frontend.sql.plan import logical
 from frontend.types import oids
 from frontend.types.arrays import DIMENSIONS_MAX
+from frontend.types.collations import DEFAULT_COLLATION, require_collation
 from frontend.types.integers import saturating_int
 from storage.catalog.type_oids import is_user_type
 
@@ -76,7 +78,14 @@ def without_sets(query: Query, construct: str) -> Iterator[None]:
 
 @binds(ast.ColumnReference)
 def bind_column(query: Query, node: ast.ColumnReference) -> logical.Expression:
-    """Bind a possibly qualified name as a column or a whole-row reference."""
+    """Bind a possibly qualified name as a column, a whole-row reference or a routine's variable."""
+    binding = query.binding
+    if binding.variables is not None and not binding.view_depth and tuple(node.names) in binding.variables.references:
+        return variable_or_column(query, node, _bind_column)
+    return _bind_column(query, node)
+
+
+def _bind_column(query: Query, node: ast.ColumnReference) -> logical.Expression:
     if query.kind == "DEFAULT":
         raise SqlError("0A000", "cannot use column reference in DEFAULT expression", position=node.position or None)
     names = node.names
@@ -85,12 +94,6 @@ def bind_column(query: Query, node: ast.ColumnReference) -> logical.Expression:
         return _bind_star(query, node)
     if len(names) == 1:
         found = scopes.find_column(query, names[0], position)
-        if node.variable is not None:
-            if found is not None:
-                detail = "It could refer to either a PL/pgSQL variable or a table column."
-                message = f'column reference "{names[0]}" is ambiguous'
-                raise SqlError("42702", message, detail=detail, position=position or None)
-            return bind(query, node.variable)
         if found is not None:
             spelling = query.binding.spelling
             if spelling is not None and not query.binding.view_depth:
@@ -168,7 +171,7 @@ def _parsed(query: Query, type_oid: int, text: str, position: int) -> logical.Co
 @binds(ast.Parameter)
 def bind_parameter(query: Query, node: ast.Parameter) -> logical.Expression:
     """Bind $n, or a literal that was replaced by a parameter for plan caching."""
-    return query.binding.parameter(node)
+    return find_variable(query, (f"${node.number}",), node.position) or query.binding.parameter(node)
 
 
 @binds(ast.SetToDefault)
@@ -235,7 +238,7 @@ def bind_boolean(query: Query, node: ast.BooleanExpression) -> logical.Expressio
 
 @binds(ast.Collate)
 def bind_collate(query: Query, node: ast.Collate) -> logical.Expression:
-    """Validate COLLATE and return its operand. Boreal has one collation, which has several names."""
+    """Bind COLLATE."""
     operand = bind(query, node.operand)
     binding = query.binding
     if operand.type == oids.UNKNOWN:
@@ -247,26 +250,10 @@ def bind_collate(query: Query, node: ast.Collate) -> logical.Expression:
             f"collations are not supported by type {binding.types.name(operand.type)}",
             position=node.position or None,
         )
-    check_collation(node.names, node.position)
-    return operand
-
-
-_LOCALE_COLLATION = re.compile(r"unicode|C\.(?i:utf-?8)|.+-x-icu|[a-z]{2,3}_[A-Z]{2}([.@].+)?")
-"""Matches the collation names that PostgreSQL gets from ICU or from the operating system's locales."""
-
-
-def check_collation(names: Sequence[str], position: int) -> None:
-    """Accept the C collation under any of its names.
-
-    Raises 0A000 for a locale-based collation and 42704 for any other name.
-    """
-    if len(names) == 1 or names[-2] == "pg_catalog":
-        if names[-1] in ("C", "POSIX", "default", "ucs_basic"):
-            return
-        if _LOCALE_COLLATION.fullmatch(names[-1]):
-            raise unsupported(f'collation "{names[-1]}"', position=position or None, hint='Use the collation "C".')
-    message = f'collation "{".".join(names)}" for encoding "UTF8" does not exist'
-    raise SqlError("42704", message, position=position or None)
+    collation = require_collation(binding.catalog, binding.search_path, node.names, node.position)
+    return logical.Collate(
+        type=operand.type, typmod=operand.typmod, collation=collation.oid, operand=operand, position=node.position
+    )
 
 
 # ── casts ───────────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -310,6 +297,7 @@ def bind_case(query: Query, node: ast.Case) -> logical.Expression:
             if operand.type == oids.UNKNOWN:
                 operand = coerce(binding, operand, oids.TEXT, "i")
             placeholder = logical.CaseValue(type=operand.type, typmod=operand.typmod, position=operand.position)
+            placeholder = standing_for(binding, placeholder, operand)
         conditions: list[logical.Expression] = []
         results: list[logical.Expression] = []
         for when in node.whens:
@@ -366,6 +354,7 @@ def bind_min_max(query: Query, node: ast.MinMax) -> logical.Expression:
         typmod=common_typmod(converted, target),
         greatest=node.kind == "greatest",
         arguments=converted,
+        collator=collator_for(query.binding, converted),
         position=node.position,
     )
 
@@ -496,6 +485,8 @@ def bind_subscript(query: Query, node: ast.Subscript) -> logical.Expression:
         raise SqlError("54000", count)
     is_slice = any(index.slice for index in node.indexes)
     subscripts = tuple([bind_index(query, index, is_slice) for index in node.indexes])
+    if is_trigger_arguments(query.binding, operand):
+        subscripts = tuple([(shifted(query, lower, 1), shifted(query, upper, 1)) for lower, upper in subscripts])
     return logical.Subscript(
         type=operand.type if is_slice else element,
         typmod=operand.typmod,
@@ -504,6 +495,12 @@ def bind_subscript(query: Query, node: ast.Subscript) -> logical.Expression:
         slice=is_slice,
         position=operand.position,
     )
+
+
+def shifted(query: Query, subscript: logical.Expression | None, distance: int) -> logical.Expression | None:
+    """Return an integer expression plus `distance`, or None if there is no expression."""
+    added = logical.Constant(type=oids.INT4, value=distance)
+    return subscript and call_by_name(query.binding, "int4pl", (oids.INT4, oids.INT4), [subscript, added])
 
 
 def bind_index(
@@ -603,9 +600,16 @@ def select_field(query: Query, operand: logical.Expression, name: str, position:
 def field_at(operand: logical.Expression, place: int, column: logical.Column, position: int) -> logical.Expression:
     """Select a field of a row value by 0-based index. For ROW(…), return the field's own expression."""
     if isinstance(operand, logical.RowConstructor):
-        return operand.fields[place]
+        value = operand.fields[place]
+        if column.collation in (0, DEFAULT_COLLATION) or isinstance(value, logical.ColumnRef):
+            return value
     return logical.FieldSelect(
-        type=column.type, typmod=column.typmod, operand=operand, index=place, position=position or operand.position
+        type=column.type,
+        typmod=column.typmod,
+        collation=column.collation,
+        operand=operand,
+        index=place,
+        position=position or operand.position,
     )
 
 

@@ -6,9 +6,12 @@ from collections.abc import Sequence
 from functools import cache
 from typing import Literal, cast
 
+from frontend.builtin.lookup import is_routine
 from frontend.builtin.procs import Proc, proc_by_oid, procs_by_name, signature_of
+from frontend.builtin.registry import COLLATED
 from frontend.errors import SqlError
 from frontend.sql.binder.coercion import coerce
+from frontend.sql.binder.collations import collated_call
 from frontend.sql.binder.resolution import ResolvedOperator, find_operator, resolve_operator
 from frontend.sql.binder.statement import StatementBinding
 from frontend.sql.plan import logical
@@ -18,9 +21,13 @@ from frontend.types.pg_type import UNEQUAL, UNORDERED
 Volatility = Literal["i", "s", "v"]
 
 
+def signature(proc: Proc) -> str:
+    """Return the signature under which a function is registered, such as "abs(int4)"."""
+    return signature_of(proc) if is_routine(proc.oid) else _builtin_signature(proc.oid)
+
+
 @cache
-def signature(oid: int) -> str:
-    """Return the signature under which the function with this pg_proc OID is registered, such as "abs(int4)"."""
+def _builtin_signature(oid: int) -> str:
     return signature_of(proc_by_oid(oid))
 
 
@@ -34,16 +41,19 @@ def call(
     variadic: bool = False,
     position: int = 0,
     typmod: int = -1,
+    operands: Sequence[logical.Expression] = (),
 ) -> logical.Call:
-    """Build a call of `proc`. The arguments must already have the declared types."""
-    binding.functions.add(proc.oid)
-    if proc.volatility == "v":
-        binding.volatile = True
-    return logical.Call(
+    """Build a call of `proc`. The arguments must already have the declared types.
+
+    Args:
+        operands: If the arguments are placeholders, the values that they stand for, which determine the collation.
+    """
+    binding.use_function(proc)
+    made = logical.Call(
         type=result,
         typmod=typmod,
         proc_oid=proc.oid,
-        signature=signature(proc.oid),
+        signature=signature(proc),
         arguments=tuple(arguments),
         strict=proc.is_strict,
         volatile=cast(Volatility, proc.volatility),
@@ -51,6 +61,7 @@ def call(
         variadic=variadic,
         position=position,
     )
+    return collated_call(binding, made, operands or arguments) if made.signature in COLLATED else made
 
 
 def call_by_name(
@@ -124,13 +135,17 @@ def comparison_between(
     resolved = resolve_operator(binding, name, left.type, right.type, position, schema)
     new_left = coerce(binding, left, resolved.arguments[0], "i")
     new_right = coerce(binding, right, resolved.arguments[1], "i")
-    return new_left, new_right, over_placeholders(binding, resolved, slots, position)
+    return new_left, new_right, over_placeholders(binding, resolved, slots, position, (new_left, new_right))
 
 
 def over_placeholders(
-    binding: StatementBinding, resolved: ResolvedOperator, slots: tuple[int, int], position: int
+    binding: StatementBinding,
+    resolved: ResolvedOperator,
+    slots: tuple[int, int],
+    position: int,
+    operands: Sequence[logical.Expression],
 ) -> logical.Call:
-    """Build the call of a resolved binary operator over two CaseValue placeholders."""
+    """Build the call of a resolved binary operator over two CaseValue placeholders, which stand for `operands`."""
     return call(
         binding,
         resolved.proc,
@@ -141,6 +156,7 @@ def over_placeholders(
         ],
         operator=resolved.operator.symbol,
         position=position,
+        operands=operands,
     )
 
 

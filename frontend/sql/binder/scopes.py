@@ -15,11 +15,13 @@ from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from frontend.errors import SqlError, unsupported
+from frontend.sql.binder.collations import Derived
 from frontend.sql.binder.statement import Query, reference
 from frontend.sql.plan import logical
 from frontend.sql.plan.virtual_relations import VirtualRelation
 from frontend.sql.plan.walk import free_columns, produced_columns
 from frontend.types import oids
+from frontend.types.collations import C_COLLATION
 
 if TYPE_CHECKING:
     from frontend.sql.plan.required_privileges import RequiredPrivileges
@@ -43,9 +45,11 @@ class Source:
         relation_name: The name of the table that the alias refers to.
         privileges: The privileges required on the relation, and the role that needs them. None if the item is not a
             relation.
+        written_partition: The value of tableoid in RETURNING, if the statement writes a partitioned table.
     """
 
     privileges: RequiredPrivileges | None = None
+    written_partition: logical.Expression | None = None
 
     def __init__(self, query: Query, alias: str) -> None:
         self.query = query
@@ -91,10 +95,14 @@ class TableSource(Source):
         restriction: A condition evaluated before the statement's own conditions, like row-level security.
         named: The attributes referenced individually, not only as part of a whole-row reference.
         written_xmax: The value of xmax in RETURNING.
+        view_plan: The query that supplies the rows if `table` is a `ViewTarget`.
+        is_only: The table is named with ONLY, which excludes its partitions.
     """
 
+    view_plan: logical.Plan | None = None
     restriction: logical.Expression | None = None
     written_xmax: logical.Expression | None = None
+    is_only = False
 
     def __init__(self, query: Query, alias: str, table: Table, row_ids: Sequence[int] = ()) -> None:
         super().__init__(query, alias)
@@ -136,6 +144,8 @@ class TableSource(Source):
             identifier = self._row_ids[attribute - 1] if attribute > 0 and self._row_ids else binding.new_id()
             binding.owners[identifier] = self.query
             binding.provenance[identifier] = (self, attribute)
+            if attribute > 0:
+                binding.collations[identifier] = Derived(record.collation)
             column = logical.Column(
                 id=identifier,
                 name=name,
@@ -148,6 +158,7 @@ class TableSource(Source):
         return column
 
     def build(self) -> logical.Plan:
+        from frontend.sql.binder.partitions import partitioned_scan
         from frontend.sql.binder.row_security import barrier
 
         if not self._secured:
@@ -158,15 +169,29 @@ class TableSource(Source):
             asked = free_columns(self._security)
             named = [attribute for attribute, column in self._columns.items() if column.id in asked]
             attributes = tuple(sorted({*attributes, *named}))
-        scan = logical.Scan(
+        own = logical.Scan(
             columns=tuple([self._columns[attribute] for attribute in attributes]),
             table=self.table,
             alias=self.alias,
             attributes=attributes,
         )
+        is_partitioned = self.table.partition_key is not None and not self.is_only
+        scan = partitioned_scan(self.query.binding, own) if is_partitioned else own
+        if self.view_plan is not None:
+            scan = _view_as_scan(self.view_plan, own.columns, attributes)
         if self._security is None:
             return scan
         return logical.Filter(columns=scan.columns, input=scan, condition=self._security, security=True)
+
+
+def _view_as_scan(plan: logical.Plan, columns: tuple[logical.Column, ...], attributes: tuple[int, ...]) -> logical.Plan:
+    """Project a view's query onto the columns that a scan would produce. Its rows have no key."""
+    fields = tuple(map(reference, plan.columns))
+    values: dict[int, logical.Expression] = dict(enumerate(fields, 1))
+    values[logical.ROW_KEY] = logical.Constant(type=oids.BYTEA, value=b"")
+    names = tuple([column.name for column in plan.columns])
+    values[logical.WHOLE_ROW] = logical.RowConstructor(type=oids.INTERNAL, fields=fields, names=names)
+    return logical.Project(columns=columns, input=plan, expressions=tuple([values[each] for each in attributes]))
 
 
 _PSEUDO_ATTRIBUTES = {number: (name, type_oid) for name, (number, type_oid) in SYSTEM_COLUMNS.items()} | {
@@ -207,6 +232,7 @@ class VirtualSource(Source):
             identifier = binding.new_id()
             binding.owners[identifier] = self.query
             binding.provenance[identifier] = (self, attribute)
+            binding.collations[identifier] = Derived(C_COLLATION)
             column = logical.Column(
                 id=identifier, name=name, type=type_oid, typmod=typmod, table=self.relation.oid, attribute=attribute
             )
@@ -274,6 +300,7 @@ class RowSource(Source):
     def __init__(self, query: Query, alias: str, columns: Sequence[Column], table: Table | None = None) -> None:
         super().__init__(query, alias)
         self.table_oid = 0 if table is None else table.oid
+        self.is_partitioned = table is not None and table.partition_key is not None
         self.row_type = oids.RECORD if table is None or not table.type else table.type
         self.relation_name = None if table is None else table.name
         self.by_number = {column.number: column for column in columns}
@@ -481,13 +508,15 @@ def _check_lateral(item: NamespaceItem, position: int) -> None:
 
 def system_column(item: NamespaceItem, name: str, position: int) -> logical.Expression | None:
     """Bind a system column (ctid, xmin, tableoid, …), or return None if the item has no such column."""
-    if name not in SYSTEM_COLUMNS:
+    if name not in SYSTEM_COLUMNS or (isinstance(item.source, TableSource) and item.source.view_plan is not None):
         return None
     if item.source is not None and name != "tableoid" and item.source.query.kind == "MERGE WHEN":
         message = f'cannot use system column "{name}" in MERGE WHEN condition'
         raise SqlError("42P10", message, position=position or None)
     if item.source is not None and item.source.privileges is not None:
         item.source.privileges.select(SYSTEM_COLUMNS[name][0])
+    if name == "tableoid" and item.source is not None and item.source.written_partition is not None:
+        return replace(item.source.written_partition, position=position)
     if isinstance(item.source, TableSource):
         if name == "xmax" and item.source.written_xmax is not None:
             return replace(item.source.written_xmax, position=position)
@@ -501,6 +530,8 @@ def system_column(item: NamespaceItem, name: str, position: int) -> logical.Expr
             raise unsupported("system column ctid of a system catalog or a sequence", position=position or None)
         return reference(item.source.use(SYSTEM_COLUMNS[name][0]), position)
     if name == "tableoid" and item.relation_oid and isinstance(item.source, RowSource):
+        if item.source.is_partitioned:
+            raise _not_written_yet(name, position)
         return logical.Constant(type=oids.OID, value=item.relation_oid, position=position)
     if isinstance(item.source, RowSource) and item.source.privileges is not None:
         if name == "xmax" and item.source.xmax is not None:

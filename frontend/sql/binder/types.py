@@ -11,12 +11,12 @@ from typing import TYPE_CHECKING, Any
 
 from frontend.builtin import catalog_rows
 from frontend.builtin.keywords import quote_identifier
-from frontend.builtin.procs import proc_by_oid
 from frontend.errors import SqlError, unsupported
 from frontend.sql.parser import ast
 from frontend.sql.plan import logical
 from frontend.types import oids
 from frontend.types.characters import integer_modifier
+from frontend.types.collations import DEFAULT_COLLATION
 from frontend.types.pg_type import PgTypeRow, pg_type_rows, type_oids_by_name
 from frontend.types.ranges import MULTIRANGE_TYPES, RANGE_TYPES, RangeType
 from frontend.types.registry import LIKE_BUILT_IN, format_type, type_by_oid
@@ -116,7 +116,11 @@ class Types:
         if isinstance(record, ExtensionType):
             like = pg_type_rows()[LIKE_BUILT_IN[type_oids.form_of(record.oid)]]
             return like._replace(
-                oid=record.oid, name=record.name, preferred=False, array=type_oids.array_of(record.oid)
+                oid=record.oid,
+                name=record.name,
+                preferred=False,
+                array=type_oids.array_of(record.oid),
+                has_modifier=type_by_oid(record.oid).behavior.typmod_in is not None,
             )
         base = self.fact(record.type)
         return base._replace(
@@ -209,7 +213,7 @@ class Types:
         else:
             return None
         return tuple(
-            logical.Column(id=0, name=column.name, type=column.type, typmod=column.typmod)
+            logical.Column(id=0, name=column.name, type=column.type, typmod=column.typmod, collation=column.collation)
             for column in columns
             if not column.dropped
         )
@@ -240,10 +244,10 @@ class Types:
                 )
             case logical.ColumnRef(id=identifier):
                 return shapes.get(identifier)
-            case logical.SetReturningCall(columns=columns) if columns:
+            case logical.ParameterRef(number=number):
+                return shapes.get(-number)
+            case logical.SetReturningCall(columns=columns) | logical.Call(columns=columns) if columns:
                 return columns
-            case logical.Call(proc_oid=oid) if len(outputs := proc_by_oid(oid).output_columns) > 1:
-                return tuple(logical.Column(id=0, name=name, type=kind, typmod=-1) for name, kind in outputs)
             case logical.CaseExpression(otherwise=otherwise) if isinstance(otherwise, logical.RowConstructor):
                 return self.shape_of(otherwise, shapes)
             case logical.ScalarSubquery(plan=plan):
@@ -256,7 +260,11 @@ class Types:
             return format_type(oid, typmod)
         record = self._catalog.user_type(oid)
         if record is not None:
-            return quote_identifier(record.name) + ("" if record.oid == oid else "[]")
+            return (
+                quote_identifier(record.name)
+                + self._modifier_text(record.oid, typmod)
+                + ("" if record.oid == oid else "[]")
+            )
         relation = self._catalog.relation_of_type(oid)
         if relation is None:
             return "???"
@@ -279,7 +287,11 @@ class Types:
         name = quote_identifier(item.name)
         if self.lookup([item.name], search_path) != own:
             name = f"{quote_identifier(self._catalog.objects[item.schema].name)}.{name}"
-        return name if own == oid else name + "[]"
+        return name + self._modifier_text(own, typmod) + ("" if own == oid else "[]")
+
+    def _modifier_text(self, oid: int, typmod: int | None) -> str:
+        """Return the modifier of a type that is not built in, such as the dimensions of a vector."""
+        return f"({typmod})" if typmod is not None and typmod >= 0 and self.fact(oid).has_modifier else ""
 
     def input(self, oid: int, text: str, typmod: int, context: Context) -> Any:
         """Parse a literal as the given type. Raise the type's input errors."""
@@ -322,11 +334,13 @@ class Types:
     def resolve(self, node: ast.TypeName, search_path: Sequence[str]) -> tuple[int, int]:
         """Resolve a type name to (type OID, typmod). Raise 42704 if the type does not exist."""
         if node.percent_type:
-            raise unsupported("%TYPE", position=node.position or None)
+            return self._column_type(node, search_path)
         oid = self.lookup(node.names, search_path)
         written = ".".join(node.names)
         if oid is None and _is_catalog_type(node.names):
             raise unsupported(f'the type "{written}" of the system catalog', position=node.position or None)
+        if oid is None and node.names[-1] == "sparsevec" and "vector" in self._catalog.extensions:
+            raise unsupported("the type sparsevec", position=node.position or None, hint="Use vector or halfvec.")
         if oid is None:
             raise SqlError("42704", f'type "{written}" does not exist', position=node.position or None)
         if node.setof:
@@ -344,6 +358,25 @@ class Types:
                 )
             return array, typmod
         return oid, typmod
+
+    def relation_fields(self, names: Sequence[str], search_path: Sequence[str]) -> tuple[logical.Column, ...]:
+        """Return the columns of a relation or composite type. Raise 42P01 if there is none with this name."""
+        oid = self.lookup(names, search_path)
+        fields = None if oid is None else self.fields(oid)
+        if fields is not None:
+            return fields
+        if _is_catalog_type(names):
+            raise unsupported(f'the type "{".".join(names)}" of the system catalog')
+        raise SqlError("42P01", f'relation "{".".join(names)}" does not exist')
+
+    def _column_type(self, node: ast.TypeName, search_path: Sequence[str]) -> tuple[int, int]:
+        """Resolve `table.column%TYPE`."""
+        if len(node.names) < 2:
+            raise SqlError("42704", f'variable "{node.names[0]}" does not exist')
+        for field in self.relation_fields(node.names[:-1], search_path):
+            if field.name == node.names[-1]:
+                return field.type, field.typmod
+        raise SqlError("42703", f'column "{node.names[-1]}" of relation "{node.names[-2]}" does not exist')
 
     def modifier(self, oid: int, node: ast.TypeName) -> int:
         """Return the typmod written in a type name, or -1 if there is none."""
@@ -364,8 +397,7 @@ class Types:
                 raise SqlError(
                     "42601", "type modifiers must be simple constants or identifiers", position=node.position or None
                 )
-        fact = pg_type_rows().get(oid)
-        if fact is None or not fact.has_modifier:
+        if not self.fact(oid).has_modifier:
             raise SqlError(
                 "42601",
                 f'type modifier is not allowed for type "{self.name(oid)}"',
@@ -409,7 +441,8 @@ def _enum_fact(record: EnumType) -> PgTypeRow:
 def _array_fact(record: UserType) -> PgTypeRow:
     array = pg_type_rows()[oids.TEXTARRAY]
     oid = type_oids.array_of(record.oid)
-    collation = record.collation if isinstance(record, Domain) else 0
+    is_citext = record.oid == type_oids.CITEXT_OID
+    collation = record.collation if isinstance(record, Domain) else DEFAULT_COLLATION if is_citext else 0
     return array._replace(oid=oid, name="_" + record.name, element=record.oid, collation=collation, has_modifier=False)
 
 

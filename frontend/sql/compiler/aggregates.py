@@ -16,8 +16,10 @@ from functools import partial
 from typing import Any, NamedTuple
 
 from frontend.builtin import registry
+from frontend.builtin.lookup import is_routine
 from frontend.builtin.procs import aggregate_by_oid
 from frontend.errors import unsupported
+from frontend.evaluation.routines import CallSite
 from frontend.sql.compiler.codegen import Binding, Scope
 from frontend.sql.compiler.expressions import instantiate, is_atom
 from frontend.sql.compiler.ordering import row_key_code, sort_key_code
@@ -35,16 +37,24 @@ input early.
 """
 
 
+def implementation_of(call: logical.AggregateCall | logical.WindowCall) -> registry.AggregateImplementation:
+    """Return the implementation of a built-in or user-defined aggregate. Raise 0A000 if Boreal has none."""
+    if is_routine(call.proc_oid):
+        site = CallSite(call.proc_oid, tuple([argument.type for argument in call.arguments]), call.type)
+        return registry.AggregateImplementation(lambda context: context.routines.accumulator(site), False, context=True)
+    implementation = registry.AGGREGATES.get(call.signature)
+    if implementation is None:
+        raise unsupported(f"aggregate {call.signature}")
+    return implementation
+
+
 class _Call:
     """Code generator for one aggregate call: its initial state, its per-row transition and its final result."""
 
     def __init__(self, pipe: Pipeline, call: logical.AggregateCall) -> None:
         self.pipe = pipe
         self.call = call
-        implementation = registry.AGGREGATES.get(call.signature)
-        if implementation is None:
-            raise unsupported(f"aggregate {call.signature}")
-        self.implementation = implementation
+        implementation = self.implementation = implementation_of(call)
         self.gathers = call.distinct or bool(call.order_by) or call.within_group
         self.keeps = self.gathers or call.signature.startswith(_KEEPERS)
         self.counter = self.newest = ""  # Names of the locals used for memory accounting.
@@ -136,7 +146,9 @@ class _Call:
             key, _ = sort_key_code(pipe, tuple(keys), {**scope, **held}, nullable=self.hypothetical)
         if call.distinct:
             identity = row_key_code(
-                pipe, [(code, argument.type, True) for code, argument in zip(codes, call.arguments, strict=True)]
+                pipe,
+                [(code, argument.type, True) for code, argument in zip(codes, call.arguments, strict=True)],
+                call.collators,
             )
             adding = f"{state}.add_distinct({identity}, {key}, {self._noted(arguments)})"
             function.line(f"{self.counter} += {adding}" if self.counter else adding)
@@ -165,11 +177,7 @@ class _Call:
                 # Build the hypothetical row's sort key, in the order of the WITHIN GROUP keys.
                 stand_ins = tuple(
                     [
-                        logical.SortKey(
-                            expression=logical.CaseValue(type=key.expression.type, slot=slot),
-                            descending=key.descending,
-                            nulls_first=key.nulls_first,
-                        )
+                        replace(key, expression=logical.CaseValue(type=key.expression.type, slot=slot))
                         for slot, key in enumerate(call.order_by)
                     ]
                 )
@@ -185,8 +193,8 @@ class _Call:
         if call.distinct:
             keys = tuple(
                 [
-                    logical.SortKey(expression=logical.CaseValue(type=item.type, slot=slot))
-                    for slot, item in enumerate(call.arguments)
+                    logical.SortKey(expression=logical.CaseValue(type=item.type, slot=slot), collator=collator)
+                    for slot, (item, collator) in enumerate(zip(call.arguments, call.collators, strict=True))
                 ]
             )
             argument = module.fresh("a")

@@ -24,7 +24,9 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from frontend.builtin import registry
+from frontend.builtin.lookup import is_routine
 from frontend.errors import SqlError, unsupported
+from frontend.evaluation.routines import CallSite
 from frontend.sql.compiler.codegen import Binding, Function, Scope
 from frontend.sql.executor import array_assignment, values
 from frontend.sql.functions.json_assignment import assign_member
@@ -33,8 +35,9 @@ from frontend.sql.plan import logical, walk
 from frontend.sql.plan.equivalence import has_hash
 from frontend.sql.plan.hashing import is_plain_equality
 from frontend.types import oids
+from frontend.types.collators import order_key
 from frontend.types.json_types import is_document
-from frontend.types.registry import hash_key, sort_key, type_by_oid
+from frontend.types.registry import hash_key, type_by_oid
 from storage.encoding.records import record_class
 from storage.optimizations import ENABLED
 
@@ -90,6 +93,8 @@ class Expressions:
         self.in_scan_filter = False
         self.known: dict[logical.Expression, Binding] = {}
         """Expressions whose values are already computed for the current row at this point of the generated code."""
+        self.proven: dict[logical.Expression, str] = {}
+        """Conditions that a scan's filter need not evaluate if the given local is true. `test` uses each once."""
 
     # ── value, test and fails ──────────────────────────────────────────────────────────────────────────────────────
 
@@ -107,6 +112,8 @@ class Expressions:
 
     def test(self, expression: logical.Expression, scope: Scope) -> str:
         """Return Python source that is true exactly when the expression is TRUE."""
+        if self.proven and has_hash(expression) and expression in self.proven:
+            return f"({self.proven.pop(expression)} or {self.test(expression, scope)})"
         if isinstance(expression, logical.BooleanOperation):
             parts = [self.test(expression.arguments[0], scope)]
             self._lazy += 1
@@ -227,6 +234,8 @@ class Expressions:
     def _builder(self, expression: logical.Call) -> tuple[Callable[[Sequence[str]], str], list[int]]:
         """Return (function from argument sources to the call's source, use count of each argument)."""
         count = len(expression.arguments)
+        if is_routine(expression.proc_oid):
+            return partial(self.routine_call, "call", expression), [1] * count
         implementation = registry.SCALARS.get(expression.signature)
         if implementation is None:
             raise unsupported(f"function {expression.signature}")
@@ -248,6 +257,13 @@ class Expressions:
         )
         lead = [function.need("context")] if implementation.context else []
         return (lambda codes: f"{name}({', '.join([*lead, *codes])})"), [1] * count
+
+    def routine_call(self, method: str, call: logical.Call | logical.SetReturningCall, codes: Sequence[str]) -> str:
+        """Return the source that runs a user-defined function through a method of `Context.routines`."""
+        columns = tuple([(column.name, column.type, column.typmod) for column in call.columns])
+        site = CallSite(call.proc_oid, tuple([argument.type for argument in call.arguments]), call.type, columns)
+        arguments = "".join([f"{code}, " for code in codes])
+        return f"{self.function.need('context')}.routines.{method}({self.module.bind(site, 'site')}, ({arguments}))"
 
     def _precompiled(self, expression: logical.Call, implementation: Any) -> str | None:
         """Return the name of a one-argument function specialized for the call's other, constant arguments.
@@ -538,7 +554,7 @@ class Expressions:
     def _min_max(self, expression: logical.MinMax, scope: Scope) -> Binding:
         items = ", ".join([self.code(argument, scope) for argument in expression.arguments])
         chosen = values.greatest if expression.greatest else values.least
-        name = self.module.bind(partial(chosen, sort_key(expression.type)), "extreme")
+        name = self.module.bind(partial(chosen, order_key(expression.type, expression.collator)), "extreme")
         return Binding(f"{name}(({items},))", True)
 
     # ── lists ──────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -752,6 +768,7 @@ _VALUES: dict[type, Any] = {
     logical.CaseValue: Expressions._case_value,
     logical.Call: Expressions._call,
     logical.Cast: Expressions._cast,
+    logical.Collate: lambda compiler, expression, scope: compiler.value(expression.operand, scope),
     logical.ApplyTypmod: Expressions._apply_typmod,
     logical.BooleanOperation: Expressions._boolean,
     logical.Not: Expressions._not,

@@ -1,4 +1,4 @@
-"""Checks and actions of foreign keys and deferrable unique constraints.
+"""Checks and actions of foreign keys, and checks of deferrable unique and exclusion constraints.
 
 They run at the end of the statement, or at COMMIT if the constraint is deferred.
 
@@ -11,16 +11,23 @@ The statement queues (links, key, old row, new row) for each row that it writes.
 in the order of PostgreSQL's triggers: row by row, first as a parent and then as a child. Rows written by actions are
 appended to the queue. A check is skipped if its row has been deleted in the meantime. Adjudication handles concurrent
 transactions: deleting the parent conflicts with the KEY SHARE check.
+
+The calls of AFTER triggers are in the same queue (`triggers.py`).
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
-from functools import cached_property
-from typing import TYPE_CHECKING, Any, NamedTuple
+from functools import cached_property, partial
+from typing import TYPE_CHECKING, Any, NamedTuple, cast
+
+from msgspec.structs import replace
 
 from frontend.errors import SqlError
-from frontend.sql.executor import key_ranges, key_types
+from frontend.evaluation.safepoints import STATEMENT_METHODS
+from frontend.sql.compiler.partition_bounds import bounds_of
+from frontend.sql.compiler.triggers import NO_ACTION, Event, EventQueue, Firing, Triggers
+from frontend.sql.executor import dml_errors, key_ranges, key_types
 from frontend.sql.executor.foreign_key_context import action_context
 from frontend.sql.executor.prefetching import BATCH_ITEMS, prefetch_keys, prefetch_ranges
 from frontend.sql.plan import logical
@@ -29,13 +36,15 @@ from frontend.sql.plan.value_identity import identity
 from frontend.transaction.transaction import EXCLUSIVE, KEY_SHARE
 from frontend.types import oids
 from storage.catalog.catalog import Catalog
-from storage.catalog.objects import Constraint, Index, Table
+from storage.catalog.objects import Constraint, Index, Locale, Table
+from storage.catalog.partitions import ancestors, column_numbers, leaves, row_converter
 from storage.catalog.type_oids import is_user_type
 from storage.encoding.keys import KeyColumn, column_encoder, prefix, successor
 from storage.encoding.rows import table_decoder
 
 if TYPE_CHECKING:
     from frontend.evaluation.context import Context
+    from frontend.sql.compiler.partition_writer import Leaf, PartitionWriter
     from frontend.sql.compiler.row_writer import RowWriter
     from frontend.sql.executor.state import ExecutionState
     from frontend.transaction.transaction import Transaction
@@ -45,9 +54,6 @@ Yields = Generator[list[Any], None, None]
 EMPTY: list[Any] = []
 CHUNK = 128
 DEPTH_MAX = 1_000_000
-
-NO_ACTION = 0
-"""The key in the SET CONSTRAINTS state that makes every foreign key behave as NO ACTION and deferred."""
 
 
 class AffectedConstraints:
@@ -74,7 +80,10 @@ class AffectedConstraints:
         self.own = [
             constraint
             for constraint in target.checked_later
-            if changed is None or changed & set(constraint.columns) or self.follows_moves
+            if changed is None
+            or changed & set(constraint.columns)
+            or self.follows_moves
+            or (constraint.kind == "x" and target.generated)
         ]
         self.referencing = [
             (table, constraint)
@@ -82,9 +91,47 @@ class AffectedConstraints:
             if changed is None or changed & set(constraint.foreign_columns)
         ]
         self.concerned = bool(self.referencing or (self.own and changed is not None))
+        self.routed: RoutedConstraints | None = None
+        if target.keys:
+            self.routed = RoutedConstraints(cast("PartitionWriter", writer), changed, was_written)
+            self.concerned = bool(target.referencing or (target.checked_later and changed is not None))
+            self.follows_moves, self.own, self.referencing = was_written and changed is not None, [], []
 
 
-Work = tuple[AffectedConstraints, bytes, Row | None, Row | None]
+class RoutedConstraints:
+    """Translates the queued writes to a partitioned table into writes to its leaves, which have the constraints."""
+
+    def __init__(self, writer: PartitionWriter, changed: frozenset[int] | None, was_written: bool) -> None:
+        self._writer, self._changed, self._was_written = writer, changed, was_written
+        self._links: dict[Leaf, AffectedConstraints] = {}
+
+    def work(self, context: Context, key: bytes, old: Row | None, new: Row | None) -> list[Work]:
+        """Return the queue entries for the write of one row, whose key is now `key`."""
+        leaf = self._writer.leaf_at(key)
+        if old is not None and new is not None and (source := self._writer.leaf_for(old, context)) is not leaf:
+            return self._moved(source, leaf, key, old, new)
+        links = self._links.get(leaf)
+        if links is None:
+            changed = None if self._changed is None else leaf.numbers(self._changed)
+            links = AffectedConstraints(leaf.target, leaf.writer, changed, was_written=self._was_written)
+            self._links[leaf] = links
+        return [(links, key, None if old is None else leaf.own(old), None if new is None else leaf.own(new))]
+
+    @staticmethod
+    def _moved(source: Leaf, leaf: Leaf, key: bytes, old: Row, new: Row) -> list[Work]:
+        """Treat a row that changed partitions as deleted and inserted, but as updated for keys that reference both."""
+        shared = {constraint.oid for _, constraint in leaf.target.referencing}
+        deleted, updated = (AffectedConstraints(source.target, source.writer, None) for _ in range(2))
+        deleted.referencing = [pair for pair in deleted.referencing if pair[1].oid not in shared]
+        updated.referencing, updated.own = [pair for pair in updated.referencing if pair[1].oid in shared], []
+        return [
+            (deleted, key, source.own(old), None),
+            (updated, key, source.own(old), source.own(new)),
+            (AffectedConstraints(leaf.target, leaf.writer, None), key, None, leaf.own(new)),
+        ]
+
+
+Work = tuple[AffectedConstraints, bytes, Row | None, Row | None] | Event
 
 
 class PendingCheck:
@@ -146,16 +193,34 @@ def finish_statement(state: ExecutionState, queue: list[Work]) -> Yields:
     """
     transaction, context = state.transaction, state.context
     acted_on: dict[int, ChildTable] = {}
-    is_as_written = len(queue) == 1 and queue[0][2] is None  # The only write was one inserted row.
+    is_as_written = False
+    if type(queue) is not EventQueue:  # No routine has run.
+        is_as_written = len(queue) == 1 and queue[0][2] is None  # type: ignore[index]  # one inserted row
+    elif queue.is_shared:
+        return
     parents = None if is_as_written else LockedParentCache()
     prefetched = 0 if transaction.store.is_remote else DEPTH_MAX
-    for place, (links, key, old, new) in enumerate(queue, 1):  # Actions append to the queue.
+    for place, work in enumerate(queue, 1):  # Actions append to the queue.
         if place > DEPTH_MAX:
             raise SqlError("54001", "foreign-key actions affect too many rows in one statement")
-        if place > prefetched:
+        if not isinstance(work, Event) and (routed := work[0].routed) is not None:
+            queue += routed.work(context, *work[1:])
+            prefetched = max(prefetched, place)
+        elif place > prefetched:
             ahead = queue[prefetched : prefetched + BATCH_ITEMS]
             prefetched += len(ahead)
             prefetch_checks(transaction, context, _likely_checks(ahead, state.constraints_deferred), context.catalog)
+        if not place % CHUNK:
+            yield EMPTY
+        if isinstance(work, Event):
+            constraint = work.constraint
+            if constraint and constraint.deferrable and is_deferred(constraint, state.constraints_deferred):
+                state.deferred.append(work)
+            else:
+                work.fire(state)
+                parents = LockedParentCache()
+            continue
+        links, key, old, new = work
         if old is not None:
             for table, constraint in links.referencing:
                 values = _take(old, constraint.foreign_columns)
@@ -187,19 +252,17 @@ def finish_statement(state: ExecutionState, queue: list[Work]) -> Yields:
                 check = PendingCheck(links.table, constraint, key, values, False)
                 if is_deferred(constraint, state.constraints_deferred):
                     state.deferred.append(check)
-                elif constraint.kind == "u":
-                    _check_unique(transaction, context, check)
+                elif constraint.kind != "f":
+                    _check_index(transaction, context, check)
                 elif parents is None:
                     _check_child_side(transaction, context, check, is_as_written)  # Hot path: no need to yield.
                 else:
                     parents.check(transaction, context, check)
-        if not place % CHUNK:
-            yield EMPTY
 
 
 def _likely_checks(queued: list[Work], overrides: dict[int | None, bool] | None) -> Iterator[PendingCheck]:
     """Yield the checks that `finish_statement` will probably run for these rows. An action reads what a check does."""
-    for links, key, old, new in queued:
+    for links, key, old, new in [work for work in queued if not isinstance(work, Event)]:
         for _, constraint in links.referencing if old is not None else ():
             values = _take(old or (), constraint.foreign_columns)
             if new is None or values != _take(new, constraint.foreign_columns):
@@ -219,7 +282,7 @@ def prefetch_checks(
     entries_at: list[bytes] = []
     for check in checks:
         table, constraint, values = check.table, check.constraint, check.values
-        if None in values:
+        if None in values or constraint.kind == "x":
             continue
         if constraint.kind == "u":
             entries_at.append(_entries_maker(table, catalog.index(constraint.index))(*values))
@@ -260,6 +323,18 @@ def _require_may_suspend(
         yield EMPTY
 
 
+class _Completed(NamedTuple):
+    """An entry among the deferred checks that marks earlier ones as done. ROLLBACK TO removes it like any other."""
+
+    checks: list[Any]
+
+
+def pending_checks(deferred: list[Any]) -> list[Any]:
+    """Return the entries of a transaction's deferred checks that have yet to run."""
+    done = {id(check) for each in deferred if type(each) is _Completed for check in (each, *each.checks)}
+    return [check for check in deferred if id(check) not in done] if done else deferred[:]
+
+
 def check_no_longer_deferred(
     transaction: Transaction, context: Context, deferred: list[Any], overrides: dict[int | None, bool], *, keep: bool
 ) -> Yields:
@@ -267,14 +342,17 @@ def check_no_longer_deferred(
 
     Args:
         overrides: For each constraint OID named in SET CONSTRAINTS, whether it is deferred. The key None means ALL.
-        keep: Also run these checks at COMMIT, because rolling back to a savepoint can make them pending again.
+        keep: Only mark these checks as done, because rolling back to a savepoint can make them pending again.
 
     Raises:
         SqlError: 23503 or 23505 for a violation.
     """
-    due = [check for check in deferred if not is_deferred(check.constraint, overrides)]
-    if not keep:
-        deferred[:] = [check for check in deferred if is_deferred(check.constraint, overrides)]
+    pending = pending_checks(deferred)
+    due = [check for check in pending if not is_deferred(check.constraint, overrides)]
+    if keep:
+        deferred.append(_Completed(due[:]))
+    else:
+        deferred[:] = [check for check in pending if is_deferred(check.constraint, overrides)]
     yield from check_deferred(transaction, context, due)
 
 
@@ -284,7 +362,7 @@ def check_deferred(transaction: Transaction, context: Context, deferred: list[An
     Raises:
         SqlError: 23503 or 23505 for a violation.
     """
-    pending = deferred[:]
+    pending = pending_checks(deferred)
     deferred.clear()
     parents = LockedParentCache()
     for count, check in enumerate(pending):
@@ -296,19 +374,22 @@ def check_deferred(transaction: Transaction, context: Context, deferred: list[An
                 prefetch_checks(
                     transaction, context, [each for each in ahead if _constraint_exists(catalog, each)], catalog
                 )
-        if not _constraint_exists(context.catalog, check):
+        if isinstance(check, Event):
+            check.fire_deferred(transaction, context)
+            parents = LockedParentCache()
+        elif not _constraint_exists(context.catalog, check):
             continue
-        if not isinstance(check, PendingCheck):
+        elif not isinstance(check, PendingCheck):
             yield from check.check(transaction, context)
-        elif check.parent_side or check.constraint.kind == "u":
+        elif check.parent_side or check.constraint.kind != "f":
             yield from _check(transaction, context, check)
         else:
             parents.check(transaction, context, check)
 
 
 def _check(transaction: Transaction, context: Context, check: PendingCheck) -> Yields:
-    if check.constraint.kind == "u":
-        _check_unique(transaction, context, check)
+    if check.constraint.kind != "f":
+        _check_index(transaction, context, check)
     else:
         yield from _check_parent_side(transaction, context, check)
 
@@ -361,12 +442,29 @@ def _entries_maker(table: Table, index: Index) -> Callable[..., bytes]:
     """Return a cached function from a unique key's values to the common prefix of its index entries."""
     storage, made_for, make = _entries_makers.get(index.oid, (0, None, None))
     if make is None or made_for is not index or storage != table.storage:
-        columns = [KeyColumn(part.type, True, part.descending, part.nulls_first) for part in index.key]
+        columns = [key_types.part_column(part.type, part) for part in index.key]
         make = key_ranges.key_maker(prefix(table.storage, index.index_id), columns)
         if len(_entries_makers) >= CACHED_MAX:
             _entries_makers.clear()
         _entries_makers[index.oid] = table.storage, index, make
     return make
+
+
+def _check_index(transaction: Transaction, context: Context, check: PendingCheck) -> None:
+    """Check a deferrable unique or exclusion constraint for one row."""
+    if check.constraint.kind == "u":
+        _check_unique(transaction, context, check)
+    elif _is_as_checked(transaction, check):
+        catalog = context.catalog
+        made_for, writer = _exclusion_writers.get(check.table.oid, (None, None))
+        if writer is None or made_for is not catalog:
+            if len(_exclusion_writers) >= CACHED_MAX:
+                _exclusion_writers.clear()
+            writer = ChildTable(catalog, catalog.table(check.table.oid), context).writer
+            _exclusion_writers[check.table.oid] = catalog, writer
+        writer.exclusions[check.constraint.index].check(
+            transaction, writer.read(transaction, check.key), context, check.key
+        )
 
 
 def _check_unique(transaction: Transaction, context: Context, check: PendingCheck) -> None:
@@ -470,15 +568,12 @@ class ParentFinder:
         self._rows_at = prefix(parent.storage, 0)
         if set(parent.row_key) == set(numbers):
             parts = parent.row_key
-            columns = [KeyColumn(parent.columns[number - 1].type, nullable=False) for number in parts]
+            columns = key_types.row_key_columns(parent)
             self._make_key = key_ranges.key_maker(self._rows_at, columns)
         else:
             self.index = index = _unique_index(catalog, parent, constraint)
             parts = tuple([part.number for part in index.key])
-            columns = [
-                KeyColumn(parent.columns[part.number - 1].type, True, part.descending, part.nulls_first)
-                for part in index.key
-            ]
+            columns = [key_types.part_column(parent.columns[part.number - 1].type, part) for part in index.key]
             self._make_key = key_ranges.key_maker(prefix(parent.storage, index.index_id), columns)
         self._places = [numbers.index(number) for number in parts]
 
@@ -516,23 +611,64 @@ class ParentFinder:
         return key if self.index is None else self._rows_at + found
 
 
+class PartitionedFinder:
+    """The `ParentFinder` of a partitioned table. A unique key includes the partition keys, and so selects the leaf."""
+
+    def __init__(self, catalog: Catalog, parent: Table, constraint: Constraint) -> None:
+        self._catalog, self._constraint, self._parent = catalog, constraint, parent
+        self._names = [parent.columns[number - 1].name for number in constraint.foreign_columns]
+
+    def _finder(self, values: Sequence[Any]) -> ParentFinder | None:
+        table, by_name = self._parent, dict(zip(self._names, values, strict=True))
+        while table.partition_key is not None:
+            key = [by_name[table.columns[part.number - 1].name] for part in table.partition_key.parts]
+            if not (oid := bounds_of(table).find(*key)):
+                return None
+            table = self._catalog.table(oid)
+        numbers = column_numbers(self._parent, table)
+        columns = tuple([numbers[number] for number in self._constraint.foreign_columns])
+        return _table_finder(self._catalog, table, replace(self._constraint, foreign_columns=columns))
+
+    def key(self, values: Sequence[Any]) -> bytes | None:
+        finder = self._finder(values)
+        return None if finder is None else finder.key(values)
+
+    def find(self, transaction: Transaction, values: Sequence[Any]) -> bytes | None:
+        finder = self._finder(values)
+        return None if finder is None else finder.find(transaction, values)
+
+    def find_each(self, transaction: Transaction, wanted: Sequence[Sequence[Any]]) -> list[bytes | None]:
+        if transaction.store.is_remote:
+            prefetch_keys(transaction, [self.key(values) for values in wanted])
+        return [self.find(transaction, values) for values in wanted]
+
+
 CACHED_MAX = 1000
 
-_finders: dict[int, ParentFinder] = {}
-"""Cache by constraint OID. Catalog objects are immutable, so an entry is valid as long as the objects that it was built
-for are current.
+_finders: dict[int | tuple[int, int], ParentFinder] = {}
+"""Cache by constraint OID, together with the table's OID for a partition. Catalog objects are immutable, so an entry is
+valid as long as the objects that it was built for are current.
 """
 
 _entries_makers: dict[int, tuple[int, Index, Callable[..., bytes]]] = {}
 """Cache by index OID, validated like `_finders`."""
 
+_exclusion_writers: dict[int, tuple[Catalog, RowWriter]] = {}
+"""Cache by table OID, valid for one version of the catalog."""
+
 _decoders: dict[int, tuple[Table, Callable[[bytes], Row]]] = {}
 """Cache by table OID, validated like `_finders`."""
 
 
-def parent_finder(catalog: Catalog, parent: Table, constraint: Constraint) -> ParentFinder:
+def parent_finder(catalog: Catalog, parent: Table, constraint: Constraint) -> ParentFinder | PartitionedFinder:
+    """Return the object that looks up the rows which a foreign key references."""
+    return (_table_finder if parent.partition_key is None else PartitionedFinder)(catalog, parent, constraint)
+
+
+def _table_finder(catalog: Catalog, parent: Table, constraint: Constraint) -> ParentFinder:
     """Return the cached `ParentFinder` of a foreign key, rebuilding it if the parent or index changed."""
-    found = _finders.get(constraint.oid)
+    cached_as = (constraint.oid, parent.oid) if parent.parent else constraint.oid
+    found = _finders.get(cached_as)
     if (
         found is None
         or found.parent is not parent
@@ -541,7 +677,7 @@ def parent_finder(catalog: Catalog, parent: Table, constraint: Constraint) -> Pa
         found = ParentFinder(catalog, parent, constraint)
         if len(_finders) >= CACHED_MAX:
             _finders.clear()
-        _finders[constraint.oid] = found
+        _finders[cached_as] = found
     return found
 
 
@@ -561,7 +697,8 @@ def _unique_index(catalog: Catalog, parent: Table, constraint: Constraint) -> In
             return index
     wanted = set(constraint.foreign_columns)
     for index in catalog.indexes_of(parent):
-        if index.exclusive and not index.holds_rows and {part.number for part in index.key} == wanted:
+        is_complete = index.valid and index.predicate is None
+        if index.exclusive and is_complete and not index.holds_rows and {part.number for part in index.key} == wanted:
             return index
     raise SqlError("42830", f'there is no unique constraint matching given keys for referenced table "{parent.name}"')
 
@@ -598,7 +735,8 @@ def _check_parent_side(transaction: Transaction, context: Context, check: Pendin
 
 
 def _owner(catalog: Catalog, parent: Table, constraint: Constraint) -> Table | None:
-    for oid in {parent.oid, *parent.referenced_by}:
+    above = [oid for table in ancestors(catalog, parent) for oid in table.referenced_by]
+    for oid in {parent.oid, *parent.referenced_by, *above}:
         table = catalog.objects.get(oid)  # The table may have been dropped since.
         if isinstance(table, Table) and any(item.oid == constraint.oid for item in table.constraints):
             return table
@@ -614,6 +752,13 @@ def children(
     with the foreign key's columns if there is one, and a full scan otherwise.
     """
     catalog = context.catalog
+    if child.partition_key is not None:
+        for leaf in leaves(catalog, child):
+            numbers, convert = column_numbers(child, leaf), row_converter(leaf, child)
+            own = replace(constraint, columns=tuple([numbers[number] for number in constraint.columns]))
+            for item in children(transaction, context, leaf, own, values):
+                yield item if item is None or convert is None else (item[0], convert(item[1]))
+        return
     parent = catalog.table(constraint.foreign_table)
     decode = table_decoder(child.columns)
     rows_at = prefix(child.storage, 0)
@@ -682,11 +827,15 @@ def _child_access_path(catalog: Catalog, child: Table, constraint: Constraint) -
     if not all(map(key_types.is_invertible, parent_types, key_types.types_of(child, constraint.columns))):
         return None
     wanted = set(constraint.columns)
-    if set(child.row_key[: len(wanted)]) == wanted:
-        numbers = list(child.row_key[: len(wanted)])
-        return _ChildPath(
-            None, numbers, [KeyColumn(child.columns[number - 1].type, nullable=False) for number in numbers]
-        )
+    parent = catalog.table(constraint.foreign_table)
+    referenced = dict(zip(constraint.columns, constraint.foreign_columns, strict=True))
+
+    def compares_like_parent(number: int, locale: Locale | None) -> bool:
+        return key_types.has_same_equality(locale, parent.columns[referenced[number] - 1].locale)
+
+    numbers = list(child.row_key[: len(wanted)])
+    if set(numbers) == wanted and all(compares_like_parent(each, child.columns[each - 1].locale) for each in numbers):
+        return _ChildPath(None, numbers, key_types.row_key_columns(child, len(wanted)))
     for index in catalog.indexes_of(child):
         parts = index.key[: len(wanted)]
         if (
@@ -696,11 +845,9 @@ def _child_access_path(catalog: Catalog, child: Table, constraint: Constraint) -
             or {part.number for part in parts} != wanted
         ):
             continue
-        if not index.is_ordered:
+        if not index.is_searchable or not all(compares_like_parent(part.number, part.locale) for part in parts):
             continue
-        columns = [
-            KeyColumn(child.columns[part.number - 1].type, True, part.descending, part.nulls_first) for part in parts
-        ]
+        columns = [key_types.part_column(child.columns[part.number - 1].type, part) for part in parts]
         return _ChildPath(index, [part.number for part in parts], columns)
     return None
 
@@ -713,13 +860,22 @@ class ChildTable:
 
     def __init__(self, catalog: Catalog, table: Table, context: Context) -> None:
         from frontend.sql.binder.statement import Query, StatementBinding
-        from frontend.sql.binder.write_targets import bind_write_target, new_row_ids
+        from frontend.sql.binder.triggers import bind_target
+        from frontend.sql.binder.write_targets import new_row_ids
         from frontend.sql.plan.virtual_relations import NoSystemRelations
 
         self.table = table
         self._assignments: dict[tuple[int, int], Callable[..., Any]] = {}
         self._binding = StatementBinding(catalog, ("pg_catalog", "public"), NoSystemRelations(), context)
-        self.target = bind_write_target(self._binding, table, new_row_ids(Query(self._binding), table))
+        self.target = bind_target(self._binding, table, new_row_ids(Query(self._binding), table), ("UPDATE", "DELETE"))
+        self._triggers: dict[frozenset[int] | None, Triggers] = {}
+
+    def triggers(self, assigned: frozenset[int] | None) -> Triggers:
+        """Return the triggers for an update of these attributes, or for a delete if `assigned` is None."""
+        if assigned not in self._triggers:
+            operation: Any = "DELETE" if assigned is None else "UPDATE"
+            self._triggers[assigned] = Triggers(self.target, operation, assigned or frozenset())
+        return self._triggers[assigned]
 
     @cached_property
     def writer(self) -> RowWriter:
@@ -778,7 +934,7 @@ def _act(
             yield EMPTY
         else:
             found.append(item)
-    if not found:
+    if not (found or table.triggers):
         return
     child = acted_on.get(table.oid)
     if child is None:
@@ -786,28 +942,110 @@ def _act(
     columns = constraint.columns
     if action != "c" and new_parent is None and constraint.on_delete_columns:
         columns = constraint.on_delete_columns
+    written = None if action == "c" and new_parent is None else columns
+    describe = partial(action_context, context.catalog, table, constraint, action, written)
     try:
-        if action == "c" and new_parent is None:
-            yield from _delete_children(state, queue, child, found)
-        else:
-            yield from _update_children(state, queue, child, found, constraint, columns, action, new_parent)
+        with _ActionTriggers(state, queue, child, written, describe) as triggers:
+            if written is None:
+                yield from _delete_children(state, queue, child, found, triggers)
+            elif found:
+                yield from _update_children(
+                    state, queue, child, found, triggers, constraint, columns, action, new_parent
+                )
     except SqlError as error:
         if error.context is None:
-            written = None if action == "c" and new_parent is None else columns
-            error.context = action_context(context.catalog, table, constraint, action, written)
+            error.context = describe()
         raise
 
 
+class _ActionTriggers:
+    """A context manager that fires a child table's triggers for one action. It does nothing if there are none.
+
+    As in PostgreSQL, BEFORE triggers run as the table's owner.
+
+    Attributes:
+        changed: The attributes that an update may change.
+    """
+
+    def __init__(
+        self,
+        state: ExecutionState,
+        queue: list[Work],
+        child: ChildTable,
+        columns: Sequence[int] | None,
+        describe: Callable[[], str],
+    ) -> None:
+        self._describe = describe
+        self._state, self._queue, self._owner = state, queue, child.table.owner
+        self.changed = frozenset(columns or ())
+        self._triggers = child.triggers(None if columns is None else self.changed) if child.target.triggers else None
+        self._firing: Firing | None = None
+
+    def __enter__(self) -> _ActionTriggers:
+        if self._triggers is not None:
+            assert isinstance(self._queue, EventQueue)
+            self._view = self._state.transaction.view()
+            self.changed = self._triggers.changed
+            self._firing = self._in_action(self._triggers.begin, self._state, self._queue)
+        return self
+
+    def __exit__(self, error: type[BaseException] | None, *_: object) -> None:
+        if self._firing is not None and error is None:
+            self._in_action(self._firing.end)
+
+    def before_row(self, key: bytes, old: Row, new: Row | None) -> Row | None:
+        """Return the row to write (`old` for a delete), or None to skip it. Raise 27000 if a trigger has changed it."""
+        if self._firing is None:
+            return new or old
+        assert self._triggers is not None
+        if self._triggers.before_row:
+            if self._view.is_outdated(key):
+                raise dml_errors.changed_by_routine("updated")
+            if (result := self._in_action(self._firing.before_row, key, old, new)) is None:
+                return None
+            new = new and result
+        if self._view.is_outdated(key):
+            raise dml_errors.changed_by_routine("deleted" if new is None else "updated")
+        return new or old
+
+    def after_row(self, old: Row, new: Row | None) -> None:
+        """Queue the AFTER triggers of a row whose foreign key work has just been queued."""
+        if self._firing is not None:
+            self._in_action(self._firing.after_row, old, new, True)
+
+    def _in_action(self, call: Callable[..., Any], *arguments: object) -> Any:
+        """Make a call as if inside PostgreSQL's trigger for the action, which counts for pg_trigger_depth."""
+        context = self._state.context
+        context.firing.append(None)
+        try:
+            with context.acting_as(self._owner):
+                return call(*arguments)
+        finally:
+            context.firing.pop()
+
+    def context_line(self, error: SqlError) -> str:
+        """Return the line of CONTEXT for the action."""
+        return self._describe()
+
+
+STATEMENT_METHODS.add(_ActionTriggers._in_action)
+
+
 def _delete_children(
-    state: ExecutionState, queue: list[Work], child: ChildTable, found: list[tuple[bytes, Row]]
+    state: ExecutionState,
+    queue: list[Work],
+    child: ChildTable,
+    found: list[tuple[bytes, Row]],
+    triggers: _ActionTriggers,
 ) -> Yields:
     transaction, writer = state.transaction, child.writer
     links = AffectedConstraints(child.target, writer, None)
     for count, (key, row) in enumerate(found):
-        if transaction.get(key) is None:
+        if triggers.before_row(key, row, None) is None or transaction.get(key) is None:
             continue
         writer.delete(transaction, key, row, state.context)
         queue.append((links, key, row, None))
+        triggers.after_row(row, None)
         if not count % CHUNK:
             yield EMPTY
 
@@ -817,6 +1055,7 @@ def _update_children(
     queue: list[Work],
     child: ChildTable,
     found: list[tuple[bytes, Row]],
+    triggers: _ActionTriggers,
     constraint: Constraint,
     columns: Sequence[int],
     action: str,
@@ -838,7 +1077,7 @@ def _update_children(
             if is_user_type(table.columns[number - 1].type):
                 child.assigned(number, oids.UNKNOWN, None, context)  # A domain may reject NULL.
     child.check_functions(context)
-    changed = frozenset(columns)
+    changed = triggers.changed
     links_of = {
         flag: AffectedConstraints(child.target, child.writer, changed, was_written=flag) for flag in (False, True)
     }
@@ -849,8 +1088,11 @@ def _update_children(
             new[number - 1] = value
         for number, default in defaults.items():
             new[number - 1] = default(context)
+        if (result := triggers.before_row(key, row, new)) is None:
+            continue
         links = links_of[transaction.written(key) is not None]
-        queue.append((links, update(transaction, key, row, new, context), row, new))
+        queue.append((links, update(transaction, key, row, result, context), row, result))
+        triggers.after_row(row, result)
         if not count % CHUNK:
             yield EMPTY
 

@@ -12,6 +12,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
+from functools import partial
 from typing import Any, cast
 
 from frontend.builtin import registry
@@ -78,9 +79,11 @@ def compile_plan(
         instrument: Count rows and measure time for EXPLAIN ANALYZE.
         is_remote: The plan will read from a store whose reads may wait.
     """
-    inline = ENABLED.inline_plans and not instrument and can_run_inline(statement.plan)
+    inline = ENABLED.inline_plans and not (instrument or statement.calls_routines) and can_run_inline(statement.plan)
     compiler = PlanCompiler(Module(inline, is_remote=is_remote), instrument)
     function = compiler.statement(statement)
+    if statement.calls_routines:
+        function = partial(_with_routines, function)
     run: Callable[[ExecutionState], Iterator[Any]] = function
     run_inline = cast("Callable[[ExecutionState], Batch]", function)
     if inline:
@@ -98,6 +101,10 @@ def compile_plan(
     return CompiledPlan(
         inline, run_inline, run, statement.columns, compiler.module.source(), statement, compiler.instruments
     )
+
+
+def _with_routines(run: Callable[[ExecutionState], Iterator[Any]], state: ExecutionState) -> Iterator[Any]:
+    return state.context.routines.steps(run, state)
 
 
 def compile_new_row(insert: logical.Insert) -> Callable[[ExecutionState], list[Any]]:
@@ -171,6 +178,9 @@ def can_run_inline(node: object, *, ignore_scans: bool = False) -> bool:
                 return False
         elif isinstance(item, logical.Merge):
             return False
+        elif isinstance(item, logical.Append):
+            if len(item.arms) > INLINE_ROWS_MAX and not item.is_single:
+                return False
         elif isinstance(item, logical.SetOperation):
             if walk.has_effects(item):
                 return False  # An inline plan computes all rows, even those that a LIMIT does not need.
@@ -179,7 +189,8 @@ def can_run_inline(node: object, *, ignore_scans: bool = False) -> bool:
                 return False  # Foreign key actions can read and write any number of rows.
         elif isinstance(item, logical.Update):
             assigned = {number for number, _ in item.assignments}
-            if any(assigned & set(constraint.foreign_columns) for _, constraint in item.target.referencing):
+            is_routed = bool(item.target.leaves)  # the constraints have the attribute numbers of partitions
+            if any(is_routed or assigned & set(each.foreign_columns) for _, each in item.target.referencing):
                 return False
         elif isinstance(item, logical.Insert):
             if item.on_conflict is not None and item.target.referencing:
@@ -244,7 +255,7 @@ PRODUCERS: dict[type, Producer] = {
 
 _PASS_GOAL_ON = (
     logical.Filter, logical.Project, logical.Scan, logical.Limit, logical.LockRows, logical.Distinct, HashJoin,
-    NestedLoop, OneTimeFilter, logical.SetOperation, logical.ProjectSet,
+    NestedLoop, OneTimeFilter, logical.SetOperation, logical.ProjectSet, logical.Append,
 )  # fmt: skip
 """Node types that pass the number of rows needed (`Pipeline.row_goal`) on to their input."""
 

@@ -7,9 +7,11 @@ from __future__ import annotations
 from collections.abc import Sequence
 from contextlib import nullcontext
 from functools import partial
+from itertools import zip_longest
 from typing import Any
 
 from frontend.builtin import registry
+from frontend.builtin.lookup import is_routine
 from frontend.errors import unsupported
 from frontend.sql.compiler.codegen import Binding, Scope
 from frontend.sql.compiler.pipeline import SOME, Consume, Needed, Pipeline
@@ -20,7 +22,7 @@ from frontend.sql.plan.physical import OneTimeFilter, VirtualPath
 from frontend.sql.plan.virtual_relations import Condition, VirtualScanRequest
 from frontend.sql.plan.walk import produced_columns, references
 from frontend.transaction import locks
-from frontend.types.registry import hash_key
+from frontend.types.collators import equality_key
 from storage.encoding.records import record_class
 
 _ROW_LOCKS = {
@@ -107,6 +109,17 @@ def produce_values(pipe: Pipeline, node: logical.Values, scope: Scope, needed: N
         consume(found)
         return
     row = module.fresh("r")
+    if pipe.plans.calls_routines and walk.is_volatile(node):  # A routine sees what was done with the earlier rows.
+
+        def push_each(lazy: Pipeline, inner: Scope) -> None:
+            for line in node.rows:
+                lazy.function.push("(" + "".join([lazy.code(line[place], inner) + ", " for place, _ in wanted]) + ")")
+
+        columns = pipe.unpack(row, {column.id: (at, True) for at, (_, column) in enumerate(wanted)})
+        pipe.consume_batches(
+            pipe.rows_function("values", node, scope, push_each), row, lambda: consume(scope | columns)
+        )
+        return
     nullable = [False] * len(wanted)
     if all(isinstance(item, logical.Constant) for line in node.rows for item in line):
         rows = [tuple([line[place].value for place, _ in wanted]) for line in node.rows]  # type: ignore[attr-defined]
@@ -214,6 +227,8 @@ def rows_of_call(pipe: Pipeline, call: logical.Expression, scope: Scope) -> str:
     module = pipe.module
     if not isinstance(call, logical.SetReturningCall):
         return f"({pipe.code(call, scope)},)"
+    if is_routine(call.proc_oid):
+        return pipe.expressions.routine_call("rows", call, [pipe.code(argument, scope) for argument in call.arguments])
     implementation = registry.SET_RETURNING.get(call.signature) or registry.SCALARS.get(call.signature)
     if implementation is None:
         raise unsupported(f"function {call.signature}")
@@ -306,7 +321,7 @@ def produce_project_set(
         for column, expression in zip(node.columns, node.expressions, strict=True):
             if isinstance(expression, logical.SetReturningCall):
                 rows = rows_of_call(pipe, expression, inner)
-                if expression.columns:
+                if expression.columns and not is_routine(expression.proc_oid):
                     fields = [(item.type, item.name) for item in expression.columns]
                     types, names = zip(*fields, strict=True)
                     rows = f"{module.bind(map, 'map')}({module.bind(record_class(types, names), 'record')}, {rows})"
@@ -394,7 +409,8 @@ def _recursive(cte: logical.CteDefinition, pipe: Pipeline, scope: Scope) -> None
     assert cte.recursive_step is not None
     if cte.distinct:
         function.line("seen = set(); key = None")
-        key_of = module.bind(operators.row_key_maker([hash_key(item.type) for item in cte.plan.columns]), "key_of")
+        keys = [equality_key(item.type, collator) for item, collator in zip_longest(cte.plan.columns, cte.collators)]
+        key_of = module.bind(operators.row_key_maker(keys), "key_of")
 
     def gather(plan: logical.Plan, inner: Scope) -> None:
         def consume(row: Scope) -> None:

@@ -24,20 +24,24 @@ exist, and takes 1 µs per row. Benchmarked by tests/frontend/bench_statements.p
 from __future__ import annotations
 
 from collections import OrderedDict
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
 from functools import partial
 from struct import Struct
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from frontend.builtin.keywords import quote_identifier
+from frontend.builtin.lookup import is_routine
 from frontend.errors import SqlError
 from frontend.sql.binder.stored_expressions import is_immutable
 from frontend.sql.compiler.codegen import Binding, Function, Module, Scope
+from frontend.sql.compiler.exclusion import Exclusion
 from frontend.sql.compiler.expressions import Expressions, is_atom
+from frontend.sql.compiler.partition_routing import bound_test
 from frontend.sql.executor import key_ranges
 from frontend.sql.executor.gin import entry_maker, index_classes
+from frontend.sql.executor.key_types import part_column, row_key_columns
 from frontend.sql.executor.prefetching import prefetch_keys
-from frontend.sql.plan import logical
+from frontend.sql.plan import logical, walk
 from frontend.sql.plan.walk import references
 from frontend.transaction.dpu import ACCESS_BYTES_MIN
 from frontend.transaction.transaction import (
@@ -53,7 +57,8 @@ from frontend.transaction.transaction import (
     UPDATE,
 )
 from frontend.types.registry import type_by_oid
-from storage.catalog.objects import Index, Table
+from storage.catalog.objects import Index
+from storage.catalog.partitions import row_converter
 from storage.encoding.keys import PREFIX_LENGTH, KeyColumn, column_encoder, prefix, successor
 from storage.encoding.rows import heads_decoder, row_encoder, table_decoder
 from storage.optimizations import ENABLED
@@ -82,35 +87,38 @@ _LOCK_OLD_ROW = f"transaction.lock(key, {EXCLUSIVE}); "
 which case there is nothing to update.
 """
 
-_writers: OrderedDict[tuple[int, ...], tuple[tuple[object, ...], RowWriter]] = OrderedDict()
+_writers: OrderedDict[tuple[Hashable, ...], tuple[tuple[object, ...], RowWriter]] = OrderedDict()
 
 
 def index_columns(bound: logical.BoundIndex) -> list[KeyColumn]:
     """Return the encoding of each key column of an index."""
-    return [
-        KeyColumn(key.type, True, part.descending, part.nulls_first)
-        for key, part in zip(bound.keys, bound.index.key, strict=True)
-    ]
-
-
-def primary_columns(table: Table) -> list[KeyColumn]:
-    """Return the encoding of each primary key column; empty if the table uses hidden row ids."""
-    return [KeyColumn(table.columns[number - 1].type, nullable=False) for number in table.row_key]
+    return [part_column(key.type, part) for key, part in zip(bound.keys, bound.index.key, strict=True)]
 
 
 def row_writer(target: logical.WriteTarget) -> RowWriter:
     """Return the cached `RowWriter` for this version of the table and its indexes."""
     parts: tuple[object, ...] = (target.table, *[bound.index for bound in target.indexes])
-    identity = tuple([id(part) for part in parts])
+    if target.table.parent or target.keys:
+        parts += (*[key.table for key in target.ancestors], target.keys, target.routed_from)
+    identity = (*[id(part) for part in parts], *_routine_calls(target))
     found = _writers.get(identity)
     if found is not None:
         _writers.move_to_end(identity)
         return found[1]
-    writer = RowWriter(target)
+    from frontend.sql.compiler.partition_writer import PartitionWriter
+
+    writer = PartitionWriter(target) if target.keys else RowWriter(target)
     _writers[identity] = (parts, writer)
     if len(_writers) > WRITERS_MAX:
         _writers.popitem(last=False)
     return writer
+
+
+def _routine_calls(target: logical.WriteTarget) -> Iterator[Hashable]:
+    """Yield what can change in the target's calls of user-defined functions while the table stays the same."""
+    for item in walk.walk((target.generated, target.checks, target.indexes)):
+        if isinstance(item, logical.Call) and is_routine(item.proc_oid):
+            yield item.proc_oid, item.strict, *[argument for argument in item.arguments if not argument.position]
 
 
 class RowWriter:
@@ -123,7 +131,10 @@ class RowWriter:
         delete(transaction, key, row): Deletes the row and its index entries.
         insert_many(transaction, rows, context, row_kind=INSERT): Inserts a batch of rows, for COPY, bulk INSERT and
             table rewrites (with `row_kind` MOVED).
+            It does not check exclusion constraints (see `stores_batches`).
+        exclusions: The table's exclusion constraints, by the OIDs of their indexes.
         decode: Decodes stored bytes to a row.
+        fits(row, context): For a partition that is written directly, checks whether the row is within its bound.
         referable: Attribute numbers of the columns that a foreign key could reference.
     """
 
@@ -142,6 +153,10 @@ class RowWriter:
                 if bound.index.exclusive and bound.predicate is None and all(part.number for part in bound.index.key)
             ]
         )
+        self.exclusions = {
+            bound.index.oid: Exclusion(target, bound, index_columns(bound)) for bound in others if bound.index.operators
+        }
+        self.fits = bound_test(target) if target.ancestors else None
         module = Module(plain=True)
         source = _WriterSource(self, module)
         source.write_prepare()
@@ -159,6 +174,15 @@ class RowWriter:
         self._conflicts: dict[tuple[int, ...], Callable[..., bytes | None]] = {}
         self._entries: dict[int, Callable[..., tuple[bytes, bytes, bool] | None]] = {}
         self._unique_keys: dict[frozenset[int] | None, Callable[..., list[bytes]]] = {}
+
+    @property
+    def stores_batches(self) -> bool:
+        """Check whether `insert_many` enforces all constraints that `insert` does."""
+        return not any(bound.operators for target in (self.target, *self.target.leaves) for bound in target.indexes)
+
+    def read(self, transaction: Transaction, key: bytes) -> Row:
+        """Return the row with this key, which must exist."""
+        return self.decode(transaction.get(key) or b"")
 
     def checked_keys(self, changed: frozenset[int] | None = None) -> list[logical.BoundIndex | None]:
         """Return the unique indexes in which a write looks for duplicates; None stands for the key of the rows.
@@ -296,6 +320,15 @@ class RowWriter:
             **self._names(context),  # type: ignore[arg-type]
         )
 
+    def partition_violation(self, row: Row, context: Context | None) -> SqlError:
+        """Build the 23514 error for a row that is written to a partition but lies outside its bound."""
+        return SqlError(
+            "23514",
+            f'new row for relation "{self.table.name}" violates partition constraint',
+            detail=self._failing_row(row, context),
+            **self._names(context),  # type: ignore[arg-type]
+        )
+
     def deferrable_arbiter(self, index: str, context: Context | None) -> SqlError:
         """Build the 55000 error for a deferrable ON CONFLICT arbiter, whose conflicts are unknown until COMMIT."""
         return SqlError(
@@ -333,10 +366,13 @@ class RowWriter:
         """
         from frontend.access.privileges import may_reveal_values
 
-        live = [column for column in self.table.columns if not column.dropped]
+        table = self.target.routed_from or self.table
+        if (convert := row_converter(self.table, table)) is not None:
+            row = convert(row)
+        live = [column for column in table.columns if not column.dropped]
         visible = live
-        if context is not None and not may_reveal_values(context.principal, self.table, [0]):
-            visible = [column for column in live if may_reveal_values(context.principal, self.table, [column.number])]
+        if context is not None and not may_reveal_values(context.principal, table, [0]):
+            visible = [column for column in live if may_reveal_values(context.principal, table, [column.number])]
             if not visible:
                 return None
         texts = []
@@ -404,6 +440,12 @@ class _WriterSource:
         if changed is not None:
             numbers = [number for number in numbers if number in touched]
         writer = self.module.bind(self.writer, "writer")
+        bound = ""
+        if self.target.ancestors:
+            fits = self.module.bind(self.writer.fits, "fits")
+            bound = f"if not {fits}({row}, context): raise {writer}.partition_violation({row}, context)"
+        if bound and changed is not None:  # PostgreSQL tests the bound first in an UPDATE, and last in an INSERT.
+            function.line(bound)
         if numbers:
             tests = " or ".join([f"{row}[{number - 1}] is None" for number in numbers])
             function.line(f"if {tests}: raise {writer}.not_null_violation({row}, context)")
@@ -417,6 +459,8 @@ class _WriterSource:
                 continue
             with function.block(f"if {expressions.fails(expression, strict)}:"):
                 function.line(f"raise {writer}.check_violation({constraint.name!r}, {row}, context)")
+        if bound and changed is None:
+            function.line(bound)
 
     def write_prepare(self) -> None:
         function = self._function("prepare", ["row", "context=None"])
@@ -428,7 +472,7 @@ class _WriterSource:
 
     def _row_key(self, row: str, row_id: str = "transaction.next_row_id()") -> str:
         """Return the source of the row's key: the encoded primary key, or a hidden row id."""
-        columns = primary_columns(self.table)
+        columns = row_key_columns(self.table)
         if not columns:
             pack = self.module.bind(_ROW_ID.pack, "pack")
             return f"{pack}({self.storage}, 0, {row_id})"
@@ -464,7 +508,7 @@ class _WriterSource:
             if binding.nullable:
                 tests.append(f"{code} is not None")
             codes.append(f"{self.module.bind(column_encoder(column), 'encode')}({code})")
-        text = " + ".join([base, *codes])
+        text = " + ".join([base, *[codes[place] for place in bound.index.entry_order]])
         if not bound.index.exclusive:
             function.line(f"{name} = {text} + {suffix}")
             return "", values
@@ -530,6 +574,7 @@ class _WriterSource:
             for bound in self.writer.secondary:
                 entry = self.module.fresh("entry")
                 self._with_predicate(function, bound, "row", partial(self._check_entry, function, bound, entry, puts))
+            self._exclude(function, self.writer.secondary, "row, context")
             function.line(f"transaction.put(key, {encode}(row), {INSERT})")
             for entry, kind, partial_index in puts:
                 put = f"transaction.put({entry}, suffix, {kind})"
@@ -538,6 +583,15 @@ class _WriterSource:
                 items = self._items(function, bound, "row")
                 function.line(f"for item in {items}: transaction.put(item + suffix, suffix, {ENTRY_PUT})")
             function.finish("key")
+
+    def _exclude(
+        self, function: Function, indexes: list[logical.BoundIndex], arguments: str, condition: str = ""
+    ) -> None:
+        """Emit the checks of those exclusion constraints among `indexes` that are not deferrable."""
+        for bound in indexes:
+            if bound.operators and bound.index.immediate:
+                exclusion = self.module.bind(self.writer.exclusions[bound.index.oid], "exclusion")
+                function.line(f"{condition}{exclusion}.check(transaction, {arguments})")
 
     def _with_predicate(
         self, function: Function, bound: logical.BoundIndex, row: str, body: Callable[[], None]
@@ -578,7 +632,7 @@ class _WriterSource:
         rows_at = self.module.bind(prefix(self.storage, 0), "rows_at")
         for bound in self.target.indexes:
             index = bound.index
-            if not index.unique or (arbiters and index.oid not in arbiters):
+            if not (index.unique or index.operators) or (arbiters and index.oid not in arbiters):
                 continue
             if not index.immediate:
                 # As in PostgreSQL, this error is raised only if no earlier index has found a conflict.
@@ -586,6 +640,10 @@ class _WriterSource:
                     f"raise {self.module.bind(self.writer.deferrable_arbiter, 'deferrable')}({index.name!r}, context)"
                 )
                 break
+            if index.operators:
+                exclusion = self.module.bind(self.writer.exclusions[index.oid], "exclusion")
+                function.line(f"if (key := {exclusion}.find(transaction, row, context)) is not None: return key")
+                continue
             if index.holds_rows:
                 function.line(f"key = {self._row_key('row')}")
                 function.line("if transaction.find(key) is not None: return key")
@@ -820,6 +878,7 @@ class _WriterSource:
 
             self._with_predicate(function, bound, "old", of_old)
             self._with_predicate(function, bound, "new", of_new)
+            self._exclude(function, [bound], "new, context, key", f"if {names.new} != {names.old}: ")
         kind = self._update_kind(touched)
         if moves:
             with function.block("if new_key != key:"):

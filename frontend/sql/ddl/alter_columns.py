@@ -24,15 +24,17 @@ from frontend.sql.ddl.columns import (
     define_identity,
     table_constraints,
     with_default,
+    with_locale,
 )
 from frontend.sql.ddl.dependencies import DropTarget, Removal, describe_relation
 from frontend.sql.ddl.environment import as_generator
 from frontend.sql.ddl.indexes import rebound_index
+from frontend.sql.ddl.routine_calls import refuse_if_used
 from frontend.sql.ddl.sequences import altered
 from frontend.sql.parser import ast
 from frontend.sql.system_catalog.publications import identity_index, needed_columns
 from frontend.types import oids
-from storage.catalog.objects import AnyView, Column, Constraint, Index, Sequence, Table, View
+from storage.catalog.objects import AnyView, Column, Constraint, ExtendedStatistics, Index, Sequence, Table, View
 from storage.catalog.type_oids import is_user_type
 from storage.encoding.rows import encode_value
 
@@ -79,12 +81,12 @@ def _add_column(environment: DdlEnvironment, oid: int, action: Action) -> Work:
             column = msgspec.structs.replace(column, not_null=True)
     whole = with_column(whole, column)
     renames.update_dependent_views(environment, table, whole.columns)
-    yield from _fill_new_column(environment, table, whole, column)
+    yield from fill_new_column(environment, table, whole, column)
     for node in table_constraints(defined.constraints):
         yield from constraints.add_constraint(environment, oid, node, fresh=False)
 
 
-def _fill_new_column(environment: DdlEnvironment, before: Table, after: Table, column: Column) -> Work:
+def fill_new_column(environment: DdlEnvironment, before: Table, after: Table, column: Column) -> Work:
     """Give existing rows a value for the new column: one constant, a value computed per row, or NULL."""
     draft = environment.draft
     default = Types(draft.catalog).default_of(column) or ("NULL" if is_user_type(column.type) else None)
@@ -355,6 +357,12 @@ def alter_types(environment: DdlEnvironment, before: Table, actions: list[Action
         rebound = rebound_index(environment, index, source, after, {column.number for column, _ in changes})
         if rebound != index:
             draft.put(rebound)
+    for item in [item for item in draft.catalog.all_members(ExtendedStatistics) if item.table == source.oid]:
+        nodes = map(expressions.parse_expression, item.expressions)
+        rebound_texts = [
+            expressions.bind_row_expression(environment, node, after, "USING", None).text for node in nodes
+        ]
+        draft.put(msgspec.structs.replace(item, expressions=tuple(rebound_texts)))
     for _, changed in changes:
         after = _rebound_checks(environment, after, changed)
         for child, constraint in constraints.check_reference_types(environment, after, changed):
@@ -397,6 +405,7 @@ def _with_type(
     source = using if using is not None else ast.ColumnReference(names=[column.name])
     fields = types.stored_fields(type_oid)
     target = msgspec.structs.replace(column, type=type_oid, typmod=typmod, collation=collation, fields=fields)
+    target = with_locale(environment, target)
     bound = expressions.bind_using(environment, source, before, target, explicit=using is not None)
     _require_no_dependents(environment, table, column)
     default = _converted_default(environment, column, target, types)
@@ -430,6 +439,7 @@ def _require_no_dependents(environment: DdlEnvironment, table: Table, column: Co
                 "cannot alter type of a column used by a view or rule",
                 detail=f'rule _RETURN on {names.kind_name(view)} {view.name} depends on column "{column.name}"',
             )
+    refuse_if_used(environment, "changing the type of a column", lambda each: (oid, column.number) in each.column_uses)
     for reader in draft.catalog.objects.values():
         for policy in reader.policies if isinstance(reader, Table) else ():
             if (oid, column.number) in policy.column_uses:
@@ -438,6 +448,13 @@ def _require_no_dependents(environment: DdlEnvironment, table: Table, column: Co
                     "cannot alter type of a column used in a policy definition",
                     detail=f'policy {policy.name} on table {reader.name} depends on column "{column.name}"',
                 )
+    for trigger in table.triggers:
+        if column.number in trigger.columns_used:
+            raise SqlError(
+                "0A000",
+                "cannot alter type of a column used in a trigger definition",
+                detail=f'trigger {trigger.name} on table {table.name} depends on column "{column.name}"',
+            )
     for publication in draft.catalog.publications:
         for entry in publication.tables:
             if entry.table == oid and column.number in needed_columns(draft.catalog, entry):
@@ -462,6 +479,8 @@ def _with_missing(table: Table, before: Column) -> tuple[Column, ...]:
 
 def _same_storage(before: Column, after: Column) -> bool:
     """Check whether stored values and index entries of the old type are also valid for the new type."""
+    if (before.collation, before.locale) != (after.collation, after.locale):
+        return False
     text = (oids.TEXT, oids.VARCHAR)
     if before.type in text and after.type in text:
         return after.typmod == -1 or (before.type == oids.VARCHAR and -1 < before.typmod <= after.typmod)

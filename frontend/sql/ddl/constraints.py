@@ -1,4 +1,4 @@
-"""Adds key, check and foreign key constraints to a table.
+"""Adds key, exclusion, check and foreign key constraints to a table.
 
 CREATE TABLE and ALTER TABLE share these functions. `fresh` means that the table has no rows yet, so there is nothing to
 build or validate. PRIMARY KEY and UNIQUE create an index named after the constraint. An empty table stores its future
@@ -8,7 +8,7 @@ index.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Literal
+from typing import TYPE_CHECKING, Literal, cast
 
 import msgspec
 
@@ -19,7 +19,17 @@ from frontend.sql.binder.types import Types
 from frontend.sql.ddl import expressions, indexes, names, table_rewrite
 from frontend.sql.ddl.options import INDEX_OPTIONS, checked_options
 from frontend.transaction.write_only_buffer import make_readable
-from storage.catalog.objects import Column, Constraint, Index, MaterializedView, Schema, Table, is_temporary
+from storage.catalog.objects import (
+    Column,
+    Constraint,
+    Index,
+    IndexMethod,
+    MaterializedView,
+    Schema,
+    Table,
+    is_temporary,
+)
+from storage.catalog.partitions import subtree
 from storage.optimizations import ENABLED
 
 if TYPE_CHECKING:
@@ -41,11 +51,18 @@ _ACTIONS: dict[str, Action] = {
 def add_constraint(environment: DdlEnvironment, table_oid: int, node: ast.Constraint, *, fresh: bool) -> Work:
     """Add one table constraint. Unless the table is `fresh` (empty), build its index or validate the rows."""
     table = environment.draft.catalog.table(table_oid)
-    if node.name is not None and any(constraint.name == node.name for constraint in table.constraints):
+    same = next((constraint for constraint in table.constraints if constraint.name == node.name), None)
+    if same is not None:
+        check = node.expression if fresh and same.parent and node.kind == "check" else None
+        if check and expressions.bind_row_expression(environment, check, table, "CHECK", None).text == same.expression:
+            environment.context.notice("00000", f'merging constraint "{node.name}" with inherited definition')
+            return
         raise SqlError("42710", f'constraint "{node.name}" for relation "{table.name}" already exists')
     match node.kind:
         case "primary key" | "unique":
             yield from _add_key(environment, table, node, fresh)
+        case "exclusion":
+            yield from _add_exclusion(environment, table, node, fresh)
         case "check":
             yield from _add_check(environment, table, node, fresh)
         case "foreign key":
@@ -95,6 +112,8 @@ def _add_key(environment: DdlEnvironment, table: Table, node: ast.Constraint, fr
     if node.tablespace not in (None, "pg_default"):
         raise SqlError("42704", f'tablespace "{node.tablespace}" does not exist')
     if node.index is not None:
+        if table.partition_key is not None:
+            raise SqlError("0A000", "ALTER TABLE / ADD CONSTRAINT USING INDEX is not supported on partitioned tables")
         yield from _adopt_index(environment, table, node, primary)
         return
     columns = _key_columns(table, node)
@@ -113,7 +132,13 @@ def _add_key(environment: DdlEnvironment, table: Table, node: ast.Constraint, fr
         constraint=constraint_oid,
         immediate=not node.deferrable,
     )
-    changed = indexes.attach(environment, with_constraint(table, _key_constraint(index, node)), index)
+    yield from install_key(environment, table, index, _key_constraint(index, node), fresh)
+
+
+def install_key(environment: DdlEnvironment, table: Table, index: Index, constraint: Constraint, fresh: bool) -> Work:
+    """Add a constraint and its new index to the table, and build the index unless the table is `fresh` (empty)."""
+    primary = index.primary
+    changed = indexes.attach(environment, with_constraint(table, constraint), index)
     if primary and (fresh or (yield from table_rewrite.is_empty(environment, changed))):
         if not fresh:  # Older snapshots and other transactions may still see rows in the old storage.
             changed = table_rewrite.in_new_storage(environment, changed, only_moves=True)
@@ -218,11 +243,53 @@ def _adopt_index(environment: DdlEnvironment, table: Table, node: ast.Constraint
         yield from table_rewrite.validate_not_null(environment, table, *[each for each in columns if not each.not_null])
 
 
+# ── exclusion constraints ───────────────────────────────────────────────────────────────────────────────────────────
+
+
+def _add_exclusion(environment: DdlEnvironment, table: Table, node: ast.Constraint, fresh: bool) -> Work:
+    if table.partition_key is not None:
+        message = "exclusion constraints are not supported on partitioned tables"
+        raise SqlError("0A000", message, position=node.position or None)
+    if node.tablespace not in (None, "pg_default"):
+        raise SqlError("42704", f'tablespace "{node.tablespace}" does not exist')
+    method = cast(IndexMethod, node.exclusion_method or "btree")
+    including = [indexes.element_of(name) for name in node.including]
+    indexes.check_method(method)
+    indexes.check_features(method, node.exclusion_elements, including)
+    if method not in ("btree", "hash", "gist", "spgist"):
+        raise SqlError("0A000", f'access method "{method}" does not support exclusion constraints')
+    index = indexes.index_record(
+        environment,
+        table,
+        node.exclusion_elements,
+        name=node.name,
+        label="excl",
+        including=including,
+        predicate=node.where,
+        options=checked_options(node.options, INDEX_OPTIONS[method]),
+        constraint=environment.draft.new_oid(table.oid),
+        immediate=not node.deferrable,
+        method=method,
+    )
+    index = msgspec.structs.replace(
+        index, structure="", operators=tuple([each.name for each in node.exclusion_operators])
+    )
+    indexes.check_exclusion(environment, index)
+    texts = [text for text in (index.predicate, *[part.expression for part in index.key]) if text is not None]
+    read = {part.number for part in index.key}.union(
+        *[expressions.columns_of_text(environment, text, table) for text in texts]
+    )
+    constraint = msgspec.structs.replace(_key_constraint(index, node), kind="x", columns=tuple(sorted(read - {0})))
+    yield from install_key(environment, table, index, constraint, fresh)
+
+
 # ── checks ──────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
 def _add_check(environment: DdlEnvironment, table: Table, node: ast.Constraint, fresh: bool) -> Work:
     assert node.expression is not None
+    if node.no_inherit and table.partition_key is not None:
+        raise SqlError("42P16", f'cannot add NO INHERIT constraint to partitioned table "{table.name}"')
     bound = expressions.bind_row_expression(environment, node.expression, table, "CHECK", None)
     name = node.name
     if name is None:
@@ -262,6 +329,12 @@ def _add_foreign_key(environment: DdlEnvironment, table: Table, node: ast.Constr
     if not isinstance(found, Table) or isinstance(found, MaterializedView):
         raise SqlError("42809", f'referenced relation "{found.name}" is not a table')
     _check_persistence(table, found)
+    if node.not_valid and not fresh and table.partition_key is not None:
+        raise SqlError(
+            "42809",
+            f'cannot add NOT VALID foreign key on partitioned table "{table.name}" referencing relation "{found.name}"',
+            detail="This feature is not yet supported on partitioned tables.",
+        )
     columns = [_foreign_column(table, name) for name in node.columns]
     index, referenced = _referenced_key(environment, found, reference.columns)
     if len(columns) != len(referenced):
@@ -309,10 +382,12 @@ def _add_foreign_key(environment: DdlEnvironment, table: Table, node: ast.Constr
     )
     changed = with_constraint(table, constraint)
     if found.oid == table.oid:
-        changed = _referenced_by(changed, table.oid)
+        changed = referenced_by(changed, table.oid)
         environment.draft.put(changed)
     else:
-        environment.draft.put(changed, _referenced_by(found, table.oid))
+        environment.draft.put(changed, referenced_by(found, table.oid))
+    for partition in subtree(environment.draft.catalog, found)[1:]:  # Their writers must now check the key.
+        environment.draft.hold(partition)
     if not fresh and not node.not_valid:
         yield from table_rewrite.validate_foreign_key(environment, changed, constraint)
 
@@ -341,7 +416,8 @@ def _require_references(environment: DdlEnvironment, table: Table, columns: Sequ
         raise denied("table", table.name)
 
 
-def _referenced_by(table: Table, other: int) -> Table:
+def referenced_by(table: Table, other: int) -> Table:
+    """Return the table with a note that the table with OID `other` has a foreign key to it."""
     if other in table.referenced_by:
         return table
     return msgspec.structs.replace(table, referenced_by=(*table.referenced_by, other))

@@ -11,21 +11,23 @@ objects as PostgreSQL does ("constraint c on table t"). A dropped object has thr
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
-from functools import lru_cache
+from functools import cached_property, lru_cache
 from typing import TYPE_CHECKING
 
 import msgspec
 
 from frontend.builtin.extensions import EXTENSIONS
-from frontend.builtin.installed_extensions import installed_functions, written_name
-from frontend.builtin.keywords import quote_identifier
+from frontend.builtin.installed_extensions import installed_functions
+from frontend.builtin.keywords import quote_identifier, quote_literal
+from frontend.builtin.lookup import written_name
 from frontend.builtin.procs import proc_by_oid
 from frontend.errors import SqlError
 from frontend.sql.binder.types import Types
-from frontend.sql.ddl import constraints, names
+from frontend.sql.ddl import constraints, names, partition_keys
 from frontend.sql.ddl.attributes import dropped_column, refresh_column_fields
+from frontend.sql.ddl.routine_calls import calls_of
 from frontend.sql.ddl.sequences import regclass_literal, regclass_literals
 from frontend.sql.ddl.stored_texts import names_type
 from frontend.sql.deparse.stored_text import parse_view, parsed_expression, walk
@@ -33,16 +35,22 @@ from frontend.sql.parser import ast
 from frontend.sql.system_catalog.members import member_name
 from frontend.sql.system_catalog.publications import needed_columns
 from frontend.sql.system_catalog.relations import needs_btree_class, operator_class_name
+from frontend.sql.system_catalog.triggers import all_triggers
+from frontend.sql.text_search import objects as text_search
 from storage.catalog.catalog import Catalog
 from storage.catalog.objects import (
     AnyView,
+    CatalogObject,
+    Collation,
     Column,
     CompositeType,
     Constraint,
     Database,
     Domain,
+    ExtendedStatistics,
     Extension,
     Index,
+    KeyPart,
     MaterializedView,
     Policy,
     Publication,
@@ -52,10 +60,13 @@ from storage.catalog.objects import (
     SchemaMember,
     Sequence,
     Table,
+    TextSearchConfiguration,
+    Trigger,
     UserRange,
     UserType,
     View,
 )
+from storage.catalog.partitions import partitions_of, references_to
 
 if TYPE_CHECKING:
     from frontend.sql.ddl.environment import DdlEnvironment
@@ -73,7 +84,7 @@ class DropTarget:
     """
 
     # One of: relation, schema, type, attribute, extension, function, operator class, column, constraint, policy,
-    # default, publication entry, member (any `SchemaMember`).
+    # trigger, default, publication entry, member (any `SchemaMember`).
     kind: str
     oid: int
     part: int = 0
@@ -81,7 +92,18 @@ class DropTarget:
 
 def _oldest_first(item: DropTarget) -> int:
     """Return the sort key for dependents. PostgreSQL lists them in OID order."""
-    return item.part if item.kind in ("constraint", "policy", "publication entry") else item.oid
+    return item.part if item.kind in ("constraint", "policy", "trigger", "publication entry") else item.oid
+
+
+def _key_parts(item: CatalogObject) -> tuple[KeyPart, ...]:
+    """Return the key of an index or of a partitioned table."""
+    if isinstance(item, Table) and item.partition_key is not None:
+        return item.partition_key.parts
+    return item.key if isinstance(item, Index) else ()
+
+
+def _key_expressions(table: Table) -> list[str]:
+    return [part.expression for part in _key_parts(table) if part.expression is not None]
 
 
 class Removal:
@@ -135,7 +157,7 @@ class Removal:
     def _covered(self, item: DropTarget) -> bool:
         """Check whether `item` is part of a relation that is being dropped as a whole."""
         return (
-            item.kind in ("column", "constraint", "policy", "default")
+            item.kind in ("column", "constraint", "policy", "trigger", "default")
             and DropTarget("relation", item.oid) in self._chosen
         )
 
@@ -146,14 +168,23 @@ class Removal:
         objects = self.catalog.objects
         if item.kind == "relation":
             relation = objects[item.oid]
+            yield from self._triggers(lambda _, trigger: trigger.foreign_table == item.oid)
             if isinstance(relation, Table):
                 for oid in relation.indexes:
                     yield DropTarget("relation", oid)
                 for constraint in relation.constraints:
                     yield DropTarget("constraint", relation.oid, constraint.oid)
                 yield from self._owned(relation.oid, None)
-            elif isinstance(relation, Index) and relation.constraint:
-                yield DropTarget("constraint", relation.table, relation.constraint)
+                yield from self._statistics(relation, None)
+                for partition in relation.partitions:
+                    yield DropTarget("relation", partition.table)
+            elif isinstance(relation, Index):
+                owning = DropTarget("constraint", relation.table, relation.constraint)
+                if relation.constraint and not (relation.operators and owning in self._causes):
+                    yield owning
+                for child in partitions_of(self.catalog, self.catalog.table(relation.table)):
+                    copies = [index for index in self.catalog.indexes_of(child) if index.parent == item.oid]
+                    yield from [DropTarget("relation", index.oid) for index in copies]
         elif item.kind == "type":
             made = objects[item.oid]
             if isinstance(made, UserRange):
@@ -169,21 +200,29 @@ class Removal:
                 yield DropTarget("relation", relation_oid)
             for type_oid in sorted({type_oid for _, type_oid in self._classed_indexes(item.oid)}):
                 yield DropTarget("operator class", item.oid, type_oid)
-        elif item.kind == "constraint":
+        elif item.kind == "constraint" and not isinstance(objects[item.oid], Domain):
             constraint = self._constraint(item)
-            if constraint.kind in "pu":
+            if constraint.kind in "pux":
                 yield DropTarget("relation", constraint.index)
+            owner = objects[item.oid]
+            for child in partitions_of(self.catalog, owner) if isinstance(owner, Table) else ():
+                yield from [
+                    DropTarget("constraint", child.oid, each.oid)
+                    for each in child.constraints
+                    if each.parent == item.part
+                ]
         elif item.kind == "column":
             table = objects[item.oid]
             if not isinstance(table, Table):
                 return
             yield from self._owned(table.oid, item.part)
+            yield from self._statistics(table, item.part)
             for constraint in table.constraints:
-                if item.part in constraint.columns:
+                if item.part in constraint.columns and constraint.kind != "x":
                     yield DropTarget("constraint", table.oid, constraint.oid)
             for index in self.catalog.indexes_of(table):
-                used = {part.number for part in index.key} | set(index.include) | self._expression_columns(table, index)
-                if item.part in used:
+                used = {part.number for part in index.key} | set(index.include)
+                if item.part in used or (not index.operators and item.part in self._expression_columns(table, index)):
                     yield DropTarget("relation", index.oid)
             yield DropTarget("default", table.oid, item.part)
 
@@ -202,6 +241,14 @@ class Removal:
             ):
                 yield DropTarget("relation", item.oid)
 
+    def _statistics(self, table: Table, column: int | None) -> Iterator[DropTarget]:
+        """Yield the statistics objects of a table, or those that read one of its columns."""
+        for item in [item for item in self.catalog.all_members(ExtendedStatistics) if item.table == table.oid]:
+            parts = [KeyPart(number=0, expression=text) for text in item.expressions]
+            read = [partition_keys.part_columns(self.environment, table, part) for part in parts]
+            if column is None or column in set(item.numbers).union(*read):
+                yield DropTarget("member", item.oid)
+
     def _expression_columns(self, table: Table, index: Index) -> set[int]:
         from frontend.sql.ddl import expressions
 
@@ -216,6 +263,16 @@ class Removal:
     def _dependents(self, item: DropTarget) -> Iterator[DropTarget]:
         """Yield the objects that depend on `item` and are not part of it."""
         objects = self.catalog.objects
+        if item.kind == "member":
+            yield from self._triggers(lambda _, trigger: trigger.function == item.oid)
+        elif item.kind == "column":
+            yield from self._triggers(lambda oid, each: oid == item.oid and item.part in each.columns_used)
+        elif item.kind == "type":
+            name = objects[objects[item.oid].schema].name, objects[item.oid].name  # type: ignore[union-attr]
+            yield from self._triggers(lambda _, trigger: names_type(trigger.condition, *name))
+        if item.kind in ("member", "extension"):
+            yield from self._text_search_users(objects[item.oid])
+        yield from self._routine_dependencies(item)
         match item.kind:
             case "schema":
                 for other in objects.values():
@@ -227,6 +284,8 @@ class Removal:
                         yield DropTarget("extension", other.oid)
                     elif isinstance(other, SchemaMember) and other.schema == item.oid:
                         yield DropTarget("member", other.oid)
+            case "member" if isinstance(collation := objects[item.oid], Collation):
+                yield from self._collation_users(collation)
             case "type":
                 yield from self._type_users(item.oid)
             case "function":
@@ -246,10 +305,9 @@ class Removal:
                             if item.oid in policy.depends_on:
                                 yield DropTarget("policy", other.oid, policy.oid)
                 if isinstance(relation, Table):
-                    for oid in relation.referenced_by:
-                        for constraint in self.catalog.table(oid).constraints:
-                            if constraint.kind == "f" and constraint.foreign_table == item.oid and oid != item.oid:
-                                yield DropTarget("constraint", oid, constraint.oid)
+                    for referencing, constraint in references_to(self.catalog, relation):
+                        if referencing.oid != item.oid:
+                            yield DropTarget("constraint", referencing.oid, constraint.oid)
                 if isinstance(relation, Relation):
                     yield from named_in_constants(self.catalog).get(regclass_literal(self.environment, relation), ())
                 if isinstance(relation, Table | View):
@@ -271,6 +329,12 @@ class Removal:
                                 yield DropTarget("policy", other.oid, policy.oid)
                 if isinstance(table, Table):
                     yield from self._publication_entries(table, item.part)
+                    for constraint in table.constraints:
+                        parts = self.catalog.index(constraint.index).key if constraint.kind == "x" else ()
+                        if parts and item.part in set(constraint.columns) - {part.number for part in parts}:
+                            yield DropTarget("constraint", table.oid, constraint.oid)
+                    if item.part in partition_keys.key_columns(self.environment, table):
+                        yield DropTarget("relation", table.oid)
                     for oid in table.referenced_by:
                         for constraint in self.catalog.table(oid).constraints:
                             if constraint.foreign_table == table.oid and item.part in constraint.foreign_columns:
@@ -282,6 +346,46 @@ class Removal:
                             text = column.default or ""
                             if item.part in expressions.columns_of_text(self.environment, text, table):
                                 yield DropTarget("column", table.oid, column.number)
+
+    @cached_property
+    def _all_triggers(self) -> list[tuple[Table | View, Trigger]]:
+        return list(all_triggers(self.catalog.objects.values()))
+
+    def _triggers(self, is_wanted: Callable[[int, Trigger], bool]) -> list[DropTarget]:
+        """Return the triggers for which `is_wanted(relation OID, trigger)` is true."""
+        return [DropTarget("trigger", on.oid, each.oid) for on, each in self._all_triggers if is_wanted(on.oid, each)]
+
+    def _routine_dependencies(self, item: DropTarget) -> Iterator[DropTarget]:
+        """Yield the routines that depend on `item`, and if that is a routine, the objects that call it."""
+        catalog = self.catalog
+        used = catalog.objects.get(item.oid) if item.kind in ("member", "relation", "type") else None
+        for routine in catalog.all_members(Routine):
+            if used is None:
+                is_user = (item.oid, item.part) in routine.column_uses if item.kind == "column" else False
+            else:
+                kinds = [routine.type, *[each.type for each in routine.parameters], *dict(routine.state_types).values()]
+                owners = [catalog.user_type(oid) or catalog.relation_of_type(oid) for oid in kinds]
+                is_user = used in owners or item.oid in (*routine.depends_on, *dict(routine.support).values())
+            if is_user:
+                yield DropTarget("member", routine.oid)
+        if isinstance(used, Routine):
+            for caller, trees in callers(catalog).get((catalog.objects[used.schema].name, used.name), {}).items():
+                if any(calls_of(self.environment, used, catalog.objects[caller.oid], tree) for tree in trees):
+                    yield caller
+
+    def _text_search_users(self, item: CatalogObject) -> Iterator[DropTarget]:
+        """Yield the objects that use `item`, if it is a text search object or the extension unaccent."""
+        is_unaccent = isinstance(item, Extension) and item.name == "unaccent"
+        oid = text_search.UNACCENT_OID if is_unaccent else item.oid
+        for other in text_search.outside_pg_catalog(self.catalog):
+            if other.oid == oid:
+                yield from callers(self.catalog).get(("", text_search.constant(self.catalog, other)), ())
+            elif (
+                oid in other.dictionaries
+                if isinstance(other, TextSearchConfiguration)
+                else (is_unaccent and other.template == "unaccent")
+            ):
+                yield DropTarget("member", other.oid)
 
     def _classed_indexes(self, extension: int) -> Iterator[tuple[int, int]]:
         """Yield (index OID, key type OID) for each index key that needs an operator class of the extension."""
@@ -313,6 +417,23 @@ class Removal:
                     if not column.dropped and column.type in (relation.type, relation.array_type) and relation.type:
                         yield DropTarget("column", other.oid, column.number)
 
+    def _collation_users(self, collation: Collation) -> Iterator[DropTarget]:
+        """Yield the objects that have a collation or name it in stored SQL text."""
+        for other in self.catalog.objects.values():
+            columns = other.attributes if isinstance(other, CompositeType) else getattr(other, "columns", ())
+            numbers = [column.number for column in columns if column.collation == collation.oid and not column.dropped]
+            if isinstance(other, AnyView):
+                yield from [DropTarget("relation", other.oid)] * bool(numbers)
+            elif isinstance(other, Domain | UserRange) and other.collation == collation.oid:
+                yield DropTarget("type", other.oid)
+            elif any(part.collation == collation.oid for part in _key_parts(other)):
+                yield DropTarget("relation", other.oid)
+            else:
+                kind = "attribute" if isinstance(other, CompositeType) else "column"
+                yield from [DropTarget(kind, other.oid, number) for number in numbers]
+        schema = self.catalog.objects[collation.schema].name
+        yield from callers(self.catalog).get((schema, f"COLLATE {collation.name}"), ())
+
     def _type_users(self, oid: int) -> Iterator[DropTarget]:
         """Yield the objects that use a user-defined type or its array type, or name it in stored SQL text."""
         record = self.catalog.user_type(oid)
@@ -339,6 +460,8 @@ class Removal:
                     if any(map(is_of_type, other.columns)) or names_type(other.query, *name, is_query=True):
                         yield DropTarget("relation", other.oid)
                 case Table():
+                    if any(names_type(text, *name) for text in _key_expressions(other)):
+                        yield DropTarget("relation", other.oid)
                     for column in other.columns:
                         if is_of_type(column):
                             yield DropTarget("column", other.oid, column.number)
@@ -350,6 +473,9 @@ class Removal:
                     for policy in other.policies:
                         if names_type(policy.using, *name) or names_type(policy.check, *name):
                             yield DropTarget("policy", other.oid, policy.oid)
+                case ExtendedStatistics():
+                    if any(names_type(text, *name) for text in other.expressions):
+                        yield DropTarget("member", other.oid)
                 case Index():
                     texts = [other.predicate, *[part.expression for part in other.key]]
                     if any(names_type(text, *name) for text in texts):
@@ -372,6 +498,8 @@ class Removal:
             return f"schema {quote_identifier(self.catalog.objects[item.oid].name)}"
         if item.kind == "operator class":
             classes = EXTENSIONS[self.catalog.objects[item.oid].name].operator_classes
+            if self.catalog.objects[item.oid].name == "vector":
+                return "an operator class of extension vector"
             if self.catalog.objects[item.oid].name == "btree_gist":
                 return f"operator class gist_{operator_class_name(item.part)} for access method gist"
             return f"operator class {classes[0] if classes else operator_class_name(item.part)} for access method gin"
@@ -405,11 +533,21 @@ class Removal:
         if item.kind == "policy":
             return f"policy {quote_identifier(self._policy(item).name)} on {whole}"
         assert isinstance(relation, Table | View)
+        if item.kind == "trigger":
+            name = next(each.name for each in relation.triggers if each.oid == item.part)
+            return f"trigger {name} on {whole}"
         column = f"column {quote_identifier(relation.columns[item.part - 1].name)} of {whole}"
         return f"default value for {column}" if item.kind == "default" else column
 
+    def _describe_cause(self, item: DropTarget) -> str:
+        cause, user = self._causes[item], self.catalog.objects[item.oid]
+        used = self.catalog.objects[cause.oid] if cause.kind == "relation" else None
+        if isinstance(user, Routine) and isinstance(used, Table | View) and used.oid not in user.depends_on:
+            return f"type {Types(self.catalog).written(used.type, self.environment.context.search_path)}"
+        return self.describe(cause)
+
     def _refusal(self, others: list[DropTarget]) -> SqlError:
-        lines = [f"{self.describe(item)} depends on {self.describe(self._causes[item])}" for item in others]
+        lines = [f"{self.describe(item)} depends on {self._describe_cause(item)}" for item in others]
         if len(lines) > NOTICE_LINES_MAX:
             extra = len(lines) - NOTICE_LINES_MAX
             lines = [
@@ -453,6 +591,11 @@ class Removal:
                     secured = draft.catalog.table(item.oid)
                     kept = tuple([policy for policy in secured.policies if policy.oid != item.part])
                     draft.put(msgspec.structs.replace(secured, policies=kept))
+                case "trigger":
+                    fired = draft.catalog.objects[item.oid]
+                    assert isinstance(fired, Table | View)
+                    others = tuple([each for each in fired.triggers if each.oid != item.part])
+                    draft.put(msgspec.structs.replace(fired, triggers=others))
                 case "default":
                     self._change_column(item, default=True)
         for item in self._chosen:
@@ -466,6 +609,10 @@ class Removal:
                 if isinstance(table, Table):
                     remaining = tuple(other for other in table.indexes if other != oid)
                     draft.put(msgspec.structs.replace(table, indexes=remaining))
+            elif isinstance(index, Table) and index.parent and index.parent not in gone:
+                parent = draft.catalog.table(index.parent)
+                others = tuple([each for each in parent.partitions if each.table != oid])
+                draft.put(msgspec.structs.replace(parent, partitions=others))
         draft.drop(*gone)
         self._drop_attributes()
         self._unpublish(gone)
@@ -558,18 +705,27 @@ def named_in_constants(catalog: Catalog) -> dict[str, list[DropTarget]]:
 
 
 @lru_cache(maxsize=1)
-def callers(catalog: Catalog) -> dict[tuple[str, str], list[DropTarget]]:
-    """Map (schema, function name) to the objects whose stored text calls that function with a schema.
+def callers(catalog: Catalog) -> dict[tuple[str, str], dict[DropTarget, list[ast.Node]]]:
+    """Map (schema, function name) to the objects whose stored text calls that function with a schema, and that text.
 
-    Stored text qualifies only functions outside pg_catalog.
+    Stored text qualifies only functions outside pg_catalog. A constant with a cast is listed as ("", its text), and a
+    collation like a function "COLLATE name".
     """
-    found: dict[tuple[str, str], list[DropTarget]] = {}
+    found: dict[tuple[str, str], dict[DropTarget, list[ast.Node]]] = {}
 
     def look(caller: DropTarget, tree: ast.Node) -> None:
         for node in walk(tree):
             if isinstance(node, ast.FunctionCall) and len(node.names) == 2:
-                found.setdefault((node.names[0], node.names[1]), []).append(caller)
+                found.setdefault((node.names[0], node.names[1]), {}).setdefault(caller, []).append(tree)
+            elif len(written := ast.collation_of(node)) == 2:
+                found.setdefault((written[0], f"COLLATE {written[1]}"), {}).setdefault(caller, [])
+            elif isinstance(node, ast.Cast) and isinstance(node.operand, ast.Constant):
+                constant = f"{quote_literal(str(node.operand.value))}::{node.type.names[-1]}"
+                found.setdefault(("", constant), {}).setdefault(caller, [])
 
+    for relation, trigger in all_triggers(catalog.objects.values()):
+        if trigger.condition is not None:
+            look(DropTarget("trigger", relation.oid, trigger.oid), parsed_expression(trigger.condition))
     for item in catalog.objects.values():
         if isinstance(item, AnyView):
             look(DropTarget("relation", item.oid), parse_view(item.query))
@@ -577,11 +733,21 @@ def callers(catalog: Catalog) -> dict[tuple[str, str], list[DropTarget]]:
             for text in (item.predicate, *[part.expression for part in item.key]):
                 if text is not None:
                     look(DropTarget("relation", item.oid), parsed_expression(text))
+        elif isinstance(item, ExtendedStatistics):
+            for expression in item.expressions:
+                look(DropTarget("member", item.oid), parsed_expression(expression))
+        elif isinstance(item, Routine):
+            for text in filter(None, [parameter.default for parameter in item.parameters]):
+                look(DropTarget("member", item.oid), parsed_expression(text))
         elif isinstance(item, Domain):
+            if item.default is not None:
+                look(DropTarget("type", item.oid), parsed_expression(item.default))
             for constraint in item.constraints:
                 if constraint.expression is not None:
                     look(DropTarget("constraint", item.oid, constraint.oid), parsed_expression(constraint.expression))
         elif isinstance(item, Table):
+            for expression in _key_expressions(item):
+                look(DropTarget("relation", item.oid), parsed_expression(expression))
             for column in item.columns:
                 if column.default is not None and not column.dropped:
                     kind = "column" if column.generated else "default"

@@ -8,18 +8,27 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from frontend.errors import SqlError, unsupported
-from frontend.sql.binder.types import Types
-from frontend.sql.ddl import extensions, names, policies, publications, user_types
+from frontend.sql.ddl import (
+    collations,
+    extended_statistics,
+    extensions,
+    names,
+    policies,
+    publications,
+    routines,
+    text_search,
+    triggers,
+    user_types,
+)
 from frontend.sql.ddl.dependencies import DropTarget, Removal
 from frontend.sql.ddl.environment import as_generator
 from frontend.sql.ddl.sequences import is_identity
 from frontend.sql.system_catalog import registry
-from storage.catalog.objects import Index, Relation, Sequence, Table
+from storage.catalog.objects import Index, Relation, Sequence, Table, is_temporary
 
 if TYPE_CHECKING:
     from frontend.sql.ddl.environment import DdlEnvironment
     from frontend.sql.parser import ast
-    from frontend.sql.parser.ast import TypeName
 
 _RELATIONS = frozenset(names.KIND_NAMES.values())
 
@@ -27,9 +36,7 @@ _RELATIONS = frozenset(names.KIND_NAMES.values())
 # relations).
 _NEVER_EXISTING = {
     "foreign table": "foreign table",
-    "collation": "collation",
     "subscription": "subscription",
-    "statistics": "statistics object",
     "foreign data wrapper": "foreign-data wrapper",
     "server": "server",
     "event trigger": "event trigger",
@@ -51,25 +58,23 @@ def drop(environment: DdlEnvironment, node: ast.Drop) -> str:
     if node.kind in ("type", "domain"):
         user_types.drop_types(environment, node)
         return tag
+    if node.kind == "statistics":
+        extended_statistics.drop_statistics(environment, node)
+        return tag
+    if node.kind == "collation":
+        collations.drop_collations(environment, node)
+        return tag
     if node.kind == "extension":
         extensions.drop_extensions(environment, node)
+        return tag
+    if node.kind in text_search.KINDS:
+        text_search.drop(environment, node)
         return tag
     if node.kind in _RELATIONS:
         _drop_relations(environment, node)
         return tag
     if node.functions:
-        for function in node.functions:
-            name = ".".join(function.names)
-            if function.arguments is None:
-                if not node.if_exists:
-                    raise SqlError("42883", f'could not find a {node.kind} named "{name}"')
-                environment.context.notice("00000", f"{node.kind} {name}() does not exist, skipping")
-                continue
-            types = ",".join(".".join(item.names) + "[]" * len(item.dimensions) for item in function.arguments)
-            if not node.if_exists:
-                shown = ", ".join(_type_text(environment, item) for item in function.arguments)
-                raise SqlError("42883", f"{node.kind} {name}({shown}) does not exist")
-            environment.context.notice("00000", f"{node.kind} {name}({types}) does not exist, skipping")
+        routines.drop_routines(environment, node)
         return tag
     if node.kind in ("trigger", "rule", "policy"):
         _drop_table_part(environment, node)
@@ -85,11 +90,6 @@ def drop(environment: DdlEnvironment, node: ast.Drop) -> str:
     return tag
 
 
-def _type_text(environment: DdlEnvironment, node: TypeName) -> str:
-    types = Types(environment.draft.catalog)
-    return types.name(types.resolve(node, environment.context.search_path)[0])
-
-
 def _has_policy(table: Relation, name: str) -> bool:
     return isinstance(table, Table) and any(policy.name == name for policy in table.policies)
 
@@ -101,9 +101,10 @@ def _drop_table_part(environment: DdlEnvironment, node: ast.Drop) -> None:
             message = f'relation "{".".join(parts[:-1])}" does not exist'
             code = "42P01"
         else:
-            message = f'{node.kind} "{parts[-1]}" for relation "{table.name}" does not exist'
-            if node.kind == "trigger":
-                message = f'trigger "{parts[-1]}" for table "{table.name}" does not exist'
+            message = f'{node.kind} "{parts[-1]}" for relation "{".".join(parts[:-1])}" does not exist'
+            if node.kind == "trigger" and (not node.if_exists or triggers.find_trigger(table, parts[-1])):
+                triggers.drop_trigger(environment, parts)
+                continue
             code = "42704"
             if node.kind == "policy" and (not node.if_exists or _has_policy(table, parts[-1])):
                 policies.drop_policy(environment, parts)
@@ -151,6 +152,13 @@ def _drop_relations(environment: DdlEnvironment, node: ast.Drop) -> None:
         if not environment.context.principal.owns(names.schema_of(environment, found)):
             names.require_owner(environment, found)
         _check_droppable(environment, found)
+        if (
+            node.concurrently
+            and isinstance(found, Index)
+            and not is_temporary(found.oid)
+            and environment.draft.catalog.table(found.table).partition_key
+        ):
+            raise SqlError("0A000", f'cannot drop partitioned index "{found.name}" concurrently')
         removal.add(DropTarget("relation", found.oid))
     removal.run()
 
@@ -170,6 +178,10 @@ def _missing(environment: DdlEnvironment, node: ast.Drop, missing_schema: str | 
 def _check_droppable(environment: DdlEnvironment, found: Relation) -> None:
     """Raise 2BP01 for an index owned by a constraint, or for the sequence of an identity column."""
     catalog = environment.draft.catalog
+    if isinstance(found, Index) and found.parent:
+        parent = catalog.index(found.parent).name
+        message = f"cannot drop index {found.name} because index {parent} requires it"
+        raise SqlError("2BP01", message, hint=f"You can drop index {parent} instead.")
     if isinstance(found, Index) and found.constraint:
         table = catalog.table(found.table)
         raise SqlError(

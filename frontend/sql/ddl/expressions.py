@@ -13,18 +13,21 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from frontend.builtin.keywords import quote_identifier
 from frontend.errors import SqlError
+from frontend.sql.binder.collations import collation_of_column
 from frontend.sql.binder.queries import bind_query
 from frontend.sql.binder.scopes import TableSource
 from frontend.sql.binder.statement import ResolvedShorthand, StatementBinding
 from frontend.sql.binder.stored_expressions import (
+    STORED_PATH,
     BoundExpression,
     ExpressionKind,
     bind_expression,
     is_immutable,
     parse_stored,
 )
+from frontend.sql.binder.types import POLYMORPHIC, Types
 from frontend.sql.compiler.row_functions import row_values
-from frontend.sql.ddl.canonical import canonical_text, normalize_literals, qualify_functions
+from frontend.sql.ddl.canonical import canonical_text, normalize_literals, pin_overloads, qualify_functions
 from frontend.sql.ddl.view_text import qualify_view
 from frontend.sql.deparse.statements import deparse_query
 from frontend.sql.parser import ast
@@ -37,9 +40,6 @@ from storage.catalog.objects import Column, Table
 
 if TYPE_CHECKING:
     from frontend.sql.ddl.environment import DdlEnvironment
-
-STORED_PATH = ("pg_catalog",)
-"""The search path for binding stored text, in which all names outside pg_catalog are schema-qualified."""
 
 
 class BoundText(NamedTuple):
@@ -57,6 +57,7 @@ class BoundText(NamedTuple):
     columns: frozenset[int]
     volatility: str
     is_null: bool
+    collation: int
 
 
 class BoundView(NamedTuple):
@@ -83,7 +84,7 @@ def _bind(
     target: tuple[str, int, int] | None = None,
     search_path: Sequence[str] | None = None,
 ) -> BoundExpression:
-    return bind_expression(
+    bound = bind_expression(
         node,
         environment.draft.catalog,
         environment.context.search_path if search_path is None else search_path,
@@ -93,6 +94,9 @@ def _bind(
         target=target,
         system=registry,
     )
+    if search_path is None:
+        environment.draft.rely_on(*bound.functions)
+    return bound
 
 
 def _described(
@@ -103,7 +107,13 @@ def _described(
     text = canonical_text(expression, columns, environment.draft.catalog, node, environment.context.search_path)
     is_null = isinstance(expression, logical.Constant) and expression.value is None
     return BoundText(
-        text, expression.type, expression.typmod, frozenset(bound.columns_used), _volatility(expression), is_null
+        text,
+        expression.type,
+        expression.typmod,
+        frozenset(bound.columns_used),
+        _volatility(expression),
+        is_null,
+        bound.collation,
     )
 
 
@@ -126,6 +136,28 @@ def bind_default(
     path = None if source is None else STORED_PATH
     bound = _bind(environment, node, "DEFAULT", target=(column.name, column.type, column.typmod), search_path=path)
     return _described(bound, node, environment, None)
+
+
+def parameter_default(environment: DdlEnvironment, node: ast.Expression, type_oid: int) -> str:
+    """Bind the default of a routine's parameter, and return the text that the catalog stores."""
+    bound = _bind(environment, node, "DEFAULT")
+    if type_oid not in POLYMORPHIC:
+        try:
+            bound = _bind(environment, node, "DEFAULT", target=("", type_oid, -1))
+        except SqlError as error:
+            wanted, given = map(Types(environment.draft.catalog).name, (type_oid, bound.expression.type))
+            message = f"argument of DEFAULT must be type {wanted}, not type {given}"
+            raise SqlError("42804", message, position=node.position) if error.sqlstate == "42804" else error from None
+    return _described(bound, node, environment, None).text
+
+
+def value_for(environment: DdlEnvironment, node: ast.Expression, table: Table, column: Column) -> Any:
+    """Evaluate an expression without column references now, and cast it to the type of `column`."""
+    bound = _bind(environment, node, "DEFAULT", target=(column.name, column.type, column.typmod))
+    if isinstance(bound.expression, logical.Constant):
+        return bound.expression.value
+    check_functions(environment.context, bound.functions)
+    return row_values(table, [bound.expression], environment.context)(())[0]
 
 
 def bind_row_expression(
@@ -153,8 +185,6 @@ def bind_using(
     except SqlError as error:
         if error.sqlstate != "42804":
             raise
-        from frontend.sql.binder.types import Types
-
         type_name = Types(environment.draft.catalog).name(target.type, target.typmod)
         if explicit:
             raise SqlError(
@@ -218,6 +248,7 @@ def _spell_out(tree: ast.Select, binding: StatementBinding) -> None:
     bind_query(binding, tree, None).finish()
     normalize_literals(tree, binding.spelling.literals, binding.catalog, binding.search_path)
     qualify_functions(tree, binding.spelling.functions)
+    pin_overloads(tree, binding.spelling.routines, binding.catalog)
     for node, qualifier, query in binding.spelling.columns:
         # With a single source, a column added later cannot capture the name.
         alone = query.parent is None and len(query.sources) < 2
@@ -241,6 +272,7 @@ def bind_view(environment: DdlEnvironment, query: ast.Select) -> BoundView:
     plan = bound.finish()
     if binding.parameters:
         raise SqlError("42P02", "there is no parameter $1")
+    environment.draft.rely_on(*binding.functions)
     tree = deepcopy(query)
     relations = qualify_view(tree, environment)
     spelling = StatementBinding(catalog, context.search_path, registry, context)
@@ -260,6 +292,7 @@ def bind_view(environment: DdlEnvironment, query: ast.Select) -> BoundView:
             name=column.name,
             type=oids.TEXT if column.type == oids.UNKNOWN else column.type,
             typmod=column.typmod,
+            collation=collation_of_column(binding, column),
         )
         for column in plan.columns
     )

@@ -12,21 +12,31 @@ from typing import TYPE_CHECKING, cast
 import msgspec
 
 from frontend.builtin import catalog_rows as system_facts
+from frontend.builtin.extensions import VECTOR_METHODS
+from frontend.builtin.procs import proc_by_oid
 from frontend.errors import SqlError, unsupported
+from frontend.sql.binder.collations import CONFLICT
+from frontend.sql.binder.operations import make_operator
+from frontend.sql.binder.statement import StatementBinding
 from frontend.sql.binder.types import Types
-from frontend.sql.ddl import expressions, index_jobs, names, table_rewrite
+from frontend.sql.ddl import expressions, index_jobs, inherited, names, partition_keys, table_rewrite, vector_indexes
 from frontend.sql.ddl.columns import resolve_collation
 from frontend.sql.ddl.options import INDEX_OPTIONS, checked_options
 from frontend.sql.parser import ast
+from frontend.sql.plan import logical
+from frontend.sql.system_catalog import registry
 from frontend.sql.system_catalog.relations import (
     ACCESS_METHODS,
     TRIGRAM_CLASSES,
     default_operator_class,
     needs_btree_class,
+    operator_family_name,
 )
 from frontend.types import oids
 from frontend.types.casts import is_binary_coercible
-from storage.catalog.objects import Index, IndexMethod, IndexStructure, KeyPart, Table, is_temporary
+from frontend.types.collations import collation_names, key_locale
+from storage.catalog.objects import Index, IndexMethod, IndexStructure, KeyPart, Locale, Table, is_temporary
+from storage.catalog.type_oids import form_of
 from storage.encoding import keys
 
 if TYPE_CHECKING:
@@ -35,6 +45,7 @@ if TYPE_CHECKING:
     from frontend.sql.ddl.environment import DdlEnvironment, Steps, Work
 
 KEY_COLUMNS_MAX = 32
+_SEARCH_TYPES = (oids.TSVECTOR, oids.TSQUERY)
 
 
 def create_index(environment: DdlEnvironment, node: ast.CreateIndex) -> Steps:
@@ -52,12 +63,15 @@ def create_index(environment: DdlEnvironment, node: ast.CreateIndex) -> Steps:
             else "This operation is not supported for indexes.",
         )
     names.require_no_pending(environment, found, "CREATE INDEX")
+    if found.partition_key is not None and (node.concurrently or node.asynchronous):
+        raise SqlError("0A000", f'cannot create index on partitioned table "{found.name}" concurrently')
     if node.tablespace not in (None, "pg_default"):
         raise SqlError("42704", f'tablespace "{node.tablespace}" does not exist')
+    if node.method in VECTOR_METHODS and "vector" not in environment.draft.catalog.extensions:
+        raise SqlError("42704", f'access method "{node.method}" does not exist')
     check_method(node.method, unique=node.unique)
     method = cast(IndexMethod, node.method or "btree")
-    if method != "btree":
-        _check_simple(method, node)
+    check_features(method, node.elements, node.including)
     schema = names.schema_of(environment, found)
     environment.context.principal.require_schema(schema, "C")
     if node.name is not None and environment.draft.catalog.relation(schema.oid, node.name) is not None:
@@ -82,7 +96,7 @@ def create_index(environment: DdlEnvironment, node: ast.CreateIndex) -> Steps:
         options=checked_options(node.options, INDEX_OPTIONS[method]),
         method=method,
     )
-    if is_job:
+    if is_job or (node.only and found.partitions):
         index = msgspec.structs.replace(index, valid=False)
     table = attach(environment, found, index)
     if is_job:
@@ -90,6 +104,8 @@ def create_index(environment: DdlEnvironment, node: ast.CreateIndex) -> Steps:
         index_jobs.submit(environment, table, index, command)
     else:
         yield from table_rewrite.build_index(environment, table, index)
+    if not node.only:
+        yield from inherited.to_partitions(environment, table.oid, index)
     return "CREATE INDEX"
 
 
@@ -118,23 +134,52 @@ def check_method(method: str | None, *, unique: bool = False) -> None:
         raise SqlError("0A000", f'access method "{method}" does not support unique indexes')
 
 
-def _check_simple(method: IndexMethod, node: ast.CreateIndex) -> None:
+def check_features(method: IndexMethod, elements: Sequence[ast.IndexElement], including: Sequence[object]) -> None:
     """Raise 0A000 if the statement uses an index feature that the non-btree access method lacks."""
+    if method == "btree":
+        return
     refused = None
-    if node.including and method not in ("gist", "spgist"):
+    if including and method not in ("gist", "spgist"):
         refused = "included columns"
-    elif len(node.elements) > 1 and method in ("hash", "spgist"):
+    elif len(elements) > 1 and method in ("hash", "spgist", *VECTOR_METHODS):
         refused = "multicolumn indexes"
-    elif any(element.descending for element in node.elements):
+    elif any(element.descending for element in elements):
         refused = "ASC/DESC options"
-    elif any(element.nulls_first is not None for element in node.elements):
+    elif any(element.nulls_first is not None for element in elements):
         refused = "NULLS FIRST/LAST options"
     if refused is not None:
         raise SqlError("0A000", f'access method "{method}" does not support {refused}')
 
 
+def check_exclusion(environment: DdlEnvironment, index: Index) -> None:
+    """Raise 42883 or 42809 unless each operator of an exclusion constraint is commutative and fits the index."""
+    binding = StatementBinding(environment.draft.catalog, expressions.STORED_PATH, registry, environment.context)
+    for part, name in zip(index.key, index.operators, strict=False):
+        value = logical.CaseValue(type=part.type)
+        call = make_operator(binding, name, value, value, 0)
+        types = (
+            [binding.types.name(oid) for oid in proc_by_oid(call.proc_oid).argument_types]
+            if isinstance(call, logical.Call)
+            else []
+        )
+        shown = f"{name}({','.join(types)})"
+        if name not in ("=", "<>", "&&", "-|-"):
+            detail = "Only commutative operators can be used in exclusion constraints."
+            raise SqlError("42809", f"operator {shown} is not commutative", detail=detail)
+        is_range = bool(default_operator_class(part.type, "gist"))
+        if name != "=" and (index.method in ("btree", "hash") or (is_range and name == "<>")):
+            raise SqlError(
+                "42809",
+                f'operator {shown} is not a member of operator family "{operator_family_name(part, index.method)}"',
+                detail="The exclusion operator must be related to the index operator class for the constraint.",
+            )
+        if not keys.is_indexable(part.type) or part.operator_class in TRIGRAM_CLASSES:
+            raise unsupported(f"an exclusion constraint with operator {shown}")
+
+
 def attach(environment: DdlEnvironment, table: Table, index: Index) -> Table:
     """Add the index to the table, write both catalog records in this transaction, and return the updated table."""
+    partition_keys.check_unique_index(table, index)
     changed = msgspec.structs.replace(
         table, indexes=(*table.indexes, index.oid), next_index_id=max(table.next_index_id, index.index_id + 1)
     )
@@ -162,7 +207,7 @@ def index_record(
     """Build the catalog record of a new index. If `name` is None, generate one by PostgreSQL's rules."""
     if len(elements) + len(including) > KEY_COLUMNS_MAX:
         raise SqlError("54011", f"cannot use more than {KEY_COLUMNS_MAX} columns in an index")
-    parts = [_key_part(environment, table, element, method) for element in elements]
+    parts = [key_part(environment, table, element, method) for element in elements]
     included = [_included(table, element) for element in including]
     where = None if predicate is None else _predicate_text(environment, table, predicate)
     if name is None:
@@ -197,8 +242,8 @@ def _structure(method: IndexMethod, parts: Sequence[KeyPart]) -> IndexStructure:
     pattern searches. Nothing speeds up the search for overlapping ranges or networks, so such an index has no entries.
     """
     if method not in ("gist", "spgist"):
-        return ""
-    if all(part.operator_class == "gist_trgm_ops" for part in parts):
+        return "none" if method in VECTOR_METHODS else ""
+    if all(part.operator_class == "gist_trgm_ops" or form_of(part.type) == oids.TSVECTOR for part in parts):
         return "inverted"
     is_scalar = not parts[0].operator_class and not default_operator_class(parts[0].type, "gist")
     return "" if is_scalar and all(keys.is_indexable(part.type) for part in parts) else "none"
@@ -234,12 +279,17 @@ def rebound_index(environment: DdlEnvironment, index: Index, before: Table, afte
             descending=part.descending,
             nulls_first=part.nulls_first,
         )
-        return msgspec.structs.replace(_key_part(environment, after, element, index.method), collation=part.collation)
+        if part.collation and (part.expression is not None or after.columns[part.number - 1].collation):
+            element.collation = collation_names(environment.draft.catalog, part.collation)
+        return key_part(environment, after, element, index.method)
 
     key, predicate = tuple([rebound(part) for part in index.key]), index.predicate
     if predicate is not None and is_affected(predicate):
         predicate = _predicate_text(environment, after, expressions.parse_expression(predicate))
-    return msgspec.structs.replace(index, key=key, predicate=predicate, structure=_structure(index.method, key))
+    structure = "" if index.operators else _structure(index.method, key)
+    index = msgspec.structs.replace(index, key=key, predicate=predicate, structure=structure)
+    check_exclusion(environment, index)
+    return index
 
 
 def choose_index_name(
@@ -287,10 +337,14 @@ def _expression_name(expression: ast.Expression | None) -> str:
     return "expr"
 
 
-def _key_part(environment: DdlEnvironment, table: Table, element: ast.IndexElement, method: IndexMethod) -> KeyPart:
+def key_part(environment: DdlEnvironment, table: Table, element: ast.IndexElement, method: IndexMethod) -> KeyPart:
+    """Resolve one column or expression of an index or of a partition key."""
     types = Types(environment.draft.catalog)
     expression: str | None = None
     name, node = element.name, element.expression
+    written = element.collation
+    while isinstance(node, ast.Collate):
+        written, node = written or node.names, node.operand
     if isinstance(node, ast.ColumnReference) and len(node.names) == 1 and not node.star:
         name, node = node.names[0], None
     if name is not None:
@@ -306,12 +360,19 @@ def _key_part(environment: DdlEnvironment, table: Table, element: ast.IndexEleme
         if bound.volatility != "i":
             raise SqlError("42P17", "functions in index expression must be marked IMMUTABLE")
         number, type_oid, typmod, expression = 0, bound.type, bound.typmod, bound.text
-        own = types.fact(type_oid).collation
-    collation = resolve_collation(name or "expr", type_oid, element.collation, types)
+        own = bound.collation
+    collation = resolve_collation(environment, type_oid, written) if written else own
+    if collation == CONFLICT:
+        hint = "Use the COLLATE clause to set the collation explicitly."
+        raise SqlError("42P22", "could not determine which collation to use for index expression", hint=hint)
     extensions = environment.draft.catalog.extensions
     has_extended_class = f"btree_{method}" in extensions and needs_btree_class(type_oid, method)
-    if not element.opclass or not keys.is_indexable(type_oid):
-        _check_indexable(types, type_oid, "btree" if has_extended_class else method)
+    if method in VECTOR_METHODS:
+        operator_class = vector_indexes.checked_class(environment.draft.catalog, element, method, type_oid, typmod)
+    else:
+        if not element.opclass or not keys.is_indexable(type_oid):
+            _check_indexable(types, type_oid, "btree" if has_extended_class else method)
+        operator_class = _operator_class(element, type_oid, types, method, extensions)
     return KeyPart(
         number=number,
         expression=expression,
@@ -319,9 +380,22 @@ def _key_part(environment: DdlEnvironment, table: Table, element: ast.IndexEleme
         typmod=typmod,
         descending=element.descending,
         nulls_first=element.descending if element.nulls_first is None else element.nulls_first,
-        operator_class=_operator_class(element, type_oid, types, method, extensions),
-        collation=collation if element.collation and collation != own else 0,
+        operator_class=operator_class,
+        collation=collation if written and collation != own else 0,
+        locale=_key_locale(environment, element, method, collation, type_oid),
     )
+
+
+def _key_locale(
+    environment: DdlEnvironment, element: ast.IndexElement, method: IndexMethod, collation: int, type_oid: int
+) -> Locale | None:
+    """Return the locale of an index part's keys. Hash indexes and the pattern operator classes need only equality."""
+    locale = key_locale(environment.draft.catalog, collation, type_oid) if method != "gin" else None
+    by_pattern = bool(element.opclass) and element.opclass[-1].endswith("_pattern_ops")
+    if locale is not None and by_pattern and not locale.is_deterministic:
+        raise unsupported(f'a nondeterministic collation with the operator class "{element.opclass[-1]}"')
+    is_exact = locale is not None and locale.is_deterministic and not locale.folding
+    return None if is_exact and (by_pattern or method == "hash") else locale
 
 
 def _check_indexable(types: Types, type_oid: int, method: IndexMethod) -> None:
@@ -339,7 +413,7 @@ def _check_indexable(types: Types, type_oid: int, method: IndexMethod) -> None:
                 "You must specify an operator class for the index or define a default operator class for the data type."
             ),
         )
-    if not keys.is_indexable(type_oid):
+    if not keys.is_indexable(type_oid) and (method in ("btree", "hash") or form_of(type_oid) not in _SEARCH_TYPES):
         raise unsupported(f"an index on values of type {types.name(type_oid)}")
 
 

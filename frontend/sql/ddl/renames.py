@@ -11,15 +11,17 @@ Expressions and view queries are stored as text, so a rename edits every text th
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING
 
 import msgspec
 
 from frontend.access.acl import owned_by
 from frontend.errors import SqlError, unsupported
-from frontend.sql.ddl import databases, names, policies, publications, user_types
+from frontend.sql.ddl import collations, databases, names, policies, publications, text_search, triggers, user_types
 from frontend.sql.ddl.environment import as_generator
 from frontend.sql.ddl.roles import check_role_name, require_administrator
+from frontend.sql.ddl.routine_calls import refuse_if_used
 from frontend.sql.ddl.sequences import regclass_literal, regclass_literals, renamed_in
 from frontend.sql.ddl.view_text import spell_out_joins
 from frontend.sql.deparse.statements import deparse_query
@@ -29,25 +31,30 @@ from frontend.sql.deparse.stored_text import (
     view_following_columns,
     view_with_relation_renamed,
 )
+from frontend.sql.parser import ast
 from frontend.sql.system_catalog import registry
 from storage.catalog.objects import (
     AnyView,
     CatalogObject,
+    Collation,
     Column,
+    ExtendedStatistics,
     Index,
+    KeyPart,
     MaterializedView,
     Relation,
+    Routine,
     Sequence,
     Table,
     View,
     is_temporary,
 )
+from storage.catalog.partitions import subtree
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
     from frontend.sql.ddl.environment import DdlEnvironment
-    from frontend.sql.parser import ast
     from frontend.sql.parser.ast import RelationName
 
 _KINDS: dict[str, type[Relation]] = {
@@ -68,12 +75,16 @@ def rename(environment: DdlEnvironment, node: ast.Rename) -> str:
             return _rename_constraint(environment, node)
         case "policy":
             return policies.rename_policy(environment, node)
+        case "trigger":
+            return triggers.rename_trigger(environment, node)
         case "schema":
             _rename_schema(environment, node)
             return "ALTER SCHEMA"
         case "publication":
             publications.rename_publication(environment, node.names[-1], node.new_name)
             return "ALTER PUBLICATION"
+        case "collation":
+            return collations.rename_collation(environment, node.names, node.new_name)
         case "type" | "domain":
             user_types.rename_type(environment, node.kind, node.names, node.new_name)
             return f"ALTER {node.kind.upper()}"
@@ -119,6 +130,7 @@ def _rename_relation(environment: DdlEnvironment, node: ast.Rename) -> str:
 def _move(environment: DdlEnvironment, before: Relation, after: Relation) -> None:
     """Change a relation's name or schema, and update every stored text that refers to it."""
     draft = environment.draft
+    refuse_if_used(environment, "renaming or moving a relation", lambda routine: before.oid in routine.depends_on)
     changes: dict[int, CatalogObject] = {after.oid: after}
     old_schema = names.schema_of(environment, before).name
     new_schema = draft.catalog.objects[after.schema].name
@@ -172,20 +184,30 @@ def _rename_column(environment: DdlEnvironment, node: ast.Rename) -> str:
         raise SqlError("42703", f'column "{old}" does not exist')
     if names.find_column(found, node.new_name) is not None:
         raise SqlError("42701", f'column "{node.new_name}" of relation "{found.name}" already exists')
-    policies.column_renamed(environment, found.oid, column.number, node.new_name)
+    if isinstance(found, Table) and found.parent:
+        raise SqlError("42P16", f'cannot rename inherited column "{old}"')
+    if isinstance(found, Table) and found.partitions and node.only:
+        raise SqlError("42P16", f'inherited column "{old}" must be renamed in child tables too')
+    for relation in subtree(environment.draft.catalog, found) if isinstance(found, Table) else [found]:
+        _rename_own_column(environment, relation, names.require_column(relation, old), node.new_name)
+    return tag
+
+
+def _rename_own_column(environment: DdlEnvironment, found: Table | View, column: Column, new_name: str) -> None:
+    refuse_if_used(environment, "renaming a column of a relation", lambda routine: found.oid in routine.depends_on)
+    policies.column_renamed(environment, found.oid, column.number, new_name)
     if isinstance(found, Table):
-        found = environment.draft.catalog.table(found.oid)
+        found = triggers.with_column_renamed(environment.draft.catalog.table(found.oid), column.name, new_name)
     columns = list(found.columns)
-    columns[column.number - 1] = msgspec.structs.replace(column, name=node.new_name)
+    columns[column.number - 1] = msgspec.structs.replace(column, name=new_name)
     draft = environment.draft
     changes: dict[int, CatalogObject] = {}
     if isinstance(found, Table):
-        changes.update(_renamed_texts(environment, found, columns, old, node.new_name))
+        changes.update(_renamed_texts(environment, found, columns, column.name, new_name))
     else:
         changes[found.oid] = msgspec.structs.replace(found, columns=tuple(columns))
     draft.apply(changes)
     update_dependent_views(environment, found, tuple(columns))
-    return tag
 
 
 def update_dependent_views(environment: DdlEnvironment, before: Table | View, columns: tuple[Column, ...]) -> None:
@@ -222,18 +244,29 @@ def _renamed_texts(
         )
         for constraint in table.constraints
     )
-    changes[table.oid] = msgspec.structs.replace(table, columns=tuple(columns), constraints=constraints)
-    for index in environment.draft.catalog.indexes_of(table):
-        key = tuple(
+
+    def renamed(parts: tuple[KeyPart, ...]) -> tuple[KeyPart, ...]:
+        return tuple(
             part
             if part.expression is None
             else msgspec.structs.replace(part, expression=expression_with_column_renamed(part.expression, old, new))
-            for part in index.key
+            for part in parts
         )
+
+    if table.partition_key is not None:
+        partition_key = msgspec.structs.replace(table.partition_key, parts=renamed(table.partition_key.parts))
+        table = msgspec.structs.replace(table, partition_key=partition_key)
+    changes[table.oid] = msgspec.structs.replace(table, columns=tuple(columns), constraints=constraints)
+    for index in environment.draft.catalog.indexes_of(table):
+        key = renamed(index.key)
         predicate = index.predicate
         if predicate is not None:
             predicate = expression_with_column_renamed(predicate, old, new)
         changes[index.oid] = msgspec.structs.replace(index, key=key, predicate=predicate)
+    for item in environment.draft.catalog.all_members(ExtendedStatistics):
+        if item.table == table.oid:
+            texts = [expression_with_column_renamed(text, old, new) for text in item.expressions]
+            changes[item.oid] = msgspec.structs.replace(item, expressions=tuple(texts))
     for publication in environment.draft.catalog.publications:
         entries = [
             msgspec.structs.replace(entry, filter=expression_with_column_renamed(entry.filter, old, new))
@@ -253,13 +286,23 @@ def _rename_constraint(environment: DdlEnvironment, node: ast.Rename) -> str:
         raise names.not_a(found, "table")
     names.require_owner(environment, found)
     old = node.object or ""
-    constraint = next((item for item in found.constraints if item.name == old), None)
+    constraint = next((item for item in found.all_constraints if item.name == old), None)
     if constraint is None:
         raise SqlError("42704", f'constraint "{old}" for table "{found.name}" does not exist')
-    if any(item.name == node.new_name for item in found.constraints):
+    if any(item.name == node.new_name for item in found.all_constraints):
         raise SqlError("42710", f'constraint "{node.new_name}" for relation "{found.name}" already exists')
+    if triggers.change_constraint(environment, found, old, name=node.new_name):
+        return "ALTER TABLE"
     changes: dict[int, CatalogObject] = {found.oid: _with_constraint_name(found, constraint.oid, node.new_name)}
-    if constraint.kind in "pu":
+    if constraint.kind == "c" and constraint.parent:
+        raise SqlError("42P16", f'cannot rename inherited constraint "{old}"')
+    for child in subtree(environment.draft.catalog, found)[1:] if constraint.kind == "c" else ():
+        if node.only:
+            raise SqlError("42P16", f'inherited constraint "{old}" must be renamed in child tables too')
+        if any(item.name == node.new_name for item in child.constraints):
+            raise SqlError("42710", f'constraint "{node.new_name}" for relation "{child.name}" already exists')
+        changes[child.oid] = _with_constraint_name(child, names.require_constraint(child, old).oid, node.new_name)
+    if constraint.kind in "pux":
         if environment.draft.catalog.relation(found.schema, node.new_name) is not None:
             raise names.duplicate_relation(node.new_name)
         index = environment.draft.catalog.index(constraint.index)
@@ -304,7 +347,15 @@ def _rename_schema(environment: DdlEnvironment, node: ast.Rename) -> None:
     ]
     literals = [regclass_literal(environment, item) for item in relations]
     renames = {item.oid: ((schema.name, item.name), (node.new_name, item.name)) for item in inside}
+    refuse_if_used(
+        environment, "renaming the schema of a relation", lambda each: bool(renames.keys() & each.depends_on)
+    )
     policies.relations_renamed(environment, renames)
+    for collation in draft.catalog.all_members(Collation):
+        if collation.schema == schema.oid:
+            collations.collation_moved(environment, [schema.name, collation.name], [node.new_name, collation.name])
+    for name in {routine.name for routine in draft.catalog.all_members(Routine) if routine.schema == schema.oid}:
+        user_types.edit_stored_texts(environment, name, partial(_call_moved, [schema.name, name], node.new_name))
     for made in list(draft.catalog.types):
         if made.schema == schema.oid:
             user_types.type_moved(environment, [schema.name, made.name], [node.new_name, made.name])
@@ -319,9 +370,18 @@ def _rename_schema(environment: DdlEnvironment, node: ast.Rename) -> None:
                     )
             if text != view.query:
                 changes[view.oid] = msgspec.structs.replace(view, query=text)
+    before = draft.catalog
     draft.apply({**changes, schema.oid: msgspec.structs.replace(schema, name=node.new_name)})
+    text_search.update_constants(environment, before)
     renamed = [regclass_literal(environment, item) for item in relations]
     _replace_literals(environment, dict(zip(literals, renamed, strict=True)))
+
+
+def _call_moved(old: list[str], schema: str, node: ast.Node) -> bool:
+    if isinstance(node, ast.FunctionCall) and node.names == old:
+        node.names = [schema, old[1]]
+        return True
+    return False
 
 
 def _replace_literals(environment: DdlEnvironment, renamed: Mapping[str, str]) -> None:
@@ -355,6 +415,8 @@ def _rename_role(environment: DdlEnvironment, node: ast.Rename) -> None:
 def set_schema(environment: DdlEnvironment, node: ast.SetSchema) -> str:
     """Execute ALTER … SET SCHEMA. A table's indexes and owned sequences move with it."""
     tag = f"ALTER {node.kind.upper()}"
+    if node.kind == "collation":
+        return collations.set_schema(environment, node.names, node.schema)
     if node.kind in ("type", "domain"):
         user_types.set_schema(environment, node.kind, node.names, node.schema)
         return tag
@@ -409,6 +471,8 @@ def set_owner(environment: DdlEnvironment, node: ast.SetOwner) -> str:
     if node.kind in ("type", "domain"):
         user_types.set_owner(environment, node.kind, node.names, node.role)
         return f"ALTER {node.kind.upper()}"
+    if node.kind == "collation":
+        return collations.set_owner(environment, node.names, node.role)
     if node.kind == "database":
         databases.set_owner(environment, node.names[-1], node.role)
         return "ALTER DATABASE"

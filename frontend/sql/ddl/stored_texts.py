@@ -2,19 +2,48 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 
 from msgspec.structs import replace
 
+from frontend.sql.deparse.statements import deparse_expression, deparse_query, deparse_row_statement
 from frontend.sql.deparse.stored_text import parse_view, parsed_expression, walk
 from frontend.sql.parser import ast
-from storage.catalog.objects import CatalogObject, Column, Domain, Index, MaterializedView, Publication, Table, View
+from frontend.sql.parser.statements import parse_standard_body
+from storage.catalog.objects import (
+    CatalogObject,
+    Column,
+    Domain,
+    ExtendedStatistics,
+    Index,
+    MaterializedView,
+    Publication,
+    Routine,
+    Table,
+    View,
+)
 
 Change = Callable[[str], str]
 
 
-def with_texts(item: CatalogObject, expression: Change, query: Change) -> CatalogObject:
-    """Return the object with `expression` applied to each stored expression and `query` to a view's query."""
+def body_text(statements: Sequence[ast.Statement], *, is_return: bool) -> str:
+    """Return the text of an SQL-standard body."""
+    if is_return and isinstance(statements[0], ast.Select):
+        return f"RETURN {deparse_expression(statements[0].targets[0].expression)}"
+    texts = [
+        deparse_query(each) if isinstance(each, ast.Select) else deparse_row_statement(each) for each in statements
+    ]
+    return "".join(["BEGIN ATOMIC\n", *[f" {text};\n" for text in texts], "END"])
+
+
+def with_texts(
+    item: CatalogObject, expression: Change, query: Change, edit: Callable[[ast.Node], bool] = lambda _: False
+) -> CatalogObject:
+    """Return the object with `expression` applied to each stored expression and `query` to a view's query.
+
+    Args:
+        edit: Edits a statement of an SQL-standard body in place, and returns whether it has changed it.
+    """
 
     def changed(text: str | None) -> str | None:
         return None if text is None else expression(text)
@@ -24,6 +53,9 @@ def with_texts(item: CatalogObject, expression: Change, query: Change) -> Catalo
             [replace(column, default=changed(column.default)) if column.default else column for column in before]
         )
 
+    if isinstance(item, Table | View) and item.triggers:
+        triggers = [replace(each, condition=changed(each.condition)) for each in item.triggers]
+        item = replace(item, triggers=tuple(triggers))
     match item:
         case Domain():
             constraints = [replace(each, expression=changed(each.expression)) for each in item.constraints]
@@ -33,12 +65,23 @@ def with_texts(item: CatalogObject, expression: Change, query: Change) -> Catalo
         case Table():
             constraints = [replace(each, expression=changed(each.expression)) for each in item.constraints]
             policies = [replace(each, using=changed(each.using), check=changed(each.check)) for each in item.policies]
+            if item.partition_key is not None:
+                parts = [replace(part, expression=changed(part.expression)) for part in item.partition_key.parts]
+                item = replace(item, partition_key=replace(item.partition_key, parts=tuple(parts)))
             return replace(
                 item, columns=columns(item.columns), constraints=tuple(constraints), policies=tuple(policies)
             )
         case Index():
             key = [replace(part, expression=changed(part.expression)) for part in item.key]
             return replace(item, key=tuple(key), predicate=changed(item.predicate))
+        case Routine():
+            statements = parse_standard_body(item.body) if item.is_standard_body else []
+            if True in [edit(statement) for statement in statements]:
+                item = replace(item, body=body_text(statements, is_return=item.body.startswith("RETURN")))
+            parameters = [replace(each, default=changed(each.default)) for each in item.parameters]
+            return replace(item, parameters=tuple(parameters))
+        case ExtendedStatistics():
+            return replace(item, expressions=tuple(map(expression, item.expressions)))
         case Publication():
             return replace(item, tables=tuple([replace(table, filter=changed(table.filter)) for table in item.tables]))
     return item

@@ -1,4 +1,4 @@
-"""CREATE TABLE, from column definitions, LIKE, or AS query.
+"""CREATE TABLE, from column definitions, LIKE, PARTITION OF, or AS query.
 
 The table is put into the draft without constraints as soon as its columns are known. Each constraint is then added by
 the same function that ALTER TABLE uses. Expressions are bound after all columns exist.
@@ -12,23 +12,27 @@ import msgspec
 
 from frontend.errors import SqlError, unsupported
 from frontend.sql.binder.types import Types
-from frontend.sql.ddl import constraints, indexes, names
+from frontend.sql.ddl import constraints, indexes, names, partition_keys, partitions
 from frontend.sql.ddl.columns import (
     COLUMNS_MAX,
     DefinedColumn,
     define_column,
+    derived_collation,
     refuse_unstorable,
     require_usage,
     table_constraints,
     with_default,
+    with_locale,
 )
 from frontend.sql.ddl.default_privileges import initial_acl
 from frontend.sql.ddl.environment import as_generator
+from frontend.sql.ddl.extended_statistics import copy_statistics
 from frontend.sql.ddl.options import TABLE_OPTIONS, checked_options, without_oids
 from frontend.sql.ddl.sequences import owned_sequence
 from frontend.sql.ddl.table_rewrite import RowSink
 from frontend.sql.parser import ast
 from frontend.types import oids
+from frontend.types.collations import key_locale, with_version
 from storage.catalog.objects import Column, Constraint, Index, KeyPart, Sequence, Table, View, is_temporary
 
 if TYPE_CHECKING:
@@ -71,15 +75,23 @@ def create_table(environment: DdlEnvironment, node: ast.CreateTable) -> Steps:
     draft.rely_on(schema.oid)
     if run is not None:
         return (yield from _create_table_as(environment, table, node, run))
-    yield from _define(environment, table, node.elements)
+    yield from _define(environment, table, node)
     return "CREATE TABLE"
 
 
 def _refuse(node: ast.CreateTable) -> None:
+    if node.inherits and node.partition_by is not None:
+        raise SqlError("42P17", "cannot create partitioned table as inheritance child")
     if node.inherits:
         raise unsupported("table inheritance")
-    if node.partition_by is not None or node.partition_of is not None:
-        raise unsupported("table partitioning")
+    if node.partition_by is not None and node.query is not None:
+        raise SqlError("42601", 'syntax error at or near "AS"')
+    if node.partition_by is not None and node.options:
+        raise SqlError(
+            "42809",
+            "cannot specify storage parameters for a partitioned table",
+            hint="Specify storage parameters for its leaf partitions instead.",
+        )
     if node.of_type is not None:
         raise unsupported("CREATE TABLE OF")
     if node.method not in (None, "heap"):
@@ -88,16 +100,19 @@ def _refuse(node: ast.CreateTable) -> None:
         raise SqlError("42704", f'tablespace "{node.tablespace}" does not exist')
 
 
-def _define(
-    environment: DdlEnvironment,
-    table: Table,
-    elements: list[ast.ColumnDefinition | ast.Constraint | ast.TableLike],
-) -> Steps:
+def _define(environment: DdlEnvironment, table: Table, node: ast.CreateTable) -> Steps:
     draft = environment.draft
     defined: list[DefinedColumn] = []
     wanted: list[ast.Constraint] = []
     likes: list[tuple[ast.TableLike, Table | View, dict[int, int]]] = []
     reserved: list[Sequence] = []
+    elements = node.elements
+    parent = None if node.partition_of is None else partitions.parent_of_new(environment, node.partition_of, table)
+    if parent is not None:
+        options = [element for element in elements if isinstance(element, ast.ColumnDefinition)]
+        elements = [element for element in elements if isinstance(element, ast.Constraint)]
+        defined = partitions.inherited_columns(environment, parent, table, options)
+        wanted = [constraint for column in defined for constraint in column.constraints]
     for element in elements:
         number = len(defined) + 1
         if isinstance(element, ast.ColumnDefinition):
@@ -130,7 +145,11 @@ def _define(
         with_default(environment, table, item.column, item.default) if item.default is not None else item.column
         for item in defined
     )
-    draft.put(msgspec.structs.replace(table, columns=bound))
+    table = msgspec.structs.replace(table, columns=bound)
+    key = None if node.partition_by is None else partition_keys.partition_key(environment, table, node.partition_by)
+    draft.put(msgspec.structs.replace(table, partition_key=key))
+    if parent is not None and node.partition_bound is not None:
+        yield from partitions.attach(environment, parent.oid, table.oid, node.partition_bound, fresh=True)
     references = [
         item for item in wanted if item.kind == "foreign key"
     ]  # Added last: a foreign key may reference this table by a key that LIKE copies.
@@ -210,7 +229,7 @@ def _like_columns(
                 cycle=old.cycle,
             )
             new = msgspec.structs.replace(new, identity=column.identity, sequence=sequence.oid)
-        copied.append(DefinedColumn(new, sequence, None, []))
+        copied.append(DefinedColumn(with_locale(environment, new), sequence, None, []))
         number += 1
     return source, copied, mapping
 
@@ -237,8 +256,11 @@ def _like_constraints(
                 oid=draft.new_oid(table_oid),
                 columns=tuple(mapping[number] for number in constraint.columns),
                 comment=constraint.comment if with_comments else None,
+                parent=0,
             )
             draft.put(constraints.with_constraint(draft.catalog.table(table_oid), copied))
+    if "statistics" in node.including:
+        copy_statistics(environment, source.oid, draft.catalog.table(table_oid), mapping, with_comments=with_comments)
     if "indexes" in node.including:
         for index in draft.catalog.indexes_of(source):
             owner = next((item for item in source.constraints if item.oid == index.constraint), None)
@@ -263,11 +285,12 @@ def _copy_index(
         for number in numbers
     ]
     including = [indexes.element_of(table.columns[mapping[number] - 1].name) for number in index.include]
-    label = "pkey" if index.primary else "key" if owner is not None else "idx"
+    label = "pkey" if index.primary else "excl" if index.operators else "key" if owner is not None else "idx"
     name = indexes.choose_index_name(environment, table, elements, including, label)
     constraint_oid = draft.new_oid(table.oid) if owner is not None else 0
     parts: list[KeyPart] = [
-        msgspec.structs.replace(part, number=number) for part, number in zip(index.key, numbers, strict=True)
+        msgspec.structs.replace(part, number=number, locale=part.locale and with_version(part.locale))
+        for part, number in zip(index.key, numbers, strict=True)
     ]
     copied = msgspec.structs.replace(
         index,
@@ -286,11 +309,18 @@ def _copy_index(
         version=0,
         acl=None,
         valid=True,
+        parent=0,
         immediate=index.immediate or not index.valid,
     )
     if owner is not None:
         constraint = msgspec.structs.replace(
-            owner, oid=constraint_oid, name=name, columns=numbers, index=copied.oid, comment=None
+            owner,
+            oid=constraint_oid,
+            name=name,
+            columns=tuple([mapping[number] for number in owner.columns]),
+            index=copied.oid,
+            comment=None,
+            parent=0,
         )
         table = constraints.with_constraint(table, constraint)
     if index.primary:
@@ -326,7 +356,8 @@ def query_columns(
         require_usage(environment, types, type_oid)
         if any(column.name == name for column in columns):
             raise SqlError("42701", f'column "{name}" specified more than once')
-        collation = types.fact(type_oid).collation
+        message = f'no collation was derived for column "{name}" with collatable type {types.name(type_oid)}'
+        collation = derived_collation(environment, source, message)
         columns.append(
             Column(
                 number=place + 1,
@@ -334,6 +365,7 @@ def query_columns(
                 type=type_oid,
                 typmod=source.typmod,
                 collation=collation,
+                locale=key_locale(environment.draft.catalog, collation, type_oid),
                 fields=types.stored_fields(type_oid),
             )
         )

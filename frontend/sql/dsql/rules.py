@@ -27,7 +27,7 @@ from frontend.types import oids
 from frontend.types.pg_type import type_oids_by_name
 from frontend.types.registry import format_type
 from storage.catalog.catalog import Catalog
-from storage.catalog.objects import CatalogObject, Column, Index, Schema, Sequence, Table, View
+from storage.catalog.objects import CatalogObject, Column, ExtendedStatistics, Index, Schema, Sequence, Table, View
 
 MIB = 1 << 20
 
@@ -68,7 +68,7 @@ STATEMENTS = frozenset({
     "SetConstraints", "Set", "Reset", "Show", "Deallocate", "CreateTable", "CreateIndex", "CreateView", "CreateSchema",
     "CreateSequence", "CreateDomain", "AlterTable", "AlterSequence", "AlterDomain", "Rename", "SetSchema", "SetOwner",
     "Drop", "Comment", "Vacuum", "CreateRole", "AlterRole", "AlterRoleSetting", "DropRole", "Grant", "GrantRole",
-    "AlterDefaultPrivileges", "IamGrant",
+    "AlterDefaultPrivileges", "IamGrant", "CreateStatistics", "AlterStatistics", "CreateRoutine", "AlterRoutine",
 })  # fmt: skip
 """The classes of the statements that DSQL runs in some form. A statement that Boreal gains is refused until listed."""
 
@@ -110,8 +110,8 @@ _STATEMENT_NAMES = {
     "AlterDatabase": "AlterDatabaseSet", "CloseCursor": "ClosePortal", "Checkpoint": "CheckPoint",
     "ALTER SYSTEM": "AlterSystem", "CREATE TABLESPACE": "CreateTableSpace", "CREATE RULE": "Rule",
     "CREATE FOREIGN TABLE": "CreateForeignTable", "CREATE SUBSCRIPTION": "CreateSubscription",
-    "CREATE AGGREGATE": "Define", "CREATE TEXT SEARCH CONFIGURATION": "Define",
-    "CREATE TEXT SEARCH DICTIONARY": "Define",
+    "CreateAggregate": "Define", "CreateTextSearch": "Define",
+    "CreateCollation": "Define", "RefreshCollation": "AlterCollation",
 }  # fmt: skip
 """DSQL names a statement after PostgreSQL's parse node. These are the names that differ from Boreal's."""
 
@@ -144,6 +144,11 @@ def _statement_name(node: ast.Statement) -> str | None:
     if isinstance(node, ast.UnsupportedStatement):
         return _STATEMENT_NAMES.get(node.name)  # Boreal's own refusal serves for the others
     return None if name in STATEMENTS else _STATEMENT_NAMES.get(name, name)
+
+
+def _language(node: ast.CreateRoutine) -> str | None:
+    named = [str(option.value).lower() for option in node.clauses.options if option.name == "language"]
+    return next((name for name in named if name != "sql"), None)
 
 
 def _transaction_statement(node: ast.Transaction) -> str | None:
@@ -250,6 +255,8 @@ def _text_search_configuration(node: ast.FunctionCall) -> str | None:
     if _builtin_function(node) not in _TEXT_SEARCH or len(node.arguments) != 2:
         return None
     first = node.arguments[0]
+    if isinstance(first, ast.Parameter) and first.lifted:
+        return "?"  # After this refusal, the statement is planned again with its literals.
     return first.value if isinstance(first, ast.Constant) and first.value != "simple" else None
 
 
@@ -270,10 +277,10 @@ SYNTAX_RULES = (
     Rule("`CREATE TYPE … AS ENUM`", "CREATE TYPE not supported", ast.CreateEnum),
     Rule("`ALTER TYPE` of an enum", "ALTER TYPE not supported", ast.AlterEnum),
     Rule("`DO`", "DO with language {} not supported", ast.Do, lambda node: node.language or "plpgsql"),
-    Rule("`CREATE TRIGGER`", "CREATE TRIGGER not supported", ast.UnsupportedStatement,
-         lambda node: node.name in ("CREATE TRIGGER", "CREATE CONSTRAINT TRIGGER")),
-    Rule("`CREATE PROCEDURE`", "PROCEDURE is not supported", ast.UnsupportedStatement,
-         lambda node: node.name == "CREATE PROCEDURE"),
+    Rule("`CREATE TRIGGER`", "CREATE TRIGGER not supported", ast.CreateTrigger),
+    Rule("`CREATE PROCEDURE`", "PROCEDURE is not supported", ast.CreateRoutine, lambda node: node.kind == "procedure"),
+    Rule("`CREATE FUNCTION` in a language other than SQL", "CREATE FUNCTION with language {} not supported",
+         ast.CreateRoutine, _language),
     Rule("Any statement that is not listed below, such as `TRUNCATE`, `LISTEN`, `DECLARE` or `CREATE EXTENSION`",
          "unsupported statement: {}", ast.Statement, _statement_name),
     _inferred("`DEALLOCATE` of a single statement", "DEALLOCATE with a name not supported", ast.Deallocate,
@@ -430,6 +437,11 @@ def _declared_key_bytes(change: Change) -> int:
     return sum(typmod - 4 for oid, typmod in _new_key(change) if oid in (oids.VARCHAR, oids.BPCHAR) and typmod > 0)
 
 
+def _too_many_statistics(change: Change) -> bool:
+    tables = [item.table for item in change.catalog.all_members(ExtendedStatistics)]
+    return change.before is None and tables.count(change.after.table) > 5
+
+
 def _drops_primary_key(change: Change) -> bool:
     return isinstance(change.before, Table) and bool(change.before.primary_key) and not change.after.primary_key
 
@@ -446,6 +458,8 @@ SCHEMA_RULES = (
     Rule("More than 24 indexes on a table, including the primary key", "more than 24 indexes per table are not allowed",
          Table, lambda change: len(change.after.indexes) > max(24, len(getattr(change.before, "indexes", ()))),
          "54000"),
+    _inferred("More than 5 statistics objects on a table", "more than 5 extended statistics per table are not allowed",
+              ExtendedStatistics, _too_many_statistics, "54000"),
     Rule("More than 8 columns in a key", "more than 8 column keys in an index are not supported", Index,
          lambda change: len([*_new_key(change)]) > 8, "54011"),
     Rule("Keys on `bytea`, `json`, `jsonb`, `interval` or `timetz`", "datatype {} is not supported in a key", Index,

@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
 from frontend.evaluation.context import PLAIN_CONTEXT
-from frontend.sql.explain.expressions import ExpressionFormatter
+from frontend.sql.explain.expressions import ExpressionFormatter, function_name
 from frontend.sql.plan import logical, walk
 from frontend.sql.plan.physical import (
     AccessPath,
@@ -216,6 +216,8 @@ class PlanDescriber:
             return self._sort(plan)
         if isinstance(plan, logical.SetOperation):
             return self._set_operation(plan)
+        if isinstance(plan, logical.Append):
+            return {"Node Type": "Append", "Plans": [_as(self._node(arm), "Member") for arm in plan.arms]}
         if isinstance(plan, logical.Distinct) and plan.on is None:
             keys = [self._texts.output_column(column) for column in plan.columns]
             return {**_HASHED, "Group Key": keys, "Plans": self._children(plan.input)}
@@ -225,7 +227,7 @@ class PlanDescriber:
         if isinstance(plan, logical.FunctionScan):
             call = plan.calls[0]
             signature = getattr(call, "signature", "")
-            name = signature.split("(", 1)[0] or plan.alias
+            name = function_name(signature) or plan.alias
             return {"Node Type": "Function Scan", "Function Name": name, "Alias": plan.alias}
         if isinstance(plan, logical.VirtualScan):
             return self._virtual_scan(plan)

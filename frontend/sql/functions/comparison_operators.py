@@ -18,7 +18,7 @@ from frontend.builtin.registry import SCALARS, scalar
 from frontend.errors import SqlError
 from frontend.evaluation.context import Context
 from frontend.sql.binder.types import Types
-from frontend.types import oids
+from frontend.types import oids, tsquery, tsvector
 from frontend.types.characters import char_to_byte
 from frontend.types.datetime import (
     DATE_INFINITY,
@@ -102,6 +102,8 @@ _KEYS: dict[int, Callable[[Any], Any]] = {
     oids.TIMETZ: timetz_key,
     oids.JSONB: jsonb_key,
     oids.OIDVECTOR: _vector_key,
+    oids.TSVECTOR: tsvector.sort_key,
+    oids.TSQUERY: tsquery.sort_key,
 }
 _POLYMORPHIC = frozenset({oids.ANYARRAY, oids.ANYRANGE, oids.ANYMULTIRANGE, oids.RECORD})
 
@@ -186,7 +188,7 @@ def _register(name: str, symbol: str, left: int, right: int) -> None:
     elif pair <= _DATETIME_TYPES:
         _register_datetime_comparison(name, compare, left, right)
     elif pair == {oids.RECORD}:
-        scalar(name, context=True)(_of_records(compare))
+        scalar(name, context=True)(of_records(compare))
     elif left == right and left in _POLYMORPHIC:
         is_of_ranges = symbol in ("=", "<>") and left != oids.ANYARRAY and left != oids.RECORD
         scalar(name, typed=True)(_polymorphic(compare, hash_key if is_of_ranges else sort_key))
@@ -222,8 +224,9 @@ def _require_alike(left: Record, right: Record, context: Context) -> None:
         raise SqlError("42804", "cannot compare record types with different numbers of columns")
 
 
-def _of_records(compare: Callable[[Any, Any], Any]) -> Callable[..., Any]:
-    key = sort_key(oids.RECORD)
+def of_records(compare: Callable[[Any, Any], Any], key: Callable[[Any], Any] | None = None) -> Callable[..., Any]:
+    """Return the function that applies `compare` to the sort keys of two records, by default those of the locale C."""
+    key = key or sort_key(oids.RECORD)
     assert key is not None
 
     def compared(context: Context, left: Any, right: Any) -> Any:
@@ -279,7 +282,7 @@ def _register_others() -> None:
         if not (is_comparison or is_choice) or signature in SCALARS:
             continue
         if is_comparison and left == right == oids.RECORD:
-            scalar(signature, context=True)(_of_records(three_way))
+            scalar(signature, context=True)(of_records(three_way))
             continue
         if left == right and left in _POLYMORPHIC:
             if is_comparison:

@@ -23,6 +23,7 @@ from frontend.sql.parser import ast
 from frontend.sql.parser.ast import CreateTable, Expression, LiftedKind, Select, Statement, TypeName
 from frontend.sql.parser.commands import (
     alter_table,
+    collations,
     copy,
     databases,
     dml,
@@ -32,10 +33,14 @@ from frontend.sql.parser.commands import (
     policies,
     publications,
     roles,
+    routines,
     session,
     settings,
+    statistics,
     tables,
+    text_search,
     transactions,
+    triggers,
     user_types,
     views,
 )
@@ -82,14 +87,22 @@ STATEMENTS: dict[str, Callable[[Parser], Statement]] = {
     "refresh": views.parse_refresh,
     "create type": user_types.parse_create_type,
     "alter type": user_types.parse_alter_type,
+    "create collation": collations.parse_create_collation,
+    "alter collation": collations.parse_alter_collation,
     "create domain": user_types.parse_create_domain,
     "alter domain": user_types.parse_alter_domain,
+    "alter function, alter procedure, alter routine, alter aggregate": routines.parse_alter_routine,
     "create extension": extensions.parse_create_extension,
     "alter extension": extensions.parse_alter_extension,
     "create publication": publications.parse_create_publication,
     "alter publication": publications.parse_alter_publication,
+    "create text search": text_search.parse_create_text_search,
+    "alter text search": text_search.parse_alter_text_search,
+    "create statistics": statistics.parse_create_statistics,
+    "alter statistics": statistics.parse_alter_statistics,
     "create policy": policies.parse_create_policy,
     "alter policy": policies.parse_alter_policy,
+    "alter trigger": triggers.parse_alter_trigger,
     "create database": databases.parse_create_database,
     "alter database": databases.parse_alter_database,
     "drop database": databases.parse_drop_database,
@@ -306,6 +319,11 @@ def parse_expression(text: str) -> Expression:
     if parser.type != "EOF":
         raise parser.error()
     return result
+
+
+def parse_standard_body(text: str) -> list[Statement]:
+    """Parse the SQL-standard body of a routine, `RETURN …` or `BEGIN ATOMIC … END`. Raise 42601 for a syntax error."""
+    return routines.parse_standard_body(_StatementParser(tokenize(text)))
 
 
 def parse_type(text: str) -> TypeName:

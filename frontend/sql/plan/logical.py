@@ -23,11 +23,13 @@ from typing import TYPE_CHECKING, Any, Literal, NamedTuple
 
 from frontend.sql.plan.nodes import plan_node
 from frontend.sql.plan.value_identity import identity
+from storage.catalog.objects import Table
 
 if TYPE_CHECKING:
     from frontend.sql.plan.required_privileges import RequiredPrivileges
     from frontend.types.casts import CastPath
-    from storage.catalog.objects import Constraint, Index, Table
+    from frontend.types.collators import Collator
+    from storage.catalog.objects import Constraint, Index, Trigger, View
 
 # Pseudo attribute numbers that a Scan can produce in addition to the table's columns.
 ROW_KEY = -100  # the row's key in the storage view, without the timestamp (bytes)
@@ -49,6 +51,9 @@ class Expression:
 
     `position` is the 1-based offset in the statement text that errors about this expression point to, or 0 if unknown.
     It is ignored in comparisons, so that two occurrences of the same expression are equal.
+
+    `collation` is 0 wherever it follows from the operands or the column (`binder/collations.py`). A node whose result
+    depends on the collation has a `collator`, which is None for C. That of a call is also part of its `signature`.
     """
 
     type: int
@@ -106,6 +111,15 @@ class Call(Expression):
     volatile: Literal["i", "s", "v"]
     operator: str = ""  # the operator's name if written as one; for EXPLAIN, access paths and column names
     variadic: bool = False  # the call passed an array with the VARIADIC keyword
+    columns: tuple[Column, ...] = ()  # the fields of the result, if the function has several OUT parameters
+    collator: Collator | None = None
+
+
+@plan_node
+class Collate(Expression):
+    """`operand COLLATE name`, with the value of its operand. Only the binder needs it."""
+
+    operand: Expression
 
 
 @plan_node
@@ -230,6 +244,7 @@ class MinMax(Expression):
 
     greatest: bool
     arguments: tuple[Expression, ...]
+    collator: Collator | None = None
 
 
 @plan_node
@@ -393,7 +408,8 @@ class Scan(Plan):
 
     `attributes[i]` is the attribute number, possibly a pseudo one, of `columns[i]`. The planner sets `path` to an
     `AccessPath` and can move filter conditions into it. `repeated` holds the attributes that the planner knows to have
-    few distinct values.
+    few distinct values. `layout` rearranges the WHOLE_ROW of a partition to match its partitioned table (see
+    `storage.catalog.partitions.row_layout`).
     """
 
     table: Table
@@ -401,6 +417,48 @@ class Scan(Plan):
     attributes: tuple[int, ...]
     path: Any = None
     repeated: frozenset[int] = frozenset()
+    layout: tuple[int, ...] | None = None
+
+
+@plan_node
+class BoundKey:
+    """The partition key of `table`, over some row. A part is None if the row lacks one of its columns."""
+
+    table: Table
+    parts: tuple[Expression | None, ...]
+
+
+@plan_node
+class PartitionedScan(Plan):
+    """A scan of a partitioned table, which the planner replaces by scans of the leaves of its tree.
+
+    `attributes` are as in `Scan`. `keys` has an item for each partitioned table of the tree.
+    """
+
+    table: Table
+    alias: str
+    attributes: tuple[int, ...]
+    leaves: tuple[Table, ...]
+    keys: tuple[BoundKey, ...]
+
+
+@plan_node
+class Append(Plan):
+    """The rows of some partitions, one partition after the other. Each arm has the same columns as this node.
+
+    Attributes:
+        tables: The OID of each arm's partition.
+        select: If set, a function from the results of `values` to the OIDs of the partitions that must be read.
+        is_single: At most one arm is selected.
+        sorted_by: A key by which the rows of each arm precede those of the next, or None.
+    """
+
+    arms: tuple[Plan, ...]
+    tables: tuple[int, ...]
+    values: tuple[Expression, ...] = ()
+    select: Any = None
+    is_single: bool = False
+    sorted_by: SortKey | None = field(default=None, metadata={"evaluated": False})
 
 
 @plan_node
@@ -529,6 +587,7 @@ class AggregateCall:
     direct: tuple[Expression, ...] = ()
     within_group: bool = False
     star: bool = False
+    collators: tuple[Collator | None, ...] = ()  # of the arguments, for DISTINCT, min and max
 
 
 @plan_node
@@ -551,11 +610,16 @@ class Aggregate(Plan):
 
 @plan_node
 class SortKey:
-    """One sort key. Values are ordered by their type's `sort_key` (see `frontend.types`)."""
+    """One sort key. Values are ordered by `frontend.types.collators.order_key`.
+
+    `any_order` marks a key that only has to bring equal values together, which an index with any collation does.
+    """
 
     expression: Expression
     descending: bool = False
     nulls_first: bool = False
+    collator: Collator | None = None
+    any_order: bool = field(default=False, compare=False)
 
 
 @plan_node
@@ -640,6 +704,7 @@ class SetOperation(Plan):
     all: bool
     left: Plan
     right: Plan
+    collators: tuple[Collator | None, ...] = ()  # of the columns, if any is not exact
 
 
 @plan_node
@@ -656,6 +721,7 @@ class CteDefinition:
     distinct: bool = False  # UNION rather than UNION ALL
     materialized: bool | None = None
     modifies: bool = False  # a data-modifying CTE, which runs exactly once, to completion
+    collators: tuple[Collator | None, ...] = ()  # as in `SetOperation`
 
 
 @plan_node
@@ -701,11 +767,15 @@ class LockRows(Plan):
 
 @plan_node
 class BoundIndex:
-    """An index to maintain, with its keys and predicate as expressions over the row's column ids."""
+    """An index to maintain, with its keys and predicate as expressions over the row's column ids.
+
+    For an exclusion constraint, `operators` compare two values of each key, which are `CaseValue` 0 and 1.
+    """
 
     index: Index
     keys: tuple[Expression, ...]
     predicate: Expression | None
+    operators: tuple[Expression, ...] = ()
 
 
 @plan_node
@@ -723,6 +793,28 @@ class PolicyCheck:
 
 
 @plan_node
+class BoundTrigger:
+    """An enabled trigger. Its WHEN `condition` refers to OLD and NEW by these column ids, indexed like `row_ids`."""
+
+    trigger: Trigger
+    condition: Expression | None = None
+    old_ids: tuple[int, ...] = ()
+    new_ids: tuple[int, ...] = ()
+
+
+class ViewTarget(Table, frozen=True, kw_only=True):
+    """A view whose INSTEAD OF triggers perform a statement's writes, as a table without storage or constraints."""
+
+    view: View
+
+    @classmethod
+    def of(cls, view: View) -> ViewTarget:
+        """Return the table that stands for `view`."""
+        shared = ("oid", "name", "version", "owner", "schema", "columns", "type", "triggers")
+        return cls(view=view, storage=0, **{name: getattr(view, name) for name in shared})
+
+
+@plan_node
 class WriteTarget:
     """Everything needed to write rows to a table, bound once per plan.
 
@@ -736,6 +828,13 @@ class WriteTarget:
         parents: The tables that this table's foreign keys reference.
         referencing: (table, constraint) for each foreign key that references this table.
         policies: Row-level security checks over `row_ids`, applied to new rows before the constraints.
+        ancestors: For a partition that is written directly, the keys of its parent, grandparent and so on.
+        keys, leaves: For a partitioned table, the keys of all partitioned tables in its tree, and the targets to which
+            rows are routed. `checked_later` and `referencing` then only tell whether any leaf has such constraints.
+        routed_from: For such a leaf, the partitioned table. Errors show rows as that table's.
+        partition_id: The column id by which RETURNING refers to the OID of the leaf that holds the row.
+        triggers: The enabled triggers for the statement's operations, in name order. They are compiled separately.
+        schema: The name of the table's schema, if it has such triggers.
     """
 
     table: Table
@@ -747,7 +846,14 @@ class WriteTarget:
     checked_later: tuple[Constraint, ...] = ()
     parents: tuple[Table, ...] = ()
     referencing: tuple[tuple[Table, Constraint], ...] = ()
+    ancestors: tuple[BoundKey, ...] = ()
+    keys: tuple[BoundKey, ...] = ()
+    leaves: tuple[WriteTarget, ...] = ()
+    routed_from: Table | None = None
+    partition_id: int = 0
     policies: tuple[PolicyCheck, ...] = ()
+    triggers: tuple[BoundTrigger, ...] = field(default=(), metadata={"evaluated": False})
+    schema: str = ""
 
 
 @plan_node

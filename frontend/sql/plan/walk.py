@@ -20,6 +20,7 @@ import re
 from collections.abc import Callable, Iterator
 from typing import Any, TypeVar
 
+from frontend.builtin.procs import ROUTINE_PREFIX
 from frontend.sql.plan import logical
 from frontend.sql.plan.nodes import NODE_CLASSES
 
@@ -32,7 +33,7 @@ NOT_EVALUATED = {"evaluated": False}
 
 _LEAF_TYPES = frozenset(
     {"bool", "int", "float", "str", "None", "tuple", "frozenset", "Literal", "JoinKind"}
-    | {"Column", "RowLock", "CastPath", "Table", "Index", "Constraint", "KeyColumn"}
+    | {"Column", "RowLock", "CastPath", "Table", "Index", "Constraint", "KeyColumn", "Collator"}
 )
 """Types that cannot contain nodes. Omitting a name only makes traversal slower, never wrong."""
 
@@ -178,7 +179,7 @@ def free_columns(node: object) -> frozenset[int]:
         elif isinstance(item, logical.MergeAction):
             made.update([column.id for column, _ in item.records])
         elif isinstance(item, logical.WriteTarget):
-            made.update(item.row_ids)
+            made.update((*item.row_ids, item.partition_id))
         elif isinstance(item, logical.OnConflict):
             made.update(item.existing_ids)
             made.update(item.excluded_ids)
@@ -196,8 +197,10 @@ def is_volatile(node: object) -> bool:
 
 
 def changes_settings(node: object) -> bool:
-    """Check whether the tree calls set_config, which can change the results of stable functions."""
-    return any(isinstance(item, logical.Call) and item.signature.startswith("set_config(") for item in walk(node))
+    """Check whether the tree calls set_config or a volatile routine, which can change what stable functions return."""
+    return any(
+        is_volatile_call(item) and item.signature.startswith(("set_config(", ROUTINE_PREFIX)) for item in walk(node)
+    )
 
 
 def has_effects(node: object) -> bool:
@@ -220,3 +223,8 @@ def conjuncts(condition: logical.Expression | None) -> list[logical.Expression]:
     if isinstance(condition, logical.BooleanOperation) and condition.operator == "and":
         return [part for argument in condition.arguments for part in conjuncts(argument)]
     return [condition]
+
+
+def without_collate(node: Node) -> Node:
+    """Return the tree with each `Collate` replaced by its operand."""
+    return rewrite(node, lambda item: without_collate(item.operand) if isinstance(item, logical.Collate) else None)

@@ -14,10 +14,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 from typing import Any
 
+from frontend.sql.binder.collations import as_key
 from frontend.sql.executor.numeric_cache import VALUES_MAX
 from frontend.sql.plan import logical, walk
 from frontend.sql.plan.hashing import is_plain_equality
@@ -51,11 +52,13 @@ from frontend.sql.planner.joins import JoinGoal, JoinPlanner, equalities, flatte
 from frontend.sql.planner.leakproof import is_leakproof, may_leak
 from frontend.sql.planner.limits import push_down_limit, row_count, up_to_rank
 from frontend.sql.planner.one_time_filters import with_one_time_filters
+from frontend.sql.planner.partitions import expanded
 from frontend.sql.planner.probes import Probes, is_known_at_start
 from frontend.sql.planner.rewrite import push, rewrite
 from frontend.sql.planner.specialization import fold_optional_filters, match_index_expressions
 from frontend.sql.planner.statistics import NoStatistics, TableStatistics
 from frontend.types import oids
+from frontend.types.collators import same_order
 from storage import optimizations
 from storage.catalog.catalog import Catalog
 from storage.optimizations import ENABLED
@@ -102,8 +105,9 @@ def plan(
 
 def _fenced(node: logical.Plan) -> logical.Plan:
     """Keep conditions out of a barrier view: after set_config(), a stable operand may fail for a hidden row."""
-    if isinstance(node, logical.Filter) and node.security and not isinstance(node.input, logical.Scan):
-        return logical.Limit(columns=node.columns, input=node, count=None, offset=None)
+    if isinstance(node, logical.Filter) and node.security:
+        is_table = isinstance(node.input, logical.Scan | logical.PartitionedScan)
+        return node if is_table else logical.Limit(columns=node.columns, input=node, count=None, offset=None)
     return node
 
 
@@ -228,6 +232,10 @@ class Planner(JoinPlanner):
             return self._scan(node, [])
         if isinstance(node, logical.VirtualScan):
             return self._virtual_scan(node, [])
+        if isinstance(node, logical.PartitionedScan):
+            return self.physical(expanded(node, []))
+        if isinstance(node, logical.Append):
+            return self._append(node, self.physical)
         if isinstance(node, logical.Filter):
             return self._filter(node)
         if isinstance(node, logical.Join):
@@ -300,6 +308,8 @@ class Planner(JoinPlanner):
         conditions = conjuncts(node.condition)
         if isinstance(node.input, logical.Scan):
             return self._scan(node.input, conditions)
+        if isinstance(node.input, logical.PartitionedScan):
+            return self.physical(expanded(node.input, conditions))
         if isinstance(node.input, logical.VirtualScan):
             return self._virtual_scan(node.input, conditions)
         if isinstance(node.input, logical.Join):
@@ -428,6 +438,29 @@ class Planner(JoinPlanner):
         is_range = any(not path.equals and path.ordered for path in best.path.arms or (best.path,))
         return None if is_range and best.path.rows / rows * ENTRY_COST > ROW_COST else best
 
+    def _append(self, node: logical.Append, plan_arm: Callable[[logical.Plan], logical.Plan]) -> logical.Plan:
+        """Plan the scan of each partition with that partition's statistics."""
+        arms = []
+        for arm in node.arms:
+            with self.within_partition(arm):
+                arms.append(plan_arm(arm))
+                self.cost(arms[-1])  # cached while the statistics apply
+        return replace(node, arms=tuple(arms), values=self.expressions(node.values))
+
+    def _ordered_append(
+        self, node: logical.Append, keys: Sequence[logical.SortKey], wanted: float | None
+    ) -> logical.Plan | None:
+        """Order the rows of each partition, if only one is read or the partitions themselves are in order."""
+        own, first = node.sorted_by, keys[0]
+        is_sorted = own is not None and own.expression == first.expression and same_order(own.collator, first.collator)
+        if not (node.is_single or is_sorted):
+            return None
+        if keys[0].descending:
+            node = replace(node, arms=node.arms[::-1], tables=node.tables[::-1])
+        return self._append(
+            node, lambda arm: self._sort(logical.Sort(columns=arm.columns, input=arm, keys=tuple(keys)), wanted)
+        )
+
     def _virtual_scan(
         self, scan: logical.VirtualScan, conditions: Sequence[logical.Expression], *, reverse: bool = False
     ) -> logical.Plan:
@@ -540,7 +573,7 @@ class Planner(JoinPlanner):
         plans: list[logical.Plan | None] = []
         if isinstance(node, logical.Aggregate):
             for column in node.columns[: min(len(node.keys), GROUP_KEYS_TRIED)]:
-                key = logical.SortKey(expression=reference_to(column), descending=False, nulls_first=False)
+                key = logical.SortKey(expression=reference_to(column), any_order=True)
                 plans.append(self._ordered_groups(node, [key], wanted))
         elif isinstance(node, logical.Distinct) and isinstance(node.input, logical.Sort):
             rows = wanted * self.rows(self.physical(node.input)) / max(self.rows(node), 1.0)
@@ -548,7 +581,7 @@ class Planner(JoinPlanner):
             plans.append(replace(node, input=inner, on=self.expressions(node.on)))
         elif isinstance(node, logical.Window) and ENABLED.early_stop:
             for item in node.partition_by[:GROUP_KEYS_TRIED]:
-                plans.append(self._ordered_window(node, [logical.SortKey(expression=item)], wanted))
+                plans.append(self._ordered_window(node, [logical.SortKey(expression=item, any_order=True)], wanted))
         return [plan for plan in plans if plan is not None]
 
     def _sort(self, node: logical.Sort, wanted: float | None) -> logical.Plan:
@@ -614,6 +647,10 @@ class Planner(JoinPlanner):
             conditions, scan = conjuncts(source.condition), source.input
         if isinstance(scan, logical.Join):
             return self._ordered_join(scan, conditions, keys, wanted)
+        if isinstance(scan, logical.PartitionedScan):
+            return self._ordered(expanded(scan, conditions), keys, wanted)
+        if isinstance(source, logical.Append):
+            return self._ordered_append(source, keys, wanted) if ENABLED.ordered_scans else None
         if isinstance(scan, logical.VirtualScan):
             return self._ordered_virtual(scan, conditions, keys)
         if isinstance(scan, logical.Scan) and ENABLED.ordered_scans:
@@ -627,7 +664,7 @@ class Planner(JoinPlanner):
         self, node: logical.Window, keys: Sequence[logical.SortKey], wanted: float
     ) -> logical.Plan | None:
         """Plan a window that streams partitions ordered by the partition `keys`, or return None."""
-        if not all(key.expression in node.partition_by for key in keys) or walk.has_effects(node):
+        if not all(key.expression in node.partition_by and _is_exact(key) for key in keys) or walk.has_effects(node):
             return None
         inner = self._ordered(node.input, keys, wanted)
         if inner is None:
@@ -661,7 +698,7 @@ class Planner(JoinPlanner):
     ) -> logical.Plan | None:
         rows = self.statistics.rows(scan.table)
         found = {id(item.path.index): item for item in candidates(scan, conditions, rows, self) if not item.path.arms}
-        keys = varying_keys(scan, conditions, keys)
+        keys = varying_keys(scan, conditions, [*map(_as_indexed, keys)])
         plans = []
         for shape in self.shapes(scan):
             if not implies_index_predicate(shape, conditions, produced_columns(scan), self):
@@ -736,6 +773,8 @@ class Planner(JoinPlanner):
         wanted_keys = [key.expression for key in keys]
         if not all(isinstance(key, logical.ColumnRef) and key.id in places for key in wanted_keys):
             return None
+        if not all(map(_is_exact, keys)):
+            return None
         replacements = {column.id: key for column, key in zip(node.columns, node.keys, strict=False)}
         rows = None
         if wanted is not None:
@@ -777,7 +816,12 @@ class Planner(JoinPlanner):
             return None
         argument = call.arguments[0]
         present = logical.NullTest(type=oids.BOOL, operand=argument, negated=True)
-        key = logical.SortKey(expression=argument, descending=descending, nulls_first=descending)
+        key = logical.SortKey(
+            expression=argument,
+            descending=descending,
+            nulls_first=descending,
+            collator=next(iter(call.collators), None),
+        )
         one = logical.Constant(type=oids.INT8, value=1)
         source = push(source, [present])
         # With NULLs filtered out, an index with either NULL ordering can be used.
@@ -816,6 +860,18 @@ def _from_outside(condition: logical.Expression, own: frozenset[int]) -> frozens
     """Return the columns in a condition that come from neither the relation nor one of its subqueries."""
     inner = [produced_columns(item) for item in walk.walk(condition) if isinstance(item, logical.Plan)]
     return references(condition) - own.union(*inner)
+
+
+def _is_exact(key: logical.SortKey) -> bool:
+    """Check whether an order by this key keeps identical values together."""
+    return key.collator is None or key.collator.is_exact
+
+
+def _as_indexed(key: logical.SortKey) -> logical.SortKey:
+    """Return a sort key as `KeyShape` describes an index with its collator."""
+    if key.collator is None or key.collator.is_exact:
+        return key
+    return replace(key, expression=as_key(key.expression, key.collator), collator=None)
 
 
 def _with_replaced(

@@ -67,14 +67,14 @@ def _rewrite_subqueries(plan: logical.Plan) -> logical.Plan:
 
 
 def _simplify_node(plan: logical.Plan) -> logical.Plan:
-    return walk.map_children(plan, _simplify_tree)
+    return walk.map_children(plan, simplify_tree)
 
 
-def _simplify_tree(node: object) -> object:
+def simplify_tree(node: object) -> object:
     """Simplify one node's expressions bottom-up, without descending into subquery plans."""
     if isinstance(node, logical.Plan | logical.Constant | logical.ColumnRef | logical.ParameterRef):
         return node
-    node = walk.map_children(node, _simplify_tree)
+    node = walk.map_children(node, simplify_tree)
     return simplify(node) if isinstance(node, logical.Expression) else node
 
 
@@ -82,6 +82,8 @@ def simplify(expression: logical.Expression) -> logical.Expression:
     """Simplify one expression whose operands are already simplified."""
     if isinstance(expression, logical.Call):
         return as_date_comparison(_fold(expression))
+    if isinstance(expression, logical.Collate):
+        return expression.operand
     if not ENABLED.boolean_simplification and not isinstance(expression, logical.Cast | logical.ApplyTypmod):
         return expression
     if isinstance(expression, logical.BooleanOperation):
@@ -361,6 +363,8 @@ def push(plan: logical.Plan, conditions: list[logical.Expression]) -> logical.Pl
         return _push_project(plan, conditions)
     if isinstance(plan, logical.Join):
         return _push_join(plan, conditions)
+    if isinstance(plan, logical.SetOperation) and plan.collators:  # A condition may tell equal values apart.
+        return filtered(replace(plan, left=push(plan.left, []), right=push(plan.right, [])), conditions)
     if isinstance(plan, logical.SetOperation):
         return _push_set_operation(plan, conditions)
     if isinstance(plan, logical.Aggregate):
@@ -410,7 +414,7 @@ def _push_security(plan: logical.Filter, conditions: list[logical.Expression]) -
             tests = tuple([logical.NullTest(type=oids.BOOL, operand=value, negated=flag) for flag in (False, True)])
             above[above.index(condition)] = logical.BooleanOperation(type=oids.BOOL, operator="or", arguments=tests)
             down.append(condition)
-    if isinstance(plan.input, logical.Scan):
+    if isinstance(plan.input, logical.Scan | logical.PartitionedScan):
         both = conjunction([*conjuncts(plan.condition), *down])
         assert both is not None
         return filtered(replace(plan, condition=both), above)
@@ -448,7 +452,7 @@ def _push_project(plan: logical.Project, conditions: list[logical.Expression]) -
 
 
 def _simplified(expression: logical.Expression) -> logical.Expression:
-    result = _simplify_tree(expression)
+    result = simplify_tree(expression)
     assert isinstance(result, logical.Expression)
     return result
 

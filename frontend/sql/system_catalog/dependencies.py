@@ -14,23 +14,30 @@ from frontend.sql.system_catalog.relations import (
     ATTRDEF_OID,
     AUTHID_OID,
     CLASS_OID,
+    COLLATION_OID,
     CONSTRAINT_OID,
     NAMESPACE_OID,
     PUBLICATION_NAMESPACE_OID,
     PUBLICATION_OID,
     PUBLICATION_REL_OID,
     REWRITE_OID,
+    STATISTICS_OID,
+    TRIGGER_OID,
     TYPE_OID,
     class_of,
     default_oid,
     rule_oid,
 )
+from frontend.sql.system_catalog.text_search import text_search_dependencies
 from storage.catalog.catalog import Catalog
 from storage.catalog.objects import (
     BOOTSTRAP_ROLE_OID,
+    FIRST_USER_OID,
+    Collation,
     CompositeType,
     Database,
     Domain,
+    ExtendedStatistics,
     Index,
     MaterializedView,
     Publication,
@@ -45,6 +52,7 @@ from storage.catalog.objects import (
 )
 from storage.catalog.type_oids import array_of, is_user_type
 
+_PROC_OID = 1255
 _REGCLASS = re.compile(r"'((?:[^']|'')*)'::regclass")
 
 
@@ -60,8 +68,15 @@ def _sequences_by_text(catalog: Catalog) -> dict[str, int]:
 def _pg_depend(context: Context) -> Iterator[Row]:
     yield from extension_members(context)
     catalog = context.catalog
+    yield from text_search_dependencies(catalog)
     sequences = _sequences_by_text(catalog)
     for item in catalog.objects.values():
+        if isinstance(item, ExtendedStatistics):
+            yield (STATISTICS_OID, item.oid, 0, NAMESPACE_OID, item.schema, 0, "n")
+            for number in item.numbers or (0,):
+                yield (STATISTICS_OID, item.oid, 0, CLASS_OID, item.table, number, "a")
+        if isinstance(item, Collation):
+            yield (COLLATION_OID, item.oid, 0, NAMESPACE_OID, item.schema, 0, "n")
         if isinstance(item, Publication):
             yield from _publication(catalog, item)
         if isinstance(item, UserType):
@@ -86,6 +101,8 @@ def _pg_depend(context: Context) -> Iterator[Row]:
             continue
         if not isinstance(item, Index):
             yield (CLASS_OID, item.oid, 0, NAMESPACE_OID, item.schema, 0, "n")
+        if isinstance(item, Table | View):
+            yield from _triggers(item)
         match item:
             case View() | MaterializedView():
                 yield (TYPE_OID, item.type, 0, CLASS_OID, item.oid, 0, "i")
@@ -104,6 +121,9 @@ def _pg_depend(context: Context) -> Iterator[Row]:
                 yield (TYPE_OID, item.type, 0, CLASS_OID, item.oid, 0, "i")
                 yield from _table(item, sequences)
             case Index():
+                if item.parent:
+                    yield (CLASS_OID, item.oid, 0, CLASS_OID, item.parent, 0, "P")
+                    yield (CLASS_OID, item.oid, 0, CLASS_OID, item.table, 0, "S")
                 if item.constraint:
                     yield (CLASS_OID, item.oid, 0, CONSTRAINT_OID, item.constraint, 0, "i")
                 else:
@@ -117,14 +137,30 @@ def _pg_depend(context: Context) -> Iterator[Row]:
                     yield (CLASS_OID, item.oid, 0, CLASS_OID, item.owned_by_table, item.owned_by_column, kind)
 
 
+def _triggers(relation: Table | View) -> Iterator[Row]:
+    for trigger in relation.triggers:
+        if trigger.function >= FIRST_USER_OID:
+            yield (TRIGGER_OID, trigger.oid, 0, _PROC_OID, trigger.function, 0, "n")
+        for oid in filter(None, (relation.oid, trigger.foreign_table)):
+            yield (TRIGGER_OID, trigger.oid, 0, CLASS_OID, oid, 0, "a")
+        for number in sorted(trigger.columns_used):
+            yield (TRIGGER_OID, trigger.oid, 0, CLASS_OID, relation.oid, number, "n")
+        if trigger.constraint is not None:
+            yield (CONSTRAINT_OID, trigger.constraint.oid, 0, TRIGGER_OID, trigger.oid, 0, "i")
+
+
 def _types_of_columns(relation: Table | View) -> Iterator[Row]:
     for column in relation.columns:
         if is_user_type(column.type) and not column.dropped:
             yield (CLASS_OID, relation.oid, column.number, TYPE_OID, column.type, 0, "n")
+        if column.collation >= FIRST_USER_OID and not column.dropped:
+            yield (CLASS_OID, relation.oid, column.number, COLLATION_OID, column.collation, 0, "n")
 
 
 def _table(table: Table, sequences: dict[str, int]) -> Iterator[Row]:
     yield from _types_of_columns(table)
+    if table.parent:
+        yield (CLASS_OID, table.oid, 0, CLASS_OID, table.parent, 0, "a")
     for column in table.columns:
         if column.default is None or column.dropped:
             continue
@@ -135,6 +171,9 @@ def _table(table: Table, sequences: dict[str, int]) -> Iterator[Row]:
             if sequence is not None:
                 yield (ATTRDEF_OID, oid, 0, CLASS_OID, sequence, 0, "n")
     for constraint in table.constraints:
+        if constraint.parent and constraint.kind != "c":
+            yield (CONSTRAINT_OID, constraint.oid, 0, CONSTRAINT_OID, constraint.parent, 0, "P")
+            yield (CONSTRAINT_OID, constraint.oid, 0, CLASS_OID, table.oid, 0, "S")
         for number in constraint.columns:
             yield (CONSTRAINT_OID, constraint.oid, 0, CLASS_OID, table.oid, number, "a")
             if constraint.kind == "c":

@@ -1,7 +1,7 @@
-"""SQL functions over the system catalog: object definitions, sizes, statistics counters and partitions.
+"""SQL functions over the system catalog: object definitions, sizes and statistics counters.
 
-Boreal has no partitions, so the partition functions return nothing. Like all other functions, these are registered
-under their pg_proc entries; `frontend.sql.functions.load` imports this module.
+Like all other functions, these are registered under their pg_proc entries; `frontend.sql.functions.load` imports this
+module.
 """
 
 from __future__ import annotations
@@ -18,25 +18,27 @@ from frontend.builtin.registry import scalar, set_returning
 from frontend.errors import SqlError, unsupported
 from frontend.evaluation.context import Context
 from frontend.evaluation.system_information import DatabaseActivity, TableActivity
-from frontend.sql.system_catalog import object_ddl, object_names, registry
+from frontend.sql.system_catalog import object_ddl, object_names, partitions, registry
 from frontend.sql.system_catalog.information_schema import type_columns
 from frontend.sql.system_catalog.privileges import PRIVILEGES_BY_CODE
 from frontend.sql.system_catalog.publications import describe_entry
 from frontend.sql.system_catalog.relations import (
     ATTRDEF_OID,
+    BOUND_PREFIX,
     CLASS_OID,
     CONSTRAINT_OID,
     POLICY_OID,
     PUBLICATION_NAMESPACE_OID,
     PUBLICATION_REL_OID,
     REWRITE_OID,
+    TRIGGER_OID,
     TYPE_OID,
     default_oid,
     rule_oid,
 )
 from frontend.sql.system_catalog.sizes import database_size, table_sizes
 from frontend.sql.system_catalog.statistics import analyze_count, postgres_time
-from frontend.sql.system_catalog.updatability import writable_columns
+from frontend.sql.system_catalog.updatability import is_updatable, writable_columns
 from frontend.types.arrays import flatten
 from frontend.types.registry import format_type, is_known_type
 from storage.catalog.objects import (
@@ -65,7 +67,7 @@ from storage.encoding.records import Record, record_class
 def pg_get_constraintdef(context: Context, oid: int, pretty: bool = False) -> str | None:
     for item in context.catalog.objects.values():
         if isinstance(item, Table | Domain):
-            for constraint in item.constraints:
+            for constraint in item.all_constraints if isinstance(item, Table) else item.constraints:
                 if constraint.oid == oid:
                     return object_ddl.constraint_definition(context, item, constraint, readable=pretty)
     return None
@@ -110,6 +112,8 @@ def pg_get_expr(context: Context, text: str, relation: int, pretty: bool = False
     """
     if text == "<>":
         return None
+    if text.startswith(BOUND_PREFIX):
+        return partitions.bound_definition(context, int(text.removeprefix(BOUND_PREFIX).removesuffix("}")))
     if text.startswith("({QUERY"):
         raise SqlError("22023", "input is a query, not an expression")
     shown = object_ddl.expression_text(context, text)
@@ -150,17 +154,9 @@ def pg_get_serial_sequence(context: Context, table: str, column: str) -> str | N
     return None
 
 
-@scalar(
-    "pg_get_triggerdef(oid)",
-    "pg_get_triggerdef(oid,bool)",
-    "pg_get_statisticsobjdef(oid)",
-    "pg_get_statisticsobjdef_columns(oid)",
-    "pg_get_partkeydef(oid)",
-    "pg_get_partition_constraintdef(oid)",
-    "pg_get_function_sqlbody(oid)",
-)
+@scalar("pg_get_function_sqlbody(oid)")
 def no_such_definition(*arguments: object) -> None:
-    """Return NULL for objects that Boreal does not have: triggers, extended statistics and partitions."""
+    """Return NULL, as for a function whose body is a string."""
     return
 
 
@@ -354,14 +350,15 @@ def no_path(oid: int) -> str | None:
 # ── relation properties ─────────────────────────────────────────────────────────────────────────────────────────────
 
 
-_ALL_EVENTS = 4 | 8 | 16
+_EVENT_BITS = {"UPDATE": 4, "INSERT": 8, "DELETE": 16}
+_ALL_EVENTS = sum(_EVENT_BITS.values())
 
 
 @scalar("pg_relation_is_updatable(regclass,bool)", context=True)
 def pg_relation_is_updatable(context: Context, oid: int, triggers: bool) -> int:
     item = context.catalog.objects.get(oid)
     if isinstance(item, View):
-        return _ALL_EVENTS if writable_columns(context, item) else 0
+        return sum([bit for operation, bit in _EVENT_BITS.items() if is_updatable(context, item, operation, triggers)])
     return _ALL_EVENTS if isinstance(item, Table) and not isinstance(item, MaterializedView) else 0
 
 
@@ -369,24 +366,10 @@ def pg_relation_is_updatable(context: Context, oid: int, triggers: bool) -> int:
 def pg_column_is_updatable(context: Context, oid: int, number: int, triggers: bool) -> bool:
     item = context.catalog.objects.get(oid)
     if isinstance(item, View):
+        if triggers and item.has_instead_trigger("UPDATE") and item.has_instead_trigger("DELETE"):
+            return number > 0
         return 0 < number <= len(item.columns) and item.columns[number - 1].name in writable_columns(context, item)
     return isinstance(item, Table) and not isinstance(item, MaterializedView) and number > 0
-
-
-@set_returning("pg_partition_ancestors(regclass)")
-def pg_partition_ancestors(oid: int) -> Iterator[int]:
-    """Return no rows, because no table is a partition."""
-    return iter(())
-
-
-@set_returning("pg_partition_tree(regclass)")
-def pg_partition_tree(oid: int) -> Iterator[tuple[Any, ...]]:
-    return iter(())
-
-
-@scalar("pg_partition_root(regclass)")
-def pg_partition_root(oid: int) -> int | None:
-    return None
 
 
 @scalar("pg_sequence_last_value(regclass)", context=True)
@@ -645,6 +628,12 @@ def _policies(context: Context) -> Iterator[tuple[int, str]]:
             yield policy.oid, f"policy {policy.name} on {_described(context, item)}"
 
 
+def _triggers(context: Context) -> Iterator[tuple[int, str]]:
+    for item in _relations(context):
+        for trigger in item.triggers:
+            yield trigger.oid, f"trigger {trigger.name} on {_described(context, item)}"
+
+
 def _view_rules(context: Context) -> Iterator[tuple[int, str]]:
     for item in _relations(context):
         if isinstance(item, AnyView):
@@ -665,6 +654,7 @@ _PARTS: dict[int, Callable[[Context], Iterator[tuple[int, str]]]] = {
     ATTRDEF_OID: _defaults,
     POLICY_OID: _policies,
     REWRITE_OID: _view_rules,
+    TRIGGER_OID: _triggers,
     TYPE_OID: _types,
 }
 """For objects without their own catalog record: by system relation, a function that yields (OID, description)."""

@@ -18,6 +18,7 @@ from frontend.sql.binder.types import Types
 from frontend.sql.deparse.stored_text import parsed_expression, walk
 from frontend.sql.parser import ast
 from frontend.sql.system_catalog import registry
+from frontend.sql.system_catalog.collations import collation_columns
 from frontend.sql.system_catalog.object_ddl import (
     expression_text,
     not_null_name,
@@ -149,9 +150,9 @@ def _views(context: Context, objects: Objects) -> Iterator[Row]:
                 check_option=item.check_option.upper() or "NONE",
                 is_updatable=writable,
                 is_insertable_into=writable,
-                is_trigger_updatable="NO",
-                is_trigger_deletable="NO",
-                is_trigger_insertable_into="NO",
+                is_trigger_updatable=_yes(item.has_instead_trigger("UPDATE")),
+                is_trigger_deletable=_yes(item.has_instead_trigger("DELETE")),
+                is_trigger_insertable_into=_yes(item.has_instead_trigger("INSERT")),
             )
 
 
@@ -291,7 +292,7 @@ def _columns(context: Context, objects: Objects) -> Iterator[Row]:
                 is_generated="ALWAYS" if column.generated else "NEVER",
                 generation_expression=shown if column.generated else None,
                 is_updatable=_yes(isinstance(item, Table) or column.name in writable),
-                **_collation_columns(database, column),
+                **collation_columns(context, column.collation),
                 **_identity_columns(context.catalog, column),
                 **_of_column(context.catalog, column),
                 **_domain_columns(context, column),
@@ -309,15 +310,6 @@ def _domain_columns(context: Context, column: Column) -> dict[str, Any]:
         return {}
     schema = schema_name(context.catalog, record)
     return {"domain_catalog": context.database_name, "domain_schema": schema, "domain_name": record.name}
-
-
-def _collation_columns(database: str, column: Column) -> dict[str, Any]:
-    if column.collation in (0, 100):
-        return {}
-    for row in catalog_rows.builtin_rows("pg_collation"):
-        if row[0] == column.collation:
-            return {"collation_catalog": database, "collation_schema": "pg_catalog", "collation_name": row[1]}
-    return {}
 
 
 @rows_of(SCHEMA, "column_udt_usage")
@@ -363,7 +355,8 @@ def _constraints(context: Context, objects: Objects | None = None) -> Iterator[t
     for schema, item in _relations(context, objects):
         if isinstance(item, Table):
             for constraint in item.constraints:
-                yield schema, item, constraint
+                if constraint.kind != "x":  # The SQL standard has no exclusion constraints.
+                    yield schema, item, constraint
 
 
 @rows_by_object(SCHEMA, "table_constraints", keys=("table_name",))
@@ -556,10 +549,5 @@ def _column_privileges(context: Context, objects: Objects) -> Iterator[Row]:
 
 @rows_of(SCHEMA, "character_sets", from_catalog=False)
 def _character_sets(context: Context) -> Iterator[Row]:
-    yield (None, None, "UTF8", "UCS", "UTF8", context.database_name, "pg_catalog", "C")
-
-
-@rows_of(SCHEMA, "collations", from_catalog=False)
-def _collations(context: Context) -> Iterator[Row]:
-    for row in catalog_rows.builtin_rows("pg_collation"):
-        yield (context.database_name, "pg_catalog", row[1], "NO PAD")
+    name = context.catalog.database.locale.collate.replace(".UTF-8", ".utf8")
+    yield (None, None, "UTF8", "UCS", "UTF8", context.database_name, "pg_catalog", name)

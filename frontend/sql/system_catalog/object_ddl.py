@@ -11,11 +11,12 @@ from collections.abc import Sequence as Items
 from typing import TYPE_CHECKING
 
 from frontend.access.acl import HISTORY
-from frontend.builtin import catalog_rows
 from frontend.builtin.extensions import EXTENSIONS
 from frontend.builtin.installed_extensions import extension_function
-from frontend.builtin.keywords import quote_identifier
+from frontend.builtin.keywords import quote_identifier, quote_literal
 from frontend.sql.parser.ast import FunctionCall
+from frontend.sql.text_search import objects as text_search
+from frontend.types.collations import written_collation
 from storage.catalog.catalog import Catalog
 from storage.catalog.objects import (
     AnyView,
@@ -115,6 +116,10 @@ def expression_text(context: Context, text: str) -> str:
 def _shortened(context: Context, text: str) -> str:
     """Remove unnecessary schemas from the types and regclass constants in an expression or query."""
     text = _with_short_types(context, text)
+    for made in text_search.outside_pg_catalog(context.catalog) if "'::reg" in text else ():
+        stored = text_search.constant(context.catalog, made)
+        shown = quote_literal(text_search.written_name(context, made))
+        text = text.replace(stored, shown + stored[stored.rindex("::") :])
     if "::regclass" not in text:
         return text
 
@@ -171,6 +176,8 @@ def constraint_definition(
             condition = _VALUE.sub(lambda match: match[0].upper() if match[0] == "value" else match[0], condition)
         text = f"CHECK ({condition})"
         return text + " NO INHERIT" * constraint.no_inherit + " NOT VALID" * (not constraint.validated)
+    if constraint.kind == "t":
+        return "TRIGGER" + " DEFERRABLE" * constraint.deferrable + " INITIALLY DEFERRED" * constraint.initially_deferred
     assert isinstance(table, Table)
     catalog = context.catalog
     match constraint.kind:
@@ -184,6 +191,8 @@ def constraint_definition(
                 text += f" INCLUDE ({column_list(table.columns, index.include)})"
             if isinstance(index, Index) and index.options:
                 text += f" WITH ({_options(index.options)})"
+        case "x":
+            text = _exclusion_definition(context, table, catalog.index(constraint.index), readable=readable)
         case _:
             target = catalog.table(constraint.foreign_table)
             text = (
@@ -204,6 +213,23 @@ def constraint_definition(
         text += " INITIALLY DEFERRED"
     if not constraint.validated:
         text += " NOT VALID"
+    return text
+
+
+def _exclusion_definition(context: Context, table: Table, index: Index, *, readable: bool) -> str:
+    parts = [
+        f"{key_definition(context, table, part, readable=readable)} WITH {operator}"
+        for part, operator in zip(index.key, index.operators, strict=True)
+    ]
+    text = f"EXCLUDE USING {index.method} ({', '.join(parts)})"
+    if index.include:
+        text += f" INCLUDE ({column_list(table.columns, index.include)})"
+    if index.options:
+        text += f" WITH ({_options(index.options)})"
+    if index.predicate is not None:
+        condition = expression_text(context, index.predicate)
+        condition = condition if _stands_alone(condition) else parenthesised(condition)
+        text += f" WHERE ({pretty(condition) if readable else condition})"
     return text
 
 
@@ -282,10 +308,6 @@ def _key_text(context: Context, table: Table, part: KeyPart, *, readable: bool =
     return text if _FUNCTION_CALL.match(text) and not text.startswith("(") else f"({text})"
 
 
-def _collation_name(oid: int) -> str:
-    return next(quote_identifier(row[1]) for row in catalog_rows.builtin_rows("pg_collation") if row[0] == oid)
-
-
 def _operator_class_text(context: Context, name: str) -> str:
     catalog = context.catalog
     for extension in catalog.extensions.values():
@@ -294,6 +316,22 @@ def _operator_class_text(context: Context, name: str) -> str:
             if schema not in context.search_path:
                 return f"{quote_identifier(schema)}.{quote_identifier(name)}"
     return quote_identifier(name)
+
+
+def key_definition(context: Context, table: Table, part: KeyPart, *, readable: bool = False) -> str:
+    """Return one part of an index key or partition key, with its collation, operator class and order."""
+    text = _key_text(context, table, part, readable=readable)
+    if part.collation:
+        text += f" COLLATE {written_collation(context.catalog, part.collation, context.search_path)}"
+    if part.operator_class:
+        text += f" {_operator_class_text(context, part.operator_class)}"
+    if part.descending:
+        text += " DESC"
+        if not part.nulls_first:
+            text += " NULLS LAST"
+    elif part.nulls_first:
+        text += " NULLS FIRST"
+    return text
 
 
 def index_definition(context: Context, index: Index, *, qualified: bool = True) -> str:
@@ -306,20 +344,9 @@ def index_definition(context: Context, index: Index, *, qualified: bool = True) 
     name = f"{quote_identifier(schema_name(catalog, table))}.{quote_identifier(table.name)}"
     if not qualified:
         name = relation_text(context, table)
-    keys = []
-    for part in index.key:
-        text = _key_text(context, table, part, readable=not qualified)
-        if part.collation:
-            text += f" COLLATE {_collation_name(part.collation)}"
-        if part.operator_class:
-            text += f" {_operator_class_text(context, part.operator_class)}"
-        if part.descending:
-            text += " DESC"
-            if not part.nulls_first:
-                text += " NULLS LAST"
-        elif part.nulls_first:
-            text += " NULLS FIRST"
-        keys.append(text)
+    if table.partition_key is not None:
+        name = f"ONLY {name}"
+    keys = [key_definition(context, table, part, readable=not qualified) for part in index.key]
     # Without quotes, the statement would be read as CREATE INDEX ASYNC.
     index_name = '"async"' if index.name == "async" else quote_identifier(index.name)
     text = (

@@ -56,14 +56,19 @@ FIRST_SYS_RELATION_OID = 15000
 
 # Modules that register row functions when they are imported, ordered by topic.
 _ROW_MODULES = (
+    "frontend.sql.system_catalog.collations",
     "frontend.sql.system_catalog.builtin_objects",
     "frontend.sql.system_catalog.relations",
     "frontend.sql.system_catalog.initial_objects",
     "frontend.sql.system_catalog.dependencies",
     "frontend.sql.system_catalog.types",
     "frontend.sql.system_catalog.roles",
+    "frontend.sql.system_catalog.extended_statistics",
+    "frontend.sql.system_catalog.partitions",
     "frontend.sql.system_catalog.policies",
+    "frontend.sql.system_catalog.triggers",
     "frontend.sql.system_catalog.publications",
+    "frontend.sql.system_catalog.text_search",
     "frontend.sql.system_catalog.views",
     "frontend.sql.system_catalog.statistics",
     "frontend.sql.system_catalog.sessions",

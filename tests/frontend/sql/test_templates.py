@@ -15,7 +15,7 @@ import msgspec
 from frontend.sql.ddl.templates import OID_FIELDS
 from storage.catalog.objects import CatalogObject, Database, DefaultAcl, Role
 
-NOT_OF_THE_DATABASE = {"acl", "collation", "database", "difference", "operator_class", "owner", "role", "roles"}
+NOT_OF_THE_DATABASE = {"acl", "database", "difference", "operator_class", "owner", "role", "roles"}
 """Fields that hold OIDs of roles, built-in objects or databases."""
 NUMBERS = {
     "cache", "columns", "first", "foreign_columns", "generation", "include", "increment", "index_id", "maximum",

@@ -126,6 +126,7 @@ from frontend.sql.parser.ast.queries import (
     TableSample,
     Target,
     With,
+    collation_of,
 )
 from frontend.sql.parser.ast.roles import (
     AlterDefaultPrivileges,
@@ -141,6 +142,18 @@ from frontend.sql.parser.ast.roles import (
     IamGrant,
     Privilege,
     ReassignOwned,
+)
+from frontend.sql.parser.ast.routines import (
+    AggregateOption,
+    AlterRoutine,
+    CreateAggregate,
+    CreateRoutine,
+    ProcedureArguments,
+    RoutineOptions,
+    RoutineParameter,
+    SetFromCurrent,
+    is_job_wait,
+    query_of_call,
 )
 from frontend.sql.parser.ast.session import (
     Call,
@@ -162,6 +175,7 @@ from frontend.sql.parser.ast.session import (
 )
 from frontend.sql.parser.ast.tables import (
     AlterSequence,
+    AlterStatistics,
     AlterTable,
     AlterTableAction,
     AlterTableKind,
@@ -171,6 +185,7 @@ from frontend.sql.parser.ast.tables import (
     CreateIndex,
     CreateMaterializedView,
     CreateSequence,
+    CreateStatistics,
     CreateTable,
     CreateView,
     ForeignKey,
@@ -183,6 +198,7 @@ from frontend.sql.parser.ast.tables import (
     SequenceOption,
     TableLike,
 )
+from frontend.sql.parser.ast.text_search import AlterTextSearchDictionary, AlterTextSearchMapping, CreateTextSearch
 from frontend.sql.parser.ast.transactions import (
     Lock,
     SetConstraints,
@@ -191,16 +207,19 @@ from frontend.sql.parser.ast.transactions import (
     TransactionModes,
     is_transaction_exit,
 )
+from frontend.sql.parser.ast.triggers import CreateTrigger
 from frontend.sql.parser.ast.types import (
     AlterComposite,
     AlterDomain,
     AlterEnum,
     AttributeAction,
+    CreateCollation,
     CreateComposite,
     CreateDomain,
     CreateEnum,
     CreateRange,
     RangeOption,
+    RefreshCollation,
 )
 
 __all__ = [
@@ -210,21 +229,27 @@ __all__ = [
     "Between", "BooleanExpression", "Call", "Case", "Cast", "Checkpoint", "CloseCursor", "Cluster", "Coalesce",
     "Collate", "ColumnDefinition", "ColumnReference", "Comment", "CommonTable", "ConflictTarget", "Constant",
     "ConstantKind", "Constraint", "ConstraintKind", "Copy", "CreateComposite", "CreateDatabase", "CreateDomain",
+    "CreateCollation", "AlterStatistics", "CreateStatistics",
     "CreateEnum", "CreateExtension", "CreateIndex", "CreateMaterializedView", "CreatePolicy", "CreatePublication",
     "CreateRange", "CreateRole", "CreateSchema", "CreateSequence", "CreateTable", "CreateView", "CurrentOf",
     "Deallocate", "DeclareCursor", "Delete", "Discard", "Do", "Drop", "DropDatabase", "DropOwned", "DropRole",
     "EmptyStatement", "Execute", "Explain", "Expression", "Fetch", "FieldSelection", "ForeignKey", "Frame",
     "FrameBound", "FrameBoundKind", "FromItem", "FunctionCall", "FunctionItem", "FunctionItemCall", "FunctionSignature",
     "Grant", "GrantRole", "Grouping", "GroupingSet", "IamGrant", "In", "Index", "IndexElement", "Insert",
-    "InsertColumn",
+    "InsertColumn", "CreateTrigger",
+    "AggregateOption", "AlterRoutine", "CreateAggregate", "CreateRoutine", "ProcedureArguments", "RoutineOptions",
+    "RoutineParameter", "SetFromCurrent",
     "IntoTable", "IsTest", "JoinItem", "JsonConstructor", "JsonFormat", "JsonTest", "LiftedKind", "Like", "Listen",
     "Lock", "Locking", "Merge", "MergeWhen", "MinMax", "NamedArgument", "Node", "Notify", "NullIf", "OnConflict",
     "Operator", "OperatorName", "Option", "Parameter", "PartitionBound", "PartitionBy", "PartitionElement",
     "Persistence", "Prepare", "Privilege", "PublicationTable", "Quantified", "RangeOption", "ReassignOwned",
-    "RecordColumn", "ReferentialAction", "RefreshMaterializedView", "Reindex", "ReindexKind", "RelationKind",
+    "RecordColumn", "ReferentialAction", "RefreshCollation",
+    "RefreshMaterializedView", "Reindex", "ReindexKind", "RelationKind",
     "RelationName", "Rename", "Reset", "RoleName", "Row", "Select", "SequenceOption", "Set", "SetConstraints",
     "SetOwner", "SetSchema", "SetToDefault", "SetTransaction", "Show", "SortItem", "SqlValue", "SqlValueName",
     "Statement", "SubqueryExpression", "SubqueryItem", "Subscript", "TableItem", "TableLike", "TableSample", "Target",
     "Transaction", "TransactionModes", "Truncate", "TypeName", "Unlisten", "UnsupportedStatement", "Update", "Vacuum",
-    "VacuumTarget", "When", "WindowDefinition", "With", "has_star", "is_transaction_exit", "nodes", "same",
+    "VacuumTarget", "When", "WindowDefinition", "With", "has_star", "collation_of",
+    "is_transaction_exit", "nodes", "same", "is_job_wait", "query_of_call",
 ]  # fmt: skip
+__all__ += ["AlterTextSearchDictionary", "AlterTextSearchMapping", "CreateTextSearch"]

@@ -22,8 +22,9 @@ ReferentialAction = Literal["no action", "restrict", "cascade", "set null", "set
 
 
 ConstraintKind = Literal[
-    "null", "not null", "default", "generated", "identity", "check", "primary key", "unique", "foreign key", "exclusion"
-]
+    "null", "not null", "default", "generated", "identity", "check", "primary key", "unique", "foreign key", "exclusion",
+    "trigger",
+]  # fmt: skip
 
 
 class SequenceOption(Node):
@@ -124,7 +125,7 @@ class PartitionBy(Node):
 
 
 class PartitionBound(Node):
-    """A partition bound, FOR VALUES ... or DEFAULT. It is parsed so that the error can name the feature.
+    """A partition bound, FOR VALUES ... or DEFAULT.
 
     `values` holds the IN list or the FROM values, `to_values` the TO values, and `options` the modulus and remainder of
     a hash partition.
@@ -177,6 +178,27 @@ class CreateIndex(Statement):
     options: list[Option] = []
     tablespace: str | None = None
     where: Expression | None = None
+
+
+class CreateStatistics(Statement):
+    """CREATE STATISTICS. `names` is empty if the statement gives no name."""
+
+    names: list[str]
+    kinds: list[str]
+    expressions: list[Expression]
+    relation: RelationName
+    if_not_exists: bool = False
+
+
+class AlterStatistics(Statement):
+    """ALTER STATISTICS. Exactly one of `new_name`, `schema`, `owner` and `target` is set."""
+
+    names: list[str]
+    if_exists: bool = False
+    new_name: str | None = None
+    schema: str | None = None
+    owner: RoleName | None = None
+    target: int | None = None
 
 
 class CreateView(Statement):

@@ -1,6 +1,6 @@
 """Parser for schemas, DROP, COMMENT, and the forms of CREATE and ALTER that their first keywords do not identify.
 
-Statements that Boreal recognizes but does not support, such as CREATE FUNCTION and ALTER OPERATOR, become an
+Statements that Boreal recognizes but does not support, such as CREATE RULE and ALTER OPERATOR, become an
 `UnsupportedStatement`. Their text is skipped up to the semicolon, so syntax errors inside them are not reported.
 """
 
@@ -9,7 +9,9 @@ from __future__ import annotations
 from frontend.errors import SqlError, unsupported
 from frontend.sql.parser import ast
 from frontend.sql.parser.commands.clauses import parse_alter_named, parse_function_signature, parse_role
+from frontend.sql.parser.commands.routines import parse_create_routine
 from frontend.sql.parser.commands.tables import parse_create_sequence, parse_create_table
+from frontend.sql.parser.commands.triggers import parse_create_trigger
 from frontend.sql.parser.commands.views import parse_create_view
 from frontend.sql.parser.queries import Parser
 from frontend.sql.parser.token_stream import COLUMN_NAMES
@@ -17,15 +19,12 @@ from frontend.sql.parser.token_stream import COLUMN_NAMES
 # The keywords after CREATE, ALTER or DROP that identify an unsupported statement.
 UNSUPPORTED_KINDS = (
     ("access", "method"),
-    ("aggregate",),
     ("cast",),
-    ("collation",),
     ("conversion",),
     ("default", "conversion"),
     ("event", "trigger"),
     ("foreign", "data", "wrapper"),
     ("foreign", "table"),
-    ("function",),
     ("large", "object"),
     ("language",),
     ("trusted", "procedural", "language"),
@@ -34,27 +33,17 @@ UNSUPPORTED_KINDS = (
     ("operator", "class"),
     ("operator", "family"),
     ("operator",),
-    ("procedure",),
-    ("routine",),
     ("rule",),
     ("server",),
-    ("statistics",),
     ("subscription",),
     ("system",),
     ("tablespace",),
-    ("text", "search", "configuration"),
-    ("text", "search", "dictionary"),
     ("text", "search", "parser"),
     ("text", "search", "template"),
     ("transform",),
-    ("constraint", "trigger"),
-    ("trigger",),
     ("user", "mapping"),
 )
-REPLACEABLE = frozenset(
-    ("aggregate", "function", "procedure", "language", "trusted", "procedural", "rule", "transform")
-)
-REPLACEABLE |= {"trigger", "constraint"}
+REPLACEABLE = frozenset(("language", "trusted", "procedural", "rule", "transform"))
 
 # Keywords → object kind for DROP and COMMENT, in separate tables for simple and schema-qualified names.
 SIMPLE_DROPS = {
@@ -85,7 +74,7 @@ QUALIFIED_DROPS = {
 }
 ON_RELATION = ("trigger", "rule", "policy")
 FUNCTION_KINDS = ("function", "procedure", "routine", "aggregate")
-SCHEMA_ELEMENTS = ("table", "index", "unique", "sequence", "view", "temp", "temporary", "or")
+SCHEMA_ELEMENTS = ("table", "index", "unique", "sequence", "view", "temp", "temporary", "or", "trigger", "constraint")
 """The keywords that can follow CREATE inside CREATE SCHEMA."""
 
 
@@ -98,6 +87,10 @@ def parse_create(parser: Parser) -> ast.Statement:
         parser.expect("or", "replace")
         replace = True
     kind = parser.type
+    if kind in ("trigger", "constraint"):
+        return parse_create_trigger(parser, position, replace)
+    if kind in ("function", "procedure", "aggregate"):
+        return parse_create_routine(parser, position, replace)
     persistence, written = parser.persistence()
     if parser.type in ("view", "recursive"):
         return parse_create_view(parser, position, replace, persistence)
@@ -127,7 +120,7 @@ def _parse_unsupported_statement(parser: Parser, verb: str, position: int) -> as
     """
     furthest = 0
     for words in UNSUPPORTED_KINDS:
-        if verb != "CREATE" and words[0] in ("default", "constraint"):
+        if verb != "CREATE" and words[0] == "default":
             continue
         furthest = max(furthest, parser.words_matching(words))
         if all(parser.ahead(offset) == word for offset, word in enumerate(words)):
@@ -155,8 +148,6 @@ def parse_create_schema(parser: Parser) -> ast.CreateSchema:
         if if_not_exists:
             raise SqlError("0A000", "CREATE SCHEMA IF NOT EXISTS cannot include schema elements", position=start)
         if parser.type == "create" and parser.ahead() not in SCHEMA_ELEMENTS:
-            if parser.ahead() in ("trigger", "constraint"):
-                raise unsupported("CREATE TRIGGER", position=start)
             raise parser.error(parser.index + 1)
         result.elements.append(parser.statement())
     return result

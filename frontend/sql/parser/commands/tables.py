@@ -421,9 +421,7 @@ def parse_table_constraint_attributes(parser: Parser, result: ast.Constraint) ->
 
     As in PostgreSQL, raise 42601 if they conflict and 0A000 if one does not apply to this kind of constraint.
     """
-    label = {"check": "CHECK", "unique": "UNIQUE", "primary key": "PRIMARY KEY", "exclusion": "EXCLUDE"}.get(
-        result.kind, "FOREIGN KEY"
-    )
+    label = "EXCLUDE" if result.kind == "exclusion" else result.kind.upper()
     start = parser.position
     seen: set[str] = set()
     while True:
@@ -476,16 +474,21 @@ def _parse_partition_by(parser: Parser) -> ast.PartitionBy:
     return ast.PartitionBy(strategy, elements, position=position)
 
 
-def _parse_partition_element(parser: Parser) -> ast.PartitionElement:
+def parse_key_expression(parser: Parser) -> ast.Expression:
+    """Parse a column name, a function call, or an expression in parentheses."""
     position = parser.position
     if parser.accept("("):
-        result = ast.PartitionElement(parser.expression(), position=position)
+        expression = parser.expression()
         parser.expect(")")
-    elif parser.type in COLUMN_NAMES and parser.ahead() not in ("(", "."):
-        column = ast.ColumnReference([parser.name()], position=position)
-        result = ast.PartitionElement(column, position=position)
-    else:
-        result = ast.PartitionElement(parser.function_without_window(), position=position)
+        return expression
+    if parser.type in COLUMN_NAMES and parser.ahead() not in ("(", "."):
+        return ast.ColumnReference([parser.name()], position=position)
+    return parser.function_without_window()
+
+
+def _parse_partition_element(parser: Parser) -> ast.PartitionElement:
+    position = parser.position
+    result = ast.PartitionElement(parse_key_expression(parser), position=position)
     if parser.accept("collate"):
         result.collation = parser.qualified_name()
     if parser.accept("using") or parser.type in COLUMN_NAMES:

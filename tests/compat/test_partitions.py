@@ -1,0 +1,96 @@
+"""Partitioned tables, where a script cannot compare them (see sql/partitions.sql): publications and collations.
+
+For publications, the same changes are made on both servers, and pgoutput's messages are read through the SQL interface.
+The comparison leaves out what identifies a server (OIDs, LSNs, times) and the order of the messages.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+import psycopg
+
+from tests.oracle import Oracle
+from tests.server import Server
+
+SETUP = """
+CREATE SCHEMA streamed; SET search_path = streamed;
+CREATE TABLE whole (k int PRIMARY KEY, v text) PARTITION BY RANGE (k);
+CREATE TABLE low PARTITION OF whole FOR VALUES FROM (0) TO (10);
+CREATE TABLE high PARTITION OF whole DEFAULT PARTITION BY LIST (k);
+CREATE TABLE reordered (v text, k int NOT NULL);
+ALTER TABLE high ATTACH PARTITION reordered DEFAULT;
+CREATE PUBLICATION by_leaf FOR TABLE whole;
+CREATE PUBLICATION by_root FOR TABLE whole WHERE (k <> 12) WITH (publish_via_partition_root);
+CREATE PUBLICATION by_middle FOR TABLE high (k), low WITH (publish_via_partition_root)
+"""
+CHANGES = (
+    "INSERT INTO whole VALUES (1, 'a'), (11, 'b'), (12, 'c')",
+    "UPDATE whole SET v = 'd' WHERE k = 11",
+    "UPDATE whole SET k = 13 WHERE k = 1",
+    "DELETE FROM reordered WHERE k = 11",
+    "TRUNCATE low",
+    "TRUNCATE whole",
+)
+PUBLICATIONS = ("by_leaf", "by_root", "by_middle", "by_leaf,by_root")
+
+
+def published(connection: psycopg.Connection[Any]) -> dict[str, list[Any]]:
+    connection.execute(SETUP)
+    connection.execute("SELECT pg_create_logical_replication_slot('streamed', 'pgoutput')")
+    for statement in CHANGES:
+        connection.execute(statement.encode())
+    listed = "SELECT pubname, tablename, attnames::text FROM pg_publication_tables WHERE schemaname = 'streamed'"
+    found: dict[str, list[Any]] = {"tables": sorted(connection.execute(listed).fetchall())}
+    for names in PUBLICATIONS:
+        query = (
+            "SELECT data FROM pg_logical_slot_peek_binary_changes("
+            "'streamed', NULL, NULL, 'proto_version', '1', 'publication_names', %s::text)"
+        )
+        tables: dict[bytes, bytes] = {}
+        changes: list[Any] = []
+        for (data,) in connection.execute(query, (names,)):
+            if data[:1] == b"R":
+                tables[data[1:5]] = data[5:]
+            elif data[:1] in b"IUD":
+                changes.append((data[:1], tables[data[1:5]], data[5:]))
+            elif data[:1] == b"T":
+                changes += [(b"T", tables[data[place : place + 4]]) for place in range(6, len(data), 4)]
+        found[names] = sorted(changes)
+    connection.execute("SELECT pg_drop_replication_slot('streamed')")
+    connection.execute("DROP PUBLICATION by_leaf, by_root, by_middle; DROP SCHEMA streamed CASCADE")
+    return found
+
+
+def test_messages(boreal: Server, oracle: Oracle) -> None:
+    with boreal.connect() as ours, psycopg.connect(oracle.dsn, autocommit=True) as theirs:
+        expected = published(theirs)
+        assert all(expected.values())
+        assert published(ours) == expected
+
+
+def test_keys_with_a_linguistic_collation(boreal: Server) -> None:
+    """The oracle has no ICU. Here "apple" < "M" < "Zoo" and, ignoring case, "a" equals "A"."""
+    with boreal.connect() as connection, connection.transaction(force_rollback=True):
+        connection.execute("""
+            CREATE TABLE word (w text COLLATE "en-x-icu") PARTITION BY RANGE (w);
+            CREATE TABLE early PARTITION OF word FOR VALUES FROM (MINVALUE) TO ('M');
+            CREATE TABLE late PARTITION OF word FOR VALUES FROM ('M') TO (MAXVALUE);
+            INSERT INTO word VALUES ('Zoo'), ('apple'), ('Bee'), ('nut');
+            CREATE COLLATION caseless (provider = icu, locale = 'und-u-ks-level2', deterministic = false);
+            CREATE TABLE letter (l text COLLATE caseless, EXCLUDE (l WITH =));
+            CREATE TABLE letters (LIKE letter) PARTITION BY LIST (l);
+            ALTER TABLE letters ATTACH PARTITION letter FOR VALUES IN ('a');
+            INSERT INTO letters VALUES ('A'), ('a') ON CONFLICT DO NOTHING
+        """)
+        for query, expected in (
+            ("SELECT w FROM early ORDER BY w", ["apple", "Bee"]),
+            ("SELECT w FROM word WHERE w > 'c' ORDER BY w LIMIT 5", ["nut", "Zoo"]),
+            (
+                """SELECT w FROM word WHERE w COLLATE "C" > 'Z' ORDER BY w COLLATE "C" LIMIT 5""",
+                ["Zoo", "apple", "nut"],
+            ),
+            ("SELECT w FROM word WHERE w = 'ZOO' COLLATE caseless", ["Zoo"]),
+            ("SELECT l FROM letters WHERE l IN ('a', 'b')", ["A"]),
+        ):
+            assert [value for (value,) in connection.execute(query.encode())] == expected, query
