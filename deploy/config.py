@@ -162,6 +162,8 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
             them.
         journal_bytes_max: Maximum total size of the events in the journal. The oldest are removed first, regardless of
             age. 0 means no limit.
+        disk_reserve_bytes: Free disk space at which a member refuses writes (see docs/guides/disk-space.md). -1 means 1
+            GiB, or a quarter of a file system that is smaller than 4 GiB. With 0, writes go on until the disk is full.
         slot_bytes_max: How far a replication slot may fall behind, in bytes of events, before it is invalidated. Events
             that it needs from the last `retention_hours` are always kept. Corresponds to PostgreSQL's
             max_slot_wal_keep_size.
@@ -197,7 +199,7 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
         busy_poll_us: How long the node polls for a client's next message before it sleeps. 0 disables busy polling.
         journal_segment_bytes: Size of a Raft log file. The Raft log is compacted when it exceeds two files, and event
             log files are twice this size. The first file of each log has 1 MiB, and each further one doubles until it
-            reaches this size. Space is allocated one file at a time, so use a small value on a small disk.
+            reaches this size. It is limited to 1/64 of the file system, because a file is allocated as a whole.
         journal_compressed: Compress large transactions in the event log, to about a fifth of their size. Builds older
             than 20 December 2026 cannot read compressed events, so a node that has had this enabled cannot be
             downgraded to them.
@@ -278,6 +280,7 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     retention_hours: Duration = 24.0
     journal_retention_hours: Duration = 0.0
     journal_bytes_max: Annotated[int, Meta(ge=0)] = 0
+    disk_reserve_bytes: Annotated[int, Meta(ge=-1)] = -1
     slot_bytes_max: Annotated[int, Meta(ge=0)] = 10 << 30
     range_bytes_max: Annotated[int, Meta(ge=1 << 10)] = 1 << 30
     range_replicas: Annotated[int, Meta(ge=1, le=16)] = 2

@@ -5,7 +5,8 @@
 
 The base snapshot is a storage view that lags behind: its frontier is at or shortly after the start of the event log.
 Like any storage view it is built by replay, from events that were verified first. It shares no files with the node's
-own storage view and is written at different times, so damage to one leaves the other intact.
+own storage view and is written at different times, so damage to one leaves the other intact. The exception is a
+node that is short of disk space (`share`).
 
 No query reads it, and it is open only while it applies events. It keeps only the state from which the journal's
 retained history starts: one version of each row. A copy of it replaces a damaged storage view (`restore`), and is sent
@@ -114,11 +115,28 @@ async def rebuild(base: Path, view: StorageView) -> None:
     shutil.rmtree(links)
     copied = open_base(copy, view.bounds)
     try:
-        for number, _ in enumerate(contents(copied)):
-            if number % READ_VERSIONS == 0:
-                await asyncio.sleep(READ_PAUSE_SECONDS)
+        await read_all(copied, READ_PAUSE_SECONDS)
     finally:
         copied.close()
+    _replace(base, copy)
+
+
+async def read_all(view: StorageView, pause_seconds: float) -> None:
+    """Read every version in a storage view, with a pause every few milliseconds. Raise DamagedView if it is corrupt."""
+    for number, _ in enumerate(contents(view)):
+        if number % READ_VERSIONS == 0:
+            await asyncio.sleep(pause_seconds)
+
+
+async def share(base: Path, view: StorageView) -> None:
+    """Replace the base snapshot with hard links to the storage view's files, which take no space. Raises NodeFatal."""
+    links = base.with_name("base.links")
+    shutil.rmtree(links, ignore_errors=True)
+    await link_files(view, links)
+    _replace(base, links)
+
+
+def _replace(base: Path, copy: Path) -> None:
     shutil.rmtree(base, ignore_errors=True)
     copy.rename(base)
     fsync_directory(base.parent)

@@ -1,4 +1,4 @@
-"""Keeps a gateway's writers from filling the disks of the storage nodes.
+"""Keeps a gateway's writers from filling the disks of the storage nodes, and its spill files from filling its own.
 
 A load with ascending keys lands in one range, and so on the same few disks until the placer has split the range and
 moved its parts. Writers are therefore paced so that the room on the fullest disk would last `ROOM_SECONDS`, which no
@@ -8,13 +8,23 @@ because all of them would stop, and would stop again when they replay it.
 
 from __future__ import annotations
 
+import errno
+import os
 from collections.abc import Callable, Sequence
+from pathlib import Path
 
 ROOM_SECONDS = 20.0
 BYTES_PER_SECOND_MIN = 256 << 10
 DELAY_SECONDS_MIN = 0.01
 """Shorter delays are added to those of later commits."""
 DELAY_SECONDS_MAX = 10.0
+
+
+def require_free(place: Path | int, size_bytes: int) -> None:
+    """Raise OSError (ENOSPC) unless this much is free on the file system of a path or a file descriptor."""
+    found = os.statvfs(place)
+    if found.f_bavail * found.f_frsize < size_bytes and found.f_blocks:
+        raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
 
 class DiskRoom:

@@ -83,6 +83,7 @@ _U64 = struct.Struct(">Q")
 _MAXIMUM = 0xFFFFFFFFFFFFFFFF
 
 BLOCK_BYTES = 8 << 10
+WRITE_BUFFER_BYTES = 16 << 20
 LEVEL0_FILES_MAX = 12  # level-0 files are not compacted yet, so every read consults all of them
 
 META_KEY = keys.prefix(0, 0)
@@ -198,7 +199,7 @@ class StorageView:
         *,
         bounds: Bounds = ALL_KEYS,
         cache_bytes: int = 64 << 20,
-        write_buffer_bytes: int = 16 << 20,
+        write_buffer_bytes: int = WRITE_BUFFER_BYTES,
         later: Callable[[Callable[[], None]], object] | None = None,
         needs_sizes: bool = True,
         block_cache: Cache | None = None,

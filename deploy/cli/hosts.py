@@ -183,7 +183,7 @@ def hosts_status(inventory: Path, as_json: bool) -> None:
     """
     import msgspec
 
-    from deploy.hosts.nodes import IDLE, backup_state, problems
+    from deploy.hosts.nodes import IDLE, backup_state, disk_text, problems
     from deploy.text_tables import show, table
 
     with _nodes(inventory) as nodes:
@@ -191,7 +191,7 @@ def hosts_status(inventory: Path, as_json: bool) -> None:
         if as_json:
             click.echo(msgspec.json.encode(statuses))
         else:
-            found = table("node", "role", "region", "address", "version", "state", "position", "sessions")
+            found = table("node", "role", "region", "address", "version", "state", "position", "sessions", "disk free")
             for name, status in statuses.items():
                 host = nodes.inventory.hosts[name]
                 place = (name, host.kind, host.region, host.address)
@@ -201,7 +201,7 @@ def hosts_status(inventory: Path, as_json: bool) -> None:
                 state = "ready" if status.ready else "not ready"
                 state += ", leader" if status.leader else ""
                 position = str(status.journal_position)
-                found.add_row(*place, status.version, state, position, str(status.sessions))
+                found.add_row(*place, status.version, state, position, str(status.sessions), disk_text(status))
             show(found)
             for sentence in (*problems(statuses), *backup_state(nodes.inventory, statuses)):
                 click.echo(sentence)

@@ -22,6 +22,7 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import NamedTuple
 
+from deploy.data.space_recovery import SpaceRecovery
 from journal.errors import BorealError, CorruptData
 from journal.feeds.catch_up import NotReady
 from journal.log.event_log import EventLog
@@ -141,7 +142,12 @@ class Retention:
         view: The node's storage view, or None on a witness.
         view_retention_us: How long superseded row versions are kept. 0 means forever.
         slots_lsn: Callback that returns the oldest LSN needed by a replication slot, or None if none is needed.
+
+    Attributes:
+        recovery: Provides the base snapshot when the disk has no room to advance it.
     """
+
+    recovery: SpaceRecovery | None = None
 
     def __init__(
         self,
@@ -230,6 +236,8 @@ class Retention:
         if self._view is None:
             return True
         try:
+            if self.recovery and await self.recovery.covers(beginning.position, beginning.lsn - self._log.first_lsn):
+                return True
             try:
                 await self._advance_base(beginning, self._view)
             except CorruptData as error:

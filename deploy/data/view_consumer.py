@@ -31,7 +31,7 @@ from storage.base_snapshot import fsync_directory, open_base, restore
 from storage.encoding.bounds import ALL_KEYS, NO_KEYS, SYSTEM_KEYS, Bounds
 from storage.encoding.versions import DamagedView
 from storage.ranges.range_map import RangeMap
-from storage.view import StorageView
+from storage.view import WRITE_BUFFER_BYTES, StorageView
 
 logger = logging.getLogger(__name__)
 
@@ -119,6 +119,7 @@ class ViewConsumer:
 
     Args:
         has_tables: False on a member without tables.
+        write_buffer_bytes: Size of a memtable.
 
     Attributes:
         view: The storage view. `follow` may replace it with a rebuilt one.
@@ -127,7 +128,15 @@ class ViewConsumer:
         RolesRefused: The directory has tables that the member must not give up yet.
     """
 
-    def __init__(self, directory: Path, cache_bytes: int, *, has_tables: bool = True) -> None:
+    def __init__(
+        self,
+        directory: Path,
+        cache_bytes: int,
+        *,
+        has_tables: bool = True,
+        write_buffer_bytes: int = WRITE_BUFFER_BYTES,
+    ) -> None:
+        self._write_buffer_bytes = write_buffer_bytes
         self._bounds = ALL_KEYS if has_tables else SYSTEM_KEYS
         self._directory = directory
         self._cache_bytes = cache_bytes
@@ -176,7 +185,13 @@ class ViewConsumer:
         def later(work: Callable[[], None]) -> None:
             loop.call_later(WRITE_BEHIND_SECONDS, work)
 
-        return StorageView(self._directory / VIEW_NAME, bounds=bounds, cache_bytes=self._cache_bytes, later=later)
+        return StorageView(
+            self._directory / VIEW_NAME,
+            bounds=bounds,
+            cache_bytes=self._cache_bytes,
+            write_buffer_bytes=self._write_buffer_bytes,
+            later=later,
+        )
 
     def close(self) -> None:
         """Flush and close the storage view."""

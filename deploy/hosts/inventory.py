@@ -4,6 +4,7 @@
 
     [settings]                   # for every node; see docs/reference/settings.md
     retention_hours = 48
+    journal_retention_hours = 168
 
     [backup]
     target = "s3://backups/shop"

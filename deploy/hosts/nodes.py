@@ -13,6 +13,7 @@ import msgspec
 
 from deploy.hosts.inventory import DATA_DIRECTORY, Inventory
 from deploy.hosts.remote import Remote, RemoteError
+from deploy.monitoring.diagnostics import DAY_SECONDS, duration_text
 from deploy.monitoring.status import ClusterStatus, NodeStatus
 from storage.ranges.reports import Overview
 
@@ -187,6 +188,14 @@ def backup_state(inventory: Inventory, statuses: Mapping[str, NodeStatus | str])
     if any(times.values()):
         return [*sentences, f"The last backup was at {max(times.values())}."]
     return sentences if inventory.backup is not None else [NO_BACKUP]
+
+
+def disk_text(status: NodeStatus) -> str:
+    """Describe a node's free disk space and, if it is shrinking, how long it will last."""
+    free, seconds = f"{status.disk_free_bytes / 2**30:.1f} GB", status.disk_full_in_seconds
+    if seconds is None or seconds > 100 * DAY_SECONDS:
+        return free
+    return f"{free}, full in {duration_text(seconds)}" if seconds else f"{free}, full"
 
 
 def problems(statuses: Mapping[str, NodeStatus | str]) -> list[str]:

@@ -41,6 +41,7 @@ from deploy.hosts.package import CURRENT, RELEASES, Package, describe
 from deploy.hosts.plan import Effect, Plan, make
 from deploy.hosts.remote import Remote, RemoteError
 from deploy.hosts.storage_checks import check_storage, ranges_short, retired_nodes
+from deploy.monitoring.diagnostics import DISK_SPACE
 from journal.errors import BorealError
 from storage.ranges.reports import Overview
 
@@ -480,6 +481,9 @@ class Rollout:
             f"for _ in $(seq {2 * READY_SECONDS_MAX}); do\n"
             f"{wakes if self._nodes.is_gateway(remote.name) else ''}"
             f"    boreal status --url {self._nodes.url(remote.name)} > /dev/null 2>&1 && exit 0\n"
+            # A node that lacks only disk space has rejoined, and may need the new settings on all hosts to free any.
+            f"    boreal status --json --url {self._nodes.url(remote.name)} 2>&1 |\n"
+            f'        grep -q \'"waiting_for": *"{DISK_SPACE}"\' && exit 0\n'
             "    systemctl --quiet is-failed boreal && break\n"
             f'    [ "$(systemctl show --property=NRestarts --value boreal)" -gt {RESTARTS_MAX} ] && break\n'
             "    sleep 0.5\n"

@@ -13,7 +13,10 @@ from deploy.monitoring.diagnostics import (
     CERTIFICATE_DAYS_MIN,
     DAY_SECONDS,
     DISK_FREE_MIN,
+    DISK_FULL_SECONDS_MIN,
     DISK_MS_MAX,
+    DISK_ROOM_BYTES_MIN,
+    DISK_TREND_SECONDS_MIN,
     ENTRIES_BEHIND_MAX,
 )
 
@@ -45,6 +48,27 @@ ALERTS = (
         "1m",
         "critical",
         "{{ $labels.instance }} is not ready to serve clients. Run `boreal status` on it for the reason.",
+    ),
+    Alert(
+        "BorealDiskFull",
+        "boreal_disk_room_bytes == 0",
+        "1m",
+        "critical",
+        "The disk of {{ $labels.instance }} is full. Free space as described in docs/guides/disk-space.md.",
+    ),
+    Alert(
+        "BorealDiskLow",
+        f"boreal_disk_room_bytes < {DISK_FREE_MIN:g} * boreal_disk_size_bytes < {DISK_ROOM_BYTES_MIN}",
+        "1m",
+        "warning",
+        "Only {{ $value | humanize1024 }}B of disk space are left on {{ $labels.instance }}.",
+    ),
+    Alert(
+        "BorealDiskFills",
+        f"boreal_disk_until_full_seconds < {DISK_FULL_SECONDS_MIN}",
+        f"{DISK_TREND_SECONDS_MIN // 60}m",
+        "warning",
+        "The disk of {{ $labels.instance }} will be full in {{ $value | humanizeDuration }}.",
     ),
     Alert(
         "BorealDiskSlow",

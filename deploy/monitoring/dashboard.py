@@ -225,6 +225,18 @@ ROWS: tuple[tuple[str, tuple[Panel, ...]], ...] = (
                     ("{{instance}} tables", _now("boreal_view_file_bytes")),
                 ),
             ),
+            Panel(
+                "Disk space left",
+                "bytes",
+                "Free disk space beyond the reserve. Before it reaches 0, limit the journal or enlarge the disk.",
+                ((_INSTANCE, _now("boreal_disk_room_bytes")),),
+            ),
+            Panel(
+                "Time until the disk is full",
+                "s",
+                "At the rate of the last hour. A node whose free space is not shrinking has no line.",
+                ((_INSTANCE, _now("boreal_disk_until_full_seconds")),),
+            ),
         ),
     ),
 )

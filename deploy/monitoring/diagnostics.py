@@ -22,7 +22,18 @@ CLOCK_OFFSET_MS_MAX = 100
 CERTIFICATE_DAYS_MIN = 30
 REFUSED_PER_MINUTE_MAX = 60
 DISK_FREE_MIN = 0.15
+DISK_ROOM_BYTES_MIN = 10 << 30
+"""With this much room, a small share of a large disk is no reason for a warning."""
+DISK_FULL_SECONDS_MIN = 6 * 3600
+DISK_TREND_SECONDS_MIN = 1800
+"""A shorter trend may be only one bulk load."""
 DAY_SECONDS = 86_400
+DISK_SPACE = "disk space"
+UNLIMITED_JOURNAL = (
+    "The disk is more than half full, and the journal keeps every transaction forever. Set journal_retention_hours or "
+    "journal_bytes_max."
+)
+_FREE_SPACE = "Free space as described in docs/guides/disk-space.md."
 NO_STORAGE_NODE = (
     "This member has no tables, and the cluster has no storage node, so gateways cannot read tables. Start a node with "
     'roles = ["storage"], or give this member all three roles.'
@@ -40,6 +51,7 @@ def problems_of(
     """
     if status.waiting_for:
         yield f"This node is not ready. It is waiting for {status.waiting_for}."
+    yield from _of_space(status)
     if status.cluster is not None:
         yield from _of_connections(status.cluster, status.name)
     if status.disk_ms > DISK_MS_MAX:
@@ -55,7 +67,7 @@ def problems_of(
             )
     if backup is not None and backup.is_overdue(time.time()):
         yield (
-            f"The last backup, to {backup.target}, is {_age(time.time() - backup.at)} old. Check that `boreal backup` "
+            f"The last backup, to {backup.target}, is {duration_text(time.time() - backup.at)} old. Check that `boreal backup` "
             "is still running. If backups now run on another node, remove backup.json from the data directory."
         )
     for setting, ends_at in certificates.items():
@@ -72,6 +84,30 @@ def problems_of(
         )
     if status.journal_held_by:
         yield f"The journal is growing because old events cannot be removed. They are held by {status.journal_held_by}."
+
+
+def fills_disk(journal_bytes: int, free_bytes: int, total_bytes: int) -> bool:
+    """Check whether a disk is half full. A journal that takes less than a hundredth of it is not the reason."""
+    return 2 * free_bytes < total_bytes <= 100 * journal_bytes
+
+
+def _of_space(status: NodeStatus) -> Iterator[str]:
+    room, seconds = status.disk_room_bytes, status.disk_full_in_seconds
+    if status.writes_refused:
+        yield f"Writes are refused, because too little disk space is left. {_FREE_SPACE}"
+    if room == 0 and status.disk_total_bytes:
+        yield f"The disk is full: only {status.disk_free_bytes >> 20} MB of its reserve are left. {_FREE_SPACE}"
+    elif room is not None:
+        is_soon = seconds is not None and seconds < DISK_FULL_SECONDS_MIN
+        is_low = room < min(DISK_FREE_MIN * status.disk_total_bytes, DISK_ROOM_BYTES_MIN)
+        if is_low or (is_soon and status.disk_trend_seconds >= DISK_TREND_SECONDS_MIN):
+            when = "" if seconds is None else f", which last {duration_text(seconds)} at the recent rate"
+            yield f"The disk is filling up: {room >> 20} MB are left{when}. {_FREE_SPACE}"
+    for member in status.cluster.members if status.cluster is not None else ():
+        if member.is_disk_full and member.name != status.name:
+            yield f"The disk of {member.name} is full. {_FREE_SPACE}"
+    if status.journal_fills_disk:
+        yield UNLIMITED_JOURNAL
 
 
 def storage_problems(storage: Overview) -> Iterator[str]:
@@ -97,7 +133,10 @@ def storage_problems(storage: Overview) -> Iterator[str]:
         )
 
 
-def _age(seconds: float) -> str:
+def duration_text(seconds: float) -> str:
+    """Format a duration roughly, such as "3 hours"."""
+    if seconds < 120:
+        return f"{seconds:.0f} seconds"
     hours = seconds / 3600
     return (
         f"{seconds / 60:.0f} minutes" if hours < 2 else f"{hours:.0f} hours" if hours < 48 else f"{hours / 24:.0f} days"

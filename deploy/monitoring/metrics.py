@@ -17,6 +17,7 @@
 
 from __future__ import annotations
 
+import math
 import resource
 import time
 from collections import Counter
@@ -37,6 +38,7 @@ from storage import waiting
 
 if TYPE_CHECKING:
     from deploy.config import Config
+    from deploy.data.disk_space import DiskSpace
     from deploy.data.retention import RetainedEvents, Retention
     from deploy.monitoring.loop_lag import LoopLagMonitor
     from frontend.gateway.node_state import Gateway
@@ -83,6 +85,10 @@ class Node(Protocol):
     @property
     def gateway(self) -> Gateway | None:
         """Return the state of the SQL sessions, or None if the node runs no SQL."""
+
+    @property
+    def disk(self) -> DiskSpace:
+        """Return the space on the file system of the data directory."""
 
     @property
     def retention(self) -> Retention | None:
@@ -243,6 +249,30 @@ METRICS: tuple[Metric, ...] = (
         "gauge",
         "1 if the node is serving clients and can commit writes, otherwise 0.",
         lambda node: node.is_ready,
+    ),
+    Metric(
+        "boreal_disk_size_bytes",
+        "gauge",
+        "Size of the file system of the data directory.",
+        lambda node: node.disk.total_bytes,
+    ),
+    Metric(
+        "boreal_disk_free_bytes",
+        "gauge",
+        "Free space on the file system of the data directory, including the reserve.",
+        lambda node: node.disk.free_bytes,
+    ),
+    Metric(
+        "boreal_disk_room_bytes",
+        "gauge",
+        "Free disk space beyond the reserve (`disk_reserve_bytes`). At 0, the disk counts as full.",
+        lambda node: max(node.disk.room_bytes, 0),
+    ),
+    Metric(
+        "boreal_disk_until_full_seconds",
+        "gauge",
+        "Time until the disk is full, at the rate of the last hour. +Inf if the free space is not shrinking.",
+        lambda node: math.inf if (seconds := node.disk.seconds_until_full) is None else seconds,
     ),
     Metric(
         "boreal_disk_synchronization_seconds",

@@ -30,6 +30,7 @@ class MemberStatus(msgspec.Struct, kw_only=True):
         clock_offset_us: How far the member's clock is ahead of the reporting node's, within ± `clock_offset_error_us`.
             None if unknown.
         disk_ms: The member's recent fsync latency. None if unknown.
+        is_disk_full: Whether only the member's reserve of disk space is left.
         region: The member's region label. Empty if unknown.
     """
 
@@ -46,6 +47,7 @@ class MemberStatus(msgspec.Struct, kw_only=True):
     clock_offset_error_us: int | None = None
     disk_ms: float | None = None
     region: str = ""
+    is_disk_full: bool = False
 
 
 class ClusterStatus(msgspec.Struct, kw_only=True):
@@ -88,9 +90,13 @@ class NodeStatus(msgspec.Struct, kw_only=True, omit_defaults=True):
         journal_begins, journal_begins_at: Position and time of the oldest retained event. 0 and "" if there is none.
         journal_bytes: Total size of the retained events.
         journal_held_by: What prevents removing events that are beyond the retention limits.
+        journal_fills_disk: Whether the journal is kept forever, on a disk that is half full.
+        writes_refused: Whether the cluster refuses writes for lack of disk space.
         waiting_for: What the node is waiting for before it can be ready.
         disk_ms: Recent fsync latency of the Raft log.
         disk_free_bytes, disk_total_bytes: Space on the file system of the data directory. Both are 0 if unknown.
+        disk_room_bytes: The free space beyond the reserve. None if unknown.
+        disk_full_in_seconds: When that will be used up, at the rate of the last `disk_trend_seconds`. None if never.
         refused_per_minute: Transactions that failed in the last minute because of write conflicts on `refused_for`.
         refused_for: The table with the most conflicts.
         backup_at: When this node's backup was last up to date.
@@ -121,10 +127,15 @@ class NodeStatus(msgspec.Struct, kw_only=True, omit_defaults=True):
     journal_begins_at: str = ""
     journal_bytes: int = 0
     journal_held_by: str = ""
+    journal_fills_disk: bool = False
+    writes_refused: bool = False
     waiting_for: str = ""
     disk_ms: float = 0.0
     disk_free_bytes: int = 0
     disk_total_bytes: int = 0
+    disk_room_bytes: int | None = None
+    disk_full_in_seconds: int | None = None
+    disk_trend_seconds: int = 0
     refused_per_minute: int = 0
     refused_for: str = ""
     backup_at: str = ""
@@ -160,6 +171,7 @@ def cluster_status(
             clock_offset_error_us=each.clock_offset.error_us if each.clock_offset else None,
             disk_ms=None if each.disk_seconds is None else round(each.disk_seconds * 1000, 1),
             region=each.region,
+            is_disk_full=each.is_disk_full,
         )
         for each in report.members
     ]
@@ -236,6 +248,8 @@ _LABELS = {
     "journal_begins": "oldest event position",
     "journal_begins_at": "oldest event time",
     "disk_ms": "fsync latency ms",
+    "disk_room_bytes": "disk bytes until full",
+    "disk_full_in_seconds": "disk seconds until full",
     "refused_per_minute": "write conflicts per minute",
     "refused_for": "table with most conflicts",
     "backup_at": "last backup",
@@ -247,6 +261,7 @@ _LABELS = {
     "clock_distrusted": "clock disagrees with members",
 }
 """Labels for the fields whose JSON names do not explain themselves."""
+_NOT_LISTED = ("cluster", "problems", "storage", "journal_fills_disk", "writes_refused", "disk_trend_seconds")
 
 
 def _label(field: str) -> str:
@@ -266,7 +281,7 @@ def render(status: NodeStatus) -> RenderableType:
     facts.add_column(overflow="fold")
     for name in status.__struct_fields__:
         value = getattr(status, name)
-        if name not in ("cluster", "problems", "storage") and value not in ("", None):
+        if name not in _NOT_LISTED and value not in ("", None):
             facts.add_row(_label(name), _shown(value))
     problems = [Text(f"! {problem}", style="bold red") for problem in status.problems]
     storage = _storage_tables(status.storage) if status.storage is not None else []

@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Any
 
 from deploy.config import Config, ConfigError
+from deploy.data.disk_space import DiskSpace
 from journal.environment import Environment
 
 HOUR_US = 3_600_000_000
@@ -26,8 +27,11 @@ class NodeContext:
 
     Attributes:
         closing: Runs its callbacks in reverse order when the node stops, or when its start fails.
+        disk: The space on the data directory's file system, once the directory exists.
         peer_tls: The contexts for accepting and for opening connections to other nodes, or None for plain TCP.
     """
+
+    disk: DiskSpace
 
     def __init__(
         self, config: Config, environment: Environment, fail: Callable[[BaseException], None], hosted_as: int

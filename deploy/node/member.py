@@ -21,8 +21,11 @@ from typing import TYPE_CHECKING
 
 from deploy.admin.api import RangeLocation, RangeLocations
 from deploy.config import Config
+from deploy.data.disk_space import DiskSpace
 from deploy.data.retention import Limits, Retention
+from deploy.data.space_recovery import SpaceRecovery
 from deploy.data.view_consumer import BASE_NAME, ViewConsumer, install_received_base
+from deploy.monitoring.diagnostics import DISK_SPACE, UNLIMITED_JOURNAL, fills_disk
 from deploy.monitoring.status import NodeStatus, cluster_status, utc_text
 from deploy.node.strong_reads import ReplicaReads
 from frontend.stream.retention import SlotRetention, member_slots
@@ -33,7 +36,7 @@ from journal.remote.gateway_services import GatewayServices
 from journal.runtime.replica import Replica, ReplicaSettings
 from storage.ranges.range_map import RangeMap
 from storage.ranges.reports import Overview
-from storage.view import StorageView
+from storage.view import WRITE_BUFFER_BYTES, StorageView
 
 if TYPE_CHECKING:
     pass
@@ -47,6 +50,7 @@ if TYPE_CHECKING:
 logger = logging.getLogger(__name__)
 
 LOANS_NAME = "loans"
+SPACE_CHECK_SECONDS = 0.25
 READ_SECONDS_MAX = 0.9
 """Timeout for a quorum to confirm a strong read, chosen so that the client gets its error within a second."""
 
@@ -72,15 +76,24 @@ class Member(JournalPart):
         install_received_base(context.environment.disk, context.directory, has_tables=config.has_all_tables)
         following: ViewConsumer | None = None
         if not config.is_witness:
-            following = ViewConsumer(context.directory, config.cache_bytes, has_tables=config.has_all_tables)
+            following = ViewConsumer(
+                context.directory,
+                config.cache_bytes,
+                has_tables=config.has_all_tables,
+                write_buffer_bytes=context.disk.fitted(WRITE_BUFFER_BYTES),
+            )
             closing.callback(following.close)
-        replica = self.replica = _replica(config, context.environment, *context.peer_tls)
+        replica = self.replica = _replica(config, context.environment, context.disk, *context.peer_tls)
+        if context.disk.reserve_bytes:
+            replica.space.measure, replica.space.reserve_bytes = context.disk.measure, context.disk.reserve_bytes
         self.lifetime = replica.lifetime
         view_opened = time.perf_counter()
         with naming("peer_port", config.peer_address[1]):
             await replica.start()
         journal_opened = time.perf_counter()
         closing.push_async_callback(replica.stop)
+        replica.check_space()
+        context.spawn(self._check_space())
         replayed = 0
         if following is not None:
             replayed = await following.follow(replica, is_member=bool(config.members))
@@ -89,6 +102,7 @@ class Member(JournalPart):
         self.retention = self._retention()
         if self.view is not None:
             replica.feeds.base = self.retention
+            self.retention.recovery = SpaceRecovery(context.disk, self.view, context.directory / BASE_NAME)
         if config.members:
             self.probe_with(partial(replica.reads.barrier, for_client=False))
             if self.view is not None:
@@ -144,6 +158,39 @@ class Member(JournalPart):
         if self.placer is not None:
             self.context.spawn(self.placer.run())
         self.context.spawn(self.retention.run())
+        if (recovery := self.retention.recovery) is not None:
+            self.context.spawn(recovery.compact())
+            self.context.spawn(recovery.tend_base(self.retention.pause))
+        self.context.disk.unwritten_bytes = partial(self._view_bytes, "rocksdb.cur-size-all-mem-tables")
+        if not self.context.hosted_as:  # `boreal serve` has one reserve file for all its clusters
+            self.context.disk.data_bytes = lambda: self._event_bytes + self._view_bytes("rocksdb.live-sst-files-size")
+
+    @property
+    def _event_bytes(self) -> int:
+        return self.replica.events.written_lsn - self.replica.events.first_lsn
+
+    def _view_bytes(self, name: str) -> int:
+        return self.view.rocksdb_property(name) if self.view is not None and not self.view.is_closed else 0
+
+    @property
+    def journal_fills_disk(self) -> bool:
+        """Check whether the journal is kept forever, on a disk that is half full."""
+        config, disk = self.config, self.context.disk
+        is_unlimited = not (config.journal_retention_hours or config.journal_bytes_max)
+        return is_unlimited and fills_disk(self._event_bytes, disk.free_bytes, disk.total_bytes)
+
+    async def _check_space(self) -> None:
+        has_warned = False
+        while True:
+            await asyncio.sleep(SPACE_CHECK_SECONDS)
+            self.replica.check_space()
+            if not has_warned and (has_warned := self.journal_fills_disk):
+                logger.warning("%s", UNLIMITED_JOURNAL)
+
+    @property
+    def waiting_for(self) -> str:
+        """Return what this member lacks besides a quorum, or ""."""
+        return DISK_SPACE if self.context.disk.is_full or self.replica.space.refuses_writes else ""
 
     def range_locations(self) -> RangeLocations:
         """Return where a local process finds the serving replicas of each range, those in this region first."""
@@ -215,10 +262,13 @@ class Member(JournalPart):
         status.leader = replica.is_leader
         status.journal_begins, status.journal_begins_at = kept.position, utc_text(kept.commit_ts)
         status.journal_bytes, status.journal_held_by = kept.byte_count, kept.held_by
+        status.journal_fills_disk, status.writes_refused = self.journal_fills_disk, replica.space.refuses_writes
         status.disk_ms = round(replica.driver.disk_seconds * 1000, 1)
         if readiness is None:
             return
-        if not readiness.has_majority:
+        if replica.transport.is_paused:
+            status.waiting_for = f"{DISK_SPACE}, and has stopped following the leader"
+        elif not readiness.has_majority:
             status.waiting_for = f"a majority of the members: {readiness.reason or 'no answer'}"
         report = replica.report()
         if report.turned_away_by:
@@ -236,8 +286,13 @@ class Member(JournalPart):
 
 
 def _replica(
-    config: Config, environment: Environment, server_tls: ssl.SSLContext | None, client_tls: ssl.SSLContext | None
+    config: Config,
+    environment: Environment,
+    disk: DiskSpace,
+    server_tls: ssl.SSLContext | None,
+    client_tls: ssl.SSLContext | None,
 ) -> Replica:
+    segment_bytes = disk.fitted(config.journal_segment_bytes)
     settings = ReplicaSettings(
         node=config.node_id,
         name=config.name,
@@ -252,10 +307,11 @@ def _replica(
         window_us=config.conflict_window_seconds * 1_000_000,
         transaction_bytes_max=config.transaction_bytes_max,
         staged_bytes_max=2 * config.transaction_bytes_max,
-        raft_segment_bytes=config.journal_segment_bytes,
-        event_segment_bytes=2 * config.journal_segment_bytes,
+        raft_segment_bytes=segment_bytes,
+        event_segment_bytes=2 * segment_bytes,
         events_compressed=config.journal_compressed,
-        compact_bytes=2 * config.journal_segment_bytes,
+        compact_bytes=2 * segment_bytes,
+        lagging_bytes_max=4 * disk.fitted(ReplicaSettings.lagging_bytes_max // 4),
         heartbeat_seconds=config.heartbeat_ms / 1000,
         election_seconds_min=config.election_ms / 1000,
         election_seconds_max=2 * config.election_ms / 1000,

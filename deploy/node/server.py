@@ -23,11 +23,9 @@ journal that cannot be trusted is left untouched for an operator to examine.
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import dataclasses
 import logging
 import os
-import shutil
 import socket
 import ssl
 import time
@@ -47,6 +45,7 @@ from deploy.certificates import (
 )
 from deploy.config import Config, ConfigError
 from deploy.data.checkpoints import Checkpoints
+from deploy.data.disk_space import DiskSpace
 from deploy.data.retention import Retention
 from deploy.data.view_consumer import mark_damaged
 from deploy.data_directory import (
@@ -136,6 +135,11 @@ class Node:
         return self.journal.replica
 
     @property
+    def disk(self) -> DiskSpace:
+        """Return the space on the file system of the data directory."""
+        return self._context.disk
+
+    @property
     def retention(self) -> Retention | None:
         """Return the journal retention of a member."""
         return self.member.retention if self.member is not None else None
@@ -188,7 +192,11 @@ class Node:
                 f"cache_bytes {config.cache_bytes} is more than this host's memory of {memory_bytes} bytes"
             )
         directory.mkdir(0o700, parents=True, exist_ok=True)
+        # Before the first write, which may need the space of the ballast file. Only members have a reserve.
+        reserve_bytes = config.disk_reserve_bytes if config.is_member else 0
+        context.disk = DiskSpace(directory, None if reserve_bytes < 0 else reserve_bytes)
         self._closing.enter_context(lock(directory))
+        context.spawn(context.disk.run())
         refuse_unfinished(directory)
         refuse_other_role(directory, config.kind)
         make_private(directory)
@@ -240,6 +248,7 @@ class Node:
         finally all state is made durable.
         """
         self._draining = True
+        self.disk.measure()  # stopping may need the space of the ballast file
         if self.gateway is not None:
             self.gateway.draining = True
         await self.journal.hand_over()
@@ -401,8 +410,11 @@ class Node:
             resident_bytes=resident_bytes(),
             backup_at=utc_text(round(backup.at * 1e6)) if backup is not None else "",
         )
-        with contextlib.suppress(OSError):  # a node with a failing disk must still report the rest
-            status.disk_total_bytes, _, status.disk_free_bytes = shutil.disk_usage(config.data_directory)
+        disk = self.disk
+        status.disk_room_bytes = max(disk.measure(), 0)
+        status.disk_total_bytes, status.disk_free_bytes = disk.total_bytes, disk.free_bytes
+        if (seconds := disk.seconds_until_full) is not None:
+            status.disk_full_in_seconds, status.disk_trend_seconds = round(seconds), round(disk.trend_seconds)
         for part in (self.journal, self.sql):
             if part is not None:
                 part.describe(status)

@@ -161,7 +161,12 @@ class SqlPart(ABC):
 
     def _gateway(self, backend: Backend, has_tls: bool) -> Gateway:
         config, directory = self.config, self.context.directory
-        overflow = Overflow(directory / "transactions", config.transaction_bytes_max, config.transaction_memory_bytes)
+        overflow = Overflow(
+            directory / "transactions",
+            config.transaction_bytes_max,
+            config.transaction_memory_bytes,
+            self.context.disk.reserve_bytes * 5 // 4,  # a statement that spills fails before commits do
+        )
         temporary_directory = directory / "temporary"
         # Leftovers exist only on file systems without unnamed temporary files.
         shutil.rmtree(temporary_directory, ignore_errors=True)

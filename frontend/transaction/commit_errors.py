@@ -116,7 +116,12 @@ def refusal(verdict: Verdict) -> SqlError:
             hint="Add a storage node, or write less in one transaction. `boreal status` shows each node's free space.",
         )
     if outcome == Outcome.DISK_FULL:
-        return SqlError("53100", "could not commit the transaction: no space left on the journal's disk")
+        return SqlError(
+            "53100",
+            "could not commit the transaction: no space left on the journal's disk",
+            detail=verdict.reason or None,
+            hint="Free disk space as described in docs/guides/disk-space.md. DROP and TRUNCATE still work.",
+        )
     if outcome == Outcome.NOT_LEADER:
         return SqlError("57P03", "this node cannot commit transactions now", detail=verdict.reason or None)
     if outcome == Outcome.UNKNOWN:

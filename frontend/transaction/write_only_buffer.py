@@ -162,12 +162,15 @@ def put_write_only(transaction: WriteOnlyOwner, writes: list[Write]) -> bool:
         if overflow is None or not overflow.is_open:
             return False
         with disk_errors():
+            overflow.require_room(transaction.bytes)
             unread.move_to(overflow.new_file())
     transaction.meter.count_writes(sizes)
     transaction.bytes += size
     if overflow is not None and transaction.bytes > overflow.bytes_max:
         raise transaction_too_large(transaction.bytes, overflow.bytes_max)
     with disk_errors():
+        if overflow is not None and unread.is_in_file:
+            overflow.require_room(size)
         unread.add(writes, size)
     return True
 

@@ -7,6 +7,9 @@ A *batch* holds as many queued proposals as fit into one Raft entry. Before each
 the batch waits for more (`waits_for`). The queue and the batch are bounded (`ReplicaSettings`). Fragments of large
 transactions wait for capacity before they are added, because they would delay the proposals queued after them.
 
+When only the reserve of disk space is left (`journal.raft.free_space`), items that add rows are refused. Those that
+write only system keys, such as DROP TABLE, are still ordered, and so are deletes while half of the reserve remains.
+
 Hot path: `add` runs once per proposal, `next_entry` and `on_ordered` once per batch.
 """
 
@@ -20,7 +23,7 @@ from itertools import chain
 
 from journal.adjudication.state_machine import StateMachine
 from journal.clock import HybridClock
-from journal.event import Outcome, Proposal, Verdict, encode_block
+from journal.event import FIRST_TABLE, Fragment, Outcome, Proposal, Verdict, decode_entry, decode_writes, encode_block
 from journal.log.event_log import EventLog
 from journal.log.raft_log import RaftLog
 from journal.proposals.fairness import Fairness
@@ -28,11 +31,14 @@ from journal.proposals.group_commit import Wait, group_commit_for
 from journal.proposals.pending import Callback, LateEntry, Ordered, Waiting
 from journal.raft.consensus import Consensus
 from journal.raft.forwarding import Forwarder
+from journal.raft.free_space import COPIES, FreeSpace
 from journal.raft.leadership_transfer import Transfer
 from journal.raft.membership import Membership
 from journal.settings import ReplicaSettings
 
 logger = logging.getLogger(__name__)
+
+_NO_ROOM = Verdict(Outcome.DISK_FULL, reason="only the reserve of disk space is left")
 
 
 class ProposalQueue:
@@ -65,6 +71,7 @@ class ProposalQueue:
         membership: Membership,
         transfer: Transfer,
         forwarder: Forwarder,
+        space: FreeSpace,
         wake: Callable[[], None],
     ) -> None:
         self._loop = loop
@@ -77,6 +84,7 @@ class ProposalQueue:
         self._membership = membership
         self._transfer = transfer
         self._forwarder = forwarder
+        self._space = space
         self._wake = wake
         self._batch: tuple[list[Proposal] | None, list[Callback | None], int] = (None, [], 0)
         """Proposals, callbacks and timestamp of the entry that `next_entry` returned last."""
@@ -154,6 +162,11 @@ class ProposalQueue:
             or self._transfer.holding
         ):
             return None
+        space = self._space
+        if space.left_bytes <= COPIES * self._machine.staging.bytes_count:
+            self._refuse_what_does_not_fit()
+            if not waiting:
+                return None
         timestamp = self._clock.now_us()
         if not self._has_space():
             logger.error("no space left for the journal: %d proposals refused", len(waiting))
@@ -170,6 +183,7 @@ class ProposalQueue:
                     return None
                 entry, self._late = made, first.late
             self.iteration_bytes += len(entry)
+            space.left_bytes -= COPIES * len(entry)
             self._batch = (None, [], timestamp)
             return entry
         data: list[bytes] = []
@@ -190,6 +204,7 @@ class ProposalQueue:
             callbacks.append(following.callback)
         self.bytes_count -= size
         self.iteration_bytes += size
+        space.left_bytes -= COPIES * size
         if self.group_commit is not None:
             self.group_commit.ordered()
         self._batch = (proposals, callbacks, timestamp)
@@ -225,6 +240,33 @@ class ProposalQueue:
             self.bytes_count -= len(each.data)
             if each.callback is not None:
                 self._loop.call_soon(each.callback, refused)
+
+    def _refuse_what_does_not_fit(self) -> None:
+        """Measure the free disk space, and refuse the queued items for which there is too little."""
+        self._space.refresh(leads=True)
+        for _ in range(len(self.waiting)):
+            each = self.waiting.popleft()
+            if self._fits(each):
+                self.waiting.append(each)
+                continue
+            self.bytes_count -= len(each.data)
+            if each.callback is not None:
+                self._loop.call_soon(each.callback, _NO_ROOM)
+
+    def _fits(self, item: Waiting) -> bool:
+        space = self._space
+        if item.proposal is not None:
+            if space.left_bytes > 0:
+                return True
+            writes = item.proposal.writes
+        else:
+            # Large transactions take as much space again when they commit, and stop early enough for others to go on.
+            if item.late is not None or space.left_bytes > 2 * self._machine.staging.bytes_count:
+                return True
+            content = decode_entry(item.data)
+            writes = decode_writes(content.packed) if isinstance(content, Fragment) else []
+        values = [value for key, value, _ in writes if key >= FIRST_TABLE]
+        return not values or (space.allows_deletes and not any(values))
 
     def _has_space(self) -> bool:
         """Reserve disk space for the next entry in the Raft log and the event log; return False if that fails.

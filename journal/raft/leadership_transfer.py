@@ -11,6 +11,9 @@ flight (`journal.runtime.driver`). The leader therefore transfers once another f
 faster during `_SLOWER_SECONDS` of writing. If all disks are slow, there is no transfer. The preferred leader does not
 get the leadership back until its disk has been healthy for `_RECOVERED_SECONDS`.
 
+**A full disk** makes the leader transfer to a full member that has room, and keeps the leadership away from a member
+(`journal.raft.free_space`).
+
 **Large transactions** fail when the leader changes, and bulk loading is itself what makes a disk slow. An automatic
 transfer therefore waits up to `_LARGE_SECONDS_MAX` for large transactions in progress.
 """
@@ -24,6 +27,7 @@ from collections.abc import Callable
 from journal.event import Outcome, Verdict
 from journal.raft.consensus import Consensus
 from journal.raft.disks import FsyncLatencies
+from journal.raft.free_space import FreeSpace
 from journal.raft.membership import Membership
 
 logger = logging.getLogger(__name__)
@@ -54,6 +58,7 @@ class Transfer:
         consensus: Consensus,
         membership: Membership,
         disks: FsyncLatencies,
+        space: FreeSpace,
         *,
         own: str,
         preferred: str,
@@ -64,6 +69,7 @@ class Transfer:
         self._consensus = consensus
         self._membership = membership
         self._disks = disks
+        self._space = space
         self._own = own
         self._preferred = preferred
         self._timeout = timeout_seconds
@@ -112,8 +118,8 @@ class Transfer:
     def on_timer(self) -> None:
         """Start an automatic leadership transfer if another voter that has caught up should lead instead.
 
-        That is the case if this leader is a witness, has a much slower disk, or is not the configured preferred leader.
-        Attempts are rate-limited.
+        That is the case if this leader is a witness, has a full or much slower disk, or is not the configured preferred
+        leader. Attempts are rate-limited.
         """
         now = self._loop.time()
         if not self._consensus.is_leader:
@@ -126,6 +132,11 @@ class Transfer:
             return
         prefers = self._preferred != self._own and now - self._preferred_slow_at > _RECOVERED_SECONDS
         wanted = quicker or (self._preferred if prefers else "")
+        if self._space.is_full(wanted):
+            wanted = quicker = ""
+        if self._space.is_full(self._own) and not wanted:
+            successor = self._best_successor()
+            wanted = "" if self._is_witness(successor) or self._space.is_full(successor) else successor
         if self._consensus.is_witness and not self._is_caught_up(wanted):
             wanted = self._best_successor()
         if wanted and self._is_caught_up(wanted) and not self._reason_against(wanted) and not self._waits(now):
@@ -183,13 +194,14 @@ class Transfer:
     def _best_successor(self) -> str:
         """Return the name of the best voter to take over, or "" if there is no other voter.
 
-        The criteria, in order: not a witness, caught up, no slow disk, highest match index.
+        The criteria, in order: not a witness, caught up, no full disk, no slow disk, highest match index.
         """
         configuration = self._membership.configuration
         candidates = [
             (
                 not member.witness,
                 self._consensus.is_caught_up(member.name),
+                not self._space.is_full(member.name),
                 not self._disks.is_slow(member.name),
                 self._consensus.matched_index(member.name),
                 member.name,

@@ -8,6 +8,8 @@ from __future__ import annotations
 
 import msgspec
 
+from journal.raft.free_space import UNLIMITED
+
 
 class ForwardedProposal(msgspec.Struct, array_like=True, gc=False):
     """One forwarded item: a proposal, or a complete Raft entry that holds a fragment or discards fragments.
@@ -85,19 +87,21 @@ class ClockQuestion(msgspec.Struct, array_like=True, tag=7):
 
 
 class ClockAnswer(msgspec.Struct, array_like=True, tag=8):
-    """The reply to a `ClockQuestion`. It also carries the fsync latency, since both are needed once a second.
+    """The reply to a `ClockQuestion`. It also carries the state of the disk, which is needed once a second too.
 
     Attributes:
         number: The number of the request.
         wall_us: When the request was received and answered, in µs since the Unix epoch.
         error_us: The clock's self-reported error bound; -1 if unknown.
         disk_us: The fsync latency of the Raft log; -1 from an older version that does not report it.
+        room_bytes: The free disk space beyond the reserve (`journal.raft.free_space`); unlimited from an older version.
     """
 
     number: int
     wall_us: int
     error_us: int
     disk_us: int = -1
+    room_bytes: int = UNLIMITED
 
 
 class Note(msgspec.Struct, array_like=True, tag=9):

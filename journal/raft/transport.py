@@ -294,6 +294,8 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
         self._changes: deque[Callable[[], None]] = deque()
         self._outbox: list[tuple[str, float, int, Message]] = []
         self._answering = 0.0
+        self.is_paused = False
+        """Whether to drop the Raft messages that arrive (`journal.raft.free_space`)."""
         self._term: Callable[[], int] = int
         self._admit: Callable[[str, Message], bool] = lambda name, message: True
         self._annotate: Callable[[Message], None] = lambda message: None
@@ -623,7 +625,7 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
         stamp, term, message = _decode(memoryview(frame)[1:])
         if not is_well_formed(message):
             raise ValueError(f"invalid Raft message of type {message.get('type')!r}")
-        if len(self._inbox) >= INBOX_MESSAGES_MAX:
+        if len(self._inbox) >= INBOX_MESSAGES_MAX or self.is_paused:
             return
         self._inbox.append((name, stamp, term, message))
 

@@ -33,6 +33,7 @@ from collections.abc import Callable, Collection
 from typing import NamedTuple
 
 from journal.environment import ClockErrorSource, WallClock
+from journal.raft.free_space import UNLIMITED
 from journal.raft.messages import ClockAnswer, ClockQuestion, SideMessage
 
 logger = logging.getLogger(__name__)
@@ -194,11 +195,14 @@ class ClockSkewMonitor:
                     self._asked[name] = _Asked(self._number, self._clock.monotonic())
         self.judge()
 
-    def on_probe(self, name: str, question: ClockQuestion, disk_us: int = _UNKNOWN) -> None:
-        """Reply to a peer's clock probe. The reply also carries the fsync latency `disk_us` (`journal.raft.disks`)."""
+    def on_probe(
+        self, name: str, question: ClockQuestion, disk_us: int = _UNKNOWN, room_bytes: int = UNLIMITED
+    ) -> None:
+        """Reply to a peer's clock probe. The reply also carries the state of the disk (see `ClockAnswer`)."""
         wall_us = self._clock.wall_us()
         bound_us = self._error.error_us()
-        self._post(name, ClockAnswer(question.number, wall_us, _UNKNOWN if bound_us is None else bound_us, disk_us))
+        error_us = _UNKNOWN if bound_us is None else bound_us
+        self._post(name, ClockAnswer(question.number, wall_us, error_us, disk_us, room_bytes))
 
     def on_reply(self, name: str, answer: ClockAnswer) -> None:
         """Record the clock sample from a peer's reply, unless the stored sample is still more accurate."""

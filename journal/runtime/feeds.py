@@ -199,13 +199,14 @@ class Feeds:
         """Return the peers to request a feed from, best first.
 
         Followers come before the leader, then connected peers first, then witnesses first, since they have no clients.
+        There are none while this member is paused for lack of disk space.
         """
         leader, transport = self._consensus.leader_name, self._transport
 
         def cost(peer: Peer) -> tuple[bool, bool, bool, str]:
             return peer.name == leader, not transport.is_connected(peer.name), not peer.witness, peer.name
 
-        return sorted(transport.peers, key=cost)
+        return [] if transport.is_paused else sorted(transport.peers, key=cost)
 
     @property
     def base_wanted(self) -> BaseWanted:
@@ -251,7 +252,11 @@ class Feeds:
                 writer.close()
 
     def take_records(self, events: list[Event]) -> None:
-        """Publish events received from a feed, and deliver the verdicts of any proposals that this node forwarded."""
+        """Publish events received from a feed, and deliver the verdicts of any proposals that this node forwarded.
+
+        Raises:
+            FeedRefused: This member has paused for lack of disk space. The events have been published.
+        """
         self._machine.publish_from_feed(events)
         last = events[-1]
         self._clock.observe(last.commit_ts)
@@ -260,6 +265,8 @@ class Feeds:
                 if not event.more:
                     verdict = Verdict(Outcome.COMMITTED, event.position, event.commit_ts)
                     self._applier.answer(self._forwarder.take(event.txid), verdict)
+        if self._transport.is_paused:
+            raise FeedRefused("this member's disk is full")
 
     async def continue_after(self, cut: Cut) -> None:
         """Finish catch-up and resume Raft replication after the Raft entry that `cut` names.

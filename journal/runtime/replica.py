@@ -27,6 +27,7 @@ virtual machine.
 from __future__ import annotations
 
 import asyncio
+import logging
 import ssl
 from collections.abc import Callable
 
@@ -50,6 +51,7 @@ from journal.raft.commit_notification import CommitNotification
 from journal.raft.consensus import Consensus
 from journal.raft.disks import FsyncLatencies
 from journal.raft.forwarding import Forwarder
+from journal.raft.free_space import FreeSpace
 from journal.raft.leadership_transfer import Transfer
 from journal.raft.membership import Membership
 from journal.raft.messages import (
@@ -77,6 +79,8 @@ from journal.runtime.reads import Reads
 from journal.runtime.recovery import Recovered, recover
 from journal.runtime.report import MemberReport, ReplicaReport
 from journal.settings import ReplicaSettings as ReplicaSettings
+
+logger = logging.getLogger(__name__)
 
 
 class Replica:
@@ -140,6 +144,7 @@ class Replica:
         self._client_tls = client_tls
         self.name = settings.name
         self.clock = HybridClock(environment.clock, lead_us=int(settings.commit_lead_ms * 1000))
+        self.space = FreeSpace(settings.name, environment.clock.monotonic)
         self.on_note: Callable[[bytes], object] = lambda data: None
         self.lifetime = Lifetime(environment.clock.monotonic, self._on_failure)
 
@@ -216,11 +221,13 @@ class Replica:
         self.notification = CommitNotification(loop, self.consensus.replication, self._announce)
         driver = self.driver
         self.disks = FsyncLatencies(loop, settings.name, lambda: driver.disk_seconds, lambda: driver.disk_is_idle)
+        self.space.voters = lambda: self.membership.configuration.voters
         self.transfer = Transfer(
             loop,
             self.consensus,
             self.membership,
             self.disks,
+            self.space,
             own=settings.name,
             preferred=settings.leader_preferred,
             timeout_seconds=settings.transfer_seconds,
@@ -248,7 +255,18 @@ class Replica:
             lead_us=int(settings.commit_lead_ms * 1000),
         )
         self.queue = queue = ProposalQueue(
-            lifetime.loop, settings, clock, log, events, machine, consensus, membership, transfer, forwarder, wake
+            lifetime.loop,
+            settings,
+            clock,
+            log,
+            events,
+            machine,
+            consensus,
+            membership,
+            transfer,
+            forwarder,
+            self.space,
+            wake,
         )
         self.applier = applier = Applier(
             lifetime,
@@ -500,6 +518,7 @@ class Replica:
                     clock_offset=reads.clock_watch.offset(member.name),
                     disk_seconds=self.disks.seconds(member.name),
                     region=transport.region if is_self else transport.region_of(member.name),
+                    is_disk_full=self.space.is_full(member.name),
                 )
             )
         has_lease_end = leads and not self.membership.is_alone
@@ -525,6 +544,14 @@ class Replica:
         )
 
     # ---- non-Raft messages ------------------------------------------------------------------------------------------
+
+    def check_space(self) -> None:
+        """Measure the free disk space, and pause or resume following the leader. Call it a few times a second."""
+        self.space.refresh(leads=self.is_leader)
+        must_pause = self.space.must_pause and not self.is_leader
+        if must_pause != self.transport.is_paused:
+            self.transport.is_paused = must_pause
+            logger.warning("replication to this member %s", "pauses: its disk is full" if must_pause else "resumes")
 
     def broadcast_note(self, note: bytes) -> None:
         """Send a best-effort message to the gateways of all currently reachable members (`on_note`)."""
@@ -552,10 +579,11 @@ class Replica:
         elif isinstance(message, Closed):
             self.consensus.closed_by(name, message.term, message.index, message.closed_us)
         elif isinstance(message, ClockQuestion):
-            self.reads.clock_watch.on_probe(name, message, int(self.driver.disk_seconds * 1e6))
+            self.reads.clock_watch.on_probe(name, message, int(self.driver.disk_seconds * 1e6), self.space.measure())
         elif isinstance(message, ClockAnswer):
             self.reads.clock_watch.on_reply(name, message)
             self.disks.record(name, message.disk_us)
+            self.space.record(name, message.room_bytes)
         elif isinstance(message, Note):
             # Use a separate callback, so that an error in the handler does not close the peer connection.
             self.lifetime.loop.call_soon(self.on_note, message.data)

@@ -19,6 +19,7 @@ class MemberReport:
             acknowledged none.
         clock_offset: Offset of the member's clock from this node's; None if unknown.
         disk_seconds: The member's fsync latency; None if unknown.
+        is_disk_full: Whether the member has reported that only its reserve of disk space is left.
         region: The member's region label; empty if it has not connected since this node started.
     """
 
@@ -29,6 +30,7 @@ class MemberReport:
     clock_offset: ClockOffset | None = None
     disk_seconds: float | None = None
     region: str = ""
+    is_disk_full: bool = False
 
 
 @dataclass(frozen=True)

@@ -29,6 +29,7 @@ from weakref import WeakValueDictionary
 
 from rocksdict import DBCompressionType, Options, Rdict, WriteBatch, WriteOptions
 
+from storage.disk_room import require_free
 from storage.mvcc.scans import BYTES_PER_BATCH_ROW, MergedScan
 from storage.store import Scan
 
@@ -48,6 +49,7 @@ _HEAD = struct.Struct(">BQ")
 _NUMBER = struct.Struct(">Q")
 _STEP_KEYS = 500
 _MEMTABLE_BYTES = 32 << 20
+_CHECK_BYTES = 256 << 10  # spilled between two checks of the free disk space
 _NEVER = 1 << 30
 
 
@@ -58,9 +60,11 @@ class Overflow:
         directory: Used exclusively for spilling. Files left by a previous run are deleted.
         bytes_max: Limit on the total size of one transaction's keys and values.
         memory_bytes_max: How many of those bytes stay in memory.
+        free_bytes_min: The disk space that spilling must leave free.
     """
 
-    def __init__(self, directory: Path, bytes_max: int, memory_bytes_max: int) -> None:
+    def __init__(self, directory: Path, bytes_max: int, memory_bytes_max: int, free_bytes_min: int = 0) -> None:
+        self.free_bytes_min = free_bytes_min
         self.memory_bytes_max = min(memory_bytes_max, bytes_max)
         self.bytes_max = bytes_max
         self._directory = directory
@@ -74,6 +78,11 @@ class Overflow:
         """Check whether this process can spill. A forked worker cannot: it lacks RocksDB's background threads."""
         return os.getpid() == self._process
 
+    def require_room(self, size_bytes: int = 0) -> None:
+        """Raise OSError if spilling this much more would leave less than `free_bytes_min`."""
+        if self.free_bytes_min:
+            require_free(self._directory.parent, self.free_bytes_min + size_bytes)
+
     def new_file(self) -> IO[bytes]:
         """Create an anonymous temporary file that is deleted when it is closed. Raises OSError."""
         self._directory.mkdir(parents=True, exist_ok=True)
@@ -84,7 +93,8 @@ class Overflow:
         number = next(self._numbers)
         path = self._directory / str(number)
         path.mkdir(parents=True)
-        transaction.writes = self._spilled[number] = SpilledWrites(path, in_memory(transaction.writes))
+        spilled = transaction.writes = self._spilled[number] = SpilledWrites(path, in_memory(transaction.writes))
+        spilled.require_room = self.require_room
         transaction.bytes_max = 0  # makes every further write take the over-limit path
 
     def prepare_fork(self) -> list[object]:
@@ -111,6 +121,7 @@ class SpilledWrites(MutableMapping[bytes, Write]):
         memory: The writes made before spilling began. In a forked worker, also all later changes.
         next_number: Sequence number of the next key that goes to disk.
         replaced_bytes: Size of the overwritten values that are retained for a possible rollback.
+        require_room: Raises OSError if the disk is too full for more keys.
     """
 
     def __init__(self, path: Path, memory: dict[bytes, Write]) -> None:
@@ -129,6 +140,8 @@ class SpilledWrites(MutableMapping[bytes, Write]):
         self._database.set_write_options(unlogged)
         self.memory = memory
         self.replaced_bytes = 0
+        self.require_room: Callable[[], None] = lambda: None
+        self._unchecked_bytes = 0
         self._count = 0  # number of keys on disk
         self.next_number = 0
         self._last: dict[bytes, bytes] = {}  # the greatest key on disk, by table or index prefix
@@ -241,6 +254,10 @@ class SpilledWrites(MutableMapping[bytes, Write]):
             place = key[:_PLACE]
             if key > last.get(place, b""):
                 last[place] = key
+        self._unchecked_bytes += batch.size_in_bytes()
+        if self._unchecked_bytes > _CHECK_BYTES:
+            self._unchecked_bytes = 0
+            self.require_room()
         self._write(batch)
         self.next_number = number
         self._count += number - first

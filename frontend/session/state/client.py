@@ -71,7 +71,8 @@ class Client:
         self.context = SessionContext(
             connection, gateway, self.settings, self.block, gateway.sequences.session(self.tasks), login.role
         )
-        files = TemporaryFiles(gateway.temporary_directory, self.block.counts)
+        free_bytes_min = gateway.overflow.free_bytes_min if gateway.overflow is not None else 0
+        files = TemporaryFiles(gateway.temporary_directory, self.block.counts, free_bytes_min)
         self.limits = Limits(self.settings, self.block, self.tasks, connection, files)
         self.replies = Replies(connection, self.settings, self.context)
         self.lock_wait = LockWait(self.settings, self.context)

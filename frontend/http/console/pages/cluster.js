@@ -187,11 +187,17 @@ function Charts({ samples, atMs }) {
   return html`<div class="cards">${cards}</div>`;
 }
 
+function fullIn(seconds) {
+  if (seconds === undefined) return "not at the recent rate";
+  return seconds ? `in ${duration(seconds * 1000)}` : "now";
+}
+
 function Figures({ status }) {
   const node = [
     ["Sessions", `${number(status.sessions)} (${count(status.transactions_open, "open transaction")})`],
     ["Memory", bytes(status.resident_bytes)],
     ["Disk space", `${bytes(status.disk_free_bytes ?? 0)} free of ${bytes(status.disk_total_bytes)}`],
+    ["Disk full", fullIn(status.disk_full_in_seconds)],
     ["Uptime", duration(status.uptime_seconds * 1000)],
   ];
   const journal = [

@@ -1,0 +1,134 @@
+"""Measures the file system of a node's data directory, and keeps the node from filling it.
+
+    │◀──────────── used ────────────▶│◀── room ──▶│◀────── reserve ──────▶│
+                                                            │◀─ ballast ─▶│
+
+Writes stop when the *room* is used up (`journal.raft.free_space`). The *reserve* is left for the work that frees space,
+and for a clean stop. Other programs ignore the reserve, so the node holds a part of it in the file `ballast`, which it
+deletes when the disk is really full. That file is no larger than the node's data, so a new node has none.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import os
+import shutil
+import time
+from collections import deque
+from collections.abc import Callable
+from pathlib import Path
+
+logger = logging.getLogger(__name__)
+
+BALLAST_NAME = "ballast"
+BALLAST_BYTES_MIN = 2 << 20
+BALLAST_BYTES_MAX = 256 << 20
+RESERVE_BYTES_MAX = 1 << 30
+"""The default reserve, on a file system of at least four times that size."""
+FILE_BYTES_MIN = 256 << 10
+CHECK_SECONDS = 1.0
+SAMPLE_SECONDS = 5.0
+TREND_SECONDS = 3600.0
+"""The time until the disk is full is extrapolated from this period."""
+
+
+class DiskSpace:
+    """The space on the file system of one data directory.
+
+    Args:
+        reserve_bytes: The size of the reserve, or None for the default.
+
+    Attributes:
+        total_bytes, free_bytes: As of the last `measure`. The ballast file counts as free.
+        room_bytes: The free space beyond the reserve. It is not positive while the disk counts as full.
+        unwritten_bytes: Returns the size of the data that the node holds in memory and has yet to write.
+        data_bytes: Returns the size of the node's data, which limits the ballast file.
+
+    Raises:
+        OSError: The file system cannot be examined.
+    """
+
+    def __init__(self, directory: Path, reserve_bytes: int | None) -> None:
+        self._directory = directory
+        self._ballast = directory / BALLAST_NAME
+        self._ballast_bytes = 0
+        self._samples: deque[tuple[float, int]] = deque(maxlen=round(TREND_SECONDS / SAMPLE_SECONDS))
+        self.total_bytes, _, self.free_bytes = shutil.disk_usage(directory)
+        self.reserve_bytes = min(self.total_bytes // 4, RESERVE_BYTES_MAX) if reserve_bytes is None else reserve_bytes
+        self.room_bytes = self.total_bytes
+        self.unwritten_bytes: Callable[[], int] = int
+        self.data_bytes: Callable[[], int] = int
+        self.measure()
+
+    def fitted(self, size_bytes: int) -> int:
+        """Limit the size of a file that is written or allocated as a whole to 1/64 of the file system."""
+        return min(size_bytes, max(self.total_bytes // 64, FILE_BYTES_MIN)) if self.total_bytes else size_bytes
+
+    @property
+    def is_full(self) -> bool:
+        """Check whether the room is used up."""
+        return self.room_bytes <= 0 < self.reserve_bytes
+
+    @property
+    def is_tight(self) -> bool:
+        """Check whether the room is so small that freeing space must not take any."""
+        return self.room_bytes < self.reserve_bytes // 2
+
+    def measure(self) -> int:
+        """Update and return `room_bytes`. Delete the ballast file if little else is free."""
+        try:
+            self.total_bytes, _, free = shutil.disk_usage(self._directory)
+            self._ballast_bytes = self._ballast.stat().st_size if self._ballast.exists() else 0
+        except OSError:  # the next write finds out what is wrong with the disk
+            return self.room_bytes
+        self.free_bytes = free + self._ballast_bytes
+        if self._ballast_bytes and free < self.reserve_bytes // 4:
+            logger.warning("only %d MB of disk space are free; deleting %s", free >> 20, self._ballast)
+            self._ballast.unlink(missing_ok=True)
+            self._ballast_bytes = 0
+        room = self.free_bytes - self.unwritten_bytes() - self.reserve_bytes
+        was_full = self.is_full
+        # A node that was full needs some room to be ready again, or it would alternate with every file that it deletes.
+        self.room_bytes = min(room, 0) if was_full and room < self.reserve_bytes // 8 else room
+        if self.is_full and not was_full:
+            logger.error(
+                "the disk is full: %d MB are free, and %d MB are reserved; see docs/guides/disk-space.md",
+                self.free_bytes >> 20,
+                self.reserve_bytes >> 20,
+            )
+        elif was_full and not self.is_full:
+            logger.warning("the disk has room again: %d MB are free", self.free_bytes >> 20)
+        return self.room_bytes
+
+    @property
+    def trend_seconds(self) -> float:
+        """Return the length of the period from which `seconds_until_full` is extrapolated."""
+        return self._samples[-1][0] - self._samples[0][0] if self._samples else 0.0
+
+    @property
+    def seconds_until_full(self) -> float | None:
+        """Return when the room will be used up at the recent rate, or None if it is not shrinking."""
+        if self.is_full:
+            return 0.0
+        used_bytes = self._samples[0][1] - self._samples[-1][1] if self._samples else 0
+        return max(self.room_bytes, 0) * self.trend_seconds / used_bytes if used_bytes > 0 else None
+
+    async def run(self) -> None:
+        """Record the trend and maintain the ballast file until canceled."""
+        while True:
+            self.measure()
+            now, samples = time.monotonic(), self._samples
+            if not samples or now - samples[-1][0] >= SAMPLE_SECONDS:
+                samples.append((now, self.room_bytes))
+            most_bytes = min(self.reserve_bytes // 2, BALLAST_BYTES_MAX)
+            size = min(self.data_bytes() // BALLAST_BYTES_MIN * BALLAST_BYTES_MIN, most_bytes)
+            if size > self._ballast_bytes and not self.is_full:
+                await asyncio.to_thread(self._grow_ballast, size)
+            await asyncio.sleep(CHECK_SECONDS)
+
+    def _grow_ballast(self, size: int) -> None:
+        # Without the file the node only lacks a safeguard, and the next check tries again.
+        with contextlib.suppress(OSError), self._ballast.open("ab") as file:
+            os.posix_fallocate(file.fileno(), 0, size)

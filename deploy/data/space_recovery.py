@@ -1,0 +1,120 @@
+"""Frees disk space on a member that has too little room for the usual ways, which take space first.
+
+- Retention applies old events to the base snapshot, which grows to a second copy of the tables. Here the base snapshot
+  becomes a set of hard links to the storage view's files instead. It is then ahead of the start of the journal, and
+  damage to a shared file affects both. It is copied as soon as there is room.
+- RocksDB rewrites the files that hold deleted keys only when it has another reason. Here it does so at once.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import os
+from collections.abc import Callable
+from contextlib import AbstractAsyncContextManager
+from pathlib import Path
+
+from deploy.data.disk_space import DiskSpace
+from journal.errors import BorealError, CorruptData
+from storage.base_snapshot import read_all, rebuild, share
+from storage.view import StorageView
+
+logger = logging.getLogger(__name__)
+
+CHECK_SECONDS = 1.0
+RETRY_SECONDS = 10.0
+_EXPANSION = 5
+"""How many times larger than in the event log, where they are compressed, rows may be in the base snapshot."""
+
+
+class SpaceRecovery:
+    """Frees space on one member's disk.
+
+    Args:
+        base: Directory of the base snapshot.
+    """
+
+    def __init__(self, disk: DiskSpace, view: StorageView, base: Path) -> None:
+        self._disk = disk
+        self._view = view
+        self._base = base
+        self._shared_position = 0
+        self._is_shared = any(each.st_nlink > 1 for each in _files(base))
+        self._compacted_horizon = -1
+
+    @property
+    def _table_bytes(self) -> int:
+        return self._view.rocksdb_property("rocksdb.live-sst-files-size") + self._view.memtable_bytes
+
+    async def covers(self, position: int, event_bytes: int) -> bool:
+        """Share the base snapshot if there is no room to apply events to it. Return True if it now has `position`.
+
+        The caller must hold the base snapshot's lock.
+
+        Args:
+            event_bytes: The size of the events up to `position`.
+
+        Raises:
+            BorealError, OSError: The storage view is damaged, or the links cannot be created.
+        """
+        if position <= self._shared_position:
+            return self._base.exists()
+        self._disk.measure()
+        growth_bytes = min(_EXPANSION * event_bytes, 2 * self._table_bytes)  # a compaction needs room for its output
+        if self._disk.room_bytes - growth_bytes < self._disk.reserve_bytes // 2:
+            await self._share()
+        return position <= self._shared_position
+
+    async def _share(self) -> None:
+        if not self._is_shared:
+            logger.warning("disk space is short, so the base snapshot will share the files of the storage view")
+            await read_all(self._view, pause_seconds=0)  # this is the last chance to rebuild it from elsewhere
+        position = self._view.frontier.position
+        await share(self._base, self._view)
+        self._shared_position, self._is_shared = position, True
+
+    async def compact(self) -> None:
+        """Have RocksDB free the space of deleted keys whenever the disk is tight, until canceled."""
+        while True:
+            await asyncio.sleep(CHECK_SECONDS)
+            view, disk = self._view, self._disk
+            # RocksDB accepts no further write after a flush has failed.
+            if disk.is_tight and view.horizon != self._compacted_horizon and disk.free_bytes > 2 * view.memtable_bytes:
+                self._compacted_horizon = view.horizon
+                await view.flush_async()
+                await view.reclaim_space()
+
+    async def tend_base(self, lock: Callable[[], AbstractAsyncContextManager[object]]) -> None:
+        """Share the base snapshot whenever the disk is tight, and copy it when there is room again, until canceled.
+
+        Raises:
+            CorruptData: The storage view is damaged.
+        """
+        disk = self._disk
+        while True:
+            await asyncio.sleep(CHECK_SECONDS)
+            try:
+                if disk.is_tight and disk.free_bytes > 2 * self._view.memtable_bytes:
+                    # Files that the storage view has replaced count too.
+                    if sum(each.st_size for each in _files(self._base) if each.st_nlink == 1) > disk.reserve_bytes // 8:
+                        async with lock():
+                            await self._share()
+                elif self._is_shared and disk.room_bytes > 2 * self._table_bytes + disk.reserve_bytes:
+                    async with lock():
+                        await rebuild(self._base, self._view)
+                    self._is_shared, self._shared_position = False, 0
+                    logger.info("the base snapshot has files of its own again")
+            except CorruptData:
+                raise
+            except (BorealError, OSError) as error:
+                logger.error("could not replace the base snapshot: %s", error)
+                await asyncio.sleep(RETRY_SECONDS)
+
+
+def _files(directory: Path) -> list[os.stat_result]:
+    """Return the status of a RocksDB database's table files, or nothing if it is missing or has just changed."""
+    try:
+        return [path.stat() for path in directory.glob("*.sst")]
+    except FileNotFoundError:
+        return []

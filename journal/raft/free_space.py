@@ -1,0 +1,103 @@
+"""Tracks each member's free disk space, so that writes stop before the disks are really full.
+
+A member's *room* is its free space beyond its reserve. Members report it in their `ClockAnswer` messages.
+
+| members without room           | what happens                                                                       |
+| ------------------------------ | ---------------------------------------------------------------------------------- |
+| the leader                     | It transfers the leadership to a full member that has room.                        |
+| a minority, or a non-voter     | Writes go on. The member follows until half of its reserve is used, then *pauses*. |
+| so many that no quorum is left | The leader refuses proposals that add data (`journal.proposals.queue`).            |
+
+A paused member drops Raft messages and fetches no events, as in a network partition, but still reports its room.
+
+Hot path: the leader subtracts each entry from `left_bytes`, and measures nothing until that is used up.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection
+from typing import NamedTuple
+
+from journal.raft.disks import FRESH_SECONDS
+
+UNLIMITED = 1 << 62
+"""The room of a member that does not measure it: in a simulation, or of an earlier release."""
+COPIES = 3
+"""How often a member stores the bytes of an entry: in the Raft log, the event log and the storage view."""
+
+
+class _Report(NamedTuple):
+    room_bytes: int
+    spent_bytes: int
+    at: float
+
+
+class FreeSpace:
+    """The room of all members, as known to one member.
+
+    Attributes:
+        measure: Returns this member's room in bytes, which is negative while it uses its reserve.
+        reserve_bytes: The size of this member's reserve.
+        voters: Returns the names of the voting members.
+        left_bytes: How much more a quorum can store, as of the last `refresh`, less what was ordered since.
+    """
+
+    def __init__(self, own: str, monotonic: Callable[[], float]) -> None:
+        self._own = own
+        self._monotonic = monotonic
+        self._reports: dict[str, _Report] = {}
+        self._spent_bytes = 0
+        self.measure: Callable[[], int] = lambda: UNLIMITED
+        self.voters: Callable[[], Collection[str]] = lambda: (own,)
+        self.reserve_bytes = 0
+        self.left_bytes = self._granted_bytes = self._own_bytes = self._quorum_bytes = UNLIMITED
+        self._knows_quorum = False
+
+    def record(self, name: str, room_bytes: int) -> None:
+        """Record the room that a member reported."""
+        self._reports[name] = _Report(room_bytes, self._spent(), self._monotonic())
+
+    def _spent(self) -> int:
+        return self._spent_bytes + self._granted_bytes - self.left_bytes
+
+    def room_bytes(self, name: str) -> int | None:
+        """Return a member's room, less what this node has ordered since its report. None if it has not reported."""
+        if name == self._own:
+            return self._own_bytes
+        report = self._reports.get(name)
+        if report is None or self._monotonic() - report.at > FRESH_SECONDS:
+            return None
+        return report.room_bytes - (self._spent() - report.spent_bytes)
+
+    def is_full(self, name: str) -> bool:
+        """Check whether a member is known to have no room."""
+        room = self.room_bytes(name)
+        return room is not None and room <= 0
+
+    def refresh(self, *, leads: bool) -> None:
+        """Measure this member's room, and recompute `left_bytes`."""
+        self._own_bytes = self.measure()
+        voters = self.voters()
+        rooms = sorted((room for room in map(self.room_bytes, voters) if room is not None), reverse=True)
+        quorum = rooms[: len(voters) // 2 + 1]
+        self._knows_quorum = len(quorum) > len(voters) // 2
+        self._quorum_bytes = min(quorum, default=UNLIMITED)
+        # A leader cannot pause, so it stops where another member would.
+        left = min(self._quorum_bytes, self._own_bytes + self.reserve_bytes // 2 if leads else UNLIMITED)
+        self._spent_bytes = self._spent()
+        self.left_bytes = self._granted_bytes = left
+
+    @property
+    def refuses_writes(self) -> bool:
+        """Check whether the last `refresh` found too little room for proposals that add data."""
+        return self._granted_bytes <= 0
+
+    @property
+    def allows_deletes(self) -> bool:
+        """Check whether there is room for deleting rows, which takes space before it frees any."""
+        return min(self.left_bytes, self._own_bytes) > -self.reserve_bytes // 2
+
+    @property
+    def must_pause(self) -> bool:
+        """Check whether this member has used half of its reserve, and the others may go on writing without it."""
+        return self._own_bytes < -self.reserve_bytes // 2 and not (self._knows_quorum and self._quorum_bytes <= 0)
