@@ -182,6 +182,10 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
         superuser_reserved_connections: How many of `connections_max` are reserved for superusers.
         authentication_seconds: Time limit for a client to complete authentication. Corresponds to PostgreSQL's
             authentication_timeout.
+        memory_bytes: Maximum memory of the node with its forked workers, at least 256 MiB. 0 means 80 % of the host's
+            memory or of the control group's limit. Below 2 GiB, the defaults of `cache_bytes`, `copy_bytes_max`,
+            `temporary_bytes_max` and `transaction_memory_bytes` shrink in proportion. At the limit, the largest
+            statements and sessions fail with 53200 (see docs/guides/monitor.md).
         cache_bytes: Memory for caching recently read file blocks, rows and columns.
         copies_max: Maximum number of forked worker processes, each of which runs one long or expensive statement on its
             own core. Further statements wait, or run in time slices in the main process. With 0, all statements run in
@@ -290,6 +294,7 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     connections_max: Positive = 1000
     superuser_reserved_connections: Annotated[int, Meta(ge=0)] = 3
     authentication_seconds: Annotated[int, Meta(ge=1, le=600)] = 60
+    memory_bytes: Annotated[int, Meta(ge=0)] = 0
     cache_bytes: Annotated[int, Meta(ge=1 << 20, le=1 << 40)] = 256 << 20
     copies_max: Annotated[int, Meta(ge=0, le=1000)] = 8
     copy_bytes_max: Annotated[int, Meta(ge=16 << 20)] = 1 << 30

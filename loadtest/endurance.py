@@ -133,9 +133,9 @@ class Load:
                     return
 
 
-def run(minutes: float, cache_mib: int, samples: Path) -> None:
+def run(minutes: float, memory_mib: int, samples: Path) -> None:
     """Start a node and a backup, run the load, and append one line of JSON to `samples` every minute."""
-    settings = {"CACHE_BYTES": cache_mib << 20, "RETENTION_HOURS": 0.25, "JOURNAL_RETENTION_HOURS": 0.33}
+    settings = {"MEMORY_BYTES": memory_mib << 20, "RETENTION_HOURS": 0.25, "JOURNAL_RETENTION_HOURS": 0.33}
     environment = {f"BOREAL_{name}": str(value) for name, value in settings.items()}
     with tempfile.TemporaryDirectory(prefix="boreal-endurance-") as directory:
         data = Path(directory) / "data"
@@ -221,13 +221,13 @@ def main() -> None:
     commands = parser.add_subparsers(dest="command", required=True)
     running, reporting = commands.add_parser("run"), commands.add_parser("report")
     running.add_argument("--minutes", type=float, default=120)
-    running.add_argument("--cache-mib", type=int, default=128, help="the node's cache_bytes")
+    running.add_argument("--memory-mib", type=int, default=512, help="the node's memory_bytes")
     running.add_argument("--samples", type=Path, default=Path("samples.jsonl"))
     reporting.add_argument("samples", type=Path)
     reporting.add_argument("--chart", type=Path)
     options = parser.parse_args()
     if options.command == "run":
-        run(options.minutes, options.cache_mib, options.samples)
+        run(options.minutes, options.memory_mib, options.samples)
     samples = [json.loads(line) for line in options.samples.read_text().splitlines()]
     if len(samples) < 4:
         raise SystemExit("a report needs at least four minutes of samples")

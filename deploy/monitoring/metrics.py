@@ -66,11 +66,25 @@ class JournalPart(Protocol):
         """Return the views of a storage node's replicas, or None on any other node."""
 
 
+class Memory(Protocol):
+    """What metrics read of `deploy.node.memory.MemoryGuard`."""
+
+    limit_bytes: int
+    ended_count: int
+
+    def used_bytes(self) -> int:
+        """Return the memory of the node and its forked workers."""
+
+
 class Node(Protocol):
     """The parts of a node that metrics read."""
 
     config: Config
     loop_waiting: LoopLagMonitor
+
+    @property
+    def memory(self) -> Memory:
+        """Return the guard of `memory_bytes`."""
 
     @property
     def journal(self) -> JournalPart:
@@ -567,6 +581,19 @@ METRICS: tuple[Metric, ...] = (
         "gauge",
         "Sessions whose statement is delayed because their role has exceeded `boreal.dpu_per_minute`.",
         _served(lambda gateway: sum(client.throttle.is_waiting for client in clients_of(gateway))),
+    ),
+    Metric(
+        "boreal_memory_used_bytes",
+        "gauge",
+        "Memory of the node and its forked workers, without mapped files.",
+        lambda node: node.memory.used_bytes(),
+    ),
+    Metric("boreal_memory_limit_bytes", "gauge", "The limit `memory_bytes`.", lambda node: node.memory.limit_bytes),
+    Metric(
+        "boreal_memory_victims",
+        "counter",
+        "Statements and sessions that were ended because the node exceeded `memory_bytes`.",
+        lambda node: node.memory.ended_count,
     ),
     Metric("process_resident_memory_bytes", "gauge", "Resident memory.", lambda node: resident_bytes()),
     Metric("process_cpu_seconds", "counter", "Total user and system CPU time.", _cpu_seconds),

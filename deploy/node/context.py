@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Any
 
 from deploy.config import Config, ConfigError
+from deploy.node.memory import MemoryGuard
 from journal.environment import Environment
 
 HOUR_US = 3_600_000_000
@@ -38,6 +39,7 @@ class NodeContext:
         self.hosted_as = hosted_as
         self.directory = Path(config.data_directory)
         self.retention_us = round(config.retention_hours * HOUR_US)
+        self.memory = MemoryGuard(config.memory_bytes)
         self.closing = contextlib.AsyncExitStack()
         self.peer_tls: tuple[ssl.SSLContext, ssl.SSLContext] | tuple[None, None] = (None, None)
 

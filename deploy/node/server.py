@@ -26,7 +26,6 @@ import asyncio
 import contextlib
 import dataclasses
 import logging
-import os
 import shutil
 import socket
 import ssl
@@ -67,6 +66,7 @@ from deploy.node.context import NodeContext, load_module, naming
 from deploy.node.exit_status import EXIT_AGAIN, EXIT_VIEW, exit_status
 from deploy.node.journal_part import JournalPart
 from deploy.node.member import Member
+from deploy.node.memory import with_memory_shares
 from deploy.node.process import encryption_problems
 from deploy.sandbox.faults import Faults, FaultyNetwork, SkewedClock
 from deploy.sandbox.faulty_disk import FaultyDisk, FaultySynchronizer
@@ -110,7 +110,7 @@ class Node:
     journal: JournalPart
 
     def __init__(self, config: Config, environment: Environment | None = None, *, hosted_as: int = 0) -> None:
-        self.config = config
+        self.config = config = with_memory_shares(config)
         self._faults = Faults(Path(config.faults_file), config.peers) if config.faults_file else None
         self._context = NodeContext(config, environment or _environment(config, self._faults), self._fail, hosted_as)
         self.stopped = asyncio.Event()
@@ -119,6 +119,7 @@ class Node:
         self.http_port = 0
         self.http: NodeHttpServer | None = None
         self.loop_waiting = LoopLagMonitor()
+        self.memory = self._context.memory
         self._is_serving = False
         self._draining = False
         self._began = time.monotonic()
@@ -182,11 +183,6 @@ class Node:
         began = time.perf_counter()
         access = load_access(config)
         journal_of, sql_of = _import_parts(config)
-        memory_bytes = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")
-        if config.cache_bytes > memory_bytes:  # RocksDB allocates the cache's hash table up front
-            raise ConfigError(
-                f"cache_bytes {config.cache_bytes} is more than this host's memory of {memory_bytes} bytes"
-            )
         directory.mkdir(0o700, parents=True, exist_ok=True)
         self._closing.enter_context(lock(directory))
         refuse_unfinished(directory)
@@ -229,6 +225,7 @@ class Node:
         self._is_serving = True
         if config.local_ca_directory is not None:
             context.spawn(self._renew_certificates())
+        context.spawn(self.memory.run())
         self.loop_waiting.start()
         self._closing.callback(self.loop_waiting.stop)
         logger.info("%s, listening after %.2f s", timings, time.perf_counter() - began)
@@ -408,6 +405,7 @@ class Node:
                 part.describe(status)
         status.waiting_for = status.waiting_for or (self.waiting_for if self.has_joined else "")
         status.problems = [*encryption_problems(config), *problems_of(status, certificate_expiry_times(config), backup)]
+        status.problems += self.memory.problems()
         return status
 
     async def _diagnostic_state(self) -> Picture:

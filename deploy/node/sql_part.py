@@ -26,6 +26,7 @@ from deploy.node.auth_config import read_mappings, read_rules
 from deploy.node.context import load_module, naming
 from deploy.node.file_limits import clients_max, descriptor_limit, pending_connections_max
 from deploy.node.journal_part import JournalPart
+from deploy.node.memory import PLAN_SHARE
 from deploy.node.socket_activation import end_when_idle, passed_socket, unix_socket_path
 from deploy.node.usage_saver import UsageSaver
 from frontend.access.memberships import LoggedIn
@@ -34,11 +35,13 @@ from frontend.evaluation.strong_reads import StrongReads
 from frontend.gateway.auto_analyze import AutoAnalyze, Cluster
 from frontend.gateway.node_leases import LeaseExpiry, has_expired_leases
 from frontend.gateway.node_state import Gateway, History, Journal
+from frontend.gateway.plan_cache import PLAN_BYTES_MAX
 from frontend.gateway.region import ANSWER_SECONDS_MAX, Region
 from frontend.offload.watchdog import Watchdog
 from frontend.offload.worker_pool import WorkerPool
 from frontend.session.protocol.deadlocks import end_deadlocks, serve_lock_waits
 from frontend.session.protocol.dropped_databases import end_sessions_of_dropped_databases
+from frontend.session.protocol.memory_pressure import end_largest
 from frontend.session.protocol.startup import open_session
 from frontend.session.state.client import clients_of
 from frontend.session.state.clock import postgres_now
@@ -180,6 +183,7 @@ class SqlPart(ABC):
             transaction_bytes_max=overflow.memory_bytes_max,
             overflow=overflow,
             temporary_bytes_max=config.temporary_bytes_max,
+            plan_bytes_max=min(PLAN_BYTES_MAX, config.memory_bytes // PLAN_SHARE),
             temporary_directory=temporary_directory,
             usage_directory=directory / "usage" if config.is_member else None,  # a leased number's are in the journal
             statistics_directory=directory / "statistics",
@@ -206,6 +210,8 @@ class SqlPart(ABC):
             profile=profile,
             region=backend.region,
         )
+        self.context.memory.worker_ids = lambda: [worker.pid for worker in gateway.workers.running]
+        self.context.memory.relieve = partial(end_largest, gateway)
         serve_activity(gateway)
         serve_lock_views(gateway)
         serve_lock_waits(gateway)

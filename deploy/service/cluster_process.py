@@ -13,7 +13,6 @@ import contextlib
 import logging
 import math
 import os
-import re
 import signal
 import socket
 import time
@@ -25,6 +24,7 @@ import uvloop
 
 from deploy.data_directory import lock, wait_until_free
 from deploy.keys.fscrypt import remove_key
+from deploy.node.memory import private_bytes
 from deploy.node.process import prepare_process, tune_garbage_collection, unlock_data
 from deploy.node.server import Node
 from deploy.service.channel import (
@@ -166,8 +166,8 @@ class _ClusterProcess:
         assert self._node.gateway is not None
         workers = self._node.gateway.workers.running
         # Pages that are shared with a worker are private to neither process, so the earlier figure remains valid.
-        self._own_bytes = max(_private_bytes(os.getpid()), self._own_bytes if workers else 0)
-        return self._own_bytes + sum(_private_bytes(worker.pid) for worker in workers)
+        self._own_bytes = max(private_bytes(os.getpid()), self._own_bytes if workers else 0)
+        return self._own_bytes + sum(private_bytes(worker.pid) for worker in workers)
 
     def _sleep_at(self) -> float | None:
         listener = self._listener
@@ -212,11 +212,3 @@ class _ClusterProcess:
                 case Sleep():
                     self._asked = message
                     self._changed.set()
-
-
-def _private_bytes(pid: int) -> int:
-    try:
-        found = re.search(r"Private_Dirty: +(\d+) kB", Path(f"/proc/{pid}/smaps_rollup").read_text())
-    except (FileNotFoundError, ProcessLookupError, PermissionError):  # a worker that has exited
-        return 0
-    return int(found[1]) << 10 if found else 0

@@ -37,6 +37,7 @@ CLUSTER_TUNABLE = (
     "kms_check_seconds",
     "kms_grace_seconds",
     "log_lock_waits",
+    "memory_bytes",
     "optimizations_off",
     "slice_ms_max",
     "slot_bytes_max",

@@ -29,7 +29,17 @@ from frontend.gateway.database_usage import DatabaseUsage
 from frontend.gateway.index_builds import IndexBuilds
 from frontend.gateway.node_leases import has_left
 from frontend.gateway.notifications import Notifications
-from frontend.gateway.plan_cache import NO_ARGUMENTS, PLANS_MAX, Arguments, BoundedCache, LiftedPlan, PlannedStatement
+from frontend.gateway.plan_cache import (
+    NO_ARGUMENTS,
+    PLAN_BYTES_MAX,
+    PLANS_MAX,
+    Arguments,
+    BoundedCache,
+    LiftedPlan,
+    PlannedStatement,
+    plan_bytes,
+    text_bytes,
+)
 from frontend.gateway.plan_variants import plan_statement
 from frontend.gateway.region import Region
 from frontend.gateway.region_locks import RegionLocks
@@ -258,6 +268,7 @@ class Gateway:
         workers: The pool of forked workers for long or expensive statements. None: never offload.
         facts: Parameters determined by the node's settings, keyed by lowercase name and formatted as by SHOW.
         stream: The journal tail that serves change streams. None: change streams are unavailable.
+        plan_bytes_max: Limit on the estimated memory of cached syntax trees and plans.
         cluster: The cluster name, from which the system identifier is derived.
         is_alone: Whether no other node shares this journal, or will before this node restarts.
         profile: The initial parameter values of sessions, and whether DSQL's rules apply.
@@ -288,6 +299,7 @@ class Gateway:
         workers: WorkerPool | None = None,
         facts: Mapping[str, str] = MappingProxyType({}),
         stream: JournalTailer | None = None,
+        plan_bytes_max: int = PLAN_BYTES_MAX,
         cluster: str = "",
         is_alone: bool = True,
         profile: Profile = PROFILES["postgres"],
@@ -317,9 +329,9 @@ class Gateway:
         self.counts: dict[int, DatabaseCounts] = {}
         self.workers = workers or WorkerPool()
         self.watchdog: Watchdog | None = None
-        self.plans: BoundedCache[Any, LiftedPlan] = BoundedCache(PLANS_MAX)
-        self.prepared_plans: BoundedCache[Any, PlannedStatement] = BoundedCache(PLANS_MAX)
-        self.parsed: BoundedCache[str, list[Parsed]] = BoundedCache(PLANS_MAX)
+        self.plans: BoundedCache[Any, LiftedPlan] = BoundedCache(PLANS_MAX, plan_bytes_max * 2 // 5)
+        self.prepared_plans: BoundedCache[Any, PlannedStatement] = BoundedCache(PLANS_MAX, plan_bytes_max * 2 // 5)
+        self.parsed: BoundedCache[str, list[Parsed]] = BoundedCache(PLANS_MAX, plan_bytes_max // 5)
         self.identifiers = IdentifierAllocator(node_id)
         self.statistics = Statistics(view, self.temporary, statistics_directory)
         self.sequences = SequenceAllocator(self, monotonic)
@@ -368,7 +380,7 @@ class Gateway:
         if found is None:
             found = parse(sql)
             if len(sql) <= PARSED_TEXT_MAX:
-                self.parsed.put(sql, found)
+                self.parsed.put(sql, found, text_bytes(sql))
         return found
 
     def scope(
@@ -424,7 +436,7 @@ class Gateway:
         if found is None:
             found = self._plan(context, node, parameter_types, lifted=False)
             if not found.bound.depends_on_bind_time and ENABLED.plan_cache:
-                self.prepared_plans.put(key, found)
+                self.prepared_plans.put(key, found, plan_bytes(found, sql))
         return found
 
     def plan_text(
@@ -493,8 +505,8 @@ class Gateway:
         if planned.bound.depends_on_bind_time or not ENABLED.plan_cache:
             return lifted
         if lifted.fixed:
-            self.plans.put((key, scope, lifted.fixed_values(literals)), lifted)
-        self.plans.put((key, scope), lifted)
+            self.plans.put((key, scope, lifted.fixed_values(literals)), lifted, plan_bytes(planned, text))
+        self.plans.put((key, scope), lifted, plan_bytes(planned, text))
         return lifted
 
     def _plan(
@@ -586,7 +598,7 @@ class Gateway:
             ):
                 return None  # '5' as INTERVAL DAY is five days, but parameter input ignores the typmod
             if not found.bound.depends_on_bind_time:
-                self.prepared_plans.put(key, found)
+                self.prepared_plans.put(key, found, plan_bytes(found, values.template))
         return found
 
     def plan_stored(self, context: PlanningContext, node: ast.Statement) -> PlannedStatement:

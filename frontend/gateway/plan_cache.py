@@ -33,6 +33,8 @@ if TYPE_CHECKING:
     from frontend.sql.plan.logical import BoundStatement, Column, Plan
 
 PLANS_MAX = 2000
+PLAN_BYTES_MAX = 64 << 20
+"""The estimated memory of the node's cached syntax trees and plans together."""
 TRIES = 3
 SKIPS_MAX = 63
 """Number of regular executions after which a plan that has used up its optimistic attempts gets another one."""
@@ -258,23 +260,47 @@ Value = TypeVar("Value")
 
 
 class BoundedCache(Generic[Key, Value]):
-    """A cache that evicts its oldest half when full, so that a lookup costs no more than a dict lookup."""
+    """A cache that evicts its oldest half when full, so that a lookup costs no more than a dict lookup.
 
-    __slots__ = ("entries", "entries_max", "get")
+    Args:
+        bytes_max: Limit on the sum of the sizes that are given to `put`.
+    """
 
-    def __init__(self, entries_max: int) -> None:
+    __slots__ = ("_bytes", "_sizes", "bytes_max", "entries", "entries_max", "get")
+
+    def __init__(self, entries_max: int, bytes_max: int = 0) -> None:
         self.entries: dict[Key, Value] = {}
         self.entries_max = entries_max
+        self.bytes_max = bytes_max
         self.get = self.entries.get
+        self._sizes: dict[Key, int] = {}
+        self._bytes = 0
 
-    def put(self, key: Key, value: Value) -> None:
-        """Store an entry, first evicting the oldest half if the cache is full."""
-        entries = self.entries
-        if len(entries) >= self.entries_max:
-            for old in list(entries)[: self.entries_max // 2]:
+    def put(self, key: Key, value: Value, size_bytes: int = 0) -> None:
+        """Store an entry, first evicting the oldest half until there is room. An entry may exceed `bytes_max` alone."""
+        entries, sizes = self.entries, self._sizes
+        while entries and (len(entries) >= self.entries_max or self._bytes + size_bytes > self.bytes_max):
+            for old in list(entries)[: len(entries) // 2 or 1]:
                 entries.pop(old, None)  # another session's planning may have been preempted in this loop
+                sizes.pop(old, None)
+            self._bytes = sum(sizes.values())
         entries[key] = value
+        if size_bytes:
+            self._bytes += size_bytes - sizes.get(key, 0)
+            sizes[key] = size_bytes
 
     def clear(self) -> None:
         """Remove all entries."""
         self.entries.clear()
+        self._sizes.clear()
+        self._bytes = 0
+
+
+def text_bytes(sql: str) -> int:
+    """Estimate the memory of a statement's syntax tree, or of its bound form."""
+    return 1000 + 30 * len(sql)
+
+
+def plan_bytes(planned: PlannedStatement, sql: str) -> int:
+    """Estimate the memory of a plan, without its variants."""
+    return 3000 + text_bytes(sql) + 5 * len(planned.compiled.source)

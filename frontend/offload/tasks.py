@@ -259,6 +259,11 @@ class TaskRunner:
         if self._parked and self._writing:
             self.wake()
 
+    @property
+    def is_working(self) -> bool:
+        """Check whether a task has begun and waits only for its next time slice."""
+        return self._task is not None and not self._parked
+
     def interrupt(self, error: SqlError) -> None:
         """Raise `error` inside the task at its next yield, unless the task has already proposed a commit."""
         if self._task is None or self.uninterruptible:

@@ -123,6 +123,11 @@ class ExecutionState:
         self._kept[slot] = _NOTHING if is_full else (count, used)
         return is_full
 
+    @property
+    def kept_bytes(self) -> int:
+        """Return the estimated memory of the collections that have not spilled."""
+        return sum(used for _, used in self._kept.values())
+
     def forget_memory(self) -> None:
         """Reset the memory accounting for a new execution."""
         self._kept.clear()
