@@ -59,7 +59,7 @@ def with_memory_shares(config: Config) -> Config:
         if getattr(config, name) == getattr(defaults, name)
     }
     config = msgspec.structs.replace(config, memory_bytes=limit_bytes, **lowered)
-    # RocksDB allocates the cache's hash table up front, so a huge cache would fail at once.
+    # RocksDB allocates the cache's hash table up front, so a huge cache would fail immediately.
     if config.cache_bytes > (allowed_bytes := min(limit_bytes, host_memory_bytes())):
         raise ConfigError(
             f"cache_bytes {config.cache_bytes} is more than the {allowed_bytes} bytes that memory_bytes and this "
