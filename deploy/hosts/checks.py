@@ -97,7 +97,8 @@ def check_host(node: Config, facts: Facts, package: Package | None, clock_ahead_
     found = [*(_programs(facts, package) if package else ()), *_names(node, facts), *_encryption(node, facts)]
     found += [Finding(f"cannot listen on {address}: {reason}") for address, reason in facts.taken.items() if reason]
     if facts.disk_free_bytes < DISK_BYTES_MIN:
-        found.append(Finding(f"only {facts.disk_free_bytes >> 20} MB are free in {node.data_directory}"))
+        text = f"only {facts.disk_free_bytes >> 20} MB are free in {node.data_directory}"
+        found.append(Finding(text, stops=not facts.has_data))  # a node may need new settings to free space
     if facts.memory_bytes < MEMORY_BYTES_MIN and node.roles != ("journal",):
         found.append(
             Finding(f"only {facts.memory_bytes >> 20} MB of memory, which is low for a {node.kind}", stops=False)

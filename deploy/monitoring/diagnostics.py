@@ -67,8 +67,9 @@ def problems_of(
             )
     if backup is not None and backup.is_overdue(time.time()):
         yield (
-            f"The last backup, to {backup.target}, is {duration_text(time.time() - backup.at)} old. Check that `boreal backup` "
-            "is still running. If backups now run on another node, remove backup.json from the data directory."
+            f"The last backup, to {backup.target}, is {duration_text(time.time() - backup.at)} old. Check that "
+            "`boreal backup` is still running. If backups now run on another node, remove backup.json from the data "
+            "directory."
         )
     for setting, ends_at in certificates.items():
         days = (ends_at - time.time()) / DAY_SECONDS
