@@ -33,6 +33,7 @@ nav:
       - docs/guides/encryption.md
       - docs/guides/iam.md
       - docs/guides/monitor.md
+      - docs/guides/disk-space.md
       - docs/guides/usage.md
       - docs/guides/backups.md
       - docs/guides/upgrade.md

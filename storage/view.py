@@ -635,6 +635,11 @@ class StorageView:
         """Return the commit timestamp (µs) before which a snapshot may miss garbage-collected versions."""
         return self._garbage.horizon
 
+    @property
+    def dropped_count(self) -> int:
+        """Return how many dropped tables and indexes `collect` has deleted since the storage view was opened."""
+        return self._garbage.dropped_count
+
     def archive(self, limit: int, keys_max: int = 200) -> bool:
         """Move some superseded row versions to a separate key range, so that current reads need not step over them.
 
@@ -698,7 +703,7 @@ class StorageView:
         yield from trim_queue(database, bounds)
 
     async def reclaim_space(self) -> None:
-        """Make RocksDB's background threads free the space of the keys that `trim` has deleted. Call it after a flush.
+        """Make RocksDB's background threads free the space of deleted keys, as after `trim`. Call it after a flush.
 
         RocksDB does so by itself only for tens of megabytes or more, and rocksdict's manual compaction would block. A
         short time to live makes RocksDB compact every file down to the last level instead.

@@ -41,11 +41,19 @@ class SpaceRecovery:
         self._base = base
         self._shared_position = 0
         self._is_shared = any(each.st_nlink > 1 for each in _files(base))
-        self._compacted_horizon = -1
 
     @property
     def _table_bytes(self) -> int:
         return self._view.rocksdb_property("rocksdb.live-sst-files-size") + self._view.memtable_bytes
+
+    @property
+    def _has_room_for_copy(self) -> bool:
+        return self._disk.room_bytes > 2 * self._table_bytes + self._disk.reserve_bytes
+
+    @property
+    def _can_flush(self) -> bool:
+        """Check whether a flush would succeed. RocksDB accepts no further write after one has failed."""
+        return self._disk.free_bytes > 2 * self._view.memtable_bytes
 
     async def covers(self, position: int, event_bytes: int) -> bool:
         """Share the base snapshot if there is no room to apply events to it. Return True if it now has `position`.
@@ -75,13 +83,17 @@ class SpaceRecovery:
         self._shared_position, self._is_shared = position, True
 
     async def compact(self) -> None:
-        """Have RocksDB free the space of deleted keys whenever the disk is tight, until canceled."""
+        """Have RocksDB free the space of deleted keys, until canceled.
+
+        That rewrites many files. It is done for old row versions only if the disk is tight, and for dropped tables only
+        if it has no room for a copy of the tables.
+        """
+        view, horizon, dropped_count = self._view, -1, 0
         while True:
             await asyncio.sleep(CHECK_SECONDS)
-            view, disk = self._view, self._disk
-            # RocksDB accepts no further write after a flush has failed.
-            if disk.is_tight and view.horizon != self._compacted_horizon and disk.free_bytes > 2 * view.memtable_bytes:
-                self._compacted_horizon = view.horizon
+            has_dropped = view.dropped_count != dropped_count and not self._has_room_for_copy
+            if (has_dropped or (self._disk.is_tight and view.horizon != horizon)) and self._can_flush:
+                horizon, dropped_count = view.horizon, view.dropped_count
                 await view.flush_async()
                 await view.reclaim_space()
 
@@ -95,16 +107,17 @@ class SpaceRecovery:
         while True:
             await asyncio.sleep(CHECK_SECONDS)
             try:
-                if disk.is_tight and disk.free_bytes > 2 * self._view.memtable_bytes:
-                    # Files that the storage view has replaced count too.
-                    if sum(each.st_size for each in _files(self._base) if each.st_nlink == 1) > disk.reserve_bytes // 8:
-                        async with lock():
-                            await self._share()
-                elif self._is_shared and disk.room_bytes > 2 * self._table_bytes + disk.reserve_bytes:
+                if self._is_shared and self._has_room_for_copy:
                     async with lock():
                         await rebuild(self._base, self._view)
                     self._is_shared, self._shared_position = False, 0
                     logger.info("the base snapshot has files of its own again")
+                elif (self._is_shared or disk.is_tight) and self._can_flush:
+                    # A shared base snapshot holds on to the files that the storage view has replaced.
+                    own_bytes = sum(each.st_size for each in _files(self._base) if each.st_nlink == 1)
+                    if own_bytes > disk.reserve_bytes // 8:
+                        async with lock():
+                            await self._share()
             except CorruptData:
                 raise
             except (BorealError, OSError) as error:

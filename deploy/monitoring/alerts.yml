@@ -9,6 +9,27 @@ groups:
           severity: critical
         annotations:
           summary: "{{ $labels.instance }} is not ready to serve clients. Run `boreal status` on it for the reason."
+      - alert: BorealDiskFull
+        expr: "boreal_disk_room_bytes == 0"
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "The disk of {{ $labels.instance }} is full. Free space as described in docs/guides/disk-space.md."
+      - alert: BorealDiskLow
+        expr: "boreal_disk_room_bytes < 0.15 * boreal_disk_size_bytes < 10737418240"
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Only {{ $value | humanize1024 }}B of disk space are left on {{ $labels.instance }}."
+      - alert: BorealDiskFills
+        expr: "boreal_disk_until_full_seconds < 21600"
+        for: 30m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The disk of {{ $labels.instance }} will be full in {{ $value | humanizeDuration }}."
       - alert: BorealDiskSlow
         expr: "boreal_disk_synchronization_seconds > 0.025"
         for: 1m

@@ -102,7 +102,8 @@ class Member(JournalPart):
         self.retention = self._retention()
         if self.view is not None:
             replica.feeds.base = self.retention
-            self.retention.recovery = SpaceRecovery(context.disk, self.view, context.directory / BASE_NAME)
+            if not context.hosted_as:  # `boreal serve` restores earlier times from the base snapshot
+                self.retention.recovery = SpaceRecovery(context.disk, self.view, context.directory / BASE_NAME)
         if config.members:
             self.probe_with(partial(replica.reads.barrier, for_client=False))
             if self.view is not None:

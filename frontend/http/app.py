@@ -2,7 +2,7 @@
 
     GET /           the web console (`frontend.http.web_console`) for browsers, otherwise the list of endpoints
     GET /health     200 while the process is running
-    GET /ready      200 if the node serves clients; 503 while it is draining or cannot reach a quorum
+    GET /ready      200 if the node serves clients; 503 while it is draining, lacks disk space or has no quorum
     GET /status     the detailed status that `boreal status` prints, as one JSON object
     GET /metrics    Prometheus text format; the metrics are listed in deploy/monitoring/metrics.py
     GET /v1/stream  the change stream (CDC), for authenticated clients; see `frontend.http.streams`

@@ -56,6 +56,7 @@ class GarbageCollector:
 
     Attributes:
         horizon: Commit timestamp (µs). Versions needed by older snapshots may have been deleted.
+        dropped_count: How many dropped tables and indexes this object has deleted.
     """
 
     def __init__(
@@ -65,6 +66,7 @@ class GarbageCollector:
         self._staged = staged
         self._row_counts = row_counts
         self._sizes = sizes
+        self.dropped_count = 0
         self._archived: bytes = database.get(version_archive.RECORD_KEY) or b""  # the last archived queue record
         stored = database.get(HORIZON_KEY)
         self.horizon: int = commit_ts if stored is None else _U64.unpack(stored)[0]
@@ -137,6 +139,7 @@ class GarbageCollector:
         self._sizes.remove(versions)  # archived versions have a reserved prefix, which has no size
         for stored, prefix in [*self._queued(DROPPED_PREFIX, horizon), *self._queued(DROPPED_INDEXES_PREFIX, horizon)]:
             done += 1
+            self.dropped_count += 1
             self._collect_dropped(prefix, batch)
             batch.delete(stored)
             removed_through = max(removed_through, version_archive.superseded_at(stored))
