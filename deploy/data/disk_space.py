@@ -124,7 +124,7 @@ class DiskSpace:
                 samples.append((now, self.room_bytes))
             most_bytes = min(self.reserve_bytes // 2, BALLAST_BYTES_MAX)
             size = min(self.data_bytes() // BALLAST_BYTES_MIN * BALLAST_BYTES_MIN, most_bytes)
-            if size > self._ballast_bytes and not self.is_full:
+            if size > self._ballast_bytes and self.free_bytes - size > self.reserve_bytes // 3:
                 await asyncio.to_thread(self._grow_ballast, size)
             await asyncio.sleep(CHECK_SECONDS)
 

@@ -80,7 +80,7 @@ class Member(JournalPart):
                 context.directory,
                 config.cache_bytes,
                 has_tables=config.has_all_tables,
-                write_buffer_bytes=context.disk.fitted(WRITE_BUFFER_BYTES),
+                write_buffer_bytes=context.disk.fitted(4 * WRITE_BUFFER_BYTES) // 4,  # a compaction rewrites many
             )
             closing.callback(following.close)
         replica = self.replica = _replica(config, context.environment, context.disk, *context.peer_tls)

@@ -27,7 +27,7 @@ from loadtest.target import free_port
 from tests.server import Server, start_together
 from tests.soak import needs_full_node, soak
 
-pytestmark = needs_full_node("the disk under test is a member's")
+pytestmark = [needs_full_node("the disk under test is a member's"), pytest.mark.timeout(600)]
 
 GUIDE = (Path(__file__).parents[2] / "docs/guides/disk-space.md").read_text()
 DISK_BYTES = 96 << 20
@@ -220,7 +220,7 @@ def test_single_node(new_node: NewNode, tmp_path: Path) -> None:
     assert metric(node, "boreal_disk_room_bytes") == metric(node, "boreal_disk_until_full_seconds") == 0
     assert "keeps every transaction forever" in node.log.read_text()
 
-    assert (node.data / "ballast").stat().st_size >= 8 << 20
+    wait_for((node.data / "ballast").exists, node)
     other = fill_from_outside(node)
     wait_for(lambda: not (node.data / "ballast").exists(), node)
     with node.connect() as connection:

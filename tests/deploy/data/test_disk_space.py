@@ -1,4 +1,4 @@
-"""The reserve, the time until a disk is full, and the return from a shared base snapshot. Method: made-up disk sizes."""
+"""The reserve, the time until a disk is full, and the shared base snapshot. Method: made-up disk sizes."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ import pytest
 from deploy.data import disk_space, space_recovery
 from deploy.data.disk_space import DiskSpace
 from deploy.data.space_recovery import SpaceRecovery
-from journal.event import Event, Provenance
+from journal.event import Event
 from storage.base_snapshot import open_base
 from storage.view import StorageView
 
@@ -42,7 +42,7 @@ def test_default_reserve(usage: SimpleNamespace, tmp_path: Path) -> None:
     assert not DiskSpace(tmp_path, 0).is_full
 
 
-async def test_time_until_full(usage: SimpleNamespace, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_time_until_full(usage: SimpleNamespace, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The disk loses 1 MB a second for two hours, of which the first is forgotten."""
     now = 0
 
@@ -58,18 +58,22 @@ async def test_time_until_full(usage: SimpleNamespace, tmp_path: Path, monkeypat
     disk = DiskSpace(tmp_path, None)
     assert disk.seconds_until_full is None
     with pytest.raises(TimeoutError):
-        await disk.run()
+        asyncio.run(disk.run())
     assert disk.seconds_until_full == 14 * 1024 - 720 - 3600
     assert not list(tmp_path.iterdir())  # a node without data has no ballast
 
 
-async def test_a_shared_base_is_copied_when_there_is_room(
+def test_a_shared_base_is_copied_when_there_is_room(
     usage: SimpleNamespace, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(space_recovery, "CHECK_SECONDS", 0.01)
+    asyncio.run(share_and_copy(usage, tmp_path))
+
+
+async def share_and_copy(usage: SimpleNamespace, tmp_path: Path) -> None:
     base, disk = tmp_path / "base", DiskSpace(tmp_path, None)
     with contextlib.closing(StorageView(tmp_path / "view")) as view:
-        view.apply([Event(1, 10, 1, Provenance(), writes=[(b"\0\0\x04\0\0\0key", b"value", 1)])])
+        view.apply([Event(1, 10, 1, (1, "", ""), [], [], 0, False, [], False, [(b"\0\0\x04\0\0\0key", b"value", 1)])])
         assert not await SpaceRecovery(disk, view, base).covers(1, MB)
         assert not base.exists()
         usage.free = GB
