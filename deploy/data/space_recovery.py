@@ -3,7 +3,7 @@
 - Retention applies old events to the base snapshot, which grows to a second copy of the tables. Here the base snapshot
   becomes a set of hard links to the storage view's files instead. It is then ahead of the start of the journal, and
   damage to a shared file affects both. It is copied as soon as there is room.
-- RocksDB rewrites the files that hold deleted keys only when it has another reason. Here it does so at once.
+- RocksDB rewrites the files that hold deleted keys only when it has another reason. Here it does so immediately.
 """
 
 from __future__ import annotations

@@ -197,7 +197,7 @@ def restart(node: Server) -> None:
 
 
 def verify(node: Server, tmp_path: Path) -> None:
-    """Verify a copy of the node's data, because verification needs space for two more copies of the tables."""
+    """Verify the data on another disk, because verification needs space for two more copies of the tables."""
     copy = Server(tmp_path / f"copy-{node.port}")
     copy.directory.mkdir()
     subprocess.run(["cp", "-a", str(node.data), str(copy.data)], check=True)

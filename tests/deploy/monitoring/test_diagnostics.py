@@ -41,6 +41,23 @@ def test_healthy_node_has_no_problems() -> None:
     assert not list(problems_of(healthy(), {"tls_certificate_file": time.time() + 60 * DAY}))
 
 
+@pytest.mark.parametrize(
+    ("room_gb", "full_in_hours", "trend_minutes", "expected"),
+    [
+        (14, 100, 60, ""),  # 97% full
+        (9, 100, 60, "9216 MB are left, which last 4 days"),
+        (200, 5, 1, ""),
+        (200, 5, 40, "which last 5 hours"),
+        (0, 0, 60, "The disk is full"),
+    ],
+)
+def test_free_space_on_a_large_disk(room_gb: int, full_in_hours: int, trend_minutes: int, expected: str) -> None:
+    node = healthy()
+    node.disk_total_bytes, node.disk_room_bytes = 500 << 30, room_gb << 30
+    node.disk_full_in_seconds, node.disk_trend_seconds = full_in_hours * 3600, trend_minutes * 60
+    assert [expected in each for each in problems_of(node, {})] == [True] * bool(expected)
+
+
 def test_each_problem_is_named() -> None:
     ill = healthy()
     ill.waiting_for = "a majority of the members"

@@ -169,6 +169,7 @@ def test_a_witness_shows_members_and_no_clients() -> None:
         gateway=None,
         journal=SimpleNamespace(view=None, placer=None, lag_seconds=None, range_views=None),
         retention=None,
+        disk=SimpleNamespace(total_bytes=100, free_bytes=20, room_bytes=-5, seconds_until_full=None),
         is_ready=True,
         config=Config(members=(MemberSetting("n1", "127.0.0.1", 1), MemberSetting("n2", "127.0.0.1", 2))),
         replica=SimpleNamespace(
@@ -185,3 +186,4 @@ def test_a_witness_shows_members_and_no_clients() -> None:
     assert (found["boreal_member_connected", ("n2",)], found["boreal_member_connected", ("n3",)]) == (1, 0)
     assert found["process_resident_memory_bytes", ()] > 0
     assert ("boreal_sessions", ()) not in found
+    assert (found["boreal_disk_room_bytes", ()], found["boreal_disk_until_full_seconds", ()]) == (0, float("inf"))
