@@ -91,10 +91,8 @@ class SpaceRecovery:
         view, horizon, dropped_count = self._view, -1, 0
         while True:
             await asyncio.sleep(CHECK_SECONDS)
-            if self._has_room_for_copy:
-                continue
             view.store.release()  # on a node without writes, its iterator would keep replaced files forever
-            has_dropped = view.dropped_count != dropped_count
+            has_dropped = view.dropped_count != dropped_count and not self._has_room_for_copy
             if (has_dropped or (self._disk.is_tight and view.horizon != horizon)) and self._can_flush:
                 horizon, dropped_count = view.horizon, view.dropped_count
                 await view.flush_async()

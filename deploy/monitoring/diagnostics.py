@@ -97,7 +97,7 @@ def _of_space(status: NodeStatus) -> Iterator[str]:
     if status.writes_refused:
         yield f"Writes are refused, because too little disk space is left. {_FREE_SPACE}"
     if room == 0 and status.disk_total_bytes:
-        yield f"The disk is full: only {status.disk_free_bytes >> 20} MB of its reserve are left. {_FREE_SPACE}"
+        yield f"The disk is full: the last {status.disk_free_bytes >> 20} MB are kept in reserve. {_FREE_SPACE}"
     elif room is not None:
         is_soon = seconds is not None and seconds < DISK_FULL_SECONDS_MIN
         is_low = room < min(DISK_FREE_MIN * status.disk_total_bytes, DISK_ROOM_BYTES_MIN)
