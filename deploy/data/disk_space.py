@@ -84,8 +84,9 @@ class DiskSpace:
         except OSError:  # the next write finds out what is wrong with the disk
             return self.room_bytes
         self.free_bytes = free + self._ballast_bytes
-        if self._ballast_bytes and free < self.reserve_bytes // 4:
-            logger.warning("only %d MB of disk space are free; deleting %s", free >> 20, self._ballast)
+        is_too_large = self._ballast_bytes > self.reserve_bytes // 2  # the setting or the node's roles have changed
+        if is_too_large or (self._ballast_bytes and free < self.reserve_bytes // 4):
+            logger.warning("%d MB of disk space are free; deleting %s", free >> 20, self._ballast)
             self._ballast.unlink(missing_ok=True)
             self._ballast_bytes = 0
         room = self.free_bytes - self.unwritten_bytes() - self.reserve_bytes

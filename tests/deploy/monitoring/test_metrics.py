@@ -169,7 +169,7 @@ def test_a_witness_shows_members_and_no_clients() -> None:
         gateway=None,
         journal=SimpleNamespace(view=None, placer=None, lag_seconds=None, range_views=None),
         retention=None,
-        memory=SimpleNamespace(used_bytes=lambda: 1, bytes_max=2),
+        memory=SimpleNamespace(used_bytes=lambda: 1, limit_bytes=2, ended_count=0),
         disk=SimpleNamespace(total_bytes=100, free_bytes=20, room_bytes=-5, seconds_until_full=None),
         is_ready=True,
         config=Config(members=(MemberSetting("n1", "127.0.0.1", 1), MemberSetting("n2", "127.0.0.1", 2))),
