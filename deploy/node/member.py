@@ -104,6 +104,9 @@ class Member(JournalPart):
             replica.feeds.base = self.retention
             if not context.hosted_as:  # `boreal serve` restores earlier times from the base snapshot
                 self.retention.recovery = SpaceRecovery(context.disk, self.view, context.directory / BASE_NAME)
+        context.disk.unwritten_bytes = partial(self._view_bytes, "rocksdb.cur-size-all-mem-tables")
+        if not context.hosted_as:  # `boreal serve` has one reserve file for all its clusters
+            context.disk.data_bytes = lambda: self._event_bytes + self._view_bytes("rocksdb.live-sst-files-size")
         if config.members:
             self.probe_with(partial(replica.reads.barrier, for_client=False))
             if self.view is not None:
@@ -162,9 +165,6 @@ class Member(JournalPart):
         if (recovery := self.retention.recovery) is not None:
             self.context.spawn(recovery.compact())
             self.context.spawn(recovery.tend_base(self.retention.pause))
-        self.context.disk.unwritten_bytes = partial(self._view_bytes, "rocksdb.cur-size-all-mem-tables")
-        if not self.context.hosted_as:  # `boreal serve` has one reserve file for all its clusters
-            self.context.disk.data_bytes = lambda: self._event_bytes + self._view_bytes("rocksdb.live-sst-files-size")
 
     @property
     def _event_bytes(self) -> int:
