@@ -8,6 +8,7 @@ import gc
 import importlib
 import ssl
 from collections.abc import Callable, Coroutine, Iterator
+from functools import cached_property
 from pathlib import Path
 from typing import Any
 
@@ -28,11 +29,8 @@ class NodeContext:
 
     Attributes:
         closing: Runs its callbacks in reverse order when the node stops, or when its start fails.
-        disk: The space on the data directory's file system, once the directory exists.
         peer_tls: The contexts for accepting and for opening connections to other nodes, or None for plain TCP.
     """
-
-    disk: DiskSpace
 
     def __init__(
         self, config: Config, environment: Environment, fail: Callable[[BaseException], None], hosted_as: int
@@ -46,6 +44,12 @@ class NodeContext:
         self.memory = MemoryGuard(config.memory_bytes)
         self.closing = contextlib.AsyncExitStack()
         self.peer_tls: tuple[ssl.SSLContext, ssl.SSLContext] | tuple[None, None] = (None, None)
+
+    @cached_property
+    def disk(self) -> DiskSpace:
+        """Return the space on the file system of the data directory, which must exist. Only members have a reserve."""
+        reserve_bytes = self.config.disk_reserve_bytes if self.config.is_member else 0
+        return DiskSpace(self.directory, None if reserve_bytes < 0 else reserve_bytes)
 
     def spawn(self, work: Coroutine[Any, Any, None]) -> None:
         """Run a task for the lifetime of the node. An exception in the task stops the node."""

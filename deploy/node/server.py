@@ -188,9 +188,7 @@ class Node:
         access = load_access(config)
         journal_of, sql_of = _import_parts(config)
         directory.mkdir(0o700, parents=True, exist_ok=True)
-        # Before the first write, which may need the space of the ballast file. Only members have a reserve.
-        reserve_bytes = config.disk_reserve_bytes if config.is_member else 0
-        context.disk = DiskSpace(directory, None if reserve_bytes < 0 else reserve_bytes)
+        context.disk.measure()  # the first write may need the space of the ballast file
         self._closing.enter_context(lock(directory))
         context.spawn(context.disk.run())
         refuse_unfinished(directory)
