@@ -108,8 +108,7 @@ async def rebuild(base: Path, view: StorageView) -> None:
         DamagedView: The copy is corrupt.
     """
     links, copy = base.with_name("base.links"), base.with_name("base.new")
-    for path in (links, copy):
-        shutil.rmtree(path, ignore_errors=True)
+    remove_unfinished(base)
     await link_files(view, links)
     await asyncio.get_running_loop().run_in_executor(None, copy_durably, links, copy)
     shutil.rmtree(links)
@@ -131,9 +130,15 @@ async def read_all(view: StorageView, pause_seconds: float) -> None:
 async def share(base: Path, view: StorageView) -> None:
     """Replace the base snapshot with hard links to the storage view's files, which take no space. Raises NodeFatal."""
     links = base.with_name("base.links")
-    shutil.rmtree(links, ignore_errors=True)
+    remove_unfinished(base)
     await link_files(view, links)
     _replace(base, links)
+
+
+def remove_unfinished(base: Path) -> None:
+    """Delete what an interrupted `rebuild` or `share` has left."""
+    for name in ("base.links", "base.new"):
+        shutil.rmtree(base.with_name(name), ignore_errors=True)
 
 
 def _replace(base: Path, copy: Path) -> None:

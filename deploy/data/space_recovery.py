@@ -17,7 +17,7 @@ from pathlib import Path
 
 from deploy.data.disk_space import DiskSpace
 from journal.errors import BorealError, CorruptData
-from storage.base_snapshot import read_all, rebuild, share
+from storage.base_snapshot import read_all, rebuild, remove_unfinished, share
 from storage.view import StorageView
 
 logger = logging.getLogger(__name__)
@@ -39,6 +39,7 @@ class SpaceRecovery:
         self._disk = disk
         self._view = view
         self._base = base
+        remove_unfinished(base)
         self._shared_position = 0
         self._is_shared = any(each.st_nlink > 1 for each in _files(base))
 
@@ -70,6 +71,8 @@ class SpaceRecovery:
             return self._base.exists()
         self._disk.measure()
         growth_bytes = min(_EXPANSION * event_bytes, 2 * self._table_bytes)  # a compaction needs room for its output
+        if not self._base.exists():
+            growth_bytes = max(growth_bytes, self._table_bytes)
         if self._disk.room_bytes - growth_bytes < self._disk.reserve_bytes // 2:
             await self._share()
         return position <= self._shared_position
@@ -123,6 +126,8 @@ class SpaceRecovery:
                 raise
             except (BorealError, OSError) as error:
                 logger.error("could not replace the base snapshot: %s", error)
+                async with lock():
+                    remove_unfinished(self._base)
                 await asyncio.sleep(RETRY_SECONDS)
 
 
