@@ -58,7 +58,7 @@ def advance(base: StorageView, events: Iterable[Event], position: int, horizon: 
 
     Args:
         events: Consecutive events that start at or before the base snapshot's position.
-        horizon: Commit timestamp (µs), at most that of the event at `position`.
+        horizon: Commit timestamp (µs), at most 1 more than that of the event at `position`.
     """
     deadline = time.monotonic() + STEP_SECONDS
     waiting: list[Event] = []

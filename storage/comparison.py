@@ -13,7 +13,8 @@ from storage.catalog.databases import Catalogs
 from storage.catalog.objects import FIRST_USER_STORAGE_ID, Index
 from storage.encoding import keys
 from storage.encoding.bounds import ALL_KEYS, Bounds
-from storage.encoding.versions import DIRECT_LOAD_SUFFIX, SENTINEL, damage, inverted
+from storage.encoding.messages import ERASED_PREFIXES, ERASURE_KEY
+from storage.encoding.versions import DIRECT_LOAD_SUFFIX, SENTINEL, damage, inverted, timestamp_of
 from storage.mvcc import version_archive
 from storage.mvcc.logical_sizes import SIZES_PREFIX, finish
 from storage.mvcc.row_counts import record_key
@@ -84,17 +85,20 @@ def differing_versions(view: StorageView, replayed: StorageView, *, limit: int =
     these are invisible, and are rewritten identically when the event is delivered again.
 
     Data that garbage collection has removed from only one storage view is not a difference: superseded versions, and
-    the key ranges of dropped tables and indexes. Neither are keys outside the bounds of one of them.
+    the key ranges of dropped tables and indexes. Neither are erased statistics and messages, or keys outside the bounds
+    of one of them.
     """
     differences: list[Difference] = []
     snapshot = min(view.frontier.commit_ts, replayed.frontier.commit_ts)
     owned = _owned_prefixes(replayed.load_catalogs(snapshot))
     shared = Bounds(max(view.bounds.low, replayed.bounds.low), min(view.bounds.high, replayed.bounds.high))
+    erased_us = max(int.from_bytes(each.store.get(ERASURE_KEY, each.snapshot) or b"") for each in (view, replayed))
     for key, ours, theirs in _merged(contents(view, snapshot, shared), contents(replayed, snapshot, shared)):
         if ours == theirs:
             continue
         is_owned = key[: keys.PREFIX_LENGTH] in owned or key[:4] < _FIRST_USER_STORAGE
-        if (ours is None or theirs is None) and not is_owned:
+        is_erased = key.startswith(ERASED_PREFIXES) and timestamp_of(key) < erased_us
+        if (ours is None or theirs is None) and (is_erased or not is_owned):
             continue
         newest = _newest(view, key, snapshot), _newest(replayed, key, snapshot)
         if newest[0] == newest[1] and (ours is None or theirs is None):

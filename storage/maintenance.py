@@ -61,7 +61,7 @@ async def maintain(
                 failed.result()
             limit = await horizon()
             # Recheck the oldest snapshot before each batch: an AS OF read may have started since the previous one.
-            while limit > 0 and view.collect(min(limit, oldest()), COLLECT_KEYS):  # noqa: ASYNC110 - a pause between slices
+            while limit > 0 and view.collect(min(limit, oldest() + 1), COLLECT_KEYS):  # noqa: ASYNC110 - a pause between slices
                 await asyncio.sleep(COLLECT_PAUSE_SECONDS)
     finally:
         failed.cancel()

@@ -31,13 +31,24 @@ from __future__ import annotations
 import asyncio
 import shutil
 import struct
+import threading
 from collections.abc import Callable, Generator, Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Any, NamedTuple
 
 import msgspec
-from rocksdict import BlockBasedOptions, Cache, DBCompressionType, Options, Rdict, WriteBatch, WriteOptions
+from rocksdict import (
+    BlockBasedOptions,
+    BottommostLevelCompaction,
+    Cache,
+    CompactOptions,
+    DBCompressionType,
+    Options,
+    Rdict,
+    WriteBatch,
+    WriteOptions,
+)
 
 from journal.errors import CorruptData
 from journal.event import Event, Write
@@ -50,6 +61,7 @@ from storage.catalog.objects import CATALOG_STORAGE_ID, CatalogObject, Index, Ta
 from storage.disk_room import DiskRoom
 from storage.encoding import keys
 from storage.encoding.bounds import ALL_KEYS, NO_KEYS, Bounds
+from storage.encoding.messages import ERASED_PREFIXES
 from storage.encoding.versions import (
     SENTINEL,
     damage,
@@ -134,6 +146,8 @@ def _options(block_cache: Cache, write_buffer_bytes: int) -> Options:
     options.set_max_background_jobs(2)
     options.set_keep_log_file_num(2)
     options.set_manifest_preallocation_size(64 << 10)  # a storage node has many views, and the default is 4 MB each
+    # A MANIFEST quotes the first and last key of every file that it has ever listed, and erasure cannot ask for a new one.
+    options.set_max_manifest_file_size(1)
     options.set_max_open_files(-1)  # a forked worker must not have to open files (see `prepare_fork`)
     options.set_paranoid_checks(True)
     options.set_level_compaction_dynamic_level_bytes(True)
@@ -208,6 +222,7 @@ class StorageView:
         self.path = path
         self.is_closed = False
         self._later = later
+        self._compaction: threading.Thread | None = None
         try:
             options = _options(block_cache or new_block_cache(cache_bytes // 2), write_buffer_bytes)
             # Without `column_families`, an existing database is opened with the options in its own options file and an
@@ -667,6 +682,26 @@ class StorageView:
             self.store.release()
         return done
 
+    def delete_quotations(self, before_us: int, keys_max: int = 1000) -> Iterator[None]:
+        """Delete the statistics, messages and notifications from before a timestamp, yielding between batches."""
+        for prefix in ERASED_PREFIXES:
+            self._write_waiting()
+            yield from self._garbage.delete_older(prefix, before_us, keys_max)
+        self.store.drop_caches()
+
+    async def compact(self) -> None:
+        """Rewrite all flushed files without their deleted keys, in RocksDB's threads. `close` interrupts it.
+
+        RocksDB does not report a failure: the old files then remain among its live files.
+        """
+        options = CompactOptions()
+        options.set_bottommost_level_compaction(BottommostLevelCompaction.force())
+        thread = threading.Thread(target=self._database.compact_range, args=(None, None, options), daemon=True)
+        self._compaction = thread
+        thread.start()
+        while thread.is_alive():  # noqa: ASYNC110 - a future would not let `close` wait for the thread
+            await asyncio.sleep(FLUSH_POLL_SECONDS)
+
     def trim(self, low: bytes, high: bytes) -> Iterator[None]:
         """Narrow the bounds to low <= key < high and delete the other keys, except for the catalog's objects.
 
@@ -699,8 +734,8 @@ class StorageView:
     async def reclaim_space(self) -> None:
         """Make RocksDB's background threads free the space of the keys that `trim` has deleted. Call it after a flush.
 
-        RocksDB does so by itself only for tens of megabytes or more, and rocksdict's manual compaction would block. A
-        short time to live makes RocksDB compact every file down to the last level instead.
+        RocksDB does so by itself only for tens of megabytes or more. A short time to live makes it compact every file
+        down to the last level.
         """
         for pause_seconds, ttl_seconds in ((2, 1), (RECLAIM_SECONDS, _DEFAULT_TTL_SECONDS)):
             await asyncio.sleep(pause_seconds)  # RocksDB compares whole seconds, and only when something changes
@@ -828,10 +863,14 @@ class StorageView:
             self.layers.close()
             self.flush()
         finally:
+            if self._compaction is not None and self._compaction.is_alive():
+                self._database.cancel_all_background(True)
+                self._compaction.join()
             try:
                 self._database.close()
             except Exception as error:  # an earlier error of a background thread
-                raise failure(self.path, error) from error
+                if not str(error).startswith("Shutdown in progress"):
+                    raise failure(self.path, error) from error
 
 
 class _UpToDate:

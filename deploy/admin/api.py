@@ -163,6 +163,49 @@ class RangeLocations(msgspec.Struct):
     ranges: list[RangeLocation]
 
 
+class ErasureOrder(msgspec.Struct, forbid_unknown_fields=True):
+    """Request to erase the history before a timestamp (µs), and for the `ErasureStatus`. 0 requests only the latter.
+
+    "now" is later than every acknowledged commit, however the members' clocks differ.
+    """
+
+    before_us: Annotated[int, msgspec.Meta(ge=0)] | Literal["now"] = 0
+    expires_slots: bool = False
+
+
+class NodeErasure(msgspec.Struct):
+    """How far one node is with the erasure.
+
+    Attributes:
+        state: `left` if the node has left the cluster without finishing, and `silent` if it has reported nothing.
+        detail: What a working node does or waits for.
+    """
+
+    name: str
+    state: Literal["finished", "working", "silent", "left"]
+    detail: str = ""
+
+
+class ErasureStatus(msgspec.Struct):
+    """Response with the state of the latest erasure.
+
+    Attributes:
+        before_us: The latest timestamp that has been requested, or 0 if none has.
+        finished_us: When the last member or storage node finished.
+        journal_begins: The first position in the journal of the member that answers.
+        slots, backups: The slots and webhooks that need older events, and the targets that members have backed up to.
+        remarks: Current data that may still have old values, one sentence each.
+    """
+
+    before_us: int
+    finished_us: int
+    journal_begins: int
+    nodes: list[NodeErasure]
+    slots: list[str]
+    backups: list[str]
+    remarks: list[str]
+
+
 class PictureOrder(msgspec.Struct, forbid_unknown_fields=True):
     """Request for the node's diagnostic state (`deploy.debug.node_state`)."""
 
@@ -212,6 +255,7 @@ class Control:
         self.position = position
         self.picture = picture
         self.placer: Placer | None = None
+        self.erasure: Callable[[ErasureOrder], Awaitable[ErasureStatus]] | None = None
         self.token = secrets.token_urlsafe(32)
         self.is_closed = False
         self._file = directory / FILE
@@ -310,6 +354,12 @@ def fetch_range_locations(directory: Path) -> RangeLocations:
     """Return the ranges according to the member running in `directory`. Raise ControlError if there is none."""
     with _post(directory, read_control_file(directory), "ranges", RangesOrder(), SECONDS_MAX) as response:
         return msgspec.json.decode(response.read(), type=RangeLocations)
+
+
+def send_erasure_request(directory: Path, order: ErasureOrder) -> ErasureStatus:
+    """Send the request to the member running in `directory`. Raise ControlError if it is rejected, or there is none."""
+    with _post(directory, read_control_file(directory), "erasure", order, SECONDS_MAX + 5) as response:
+        return msgspec.json.decode(response.read(), type=ErasureStatus)
 
 
 def fetch_node_state(directory: Path) -> bytes:

@@ -21,7 +21,9 @@ from deploy.admin.api import (
     CheckpointOrder,
     Control,
     ControlAnswer,
+    ControlError,
     DrainOrder,
+    ErasureOrder,
     LeaderOrder,
     LentCheckpoint,
     MemberOrder,
@@ -53,6 +55,7 @@ Order = TypeVar(
     RetentionOrder,
     DrainOrder,
     RangesOrder,
+    ErasureOrder,
 )
 
 
@@ -74,6 +77,7 @@ class AdminHandlers:
             web.post("/control/leader", self._leader),
             web.post("/control/checkpoint", self._checkpoint),
             web.post("/control/drain", self._drain),
+            web.post("/control/erasure", self._erasure),
             web.post("/control/position", self._position),
             web.post("/control/picture", self._picture),
             web.post("/control/ranges", self._ranges),
@@ -119,6 +123,15 @@ class AdminHandlers:
         if self._control.placer is None:
             return _answer("this node does not place ranges; run the command on a member that is not a witness")
         return _answer(await self._control.placer.set_draining(order.name, is_draining=order.is_draining))
+
+    async def _erasure(self, request: web.Request) -> web.Response:
+        order = await self._decode_request(request, ErasureOrder)
+        if self._control.erasure is None:
+            return _answer("this node cannot erase for others; run the command on a member that is not a witness")
+        try:
+            return web.Response(body=msgspec.json.encode(await self._control.erasure(order)))
+        except ControlError as error:
+            return _answer(str(error))
 
     async def _position(self, request: web.Request) -> web.Response:
         await self._decode_request(request, PositionOrder)

@@ -315,15 +315,29 @@ class BackupWriter:
             first, last = run[0].first, run[-1].last
             try:
                 place = self._places.get(first) or self._reader.boundary_before(first)
+                if place.position != first - 1 or short_hash(place.hash) != run[0].before:
+                    return  # another member started this segment at a different record boundary
+                found = next_segment(self._reader, place, through=last)
             except Removed:
                 return
-            if place.position != first - 1 or short_hash(place.hash) != run[0].before:
-                return  # another member started this segment at a different record boundary
-            found = next_segment(self._reader, place, through=last)
             if found is None or found[0].last != last:
                 return
             self._put(found[0], place, found[1])
             self._tidy()
+
+    def supersede_older_segments(self) -> list[Segment]:
+        """Return the segments that begin before the journal does, after writing their other events to new segments."""
+        self._refresh_listing()
+        place = self._reader.boundary_before(self._reader.first_position())
+        older = [segment for segment in self._listing.segments if segment.first <= place.position]
+        last = max([segment.last for segment in older], default=0)
+        while place.position < last:
+            found = next_segment(self._reader, place)
+            if found is None:
+                raise BackupError(f"the journal of {self._directory} has not reached position {last}")
+            self._put(found[0], place, found[1])
+            place = found[1]
+        return older
 
     def _tidy(self) -> None:
         """Delete segments that are contained in others, including those left by an interrupted backup."""

@@ -116,13 +116,17 @@ class JournalReader:
             CorruptData: The journal is damaged.
         """
         sequence, offset, position, commit_ts, previous, lsn = place
+        if position + 1 < self.first_position():  # its offset may be in the padding of a cut
+            raise Removed(f"position {position + 1} is not retained")
         while True:
             is_newest = not self._exists(sequence + 1)
             for record in self._records(sequence, offset, is_newest=is_newest):
                 offset = record.end
-                if record.kind == KIND_HEADER:
-                    continue
                 path = self._path(sequence)
+                if record.kind == KIND_HEADER:
+                    if not record.offset and decode_header(path, record.payload).next_position > position + 1:
+                        raise Removed(f"position {position + 1} is not retained")  # a cut has overtaken this reader
+                    continue
                 body = b""
                 count = 0
                 for own, body in bodies_of(path, record):

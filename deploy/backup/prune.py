@@ -6,9 +6,11 @@ import time
 from collections.abc import Callable
 from contextlib import closing
 from itertools import pairwise
+from pathlib import Path
 from typing import NamedTuple
 
-from deploy.backup.create import read_mark
+from deploy.admin.api import fetch_position
+from deploy.backup.create import BackupWriter, read_mark
 from deploy.backup.encryption import SUFFIX, EncryptingTarget
 from deploy.backup.listing import EVENTS, RANGES, Base, Listing, Segment, begun_ns, chain_to, group_of, read_listing
 from deploy.backup.parts import read_parts
@@ -137,14 +139,55 @@ def expire(target: EncryptingTarget, keep_us: int) -> tuple[list[Base], list[Seg
         return [], []
     bases = before[:-1]
     for base in bases:
-        items = target.items(RANGES if base.is_by_range else base.folder)
-        files = [item.name for item in items if group_of(item.name) == base.folder and item.name != base.manifest]
-        target.remove([base.manifest, *files])
+        _remove_base(target, base)
     # Keep the base snapshot's last event, so that the hash chain value before the next event is known.
     oldest = min([base.oldest for base in listing.bases[len(bases) :]])
     segments = [segment for segment in listing.segments if segment.last < oldest]
     target.remove([segment.name for segment in segments])
     return bases, segments
+
+
+def predates_erasure(target: EncryptingTarget, position: int, finished_us: int) -> bool:
+    """Check whether a backup may hold erased values.
+
+    Args:
+        position: Where the journal begins after the erasure.
+        finished_us: When the last node finished. Earlier base snapshots may have the values in any of their files.
+    """
+    listing = read_backup(target)
+    names = [base.manifest for base in listing.bases] + [item.name for item in listing.remains]
+    is_older = any(segment.first < position for segment in listing.segments)
+    return is_older or any(begun_ns(name) < finished_us * 1000 for name in names)
+
+
+def expire_erased(target: EncryptingTarget, directory: Path) -> Base:
+    """Take a base snapshot from a member that has finished an erasure, and delete what may hold erased values.
+
+    The backup is restorable wherever this is interrupted. Afterward, the new base snapshot is its earliest point.
+
+    Raises:
+        BackupError, ControlError, CorruptData: As for `BackupWriter.take_base`.
+    """
+    began_ns, writer = time.time_ns(), BackupWriter(target, directory)
+    writer.advance_to_now()
+    new = writer.take_base(writer.advance)
+    writer.advance_to(max(new.position, fetch_position(directory)))
+    segments, listing = writer.supersede_older_segments(), read_backup(target)
+    kept = [segment for segment in listing.segments if segment not in segments]
+    if not _is_complete(new, kept) or not chain_to(kept, new.position):
+        raise BackupError(f"{target} lacks the events of its new base snapshot, so nothing was deleted; try again")
+    for base in listing.bases:
+        if begun_ns(base.manifest) < began_ns:
+            _remove_base(target, base)
+    target.remove([item.name for item in listing.remains if begun_ns(item.name) < began_ns])
+    target.remove([segment.name for segment in segments])
+    return new
+
+
+def _remove_base(target: EncryptingTarget, base: Base) -> None:
+    items = target.items(RANGES if base.is_by_range else base.folder)
+    files = [item.name for item in items if group_of(item.name) == base.folder and item.name != base.manifest]
+    target.remove([base.manifest, *files])
 
 
 def _is_complete(base: Base, segments: list[Segment]) -> bool:

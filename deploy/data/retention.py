@@ -8,6 +8,10 @@ of the last few minutes, by a replication slot, or by a storage node that does n
 `RetainedEvents.held_by` names the holder. A member without tables has no rows in its base snapshot, so it removes only
 what the storage nodes have, and nothing while there are none or some range has no serving replica.
 
+Where whole segments are too coarse, on a quiet node and for an erasure (`deploy.data.erasure`), the log is *cut* at a
+time, and the Raft log is emptied too. The journal needs events by its own time, which stands still without commits, so
+this may commit an empty transaction.
+
 If updating the base snapshot fails, no events are removed. The update is retried later, and `boreal status` shows the
 error.
 """
@@ -17,19 +21,20 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
-from collections.abc import AsyncIterator, Callable, Iterable, Iterator
-from contextlib import asynccontextmanager
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, Iterator
+from contextlib import asynccontextmanager, closing
 from pathlib import Path
 from typing import NamedTuple
 
 from journal.errors import BorealError, CorruptData
 from journal.feeds.catch_up import NotReady
-from journal.log.event_log import EventLog
 from journal.log.event_segments import RetentionPoint
-from journal.runtime.compaction import LogCompactor
+from journal.runtime.replica import Replica
 from storage.base_snapshot import advance, open_base, rebuild
 from storage.encoding.bounds import ALL_KEYS
-from storage.ranges.range_map import RangeMap
+from storage.erasure import erase_view, erased_us
+from storage.ranges.range_map import DURABLE_EVENTS_MIN, RangeMap
+from storage.store import NEWEST
 from storage.view import StorageView
 
 logger = logging.getLogger(__name__)
@@ -38,6 +43,10 @@ CHECK_SECONDS = 5.0
 LENT_SECONDS = 120.0
 """How long events are kept for a member that has received the base snapshot, so that it can fetch the later ones."""
 RETRY_SECONDS = 60.0
+OVERDUE_SHARE = 0.1
+OVERDUE_US_MIN = 60_000_000
+"""The log is cut when its oldest event exceeds the age limit by this share, and by at least this time."""
+BASE_IN_USE = "a backup, `boreal verify` or another member, which is reading the base snapshot"
 LOOP_SHARE = 0.15
 """Fraction of the event loop's time that may be spent applying events to the base snapshot."""
 PAUSE_SECONDS_MAX = 0.05
@@ -69,6 +78,10 @@ class RetentionHold(NamedTuple):
     lsn: int = 1 << 63
     commit_ts: int = 1 << 63
     position: int = 1 << 63
+
+    def forbids(self, place: RetentionPoint) -> bool:
+        """Check whether the log must not start at this point."""
+        return place.lsn > self.lsn or place.commit_ts > self.commit_ts or place.position > self.position
 
 
 class RetainedEvents(NamedTuple):
@@ -111,7 +124,7 @@ def choose(
         if not is_old and not (limits.bytes_max and end - begin > limits.bytes_max):
             break
         for need in needs:
-            if place.lsn > need.lsn or place.commit_ts > need.commit_ts or place.position > need.position:
+            if need.forbids(place):
                 return chosen, need.who
         chosen, begin = place, place.lsn
     return chosen, ""
@@ -136,8 +149,6 @@ class Retention:
 
     Args:
         path: Directory of the base snapshot. A witness has neither a base snapshot nor a storage view.
-        keeper: Removes events from the journal.
-        now_us: The journal's clock.
         view: The node's storage view, or None on a witness.
         view_retention_us: How long superseded row versions are kept. 0 means forever.
         slots_lsn: Callback that returns the oldest LSN needed by a replication slot, or None if none is needed.
@@ -147,18 +158,16 @@ class Retention:
         self,
         limits: Limits,
         path: Path,
-        log: EventLog,
-        keeper: LogCompactor,
-        now_us: Callable[[], int],
+        replica: Replica,
         view: StorageView | None,
         view_retention_us: int,
         slots_lsn: Callable[[], int | None],
     ) -> None:
         self._limits = limits
         self._path = path
-        self._log = log
-        self._keeper = keeper
-        self._now_us = now_us
+        self._replica = replica
+        self._log = replica.events
+        self._keeper = replica.keeper
         self._view = view
         self._view_retention_us = view_retention_us
         self._slots_lsn = slots_lsn
@@ -166,6 +175,11 @@ class Retention:
         self._base_lock = asyncio.Lock()
         self._lent_until = 0.0
         self._oldest = (0, 0)
+        self._retry_at = 0.0
+        self._sealed = (0, 0)  # the Raft segment before which all are to be deleted, and the position at that time
+
+    def _now_us(self) -> int:
+        return self._replica.clock.present_us
 
     @property
     def kept(self) -> RetainedEvents:
@@ -190,6 +204,7 @@ class Retention:
             await asyncio.sleep(CHECK_SECONDS)
             beginning, self._held_by = self._choose()
             if beginning is None:
+                await self._cut_overdue()
                 continue
             async with self._base_lock:
                 if await self._prepare(beginning):
@@ -197,6 +212,97 @@ class Retention:
                     logger.info("the journal now begins at position %d", beginning.position + 1)
                     continue
             await asyncio.sleep(RETRY_SECONDS)
+
+    async def _cut_overdue(self) -> None:
+        """Enforce the age limit on events whose segment fills too slowly."""
+        age_us = max(self._limits.age_us, self._keeper.kept_us)
+        before_us = self._now_us() - age_us
+        try:
+            if self._limits.age_us and self._has_before(before_us - max(OVERDUE_SHARE * age_us, OVERDUE_US_MIN)):
+                self._held_by = await self._cut(before_us)
+                if not self._held_by:
+                    await self._seal_raft_log()
+            await self._compact_sealed()
+        except OSError as error:
+            self._held_by = f"a file that could not be written: {error}"
+
+    def _has_before(self, commit_ts: float) -> bool:
+        """Check whether the log may have an event from before a timestamp (µs)."""
+        return self._log.first_position <= self._log.position and self.kept.commit_ts < commit_ts
+
+    async def _cut(self, before_us: int) -> str:
+        """Remove the events from before a timestamp (µs). Return what prevents that, or "". Raises OSError."""
+        log, replica = self._log, self._replica
+        if self._base_lock.locked():
+            return BASE_IN_USE
+        if time.monotonic() < self._retry_at:
+            return self._held_by or "the base snapshot, which could not be updated"
+        async with self._base_lock:
+            if log.large_behind or replica.applier.is_suspended:
+                return "events that are still being written"
+            cut = log.cut_before(before_us)
+            if cut is None:
+                return ""
+            point = cut.point
+            if self._keeper.removable_through < point.commit_ts < self._now_us() - self._keeper.kept_us:
+                await replica.commit_nothing()
+            if self._view is not None and any(hold.position for hold in storage_holds(self._view)):
+                for _ in range(point.position + DURABLE_EVENTS_MIN - replica.frontier.position):
+                    await replica.commit_nothing()  # or the storage nodes' progress is not recorded
+            if holder := next((hold.who for hold in self._holds() if hold.forbids(point)), ""):
+                return holder
+            if not await self._prepare(point):
+                self._retry_at = time.monotonic() + RETRY_SECONDS
+                return self._held_by
+            await self._keeper.cut_events(cut)
+        logger.info("the journal now begins at position %d", point.position + 1)
+        return ""
+
+    async def _seal_raft_log(self) -> None:
+        self._sealed = await self._replica.seal_log(), self._replica.frontier.position
+
+    async def _compact_sealed(self) -> bool:
+        """Try to delete the Raft segments before the last seal, and return whether they are gone."""
+        replica, (sequence, position) = self._replica, self._sealed
+        if replica.log.first_sequence < sequence:
+            # The log always keeps an entry, and the fragments of abandoned transactions expire by the journal's time.
+            is_stale = replica.frontier.commit_ts < self._now_us() - self._keeper.kept_us
+            if is_stale or replica.frontier.position == position:
+                await replica.commit_nothing()
+            await self._keeper.compact_now()
+        return replica.log.first_sequence >= sequence
+
+    async def erase_events(self, before_us: int) -> AsyncGenerator[str, None]:
+        """Remove the events from before a timestamp (µs), and all present Raft entries. Raises OSError.
+
+        The generator yields what it is waiting for, and the caller should then pause.
+        """
+        while holder := await self._cut(before_us):
+            yield holder
+        await self._seal_raft_log()
+        while not await self._compact_sealed():
+            yield "a large transaction to end, or a quorum"
+
+    async def erase_base(self, before_us: int) -> AsyncGenerator[str, None]:
+        """Erase the base snapshot like `erase_view`, after `erase_events` and after the node's own storage view."""
+        while self._view is not None and self._path.exists():
+            if self._base_lock.locked():
+                yield BASE_IN_USE
+                continue
+            try:
+                async with self._base_lock:
+                    try:
+                        with closing(open_base(self._path, self._view.bounds)) as base:
+                            if erased_us(base) < before_us:
+                                async for holder in erase_view(base, before_us, lambda: NEWEST):
+                                    yield holder
+                    except CorruptData as error:
+                        logger.error("%s; rebuilding the base snapshot from the storage view", error)
+                        await rebuild(self._path, self._view)
+                return
+            except BorealError as error:
+                yield f"the base snapshot, which could not be updated: {error}"
+                await asyncio.sleep(RETRY_SECONDS)
 
     def set_age(self, age_us: int) -> None:
         """Change the age limit of a node that was started with one."""
@@ -244,6 +350,10 @@ class Retention:
 
     def _choose(self) -> tuple[RetentionPoint | None, str]:
         log = self._log
+        return choose(self._limits, self._now_us(), log.first_lsn, log.written_lsn, log.beginnings(), self._holds())
+
+    def _holds(self) -> list[RetentionHold]:
+        log = self._log
         needs = [
             RetentionHold("recent transactions (conflict_window_seconds)", commit_ts=self._keeper.removable_through)
         ]
@@ -254,7 +364,7 @@ class Retention:
             needs.append(RetentionHold("a replication slot", lsn=lsn))
         if time.monotonic() < self._lent_until:
             needs.append(RetentionHold("a member that is catching up from the base snapshot", lsn=log.first_lsn))
-        return choose(self._limits, self._now_us(), log.first_lsn, log.written_lsn, log.beginnings(), needs)
+        return needs
 
     async def _advance_base(self, beginning: RetentionPoint, view: StorageView) -> None:
         """Durably apply all events before `beginning` to the base snapshot.
@@ -266,7 +376,7 @@ class Retention:
         try:
             horizon = 0
             if self._view_retention_us:
-                horizon = min(beginning.commit_ts, self._now_us() - self._view_retention_us)
+                horizon = min(beginning.commit_ts + 1, self._now_us() - self._view_retention_us)
             if base.frontier.position < self._log.first_position - 1:
                 raise CorruptData(
                     f"{self._path} is at position {base.frontier.position}; the journal begins at "

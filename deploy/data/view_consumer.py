@@ -21,6 +21,7 @@ from collections.abc import Callable, Sequence
 from contextlib import closing
 from pathlib import Path
 
+from deploy.data.erasure import ERASED_NAME
 from journal.environment import Disk
 from journal.errors import BorealError, CorruptData
 from journal.event import Event
@@ -73,6 +74,7 @@ def install_received_base(disk: Disk, directory: Path, *, has_tables: bool = Tru
         "restarting the journal after position %d, using a base snapshot from another member",
         beginning.next_position - 1,
     )
+    (directory / ERASED_NAME).unlink(missing_ok=True)  # the other member may not have finished
     begin_log(disk, str(directory / "journal" / "events"), beginning)
     received, base = directory / RECEIVED_FILES_NAME, directory / BASE_NAME
     if received.exists():

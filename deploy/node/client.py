@@ -16,6 +16,8 @@ from deploy.node.journal_part import JournalPart
 from frontend.stream.retention import ask_needed_us
 from journal.configuration import Peer
 from journal.errors import BorealError
+from journal.event import Proposal, Verdict, Write
+from journal.proposals.transaction_ids import TRANSACTION_ID
 from journal.raft.listener import PeerListener
 from journal.remote.channel import Endpoint
 from journal.remote.client import JournalClient
@@ -103,6 +105,11 @@ class Client(JournalPart):
     async def needed_us(self) -> int:
         """Return the commit timestamp (µs) from which replication slots need old row versions."""
         return await ask_needed_us(self.client.call)
+
+    async def commit(self, writes: list[Write]) -> Verdict:
+        """Commit writes to system keys, as of this node's frontier. Raises ConnectionError."""
+        txid = await self.client.call(TRANSACTION_ID, 0, int)
+        return await self.client.submit(Proposal(txid, self.view.snapshot, writes))
 
     async def horizon(self) -> int:
         """Return the commit timestamp (µs) from which the view must keep history, or 0 to keep all."""

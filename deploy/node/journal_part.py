@@ -15,6 +15,8 @@ from storage.store import NEWEST
 
 if TYPE_CHECKING:
     from deploy.monitoring.status import NodeStatus
+    from journal.errors import CorruptData
+    from journal.event import Verdict, Write
     from journal.reads.barriers import ReadCallback
     from journal.remote.channel import Endpoint
     from journal.runtime.lifecycle import Lifetime
@@ -59,6 +61,23 @@ class JournalPart(ABC):
     @abstractmethod
     async def horizon(self) -> int:
         """Return the commit timestamp (µs) from which the view must keep history, or 0 to keep all."""
+
+    @abstractmethod
+    async def needed_us(self) -> int:
+        """Return the commit timestamp (µs) from which replication slots need old row versions, or 0 if unknown."""
+
+    @abstractmethod
+    async def commit(self, writes: list[Write]) -> Verdict:
+        """Commit writes to system keys, as of this node's frontier. May raise ConnectionError."""
+
+    @property
+    def name(self) -> str:
+        """Return a name that no other running node has."""
+        return self.config.name
+
+    def report_damage(self, view: StorageView, error: CorruptData) -> None:
+        """Replace a damaged view if the node can do so while it runs. Otherwise raise the error."""
+        raise error
 
     def maintain_view(self, view: StorageView) -> None:
         """Start archiving and collecting the view's old row versions."""

@@ -28,7 +28,7 @@ from deploy.node.strong_reads import ReplicaReads
 from frontend.stream.retention import SlotRetention, member_slots
 from journal.configuration import Peer
 from journal.environment import Environment
-from journal.event import Verdict
+from journal.event import Proposal, Verdict, Write
 from journal.remote.gateway_services import GatewayServices
 from journal.runtime.replica import Replica, ReplicaSettings
 from storage.ranges.range_map import RangeMap
@@ -160,21 +160,28 @@ class Member(JournalPart):
 
     async def horizon(self) -> int:
         """Invalidate the slots that lag too far. Return the commit timestamp (µs) from which to keep history, or 0."""
-        slots, now_us, retention_us = self.slot_retention, self.replica.clock.last_us, self.context.retention_us
+        slots, now_us, retention_us = self.slot_retention, self.replica.clock.present_us, self.context.retention_us
         if slots is None or not retention_us:
             return 0
         slots.invalidate_lagging(now_us)
         needed = slots.needed()
         return now_us - retention_us if needed is None else min(now_us - retention_us, needed.commit_ts)
 
+    async def needed_us(self) -> int:
+        """Return the commit timestamp (µs) from which replication slots need old row versions."""
+        return self.slot_retention.needed_us() if self.slot_retention is not None else 0
+
+    async def commit(self, writes: list[Write]) -> Verdict:
+        """Commit writes to system keys, as of this node's frontier."""
+        replica = self.replica
+        return await replica.submit(Proposal(replica.transaction_ids.next(), replica.frontier.commit_ts, writes))
+
     def _retention(self) -> Retention:
         config, replica = self.config, self.replica
         return Retention(
             Limits(round(config.journal_retention_hours * HOUR_US), config.journal_bytes_max),
             self.context.directory / BASE_NAME,
-            replica.events,
-            replica.keeper,
-            lambda: replica.clock.last_us,
+            replica,
             self.view,
             self.context.retention_us,
             lambda: self.slot_retention.needed_lsn() if self.slot_retention is not None else None,

@@ -63,6 +63,7 @@ from deploy.monitoring.status import NodeStatus, utc_text
 from deploy.node.auth_config import CatalogRoles, load_access
 from deploy.node.client_tls import RENEWAL_CHECK_SECONDS, load_tls
 from deploy.node.context import NodeContext, load_module, naming
+from deploy.node.erasure import Eraser, request_erasure
 from deploy.node.exit_status import EXIT_AGAIN, EXIT_VIEW, exit_status
 from deploy.node.journal_part import JournalPart
 from deploy.node.member import Member
@@ -211,6 +212,8 @@ class Node:
             journal.range_locations if isinstance(journal, Member) else None,
         )
         control.placer = journal.placer
+        if isinstance(journal, Member) and self.view is not None:
+            control.erasure = partial(request_erasure, journal)
         if journal.placer is not None:
             context.spawn(_sweep_scratch_directories(directory))
         url = await (self._listen_admin_only if context.hosted_as else self._listen_http)(control)
@@ -222,6 +225,7 @@ class Node:
             control.open(url, pg_host, self.pg_port)
             self.sql.run()
         journal.run()
+        context.spawn(Eraser(journal, self.sql).run())
         self._is_serving = True
         if config.local_ca_directory is not None:
             context.spawn(self._renew_certificates())

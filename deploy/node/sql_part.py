@@ -366,6 +366,12 @@ class SqlPart(ABC):
             end_sessions_of_dropped_databases(gateway)
             await asyncio.sleep(PROGRESS_SECONDS)
 
+    def erase(self, before_us: int) -> None:
+        """Discard the statistics and conflicts that may quote values from before a timestamp. Raises OSError."""
+        self.gateway.statistics.erase(before_us)
+        self.gateway.conflicts.erase(before_us)
+        self.gateway.statement_statistics.reset(0, 0, 0)  # the texts of DO blocks and DDL keep their literals
+
     def _keep_number(self) -> None:  # noqa: B027 - only a stateless gateway leases its number
         """Renew the lease on this node's number. Raise LeaseLost if it has been revoked."""
 

@@ -9,6 +9,7 @@ from pathlib import Path
 
 from deploy.monitoring.status import NodeStatus
 from deploy.node.client import Client, write_behind
+from journal.errors import CorruptData
 from storage.ranges.range_map import StorageNodeRecord
 from storage.ranges.read_server import ReadServer
 from storage.ranges.storage_node import StorageLimits, StorageNode
@@ -39,6 +40,7 @@ class StoragePart(Client):
             self.needed_us,
         )
         context.closing.push_async_callback(self.storage.stop)
+        self.oldest_snapshot = self.storage.oldest_snapshot
         self.reads = ReadServer(self.endpoint, self.storage)
         context.closing.callback(self.reads.close)
         await self.storage.start()
@@ -70,6 +72,10 @@ class StoragePart(Client):
     def range_views(self) -> Sequence[StorageView]:
         """Return the views of this node's replicas."""
         return list(self.storage.views)
+
+    def report_damage(self, view: StorageView, error: CorruptData) -> None:
+        """Copy a damaged range again. Raise the error if it concerns the system view."""
+        self.storage.report_damage(view, error)
 
     def describe(self, status: NodeStatus) -> None:
         """Fill in the connection to the members, and the replicas."""

@@ -23,12 +23,13 @@ from itertools import chain
 from typing import TYPE_CHECKING, NamedTuple
 
 from frontend.sql.ddl.sampler import REMOTE_SAMPLE_ROWS, Sampler
-from frontend.sql.planner.auto_statistics import PUBLISHED_PREFIX, published_key
+from frontend.sql.planner.auto_statistics import published_key
 from frontend.sql.planner.sampling import Analysis
 from journal.event import Proposal, Verdict, WriteKind
 from storage import waiting
 from storage.catalog.objects import Table
 from storage.encoding import keys
+from storage.encoding.messages import AUTO_STATISTICS_PREFIX
 
 if TYPE_CHECKING:
     from frontend.sql.planner.statistics import Statistics
@@ -169,7 +170,8 @@ class AutoAnalyze:
         """Delete the published results of storage ids that no table uses. They contain values from its rows."""
         if self._cluster is not None:
             used = {published_key(table.storage) for table in self._view.catalogs.tables()}
-            scan = self._view.store.scan(PUBLISHED_PREFIX, keys.successor(PUBLISHED_PREFIX), self._view.snapshot)
+            low = AUTO_STATISTICS_PREFIX
+            scan = self._view.store.scan(low, keys.successor(low), self._view.snapshot)
             while not scan.done:
                 self._publish({key: b"" for key, _ in scan.fetch(16) if key not in used})
                 yield

@@ -125,6 +125,11 @@ def gateways_in(view: StorageView, region: str) -> dict[str, Peer]:
     return {row.name: row.peer for row in rows if row.region == region and row.peer is not None}
 
 
+def gateway_names(view: StorageView) -> list[str]:
+    """Return the names of all stateless gateways that hold a lease."""
+    return sorted({row.name for _, row, _ in _held(view)})
+
+
 class NodeLease:
     """The node number of one stateless gateway.
 

@@ -185,6 +185,7 @@ class WebhookSender:
                     self._reached = max(self._reached, _end_of(parts[-1]))
                 if lines:
                     await self._deliver(message_identifier(self._slot.name, self._reached), lines)
+                self._has_delivered |= any(part.is_erasure for part in parts)  # so that the slot moves
                 await self._confirm()
                 if await self._resend() and not self._has_delivered:
                     self._done_before = follower.position

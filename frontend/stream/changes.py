@@ -93,6 +93,7 @@ class Part(msgspec.Struct):
         database: OID of the database that the part was filtered for (see `of`). In an unfiltered part, the
             transaction's own database.
         is_silent: True if the transaction only records consumer progress or advisory locks.
+        is_erasure: True if it requests an erasure, which waits until every slot has moved past it.
         encoded: Cache of encoded output, shared by consumers that use the same format and options.
         parts: Cache of the filtered copies that `of` returns, by database OID.
     """
@@ -114,6 +115,7 @@ class Part(msgspec.Struct):
     definitions: list[Definition] = []
     messages: list[Message] = []
     is_silent: bool = False
+    is_erasure: bool = False
     catalogs_before: Catalogs | None = None
     encoded: dict[Any, Any] = {}
     parts: dict[int, Part] = {}

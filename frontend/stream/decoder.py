@@ -35,6 +35,7 @@ from storage.before_images import HistoryRemoved, Upcoming, before_images_of, ol
 from storage.catalog.databases import Catalogs
 from storage.encoding import keys
 from storage.encoding.messages import (
+    ERASURE_KEY,
     JOBS_STORAGE_ID,
     LOCKS_STORAGE_ID,
     MESSAGES_PREFIX,
@@ -151,7 +152,8 @@ class Decoder:
                 elif write[0].startswith(MESSAGES_PREFIX):
                     _note_message(part, write)
                 elif write[0].startswith(_SILENT):
-                    part.is_silent = True
+                    part.is_erasure = write[0] == ERASURE_KEY  # the last write of its transaction
+                    part.is_silent = not part.is_erasure
             if len(rows) > 1 and any(relation.unique or relation.has_unique_expression for relation, _ in rows):
                 survey = _Survey(self._relations, self._relations)
                 survey.add_writes(event.writes)

@@ -108,6 +108,16 @@ class SlotRetention:
                 limit = f"{self._bytes_max >> 20} MB"
                 self._slots.invalidate(slot, f"Its consumer was more than {limit} (slot_bytes_max) behind", _ignore)
 
+    def needing(self, before_us: int) -> list[Slot]:
+        """Return the slots that need events from before a timestamp. The list is empty while that is unknown."""
+        slots = [] if self._log.large_behind else [slot for slot in self._slots.all() if not slot.lost]
+        return [slot for slot in slots if (needed := self._first_of(slot)) and needed.commit_ts < before_us]
+
+    def invalidate_needing(self, before_us: int) -> None:
+        """Start invalidating the slots that `needing` returns."""
+        for slot in self.needing(before_us):
+            self._slots.invalidate(slot, "Changes that its consumer had not confirmed were erased", _ignore)
+
     def status(self, slot: Slot, now_us: int) -> Status:
         """Return the slot's pg_replication_slots.wal_status at `now_us` (microseconds since the Unix epoch).
 

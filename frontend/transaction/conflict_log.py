@@ -57,6 +57,11 @@ class ConflictLog:
             conflict.lost = conflict.lost._replace(values=None)
         self.latest.append(conflict)
 
+    def erase(self, before_us: int) -> None:
+        """Forget the conflicts that were seen before a commit timestamp, because they quote keys."""
+        while self.latest and self.latest[0].seen_ts < before_us:
+            self.latest.popleft()
+
     def most_contended(self, since: int) -> tuple[int, int]:
         """Return (OID, conflict count) for the relation with the most conflicts, or (0, 0) if there were none.
 

@@ -36,6 +36,7 @@ import errno
 from bisect import bisect_right
 from collections import deque
 from collections.abc import Callable, Iterator
+from functools import partial
 from typing import Literal, NamedTuple
 
 import msgspec
@@ -68,7 +69,9 @@ from journal.log.event_records import (
     first_timestamp,
 )
 from journal.log.event_segments import (
+    CUT_NAME,
     FORMAT_VERSION,
+    EventCut,
     EventSegments,
     RetentionPoint,
     Segment,
@@ -436,6 +439,34 @@ class EventLog:
         """
         self._files.remove_before(beginning._replace(lsn=beginning.lsn - self._lsn_offset))
 
+    def cut_before(self, commit_ts: int) -> EventCut | None:
+        """Return the record boundary after the last event before `commit_ts` (µs), or None if none is retained."""
+        first = self.find("time", commit_ts - 1)
+        if first.position <= self.first_position:
+            return None
+        near = self.boundary_near(first.lsn - 1)
+        found = next(each for each in self.records(first.position - 1, near) if each.is_complete)
+        own, body = list(bodies_of(self._directory, found.record))[-1]
+        (sequence, offset, lsn), last_ts = found.place, decode_event_head(body).commit_ts
+        header = SegmentHeader(
+            FORMAT_VERSION, sequence, found.last + 1, last_ts, own, found.record.index, 0, lsn - self._lsn_offset, True
+        )
+        return EventCut(RetentionPoint(found.last, last_ts, lsn), header, offset)
+
+    def begin_cut(self, cut: EventCut) -> Callable[[], None]:
+        """Finish the segment of a cut, and return the slow part of the work, which may run in another thread.
+
+        `end_cut` then removes the events. No others may be removed in between. Both steps raise OSError, for example if
+        the disk is full, and the log stays usable.
+        """
+        if cut.header.sequence == self._segments[-1].header.sequence:
+            self._roll(self._reserved)
+        return partial(self._files.copy_after, cut)
+
+    def end_cut(self, cut: EventCut) -> None:
+        """Remove the events before a cut, under the same conditions as `remove_before`. Raises NodeFatal."""
+        self._files.replace_with_copy(cut)
+
     def read(self, position: int) -> Iterator[Event]:
         """Yield the events from `position` to the current end of the log.
 
@@ -485,6 +516,8 @@ class EventLog:
             for place, segment in enumerate(self._segments)
             if segment.header.next_position + bool(segment.header.open_part) <= position or place == 0
         )
+        if after is not None and after.lsn < self.first_lsn:
+            after = None  # it may be in the padding of a cut
         for segment in self._segments[place:]:
             sequence = segment.header.sequence
             if after is None:
@@ -738,6 +771,8 @@ class EventLog:
     def _open(self) -> None:
         names = self._disk.names(self._directory)
         self._has_spare = _SPARE_NAME in names
+        if CUT_NAME in names:
+            self._disk.remove(f"{self._directory}/{CUT_NAME}")
         sequences = [int(name[7:-4]) for name in names if name.startswith("events-") and name.endswith(".log")]
         for expected, sequence in enumerate(sequences, sequences[0] if sequences else 0):
             if sequence != expected:
@@ -749,6 +784,8 @@ class EventLog:
                 if not (self._segments or segment.may_be_first or newest):
                     self._files.remove_file(segment)  # left over from a removal that a crash interrupted
                     continue
+                while segment.header.is_cut and self._segments:  # the same, after a cut
+                    self._files.remove_file(self._segments.pop(0))
                 if not segment.header.lsn:
                     segment.header.lsn = self._lsn_after_last()
                 self._segments.append(segment)

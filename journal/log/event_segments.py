@@ -5,6 +5,10 @@
 
 Segments are removed oldest first, and each removal is made durable before the next, because a gap in the sequence is
 treated as corruption. A file that has been removed or not read recently is closed once its last reader is done.
+
+**Cuts.** To remove events up to a point within a segment, the segment is replaced by a copy with a new header, and with
+padding in place of those events. The other records keep their offsets, so readers can resume where they were. The
+padding consists of header records, which readers of all releases skip.
 """
 
 from __future__ import annotations
@@ -21,14 +25,16 @@ from journal.errors import CorruptData, NodeFatal
 from journal.event import UnknownFormat
 from journal.log import timelines
 from journal.log.event_records import KIND_HEADER, first_timestamp
-from journal.log.segment import READ_BYTES_DEFAULT, Record, create_segment, encode_record, scan
+from journal.log.segment import OVERHEAD_BYTES, READ_BYTES_DEFAULT, Record, create_segment, encode_record, scan
 from journal.log.sparse_index import ScanStart, SparseIndex
 
 FORMAT_VERSION = 1
 _OPEN_SEGMENTS_MAX = 16
+_COPIED_BYTES = 1 << 20
+CUT_NAME = "events-cut.tmp"
 
 
-class SegmentHeader(msgspec.Struct, array_like=True):
+class SegmentHeader(msgspec.Struct, array_like=True, omit_defaults=True):
     """The first record of a segment, which describes the state of the log at the segment's start."""
 
     version: int
@@ -41,6 +47,8 @@ class SegmentHeader(msgspec.Struct, array_like=True):
     """Number of the part that the segment begins with, 0 if it begins with a new event."""
     lsn: int = 0
     """LSN of the first event byte after this header, or 0 if the segment was written by a build without LSNs."""
+    is_cut: bool = False
+    """Whether the segment's first events were removed, which makes all earlier segments obsolete."""
 
 
 class Segment:
@@ -49,15 +57,17 @@ class Segment:
     Attributes:
         may_be_first: Whether this can be the oldest segment of the log. It must start with a new event whose LSN can be
             determined from this file alone.
+        is_replaced: Whether the path now names a copy without the first events.
     """
 
-    __slots__ = ("end", "header", "may_be_first", "path", "size")
+    __slots__ = ("end", "header", "is_replaced", "may_be_first", "path", "size")
 
     def __init__(self, path: str, header: SegmentHeader, end: int, size: int) -> None:
         self.path = path
         self.header = header
         self.end = end
         self.size = size
+        self.is_replaced = False
         self.may_be_first = not header.open_part and (bool(header.lsn) or header.next_position == 1)
 
 
@@ -67,6 +77,14 @@ class RetentionPoint(NamedTuple):
     position: int
     commit_ts: int
     lsn: int
+
+
+class EventCut(NamedTuple):
+    """A possible start of the log within a segment: the header that the segment gets, and its first offset to keep."""
+
+    point: RetentionPoint
+    header: SegmentHeader
+    offset: int
 
 
 class EventSegments:
@@ -134,6 +152,51 @@ class EventSegments:
             self._files.pop(segment.header.sequence, None)
             self._indexes.pop(segment.header.sequence, None)
 
+    def _segment_of(self, cut: EventCut) -> Segment:
+        return self.all[cut.header.sequence - self.all[0].header.sequence]
+
+    def copy_after(self, cut: EventCut) -> None:
+        """Durably write the file that `replace_with_copy` needs. May run in another thread. Raises OSError."""
+        segment, path = self._segment_of(cut), f"{self._directory}/{CUT_NAME}"
+        try:
+            with (
+                contextlib.closing(self._disk.open(segment.path)) as source,
+                contextlib.closing(self._disk.open(path, create=True)) as copy,
+            ):
+                copy.truncate(0)
+                offset, payload = 0, msgspec.msgpack.encode(cut.header)
+                while offset < cut.offset:  # a removed record is always larger than the growth of the header
+                    copy.write(encode_record(cut.header.sequence, KIND_HEADER, 0, 0, 0, payload), offset)
+                    offset += OVERHEAD_BYTES + len(payload)
+                    left = max(cut.offset - offset - OVERHEAD_BYTES, 0)
+                    payload = bytes(left if left < 2 * _COPIED_BYTES else _COPIED_BYTES)
+                for offset in range(cut.offset, segment.end, _COPIED_BYTES):
+                    copy.write(source.read(min(_COPIED_BYTES, segment.end - offset), offset), offset)
+                copy.fsync()
+        except OSError:
+            with contextlib.suppress(FileNotFoundError):
+                self._disk.remove(path)
+            raise
+
+    def replace_with_copy(self, cut: EventCut) -> None:
+        """Durably remove all events before a cut in a finished segment, after `copy_after`. Raises NodeFatal."""
+        old, sequence = self._segment_of(cut), cut.header.sequence
+        index = self.index(old).after(ScanStart(cut.offset, cut.header.lsn), cut.point.position, cut.point.commit_ts)
+        try:
+            with contextlib.suppress(FileNotFoundError):
+                self._disk.remove(_index_path(old))
+            self._disk.fsync_directory(self._directory)
+            self._disk.rename(f"{self._directory}/{CUT_NAME}", old.path)
+            self._disk.fsync_directory(self._directory)
+        except OSError as error:
+            raise NodeFatal(f"event log: cannot replace {old.path}: {error}") from error
+        old.is_replaced = True
+        new = self.all[self.all.index(old)] = Segment(old.path, cut.header, old.end, old.end)
+        self._files.pop(sequence, None)
+        self._indexes[sequence] = index
+        self.save_index(new, index)
+        self.remove_before(RetentionPoint(*cut.point[:2], cut.header.lsn))
+
     def remove_file(self, segment: Segment) -> None:
         """Remove a segment's files, durably. Raises NodeFatal."""
         try:
@@ -160,6 +223,8 @@ class EventSegments:
 
     def open(self, segment: Segment) -> DiskFile:
         """Return the segment's open file. Raises IndexError if the segment has been removed."""
+        if segment.is_replaced:
+            raise IndexError(f"position {segment.header.next_position} is no longer retained")
         sequence = segment.header.sequence
         file = self._files.get(sequence)
         if file is None:

@@ -457,6 +457,20 @@ class RaftLog(Journal):  # type: ignore[misc]  # pysyncobj carries no types
                 self._tail_size -= len(self._tail.popleft()[0])
                 self._tail_first += 1
 
+    @property
+    def first_sequence(self) -> int:
+        """Return the number of the oldest segment."""
+        return self._segments[0].sequence
+
+    def seal(self) -> int:
+        """Start a new segment, so that `compact` can delete all present entries, and return its number.
+
+        It must not run while an fsync is in flight. Raises OSError, for example if the disk is full.
+        """
+        if self._segments[-1].offsets:
+            self._roll(0)
+        return self._segments[-1].sequence
+
     def begin_after(self, index: int, term: int) -> None:
         """Discard all entries and restart the log with a no-op entry at `index` with `term`.
 

@@ -45,6 +45,14 @@ class SparseIndex:
             for column in (self.positions, self.stamps, self.offsets, self.lsns):
                 column.pop()
 
+    def after(self, start: ScanStart, position: int, commit_ts: int) -> SparseIndex:
+        """Return the index of the records from `start` on, which follow the event with this position and timestamp."""
+        index = SparseIndex()
+        index.note(position + 1, commit_ts + 1, *start)
+        for place in range(bisect_right(self.offsets, start.offset), len(self.offsets)):
+            index.note(self.positions[place], self.stamps[place], self.offsets[place], self.lsns[place])
+        return index
+
     def note(self, position: int, commit_ts: int, offset: int, lsn: int) -> None:
         """Index the record at `offset` if it is the first, or at least 64 KiB past the last indexed one."""
         if self.due(offset):

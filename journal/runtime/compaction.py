@@ -18,7 +18,7 @@ from journal.configuration import Configuration
 from journal.environment import Disk
 from journal.errors import NodeFatal
 from journal.log.event_log import EventLog
-from journal.log.event_segments import RetentionPoint
+from journal.log.event_segments import EventCut, RetentionPoint
 from journal.log.raft_log import RaftLog
 from journal.log.snapshot import FORMAT_VERSION, Snapshot, save_snapshot
 from journal.pacing import OTHERS_SHARE
@@ -121,7 +121,13 @@ class LogCompactor:
         except BaseException as error:
             self._lifetime.fail(error)
 
-    async def _fsync_and_compact(self) -> None:
+    async def compact_now(self) -> None:
+        """Delete all Raft segments that this member does not need, even if a lagging peer does. Raises NodeFatal."""
+        async with self._lock:
+            await self._fsync_and_compact(is_forced=True)
+        self._on_log_changed()
+
+    async def _fsync_and_compact(self, *, is_forced: bool = False) -> None:
         try:
             # Everything that the snapshot records as applied must be in the event log.
             while self._events.large_behind:
@@ -133,18 +139,23 @@ class LogCompactor:
             state = self.snapshot()
             applier = self._applier
             may_compact = not applier.is_publishing_large and not applier.is_suspended
-            compact = self._log.bytes_kept > self._settings.compact_bytes and may_compact
+            compact = (is_forced or self._log.bytes_kept > self._settings.compact_bytes) and may_compact
             await self._make_durable_in_thread(state if compact else None)
             self._synced_at = self._loop.time()
             if compact and self._lifetime.running:
-                self._log.compact(self._compaction_index(state.raft_index, staged_from))
+                self._log.compact(self._compaction_index(state.raft_index, staged_from, for_peers=not is_forced))
         finally:
             self._busy = False
 
     @property
     def removable_through(self) -> int:
         """Return the commit timestamp (µs) up to which the journal no longer needs events."""
-        return self._events.commit_ts - WINDOWS_KEPT * self._settings.window_us
+        return self._events.commit_ts - self.kept_us
+
+    @property
+    def kept_us(self) -> int:
+        """Return how far before its newest event the journal needs events."""
+        return WINDOWS_KEPT * self._settings.window_us
 
     async def remove_events(self, beginning: RetentionPoint) -> None:
         """Remove the events before `beginning`, which must be one of the event log's `beginnings`.
@@ -156,15 +167,30 @@ class LogCompactor:
             ValueError: The journal still needs some of the events (`removable_through`).
             NodeFatal: A disk operation failed.
         """
+        self._require_removable(beginning)
+        async with self._lock:
+            self._events.write_behind()
+            await self._make_durable_in_thread(None)
+            self._events.remove_before(beginning)
+
+    async def cut_events(self, cut: EventCut) -> None:
+        """Like `remove_events`, for a point within a segment. Also raises OSError if that cannot be copied."""
+        self._require_removable(cut.point)
+        async with self._lock:
+            copy = self._events.begin_cut(cut)
+            await self._make_durable_in_thread(None)
+            if self._in_thread:
+                await self._loop.run_in_executor(None, copy)
+            else:
+                copy()
+            self._events.end_cut(cut)
+
+    def _require_removable(self, beginning: RetentionPoint) -> None:
         if beginning.commit_ts > self.removable_through:
             raise ValueError(
                 f"events up to {beginning.commit_ts} are needed; only those up to {self.removable_through} can be "
                 "removed"
             )
-        async with self._lock:
-            self._events.write_behind()
-            await self._make_durable_in_thread(None)
-            self._events.remove_before(beginning)
 
     def snapshot(self) -> Snapshot:
         """Return a Raft snapshot of the currently applied state."""
@@ -209,7 +235,7 @@ class LogCompactor:
             return replay_from
         return staging.oldest_index()
 
-    def _compaction_index(self, applied: int, staged_from: int | None) -> int:
+    def _compaction_index(self, applied: int, staged_from: int | None, *, for_peers: bool) -> int:
         """Return the index below which Raft entries may be deleted.
 
         The entry before the first staged fragment is kept, because a member that catches up from a feed resumes after
@@ -218,7 +244,7 @@ class LogCompactor:
         needed = [applied]
         if staged_from is not None:
             needed.append(staged_from - 1)
-        if self._consensus.is_leader and self._log.bytes_kept < self._settings.lagging_bytes_max:
+        if for_peers and self._consensus.is_leader and self._log.bytes_kept < self._settings.lagging_bytes_max:
             matched = self._consensus.lowest_match()
             if matched is not None:
                 needed.append(matched)

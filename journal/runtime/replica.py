@@ -37,7 +37,7 @@ from journal.clock import HybridClock
 from journal.configuration import Configuration, Peer, founding
 from journal.environment import Environment
 from journal.errors import BorealError, NodeFatal
-from journal.event import Outcome, Verdict
+from journal.event import Outcome, Proposal, Verdict
 from journal.feeds.catch_up import CatchUpMarker
 from journal.feeds.remote_feed import FeedServer
 from journal.log.event_log import EventLog
@@ -479,6 +479,24 @@ class Replica:
         """
         return await resolve(self, txid)
 
+    async def commit_nothing(self) -> Verdict:
+        """Commit an event without writes, which advances the journal's time."""
+        return await self.submit(Proposal(self.transaction_ids.next(), self.frontier.commit_ts))
+
+    async def seal_log(self) -> int:
+        """Call `RaftLog.seal` when no fsync is in flight, and return its result. Raises OSError."""
+        sealed: asyncio.Future[int] = self.lifetime.loop.create_future()
+
+        def seal() -> None:
+            if not sealed.cancelled():
+                try:
+                    sealed.set_result(self.log.seal())
+                except OSError as error:
+                    sealed.set_exception(error)
+
+        self.transport.run_before_next_tick(seal)
+        return await sealed
+
     def report(self) -> ReplicaReport:
         """Return a status report for operators. On the leader it includes the other members' replication state."""
         consensus, transport, now = self.consensus, self.transport, self.environment.clock.monotonic()
@@ -526,10 +544,10 @@ class Replica:
 
     # ---- non-Raft messages ------------------------------------------------------------------------------------------
 
-    def broadcast_note(self, note: bytes) -> None:
-        """Send a best-effort message to the gateways of all currently reachable members (`on_note`)."""
+    def broadcast_note(self, note: bytes, *, to_witnesses: bool = False) -> None:
+        """Send a best-effort message to the gateways of all reachable members, or else to the witnesses (`on_note`)."""
         for peer in self.transport.peers:
-            if not peer.witness:
+            if peer.witness == to_witnesses:
                 self.transport.post(peer.name, Note(note))
 
     def _on_side_message(self, name: str, message: SideMessage) -> None:

@@ -10,7 +10,7 @@ import struct
 
 import msgspec
 
-from storage.catalog.objects import DATABASE_OID
+from storage.catalog.objects import DATABASE_OID, STATISTICS_STORAGE_ID
 from storage.encoding import keys
 
 MESSAGES_STORAGE_ID = 4
@@ -28,6 +28,12 @@ RANGES_STORAGE_ID = 10
 MESSAGES_PREFIX = MESSAGES_STORAGE_ID.to_bytes(4, "big")
 METADATA_KEY = keys.prefix(MESSAGES_STORAGE_ID, 0)
 NOTIFICATIONS_PREFIX = keys.prefix(NOTIFICATIONS_STORAGE_ID, 0)
+AUTO_STATISTICS_PREFIX = keys.prefix(PRESENCE_STORAGE_ID, 2)
+"""The results of automatic ANALYZE (`frontend.sql.planner.auto_statistics`)."""
+ERASURE_KEY = keys.prefix(PRESENCE_STORAGE_ID, 3)
+"""The timestamp (µs, 8 bytes) before which every node must erase its history (`deploy.data.erasure`)."""
+ERASED_PREFIXES = (STATISTICS_STORAGE_ID.to_bytes(4), MESSAGES_PREFIX, NOTIFICATIONS_PREFIX, AUTO_STATISTICS_PREFIX)
+"""System keys that can quote rows. Erasure deletes their old versions even if no newer one exists."""
 
 _encode = msgspec.msgpack.Encoder().encode
 

@@ -146,6 +146,27 @@ class GarbageCollector:
             write_batch(self._database, batch)
         return done
 
+    def delete_older(self, prefix: bytes, before_us: int, keys_max: int) -> Iterator[None]:
+        """Delete all versions of the system keys with a prefix from before a timestamp, yielding between batches."""
+        start = prefix
+        while start:
+            old: dict[bytes, bytes] = {}
+            for count, (stored, value) in enumerate(self._database.items(from_key=start)):
+                if count == keys_max or not stored.startswith(prefix):
+                    break
+                if timestamp_of(stored) < before_us:
+                    old[stored] = value
+            else:
+                raise damage(self._database, start)
+            start = stored if stored.startswith(prefix) else b""
+            batch = WriteBatch(raw_mode=True)
+            for stored in old:
+                batch.delete(stored)
+            self._sizes.remove(old)
+            self._sizes.save(batch, HORIZON_KEY, _U64.pack(self.horizon))
+            write_batch(self._database, batch)
+            yield
+
     def is_dropped(self, prefix: bytes) -> bool:
         """Check whether the table or index with this key prefix has been dropped, but not yet deleted."""
         queues = [self._queued(queue, 1 << 63) for queue in (DROPPED_PREFIX, DROPPED_INDEXES_PREFIX)]

@@ -20,7 +20,7 @@ from journal.event import LockStrength, Outcome, Proposal, Verdict, Write, Write
 from storage.catalog.objects import Table
 from storage.encoding import keys
 from storage.ranges.placement import Copies, PlacementLimits, next_map
-from storage.ranges.range_map import DURABLE_KEY, NODE_PREFIX, RANGE_PREFIX, KeyRange, RangeMap, StorageNodeRecord
+from storage.ranges.range_map import DURABLE_EVENTS_MIN, DURABLE_KEY, NODE_PREFIX, RANGE_PREFIX, KeyRange, RangeMap, StorageNodeRecord
 from storage.ranges.reports import (
     OVERVIEW,
     REPORT,
@@ -42,8 +42,6 @@ BUSY_POLL_SECONDS = 0.1
 REPORT_SECONDS_MAX = 1.0
 SILENT_SECONDS = 5.0
 """A node that has not reported for this long is shown as unreachable."""
-DURABLE_EVENTS_MIN = 16
-"""The smallest advance of the durable position that is worth a transaction, which is itself an event."""
 
 logger = logging.getLogger(__name__)
 _encode = msgspec.msgpack.Encoder().encode

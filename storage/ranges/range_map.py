@@ -33,6 +33,8 @@ RANGE_PREFIX = keys.prefix(RANGES_STORAGE_ID, 0)
 NODE_PREFIX = keys.prefix(RANGES_STORAGE_ID, 1)
 """Followed by a storage node's name."""
 DURABLE_KEY = keys.prefix(RANGES_STORAGE_ID, 2)
+DURABLE_EVENTS_MIN = 16
+"""The smallest advance of the durable position that is worth a transaction, which is itself an event."""
 
 
 class RangeReplica(msgspec.Struct, array_like=True, frozen=True):

@@ -434,7 +434,7 @@ class StorageNode:
             replica.is_checked = True
             self._update_routes()
             self._spawn_for(replica, self._flush_regularly(replica))
-            self._spawn_for(replica, self._maintain(view, self._oldest_snapshot, self._kept_since))
+            self._spawn_for(replica, self._maintain(view, self.oldest_snapshot, self._kept_since))
         else:
             logger.error(
                 "the view of range %s has an event at position %d that the journal does not have, so the cluster has "
@@ -696,7 +696,8 @@ class StorageNode:
 
         await self._maintain(view, lambda: view.snapshot, newest)
 
-    def _oldest_snapshot(self) -> int:
+    def oldest_snapshot(self) -> int:
+        """Return the oldest snapshot that a gateway still reads."""
         return min(self._holds.values(), default=self._system_view.snapshot)
 
     async def _kept_since(self) -> int:

@@ -324,9 +324,7 @@ class ScaleOut:
         retention = member.retention = _Retention(
             Limits(bytes_max=1),
             context.directory / BASE_NAME,
-            replica.events,
-            replica.keeper,
-            lambda: replica.clock.last_us,
+            replica,
             view,
             context.retention_us,
             needed_lsn,

@@ -237,7 +237,7 @@ def _snapshot(context: SessionContext, clause: ast.AsOf, wanted: int) -> int:
             "snapshot too old",
             detail=(
                 "Row versions that the snapshot needs have been removed because they were superseded more than "
-                "retention_hours ago."
+                "retention_hours ago, or have been erased."
             ),
             position=clause.position or None,
         )

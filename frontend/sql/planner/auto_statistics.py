@@ -19,13 +19,10 @@ from zlib import crc32
 import msgspec
 
 from frontend.sql.planner.sampling import Analysis
-from storage.encoding.keys import prefix
-from storage.encoding.messages import PRESENCE_STORAGE_ID
+from storage.encoding.messages import AUTO_STATISTICS_PREFIX
 
 if TYPE_CHECKING:
     from storage.view import StorageView
-
-PUBLISHED_PREFIX = prefix(PRESENCE_STORAGE_ID, 2)
 
 logger = logging.getLogger(__name__)
 
@@ -53,7 +50,7 @@ _decode = msgspec.msgpack.Decoder(AutoAnalysis).decode
 
 def published_key(storage: int) -> bytes:
     """Return the key under which the analysis of a storage id is published in the journal."""
-    return PUBLISHED_PREFIX + storage.to_bytes(4, "big")
+    return AUTO_STATISTICS_PREFIX + storage.to_bytes(4, "big")
 
 
 class AutoStatistics:
@@ -122,3 +119,14 @@ class AutoStatistics:
                     (self._directory / str(storage)).unlink(missing_ok=True)
                 except OSError as error:
                     logger.warning("could not delete the statistics of a dropped table: %s", error)
+
+    def erase(self, before_us: int) -> None:
+        """Delete this node's results from snapshots before a timestamp, and unreadable files. Raises OSError."""
+        self._published.clear()
+        for storage in self._own.keys() | self._saved:
+            own = self._own.get(storage) or self._load(storage)
+            if own is None or own.snapshot < before_us:
+                if self._directory is not None:
+                    (self._directory / str(storage)).unlink(missing_ok=True)
+                self._own.pop(storage, None)
+                self._saved.discard(storage)

@@ -228,6 +228,13 @@ class Statistics:
         self.version += 1
         self._planned_rows.clear()
 
+    def erase(self, before_us: int) -> None:
+        """Discard the samples from before a timestamp, after the storage view has deleted its own. Raises OSError."""
+        self._automatic.erase(before_us)
+        for cache in (self._stored, self._by_snapshot, self._columns):
+            cache.clear()
+        self._renew()
+
     def forget(self, storages: set[int]) -> None:
         """Discard the state of all storage ids except `storages`, the ones that tables still use."""
         self._automatic.forget(storages)

@@ -16,7 +16,7 @@ import time
 import urllib.error
 import urllib.request
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 import psycopg
@@ -32,6 +32,7 @@ from deploy.data.view_consumer import mark_damaged
 from deploy.monitoring.status import NodeStatus, fetch_status
 from deploy.node.server import Node
 from journal.log.event_segments import RetentionPoint
+from storage import maintenance
 
 ROWS = 40
 
@@ -227,3 +228,27 @@ def test_by_size(tmp_path: Path) -> None:
         assert status(node).journal_bytes > 150_000
         assert status(node).journal_bytes < 2_000_000
         written.check(node)
+
+
+def test_age_goes_by_the_clock_on_a_quiet_node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(retention, "OVERDUE_US_MIN", 0)
+    monkeypatch.setattr(maintenance, "COLLECT_SECONDS", 0.2)
+
+    def is_in_journal() -> bool:
+        with suppress(FileNotFoundError):
+            return any(b"a deleted secret" in path.read_bytes() for path in tmp_path.glob("journal/*/*"))
+        return True
+
+    with running(tmp_path) as node, connect(node) as client:
+        client.execute("create table t (v text primary key); insert into t values ('a deleted secret'), ('kept')")
+        inserted_at = client.execute("select clock_timestamp()::text").fetchall()[0][0]
+        assert is_in_journal()
+        client.execute("delete from t where v <> 'kept'")
+        deadline = time.monotonic() + 180
+        while is_in_journal():
+            assert time.monotonic() < deadline, status(node)
+            time.sleep(0.1)
+        with pytest.raises(psycopg.errors.SnapshotTooOld):
+            client.execute(f"select * from t as of system time '{inserted_at}'".encode())
+        assert client.execute("table t").fetchall() == [("kept",)]
+    assert verify_directory(tmp_path).ok

@@ -12,6 +12,8 @@ from __future__ import annotations
 
 import asyncio
 import dataclasses
+import itertools
+import re
 from pathlib import Path
 from random import Random
 
@@ -193,3 +195,67 @@ def test_an_empty_segment_is_not_offered_for_removal_forever() -> None:
     assert log.reserve(900_000)
     log.remove_before(log.beginnings()[-1])
     assert (log.first_position, log.beginnings()) == (2, [])
+
+
+def cut(log: EventLog, before_us: int) -> None:
+    if (found := log.cut_before(before_us)) is not None:
+        log.begin_cut(found)()
+        log.end_cut(found)
+
+
+def test_a_cut_removes_the_older_records_and_keeps_the_places_of_the_others() -> None:
+    disk = SimulatedDisk()
+    log = filled(disk)
+    everything, last = positions(log), log.position
+    lsns = {position: lsn_of(log, position) for position in range(1, last + 1)}
+    resumed = [found.place for found in log.records(last - 6)][0]
+    for position in range(2, last - 5, 2):
+        cut(log, position * 10)
+        for found in (log, opened(disk)):
+            first = found.first_position
+            assert position <= first < position + 3  # a record has up to three events
+            assert (found.retained_after, found.first_lsn) == (first * 10 - 10, lsns[first])
+            assert positions(found, first) == [each for each in everything if each[0] >= first]
+            assert list(found.verify()) == list(range(first, last + 1))
+            assert found.find("time", 0) == found.find("lsn", lsns[first]) == (first, first * 10, lsns[first])
+        files = [disk.open(f"{DIRECTORY}/{name}") for name in disk.names(DIRECTORY)]
+        content = b"".join(file.read(file.size(), 0) for file in files)
+        assert {int(key) for key in re.findall(rb"\x00\x01k(\d+)", content)} == set(range(first, last + 1))
+    assert [found.place.lsn for found in log.records(last - 2, resumed)][-1] == log.lsn
+    append(log, 900, last + 1)
+    assert max(opened(disk).verify()) == last + 1
+
+
+@pytest.mark.parametrize("loss", list(Loss))
+@pytest.mark.parametrize("position", [45, 199])
+def test_a_cut_survives_a_crash_before_any_operation(loss: Loss, position: int) -> None:
+    chance = Random(7)
+    for operations in itertools.count():
+        disk = SimulatedDisk()
+        log = opened(disk, 32768 if position > 100 else 4096)
+        while log.position < (210 if position > 100 else 60):
+            append_large(log, log.position + 1, 2 if position > 100 else 5, 10 if position > 100 else 100)
+        log.fsync()
+        everything = positions(log)
+        found: list[SimulatedDisk] = []
+        disk.stop_after(operations, lambda disk=disk, found=found: found.append(disk.after_crash(chance, loss)))  # type: ignore[misc]
+        cut(log, position * 10)
+        again = opened(found[0] if found else disk.after_crash(chance, loss))
+        assert again.first_position in ((1, position) if found else (position,))
+        assert positions(again, again.first_position) == [one for one in everything if one[0] >= again.first_position]
+        list(again.verify())
+        if not found:
+            break
+    assert operations > 6
+
+
+def test_a_reader_that_a_cut_overtakes_skips_nothing(tmp_path: Path) -> None:
+    log = EventLog(SystemDisk(), str(tmp_path), segment_bytes=4096)
+    for position in range(1, 40):
+        append(log, position, position, size=100)
+    reader = log.read(1)
+    read = [next(reader).position]
+    cut(log, 350)
+    with pytest.raises(IndexError, match="is no longer retained"):
+        read.extend(each.position for each in reader)
+    assert read == list(range(1, len(read) + 1))

@@ -1,0 +1,224 @@
+"""A node's part in an erasure (`deploy.data.erasure`), and the admin request that starts one.
+
+    storage views ─▶ statistics ─▶ event log, Raft log ─▶ base snapshot ─▶ no other copies ─▶ recorded as finished
+
+Each step can be repeated, so a node that was killed starts again from the first. A step waits for whatever still needs
+the history, and the node's report names that. A witness has no storage view from which to read the request, so the other
+members tell it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import os
+from collections.abc import AsyncGenerator
+from contextlib import aclosing, suppress
+from pathlib import Path
+from typing import TYPE_CHECKING, NamedTuple
+
+import msgspec
+
+from deploy.admin.api import ControlError, ErasureOrder, ErasureStatus, NodeErasure
+from deploy.backup.status_file import read_record
+from deploy.data.erasure import (
+    Report,
+    load_finished,
+    read_reports,
+    remarks,
+    report_write,
+    request_writes,
+    requested_us,
+    save_finished,
+)
+from deploy.data.view_consumer import BASE_NAME
+from deploy.monitoring.status import utc_text
+from deploy.node.journal_part import JournalPart
+from deploy.node.member import Member
+from frontend.gateway.node_leases import gateway_names
+from journal.errors import CorruptData
+from journal.event import Verdict
+from storage.erasure import RETRY_SECONDS, erase_view, erased_us
+from storage.ranges.range_map import RangeMap
+from storage.view import StorageView
+
+if TYPE_CHECKING:
+    from deploy.node.sql_part import SqlPart
+
+POLL_SECONDS = 1.0
+_SPILLS_NAME = "transactions"
+
+logger = logging.getLogger(__name__)
+
+Step = AsyncGenerator[str, None]
+"""Does some work, and yields what it is waiting for."""
+
+
+class _Known(NamedTuple):
+    """The request and the reports at a journal position."""
+
+    position: int = 0
+    before_us: int = 0
+    reports: dict[str, Report] = {}  # noqa: RUF012 - never modified
+
+
+class _SupersededError(Exception):
+    """A later time has been requested."""
+
+
+class Eraser:
+    """Erases a node's history whenever the journal asks for more than the node's files show as done."""
+
+    def __init__(self, journal: JournalPart, sql: SqlPart | None) -> None:
+        self._journal = journal
+        self._member = journal if isinstance(journal, Member) else None
+        self._sql = sql
+        self._directory = journal.context.directory
+        self._finished = load_finished(self._directory)
+        self._known = _Known()
+        if self._member is not None and journal.view is None:
+            self._member.replica.on_note = self._on_note
+
+    async def run(self) -> None:
+        """Follow the requests until canceled. Raises NodeFatal."""
+        while True:
+            if before_us := self._refresh():
+                try:
+                    await self._erase(before_us)
+                except _SupersededError:
+                    continue
+                except OSError as error:
+                    await self._report(f"failed, and will try again: {error}")
+                    await asyncio.sleep(RETRY_SECONDS)
+            await asyncio.sleep(POLL_SECONDS)
+
+    def _refresh(self) -> int:
+        """Read the request and the reports, pass them on to the witnesses, and return the requested time."""
+        view = self._journal.view
+        if view is not None and (before_us := requested_us(view)):
+            self._known = _Known(view.frontier.position, before_us, read_reports(view))
+            if self._member is not None:
+                self._member.replica.broadcast_note(msgspec.msgpack.encode(self._known), to_witnesses=True)
+        return self._known.before_us
+
+    def _on_note(self, note: bytes) -> None:
+        known = msgspec.msgpack.decode(note, type=_Known)
+        if known.position >= self._known.position:
+            self._known = known
+
+    async def _report(self, doing: str) -> None:
+        """Store this node's report if it has changed. Without a quorum, the next call does so."""
+        name, backup = self._journal.name, read_record(self._directory)
+        report = msgspec.structs.replace(self._finished, doing=doing, backup=backup.target if backup else "")
+        if report != self._known.reports.get(name):
+            with suppress(ConnectionError):
+                verdict = await self._journal.commit([report_write(name, report)])
+                if verdict.committed:
+                    logger.info("erasure before %s: %s", utc_text(self._known.before_us), doing or "finished")
+                    self._known = self._known._replace(position=verdict.position, reports={name: report})
+
+    async def _erase(self, before_us: int) -> None:
+        while pending := [view for view in self._views() if erased_us(view) < before_us]:
+            title = f"erasing the tables ({len(pending)} to do)" if len(pending) > 1 else "erasing the tables"
+            await self._step(title, self._erase_view(pending[0], before_us), before_us)
+        if self._finished.erased_us < before_us:
+            if self._sql is not None:
+                self._sql.erase(before_us)
+            if self._member is not None:
+                retention = self._member.retention
+                await self._step("erasing the journal", retention.erase_events(before_us), before_us)
+                await self._step("erasing the base snapshot", retention.erase_base(before_us), before_us)
+            await self._step("checking for other copies", self._await_copies(), before_us)
+            if any(erased_us(view) < before_us for view in self._views()):
+                return  # a copy has become a replica
+            now_us = 0 if self._journal.config.kind == "gateway" else self._journal.context.environment.clock.wall_us()
+            finished = Report(before_us, now_us)
+            save_finished(self._directory, finished)
+            self._finished = finished
+        await self._report("")
+
+    async def _step(self, title: str, step: Step, before_us: int) -> None:
+        await self._report(title)
+        async with aclosing(step):
+            async for holder in step:
+                await self._report(f"{title}: waiting for {holder}")
+                await asyncio.sleep(POLL_SECONDS)
+                if self._refresh() != before_us:
+                    raise _SupersededError
+
+    def _views(self) -> list[StorageView]:
+        own = self._journal.view
+        return [] if own is None else [*(self._journal.range_views or ()), own]
+
+    async def _erase_view(self, view: StorageView, before_us: int) -> Step:
+        while not view.is_closed and view.snapshot < before_us:
+            yield "the transactions up to that time to arrive"
+        while await self._journal.needed_us() < before_us:
+            yield "replication slots or webhooks that have not confirmed older changes"
+        try:
+            async for holder in erase_view(view, before_us, self._journal.oldest_snapshot):
+                yield holder
+        except CorruptData as error:
+            self._journal.report_damage(view, error)
+
+    async def _await_copies(self) -> Step:
+        """Wait until the directory has no checkpoints, damaged ranges or other copies of a storage view."""
+        while True:
+            found = await asyncio.to_thread(_table_directories, self._directory)
+            # Spilled writes belong to open transactions, which are newer than the erased history.
+            own = [view.path for view in self._views()] + [self._directory / name for name in (BASE_NAME, _SPILLS_NAME)]
+            others = [path for path in found if not any(map(path.is_relative_to, own))]
+            if not others:
+                return
+            yield f"{others[0]} to be deleted"
+
+
+def _table_directories(directory: Path) -> list[Path]:
+    return sorted(Path(path) for path, _, names in os.walk(directory) if any(name.endswith(".sst") for name in names))
+
+
+async def request_erasure(member: Member, order: ErasureOrder) -> ErasureStatus:
+    """Commit a request unless one for that or a later time exists, and return the state of all nodes.
+
+    Raises:
+        ControlError: The time is in the future, or there is no quorum.
+    """
+    replica, view, slots = member.replica, member.view, member.slot_retention
+    assert view is not None
+    confirmed: asyncio.Future[Verdict | None] = asyncio.get_running_loop().create_future()
+    replica.reads.barrier(confirmed.set_result)
+    if (refusal := await asyncio.shield(confirmed)) is not None:
+        raise ControlError(f"the state of the cluster is unknown: {refusal.reason}")
+    names = [each.name for each in replica.membership.configuration.members]
+    names += [*RangeMap.read(view.store, view.snapshot).nodes, *gateway_names(view)]
+    wanted_us = replica.clock.now_us() if order.before_us == "now" else order.before_us
+    if wanted_us > replica.clock.present_us:
+        raise ControlError("the time is in the future; use `now` or an earlier time")
+    if wanted_us > requested_us(view):
+        verdict = await member.commit(request_writes(view, wanted_us, names))
+        if not verdict.committed:
+            raise ControlError(f"the request may not have committed: {verdict.reason or verdict.outcome.name.lower()}")
+        logger.warning("erasure of the history before %s has been requested", utc_text(wanted_us))
+    before_us, reports = requested_us(view), read_reports(view)
+    if view.snapshot < before_us:  # the leader's clock is behind this member's
+        await replica.commit_nothing()
+    if slots is not None and order.expires_slots:
+        slots.invalidate_needing(before_us)
+    nodes = []
+    for name in dict.fromkeys([*names, *reports]):
+        report = reports.get(name, Report())
+        if report.erased_us >= before_us and not report.doing:
+            nodes.append(NodeErasure(name, "finished"))
+        elif name not in names:
+            nodes.append(NodeErasure(name, "left"))
+        else:
+            nodes.append(NodeErasure(name, "working" if report.doing else "silent", report.doing))
+    return ErasureStatus(
+        before_us,
+        max([report.finished_us for report in reports.values()], default=0),
+        replica.events.first_position,
+        nodes,
+        [slot.name for slot in slots.needing(before_us)] if slots is not None else [],
+        sorted({report.backup for report in reports.values()} - {""}),
+        list(remarks(view, before_us)),
+    )
