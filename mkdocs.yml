@@ -31,6 +31,7 @@ nav:
       - docs/guides/serve.md
       - docs/guides/secure.md
       - docs/guides/encryption.md
+      - docs/guides/erasure.md
       - docs/guides/iam.md
       - docs/guides/monitor.md
       - docs/guides/usage.md

@@ -158,8 +158,8 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
         kms_grace_seconds: How long the node keeps running after the last answer of a KMS that cannot be reached.
         retention_hours: How long superseded row versions remain readable. 0 keeps them forever.
         journal_retention_hours: How long the journal keeps events. Must be at least `retention_hours`; 0 keeps them
-            forever. Older events are removed one file at a time, unless a replication slot or an open transaction needs
-            them.
+            forever. Older events are removed, also on a node without writes, unless a replication slot or an open
+            transaction needs them.
         journal_bytes_max: Maximum total size of the events in the journal. The oldest are removed first, regardless of
             age. 0 means no limit.
         slot_bytes_max: How far a replication slot may fall behind, in bytes of events, before it is invalidated. Events

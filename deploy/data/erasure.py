@@ -95,7 +95,7 @@ def remarks(view: StorageView, before_us: int) -> Iterator[str]:
             if isinstance(table, Table) and any(column.dropped for column in table.columns):
                 yield (
                     f"Table {catalog.database.name}.{catalog.objects[table.schema].name}.{table.name} has a dropped "
-                    "column. Rows that were not updated since then still have its values."
+                    "column, whose values remain unless ALTER COLUMN … TYPE … USING has rewritten the table since."
                 )
     for name in sorted({failure.webhook for failure in failures_of(view)}):
         yield f"Webhook {name} has undelivered messages in sys.webhook_failures, which quote rows."

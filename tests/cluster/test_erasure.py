@@ -28,6 +28,7 @@ from deploy.admin.api import borrow_checkpoint
 from deploy.cli.main import main
 from deploy.data.verify import verify_directory
 from tests.cluster.test_moving_consumer import lines, value_of, wait_until
+from tests.cluster.test_slots import following
 from tests.server import ScaleOut, Server, start_together
 from tests.soak import needs_full_node, soak
 
@@ -57,7 +58,7 @@ UPDATE person SET note = 'new', more = '{kept}'
 DROP TABLE zz_dropped
 TRUNCATE truncated
 ALTER TABLE narrowed DROP COLUMN v
-UPDATE narrowed SET id = id
+ALTER TABLE narrowed ALTER COLUMN id TYPE int USING id
 DELETE FROM large
 COMMENT ON TABLE person IS NULL
 """
@@ -212,6 +213,19 @@ def test_later_history_is_kept_and_what_needs_older_history_is_named() -> None:
         assert value_of(node, f"SELECT v FROM t AS OF SYSTEM TIME '{time}'") == markers["later"]
         changes = reader.execute("SELECT before ->> 'v', after ->> 'v' FROM sys.journal").fetchall()
         assert changes == [(markers["later"], "new")]
+
+        # A consumer with nothing to receive has confirmed only what precedes the record of its own progress.
+        reader.execute("CREATE PUBLICATION p FOR TABLE quiet")
+        reader.execute("SELECT pg_create_logical_replication_slot('s', 'pgoutput')")
+        consumer = following(node)
+        erase(node, "--before", "now", "--timeout", 0)
+        while (message := consumer.get_copy_data(0)[1].tobytes())[25:26] != b"C":
+            assert not all(state == "finished" for state in states(node).values())
+        consumer.put_copy_data(b"r" + message[1:9] * 3 + bytes(8) + b"\1")
+        consumer.flush()
+        assert erase(node)["finished"]
+        assert not markers.found_in(node.data)
+        consumer.finish()
 
 
 @soak
