@@ -146,7 +146,7 @@ def _options(block_cache: Cache, write_buffer_bytes: int) -> Options:
     options.set_max_background_jobs(2)
     options.set_keep_log_file_num(2)
     options.set_manifest_preallocation_size(64 << 10)  # a storage node has many views, and the default is 4 MB each
-    # A MANIFEST quotes the first and last key of every file that it has ever listed, and erasure cannot ask for a new one.
+    # A MANIFEST quotes the first and last key of every file that it has listed, and erasure cannot ask for a new one.
     options.set_max_manifest_file_size(1)
     options.set_max_open_files(-1)  # a forked worker must not have to open files (see `prepare_fork`)
     options.set_paranoid_checks(True)

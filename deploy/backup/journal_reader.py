@@ -125,7 +125,7 @@ class JournalReader:
                 path = self._path(sequence)
                 if record.kind == KIND_HEADER:
                     if not record.offset and decode_header(path, record.payload).next_position > position + 1:
-                        raise Removed(f"position {position + 1} is not retained")  # a cut has overtaken this reader
+                        raise Removed(f"position {position + 1} is not retained")  # the segment has just been cut
                     continue
                 body = b""
                 count = 0

@@ -51,7 +51,7 @@ def history() -> None:
 @click.option(
     "--expire-backups",
     is_flag=True,
-    help="Afterward, take a base snapshot for each backup that predates the erasure, and delete all earlier restore points.",
+    help="Afterward, give each backup with old values a new base snapshot, and delete its earlier restore points.",
 )
 @click.option(
     "--backup",
@@ -164,7 +164,7 @@ def _wait(directory: Path, status: ErasureStatus, seconds_max: float, expires_sl
 
 
 def _check_backup(address: str, directory: Path, status: ErasureStatus, expires: bool) -> str:
-    """Describe a backup after all nodes have finished, and expire it if that is wanted. Raise BorealError if it fails."""
+    """Describe a backup after all nodes have finished, and expire it if asked to, which may raise BorealError."""
     from deploy.backup.listing import exact_time
     from deploy.backup.prune import expire_erased, predates_erasure
 

@@ -20,6 +20,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import shutil
 import time
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, Iterator
 from contextlib import asynccontextmanager, closing
@@ -251,6 +252,10 @@ class Retention:
                     await replica.commit_nothing()  # or the storage nodes' progress is not recorded
             if holder := next((hold.who for hold in self._holds() if hold.forbids(point)), ""):
                 return holder
+            if self._view is not None and not self._path.exists():
+                needed_bytes = self._view.rocksdb_property("rocksdb.live-sst-files-size")
+                if shutil.disk_usage(self._path.parent).free < needed_bytes:
+                    return "free disk space for the base snapshot, which is as large as the tables"
             if not await self._prepare(point):
                 self._retry_at = time.monotonic() + RETRY_SECONDS
                 return self._held_by

@@ -3,8 +3,8 @@
     storage views ─▶ statistics ─▶ event log, Raft log ─▶ base snapshot ─▶ no other copies ─▶ recorded as finished
 
 Each step can be repeated, so a node that was killed starts again from the first. A step waits for whatever still needs
-the history, and the node's report names that. A witness has no storage view from which to read the request, so the other
-members tell it.
+the history, and the node's report names that. A witness has no storage view from which to read the request, so the
+other members tell it.
 """
 
 from __future__ import annotations
@@ -59,7 +59,7 @@ class _Known(NamedTuple):
 
     position: int = 0
     before_us: int = 0
-    reports: dict[str, Report] = {}  # noqa: RUF012 - never modified
+    reports: dict[str, Report] = {}
 
 
 class _SupersededError(Exception):

@@ -20,7 +20,15 @@ from journal.event import LockStrength, Outcome, Proposal, Verdict, Write, Write
 from storage.catalog.objects import Table
 from storage.encoding import keys
 from storage.ranges.placement import Copies, PlacementLimits, next_map
-from storage.ranges.range_map import DURABLE_EVENTS_MIN, DURABLE_KEY, NODE_PREFIX, RANGE_PREFIX, KeyRange, RangeMap, StorageNodeRecord
+from storage.ranges.range_map import (
+    DURABLE_EVENTS_MIN,
+    DURABLE_KEY,
+    NODE_PREFIX,
+    RANGE_PREFIX,
+    KeyRange,
+    RangeMap,
+    StorageNodeRecord,
+)
 from storage.ranges.reports import (
     OVERVIEW,
     REPORT,

@@ -40,7 +40,8 @@ FULL = "journal,storage,frontend"
 HISTORY = """
 CREATE TABLE person (name text PRIMARY KEY, mail text UNIQUE, city text, note text, more text)
 CREATE INDEX ON person (city) INCLUDE (note)
-INSERT INTO person VALUES ('{key}', '{unique}', '{indexed}', '', '{deleted}'), ('ann', 'a', 'b', '{included}', '{updated}')
+INSERT INTO person VALUES ('{key}', '{unique}', '{indexed}', '', '{deleted}')
+INSERT INTO person VALUES ('ann', 'a', 'b', '{included}', '{updated}')
 INSERT INTO person SELECT g, g, '{sampled}', '', '' FROM generate_series(1, 600) g
 ANALYZE person
 CREATE TABLE zz_dropped (v text PRIMARY KEY); INSERT INTO zz_dropped VALUES ('{dropped}'); ANALYZE zz_dropped
@@ -155,9 +156,9 @@ def test_three_members_of_which_one_is_down_and_one_is_killed(tmp_path: Path) ->
 
         markers.run(n2, "INSERT INTO person (name) VALUES ('bob')")
         expected = f"ann new {markers['kept']},bob"
-        everybody = "SELECT string_agg(concat_ws(' ', name, note, more), ',' ORDER BY name) FROM person"
+        people = "SELECT string_agg(concat_ws(' ', name, note, more), ',' ORDER BY name) FROM person"
         for node in cluster.members:
-            assert value_of(node, everybody) == expected
+            assert value_of(node, people) == expected
             with closing(lines(node, "from=beginning")) as stream:  # type: ignore[type-var]
                 assert "bob" in json.dumps(next(line for line in stream if line.get("changes")))
         run("backup", target, "--data", n1.data)
@@ -170,7 +171,7 @@ def test_three_members_of_which_one_is_down_and_one_is_killed(tmp_path: Path) ->
     restored = Server(tmp_path / "restored")
     run("restore", target, "--data", restored.data)
     with restored:
-        assert value_of(restored, everybody) == expected
+        assert value_of(restored, people) == expected
 
 
 def _is_writable(node: Server) -> bool:
@@ -229,13 +230,15 @@ def test_later_history_is_kept_and_what_needs_older_history_is_named() -> None:
 
 
 @soak
-def test_kill_at_random_moments_under_load() -> None:
+def test_kill_at_random_times_under_load() -> None:
     chance = Random(1)
     with Server(**SETTINGS) as node:
         for _ in range(4):
             markers = Markers()
             markers.run(node, "DROP TABLE IF EXISTS person, truncated, narrowed, large" + HISTORY)
-            markers.run(node, "CREATE TABLE IF NOT EXISTS bulk AS SELECT md5(g::text) FROM generate_series(1, 300000) g")
+            markers.run(
+                node, "CREATE TABLE IF NOT EXISTS bulk AS SELECT md5(g::text) FROM generate_series(1, 300000) g"
+            )
             flush(node)
             markers.run(node, DELETIONS)
             erase(node, "--before", "now", "--timeout", 0)
