@@ -27,6 +27,7 @@ from contextlib import asynccontextmanager, closing
 from pathlib import Path
 from typing import NamedTuple
 
+from deploy.data.space_recovery import SpaceRecovery
 from journal.errors import BorealError, CorruptData
 from journal.feeds.catch_up import NotReady
 from journal.log.event_segments import RetentionPoint
@@ -153,7 +154,12 @@ class Retention:
         view: The node's storage view, or None on a witness.
         view_retention_us: How long superseded row versions are kept. 0 means forever.
         slots_lsn: Callback that returns the oldest LSN needed by a replication slot, or None if none is needed.
+
+    Attributes:
+        recovery: Provides the base snapshot when the disk has no room to advance it.
     """
+
+    recovery: SpaceRecovery | None = None
 
     def __init__(
         self,
@@ -252,7 +258,7 @@ class Retention:
                     await replica.commit_nothing()  # or the storage nodes' progress is not recorded
             if holder := next((hold.who for hold in self._holds() if hold.forbids(point)), ""):
                 return holder
-            if self._view is not None and not self._path.exists():
+            if self._view is not None and self.recovery is None and not self._path.exists():
                 needed_bytes = self._view.rocksdb_property("rocksdb.live-sst-files-size")
                 if shutil.disk_usage(self._path.parent).free < needed_bytes:
                     return "free disk space for the base snapshot, which is as large as the tables"
@@ -341,6 +347,8 @@ class Retention:
         if self._view is None:
             return True
         try:
+            if self.recovery and await self.recovery.covers(beginning.position, beginning.lsn - self._log.first_lsn):
+                return True
             try:
                 await self._advance_base(beginning, self._view)
             except CorruptData as error:
