@@ -48,6 +48,7 @@ RETRY_SECONDS = 60.0
 OVERDUE_SHARE = 0.1
 OVERDUE_US_MIN = 60_000_000
 """The log is cut when its oldest event exceeds the age limit by this share, and by at least this time."""
+RECENT = "recent transactions (conflict_window_seconds)"
 BASE_IN_USE = "a backup, `boreal verify` or another member, which is reading the base snapshot"
 LOOP_SHARE = 0.15
 """Fraction of the event loop's time that may be spent applying events to the base snapshot."""
@@ -211,6 +212,8 @@ class Retention:
             await asyncio.sleep(CHECK_SECONDS)
             beginning, self._held_by = self._choose()
             if beginning is None:
+                if self._held_by == RECENT and self._log.commit_ts < self._now_us() - self._keeper.kept_us:
+                    await self._replica.commit_nothing()  # on a full disk, no other commit moves the journal's time
                 await self._cut_overdue()
                 continue
             async with self._base_lock:
@@ -367,9 +370,7 @@ class Retention:
 
     def _holds(self) -> list[RetentionHold]:
         log = self._log
-        needs = [
-            RetentionHold("recent transactions (conflict_window_seconds)", commit_ts=self._keeper.removable_through)
-        ]
+        needs = [RetentionHold(RECENT, commit_ts=self._keeper.removable_through)]
         if self._view is not None:
             needs += storage_holds(self._view)
         lsn = self._slots_lsn()

@@ -167,9 +167,6 @@ def follow_the_guide(nodes: list[Server], load: Load) -> None:
         assert node.stop() == 0
         node.settings.update({name: str(value) for name, value in tomllib.loads(documented("toml")).items()})
         restart(node)
-    time.sleep(5)
-    with nodes[0].connect() as connection:
-        connection.execute("TRUNCATE scratch")  # retention goes by the time of the last commit
     kept_bytes = 2 * ROW_BYTES * len(load.acknowledged)
     for node in nodes:
         wait_for(lambda node=node: status_of(node).ready and status_of(node).journal_bytes < 8 << 20, node)  # type: ignore[misc]
