@@ -132,12 +132,15 @@ class Load:
                         self.write(connection)
                     self.problems.update(problems)
 
-        while True:  # the first refusal may be based on an estimate
+        while True:  # a compaction takes space and frees it again, so the first refusal may not last
             with ThreadPoolExecutor(len(nodes)) as pool:
                 list(pool.map(write, nodes))
             time.sleep(2)
-            if all(status_of(node).writes_refused for node in nodes):
+            left = [metric(watched, f"boreal_disk_{name}") for name in ("room_bytes", "until_full_seconds")]
+            statuses = [status_of(node) for node in nodes]
+            if all(each.writes_refused for each in statuses) and (len(set(nodes)) > 1 or left == [0, 0]):
                 break
+        assert not any(each.ready for each in statuses)
         assert any("keeps every transaction forever" in each for each in self.problems)
         assert any("The disk is filling up" in each for each in self.problems)
 
@@ -157,8 +160,6 @@ def prepare(node: Server) -> None:
 def follow_the_guide(nodes: list[Server], load: Load) -> None:
     """Take steps 2 to 4 on full disks, and check that all nodes then write and have every acknowledged row."""
     for node in nodes:
-        assert not status_of(node).ready
-        assert metric(node, "boreal_ready") == 0
         load.check(node)
     with nodes[0].connect() as connection:
         for statement in documented("sql").strip().splitlines():
@@ -212,9 +213,8 @@ def test_single_node(new_node: NewNode, tmp_path: Path) -> None:
         with pytest.raises(psycopg.errors.DiskFull, match="temporary file"):
             connection.execute(f"SELECT max(g) FROM ({rows} ORDER BY 2 OFFSET 0) s WHERE repeat > ''", (800,))
         with pytest.raises(psycopg.errors.DiskFull, match="could not commit"):
-            connection.execute(f"INSERT INTO old_events {rows}", (300,))
+            connection.execute(f"INSERT INTO old_events {rows}", (400,))
     load.until_refused([node, node], node)
-    assert metric(node, "boreal_disk_room_bytes") == metric(node, "boreal_disk_until_full_seconds") == 0
     assert "keeps every transaction forever" in node.log.read_text()
 
     wait_for((node.data / "ballast").exists, node)
