@@ -35,6 +35,7 @@ nav:
       - docs/guides/monitor.md
       - docs/guides/usage.md
       - docs/guides/backups.md
+      - docs/guides/lost-cluster.md
       - docs/guides/upgrade.md
       - docs/guides/troubleshoot.md
       - docs/guides/console.md

@@ -75,6 +75,8 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
         node_name: Name of the node in the cluster, in its certificate and in its log. Empty means `node-` followed by
             `node_id`. It cannot be changed later.
         cluster: Cluster name, the same on all members. Connections from nodes of another cluster are rejected.
+        generation: Increases when a cluster is restored or recovered, and is the same on all its nodes. Connections
+            from nodes of another generation are rejected. Unlike `cluster`, it does not affect clients' tokens.
         region: Region of the node. Nodes with the same region share their row locks, so they should be close together.
         profile: Whose behavior clients see (see docs/reference/dsql.md). `postgres` is PostgreSQL's. `dsql` has Aurora
             DSQL's isolation level and login, with all of Boreal's SQL. `dsql-strict` also has DSQL's refusals and
@@ -224,6 +226,7 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     node_id: Annotated[int, Meta(ge=0, le=1023)] = 1
     node_name: NodeName | Literal[""] = ""
     cluster: Annotated[str, Meta(min_length=1)] = "boreal"
+    generation: Annotated[int, Meta(ge=1)] = 1
     region: str = "local"
     profile: Literal["postgres", "dsql", "dsql-strict"] = "postgres"
     commit_failure_share: Annotated[float, Meta(ge=0, le=1)] = 0.0
@@ -324,6 +327,11 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
         """Check whether the node listens for clients on a non-loopback address."""
         hosts = [self.http_host, self.pg_host] if self.runs_sql else [self.http_host]
         return not all(map(is_loopback, hosts))
+
+    @property
+    def peer_cluster(self) -> str:
+        """Return the cluster's name among its nodes and in its backup, which includes the generation."""
+        return self.cluster if self.generation == 1 else f"{self.cluster} (generation {self.generation})"
 
     @property
     def arn(self) -> str:

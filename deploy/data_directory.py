@@ -26,6 +26,9 @@ ATTEMPTS_MAX = 5
 RESTORING_NAME = "restoring"
 """Marker file that exists while a backup is being restored into the directory."""
 
+ASIDE_NAME = "old"
+"""Data that `boreal hosts` has replaced is in DIRECTORY.old or, if the directory is a mount point, in DIRECTORY/old."""
+
 SCRATCH_PREFIX = "range-copies-"
 """Begins the name of a subdirectory in which a backup or a verification keeps copies, and which it locks."""
 _UNLOCKED_SECONDS = 5.0

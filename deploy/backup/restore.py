@@ -26,7 +26,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from deploy.backup.create import read_mark
+from deploy.backup.create import Mark, read_mark
 from deploy.backup.encryption import EncryptingTarget
 from deploy.backup.journal_reader import JournalReader
 from deploy.backup.listing import Segment, read_listing, short_hash
@@ -39,7 +39,7 @@ from deploy.backup.target import BackupError, BeforeFirstEvent, Missing
 from deploy.config import Config
 from deploy.data.restored_ranges import map_writes
 from deploy.data.view_consumer import BASE_NAME, VIEW_NAME
-from deploy.data_directory import LOCK_NAME, RESTORING_NAME, lock, make_private
+from deploy.data_directory import ASIDE_NAME, LOCK_NAME, RESTORING_NAME, lock, make_private
 from deploy.keys.directory import unlock
 from journal.configuration import Peer
 from journal.errors import CorruptData
@@ -58,7 +58,7 @@ from storage.view import StorageView
 
 APPLY_BATCH_EVENTS = 500
 WRITE_BUFFER_BYTES = 64 << 20
-_MAY_BE_THERE = (LOCK_NAME, "lost+found")
+_MAY_BE_THERE = (LOCK_NAME, ASIDE_NAME, "lost+found")
 
 
 class Restored(NamedTuple):
@@ -86,12 +86,14 @@ def restore(
     is_recent: bool,
     progress: Progress,
     storage_nodes: Collection[str] = (),
+    is_alone: bool = False,
 ) -> Restored:
     """Create the configured data directory from a backup, up to a restore point.
 
     Args:
         is_recent: Let the restored journal start at the base snapshot (the copy of the tables), omitting older events.
         storage_nodes: The names of the new cluster's storage nodes that restore the tables, if its members have none.
+        is_alone: Make this member the only founder. The others must then be added as new members.
 
     Raises:
         BackupError: The backup is unreadable or cannot reach the restore point, the configuration does not allow a
@@ -100,24 +102,8 @@ def restore(
         OSError, NodeFatal: The disk is full or has failed.
     """
     directory = Path(config.data_directory)
-    mark = read_mark(target)
-    if mark is None:
-        raise BackupError(
-            f"{target} holds no backup; check the path and your access to it, or run `boreal backup TARGET`"
-        )
-    if config.joins:
-        raise BackupError(
-            f"{config.name} is not a founding member: do not restore it, it gets its data from the other members"
-        )
-    if config.members and mark.database == config.cluster:
-        raise BackupError(
-            f"cluster {config.cluster!r} is the one that was backed up, and its members may still be running: give "
-            "the restored cluster a name that has never been used, "
-            f"with `cluster = …` in the configuration of every member"
-        )
-    _check_storage_nodes(config, storage_nodes)
+    mark, planned = plan_restore(target, config, restore_point, is_recent, storage_nodes)
     make_plan = partial(plan, restore_point=restore_point, is_witness=config.is_witness, by_range=bool(storage_nodes))
-    planned = make_plan(read_listing(target.items("")), is_recent=is_recent)
     shares = _shares(target, planned, storage_nodes)
     directory.mkdir(0o700, parents=True, exist_ok=True)
     unlock(directory, config.kms_key)
@@ -129,14 +115,15 @@ def restore(
             view = stack.enter_context(closing(_begin_view(target, config, planned, progress)))
         log = _read_events(target, config, planned, restore_point, view, progress, make_plan)
         restored = Restored(log.first_position, log.position, log.commit_ts, log.hash.hex(), mark.timelines.number + 1)
-        founders = [Peer(each.name, each.host, each.port, each.witness) for each in config.members]
+        members = [each for each in config.members if each.name == config.name or not is_alone]
+        founders = [Peer(each.name, each.host, each.port, each.witness) for each in members]
         used_us = max(planned.newest_us, time.time_ns() // 1000)
         layout = msgspec.json.encode([*shares.items()]) if shares else b""
         holders = {part.bounds: name for part, name in shares.items()}
         writes = map_writes(view, holders) if view is not None else []
         disk, journal = SystemDisk(), str(directory / "journal")
         added = begin_cluster(
-            disk, journal, log, mark.timelines, config.cluster, founders, config.name, used_us, writes, layout
+            disk, journal, log, mark.timelines, config.peer_cluster, founders, config.name, used_us, writes, layout
         )
         if view is not None:
             view.apply(added)
@@ -146,6 +133,33 @@ def restore(
             shutil.rmtree(directory / BASE_NAME)
             copy_durably(directory / VIEW_NAME, directory / BASE_NAME)
         return restored
+
+
+def plan_restore(
+    target: EncryptingTarget,
+    config: Config,
+    restore_point: RestorePoint,
+    is_recent: bool,
+    storage_nodes: Collection[str],
+) -> tuple[Mark, Plan]:
+    """Return the backup's marker and the objects that `restore` would read. Raise BackupError if it cannot begin."""
+    mark = read_mark(target)
+    if mark is None:
+        raise BackupError(
+            f"{target} holds no backup; check the path and your access to it, or run `boreal backup TARGET`"
+        )
+    if config.joins:
+        raise BackupError(
+            f"{config.name} is not a founding member: do not restore it, it gets its data from the other members"
+        )
+    if config.members and mark.database == config.peer_cluster:
+        raise BackupError(
+            f"cluster {config.peer_cluster!r} is the one that was backed up, and its members may still be running: "
+            "give all nodes of the restored cluster a `generation` that has never been used"
+        )
+    _check_storage_nodes(config, storage_nodes)
+    listing, by_range = read_listing(target.items("")), bool(storage_nodes)
+    return mark, plan(listing, restore_point, is_recent=is_recent, is_witness=config.is_witness, by_range=by_range)
 
 
 def _check_storage_nodes(config: Config, storage_nodes: Collection[str]) -> None:
@@ -254,7 +268,7 @@ def _give_to_owner(directory: Path) -> None:
         return
     owner = directory.stat()
     for path in directory.rglob("*"):
-        os.chown(path, owner.st_uid, owner.st_gid)
+        os.chown(path, owner.st_uid, owner.st_gid, follow_symlinks=False)
 
 
 def _begin_view(target: EncryptingTarget, config: Config, planned: Plan, progress: Progress) -> StorageView:

@@ -51,11 +51,17 @@ _data = click.option(
     metavar="DIR",
     help="Data directory of the node.",
 )
-_key = click.option(
+key_option = click.option(
     "--key",
     type=click.Path(path_type=Path),
     metavar="FILE",
     help="Secret key for an encrypted backup: a file from `boreal backup key` or age-keygen, or an SSH private key.",
+)
+restore_point_option = click.option(
+    "--at",
+    default="",
+    metavar="TIME|POSITION",
+    help="Restore up to this time (such as 2026-01-31T12:00:00Z) or journal position [default: the end of the backup].",
 )
 _json = click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
 
@@ -274,7 +280,7 @@ def _show_encryption(listing: Listing) -> None:
 
 @backup.command("verify")
 @_target
-@_key
+@key_option
 def verify_backup(address: str, key: Path | None) -> None:
     """Read the entire backup and verify its integrity.
 
@@ -324,12 +330,7 @@ def key(file: Path) -> None:
 
 @click.command()
 @_target
-@click.option(
-    "--at",
-    default="",
-    metavar="TIME|POSITION",
-    help="Restore up to this time (such as 2026-01-31T12:00:00Z) or journal position [default: the end of the backup].",
-)
+@restore_point_option
 @click.option("--data", "data_directory", metavar="DIR", help="A new data directory [default: ./boreal-data].")
 @click.option(
     "--config",
@@ -350,7 +351,7 @@ def key(file: Path) -> None:
     help="For members without tables: the new storage nodes that share the ranges. Give the same list on every host.",
 )
 @click.option("--kms-key", metavar="URI", help="Encrypt the new data directory with this key.")
-@_key
+@key_option
 def restore(
     address: str,
     at: str,
@@ -363,8 +364,8 @@ def restore(
 ) -> None:
     """Restore a backup into a new data directory. Start a node on that directory afterward.
 
-    To restore a cluster, run this command with the same --at on every host. The restored cluster needs a different name
-    from the one that was backed up (the `cluster` setting).
+    To restore a cluster, run this command with the same --at on every host. The restored cluster needs a new
+    `generation` setting. For an inventory, `boreal hosts restore` does all this.
     """
     from deploy import config as configuration
     from deploy.backup.encryption import KEYS

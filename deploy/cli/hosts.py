@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import sys
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 import click
 
+from deploy.cli.backup import key_option, restore_point_option
 from deploy.cli.errors import CommandError
 
 if TYPE_CHECKING:
@@ -50,16 +51,24 @@ def _nodes(file: Path) -> Iterator[Nodes]:
             nodes.close()
 
 
-@contextmanager
-def _rollout(file: Path, package: Path | None) -> Iterator[Rollout]:
+def _archive(file: Path, nodes: Nodes, package: Path | None) -> Callable[[], Path]:
     from deploy.hosts.inventory import state_directory
     from deploy.hosts.package import build
+
+    further = nodes.inventory.kms_packages
+    return lambda: package or build(state_directory(file) / "packages", further)
+
+
+@contextmanager
+def _rollout(file: Path, package: Path | None, *, needs_majority: bool = False) -> Iterator[Rollout]:
+    from deploy.hosts.inventory import state_directory
+    from deploy.hosts.nodes import NoMajority
     from deploy.hosts.rollout import Rollout
 
-    kept = state_directory(file)
     with _nodes(file) as nodes:
-        further = nodes.inventory.kms_packages
-        yield Rollout(nodes, kept, lambda: package or build(kept / "packages", further), click.echo)
+        if needs_majority and not nodes.has_majority():
+            raise NoMajority("no node has a majority, so no host can be replaced")
+        yield Rollout(nodes, state_directory(file), _archive(file, nodes, package), click.echo)
 
 
 def _check_hosts(rollout: Rollout, *, upgrade: bool = False) -> bool:
@@ -138,25 +147,95 @@ def hosts_replace(inventory: Path, name: str, package: Path | None, yes: bool) -
 
 
 def _run_rollout(inventory: Path, package: Path | None, yes: bool, *, upgrade: bool, lost: str = "") -> None:
-    with _rollout(inventory, package) as rollout:
-        if not _check_hosts(rollout, upgrade=upgrade):
-            raise CommandError("nothing has been changed", "Fix the problems listed above, and run the command again.")
+    with _rollout(inventory, package, needs_majority=bool(lost)) as rollout:
+        _require_fit(rollout, upgrade=upgrade)
         if lost and lost not in rollout.facts:
             raise CommandError(f"the inventory has no host named {lost}", f"Name one of {', '.join(rollout.facts)}.")
         plans = _show_plans(rollout, upgrade=upgrade)
         changes = any(not plan.is_empty for plan in plans) or bool(rollout.retired or rollout.returned)
+        if rollout.begins_again:
+            click.echo("note: this begins an EMPTY database; `boreal hosts restore` brings back the former one")
         if changes and not yes:
             click.confirm("Continue?", abort=True)
         if lost:
             rollout.remove_lost_member(lost)
         if changes:
             rollout.apply_plans(plans)
-        if rollout.lacks_password:
-            rollout.set_password()
-        if changes:
-            rollout.smoke_test()
-        if rollout.lacks_backup:
-            click.echo("note: the inventory configures no backup; add a [backup] section (docs/guides/backups.md)")
+        rollout.forget_decision()
+        _finish(rollout, has_changed=changes)
+
+
+def _require_fit(rollout: Rollout, *, upgrade: bool) -> None:
+    if not _check_hosts(rollout, upgrade=upgrade):
+        raise CommandError("nothing has been changed", "Fix the problems listed above, and run the command again.")
+
+
+def _finish(rollout: Rollout, *, has_changed: bool) -> None:
+    if rollout.lacks_password:
+        rollout.set_password()
+    if has_changed:
+        rollout.smoke_test()
+    if rollout.lacks_backup:
+        click.echo("note: the inventory configures no backup; add a [backup] section (docs/guides/backups.md)")
+
+
+@hosts.command("restore")
+@_inventory
+@click.argument("target")
+@restore_point_option
+@key_option
+@_package
+@_yes
+def hosts_restore(inventory: Path, target: str, at: str, key: Path | None, package: Path | None, yes: bool) -> None:
+    """Rebuild all hosts from the backup in TARGET.
+
+    TARGET is a bucket URL, or a directory on this machine or on the hosts. The command refuses to run while a majority
+    of the members does. It states what is lost, moves the hosts' old data aside, and writes a new generation and a new
+    backup target into the inventory. If it is interrupted, or some hosts are unreachable, run it again later.
+    """
+    from deploy.backup.planning import parse_restore_point
+
+    if at:
+        parse_restore_point(at)
+    if "://" not in target and not (target.startswith("/") or Path(target).is_dir()):
+        raise CommandError(f"{target} is not a directory", "Name a directory on the hosts by its absolute path.")
+    _rebuild(inventory, target, at, key, package, yes)
+
+
+@hosts.command("recover")
+@_inventory
+@key_option
+@_package
+@_yes
+def hosts_recover(inventory: Path, key: Path | None, package: Path | None, yes: bool) -> None:
+    """Go on from the surviving members after a majority has been lost.
+
+    The most advanced survivor begins a new generation, which the old members cannot join. The backup is used, and needs
+    --key, only if it has later transactions or the survivors lack the tables. Otherwise the command is like `restore`.
+    """
+    _rebuild(inventory, "", "", key, package, yes)
+
+
+def _rebuild(inventory: Path, target: str, at: str, key: Path | None, package: Path | None, yes: bool) -> None:
+    from deploy.hosts.rebuild import Rebuild, Request
+
+    with _nodes(inventory) as nodes:
+        secret = key.read_text("utf-8") if key else ""
+        rebuild = Rebuild(nodes, inventory, _archive(inventory, nodes, package), click.echo, secret)
+        rebuild.prepare(Request(target, at))
+        _require_fit(rebuild, upgrade=True)
+        rebuild.run(Request(target, at), lambda: yes or click.confirm("Continue?", abort=True))
+        _finish(rebuild, has_changed=True)
+
+
+@hosts.command("step", hidden=True)
+def hosts_step() -> None:
+    """Perform the step of a restore or a recovery that is described on standard input."""
+    import msgspec
+
+    from deploy.hosts.steps import Step, run_step
+
+    click.echo(msgspec.json.encode(run_step(msgspec.json.decode(sys.stdin.buffer.read(), type=Step))))
 
 
 @hosts.command("package")
@@ -183,7 +262,7 @@ def hosts_status(inventory: Path, as_json: bool) -> None:
     """
     import msgspec
 
-    from deploy.hosts.nodes import IDLE, backup_state, problems
+    from deploy.hosts.nodes import IDLE, NO_MAJORITY, backup_state, lacks_majority, problems
     from deploy.text_tables import show, table
 
     with _nodes(inventory) as nodes:
@@ -205,6 +284,8 @@ def hosts_status(inventory: Path, as_json: bool) -> None:
             show(found)
             for sentence in (*problems(statuses), *backup_state(nodes.inventory, statuses)):
                 click.echo(sentence)
+            if lacks_majority(nodes.inventory, statuses):
+                click.echo(NO_MAJORITY)
     sys.exit(
         0 if all(status == IDLE if isinstance(status, str) else status.ready for status in statuses.values()) else 1
     )

@@ -30,12 +30,14 @@ def key() -> None:
 def encrypt(data: Path, kms_key: str) -> None:
     """Encrypt the data directory of a stopped node.
 
-    The disk needs room for a second copy. If the command is interrupted, run it again.
+    The disk needs room for a second copy. The command then overwrites the old data by filling the file system for a
+    moment, so run it as root. If it is interrupted, run it again.
     """
     from deploy.keys.directory import encrypt_existing
 
-    encrypt_existing(data, kms_key)
-    click.echo(f"{data} is encrypted; start its node with this kms_key. Free disk blocks still hold the old data")
+    if not encrypt_existing(data, kms_key):
+        click.echo("warning: free blocks were overwritten but not discarded, so reserved ones may still have old data")
+    click.echo(f"{data} is encrypted; start its node with this kms_key")
 
 
 @key.command()

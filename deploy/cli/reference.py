@@ -316,7 +316,8 @@ def all_commands(command: click.Command, name: str) -> Iterator[tuple[str, click
     yield name, command
     if isinstance(command, click.Group):
         for part, child in sorted(command.commands.items()):
-            yield from all_commands(child, f"{name} {part}")
+            if not child.hidden:
+                yield from all_commands(child, f"{name} {part}")
 
 
 def commands_page() -> str:

@@ -39,7 +39,7 @@ class Facts(msgspec.Struct, frozen=True):
         taken: For each listen address, the error from binding it, or "" if it is free.
         backup_is_active: Whether the backup unit is running and has caught up at least once.
         table_bytes: Size of the storage view of a member.
-        encryption: Whether the data directory is `empty` or `plain` and could be encrypted; is `encrypted` or also
+        encryption: Whether the data directory is `empty` or (partly) `plain`; is `encrypted` or also
             `locked`; or cannot be encrypted, because of its file system, as a mount point, or as it already is by
             `foreign` means.
         data_bytes: Disk space that the data directory uses.
@@ -84,6 +84,23 @@ def kind_in(configuration: str) -> NodeKind | None:
     if any(each["name"] == settings.get("node_name") and each.get("witness") for each in settings.get("members", ())):
         return "witness"
     return KINDS.get(frozenset(settings.get("roles", Config().roles))) if settings else None
+
+
+def generation_in(configuration: str) -> int:
+    """Return the generation in a configuration file, or 0 if the text is empty or damaged."""
+    try:
+        return int(tomllib.loads(configuration).get("generation", 1)) if configuration else 0
+    except tomllib.TOMLDecodeError:  # `check_host` reports it
+        return 0
+
+
+def other_generation(found: int, wanted: int) -> Finding:
+    """Return the finding for a host whose node belongs to another generation than the inventory's."""
+    if found < wanted:
+        advice = "to add it, repeat the `boreal hosts restore` or `boreal hosts recover` that left it out"
+    else:
+        advice = "finish the `boreal hosts restore` or `boreal hosts recover`, or use the inventory that it wrote"
+    return Finding(f"this host has a node of generation {found}, and the inventory has {wanted}; {advice}")
 
 
 def check_host(node: Config, facts: Facts, package: Package | None, clock_ahead_seconds: float) -> list[Finding]:
@@ -143,7 +160,8 @@ def _programs(facts: Facts, package: Package) -> list[Finding]:
 def _encryption(node: Config, facts: Facts) -> list[Finding]:
     directory = node.data_directory
     if facts.encryption == "locked" and node.kind != "gateway":  # it would look like a host that has lost its data
-        return [Finding(f"{directory} is locked: make sure that its KMS key is enabled, and `systemctl start boreal`")]
+        advice = f"enable its KMS key, and run `systemctl start boreal` or `boreal key unlock --data {directory}` there"
+        return [Finding(f"{directory} is locked: {advice}")]
     if not node.kms_key:
         is_encrypted = facts.encryption in ("encrypted", "locked")
         return [Finding(f"{directory} is encrypted, so the node needs its kms_key")] if is_encrypted else []

@@ -89,7 +89,7 @@ _DERIVED_SETTINGS = frozenset(
     (
         *("cluster", "data_directory", "faults_file", "joining", "members", "node_id", "node_name", "region", "roles"),
         *("peer_ca_file", "peer_certificate_file", "peer_host", "peer_key_file", "peer_tls", "pg_socket_directory"),
-        "without_tables",
+        *("generation", "without_tables"),
     )
 )
 """Settings that are derived from the inventory and cannot be overridden."""
@@ -169,7 +169,7 @@ class BackupSetting(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
             if not is_public_key(key):  # do not print the value: it may be the secret key
                 raise ConfigError(f"backup.encrypt_to: entry {number} is not an age (age1…) or SSH public key")
             options += ["--encrypt-to", " ".join(key.split()[:2])]
-        values = self._credentials(directory) | {
+        values = self.credentials(directory) | {
             "BACKUP_TARGET": self.target,
             "BACKUP_OPTIONS": shlex.join(options),
             "BACKUP_KEEP_DAYS": str(self.keep_days or ""),
@@ -177,7 +177,8 @@ class BackupSetting(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         escaped = {name: re.sub(r'([\\"$`])', r"\\\1", value) for name, value in values.items()}
         return "# Written by `boreal hosts`.\n" + "".join(f'{name}="{value}"\n' for name, value in escaped.items())
 
-    def _credentials(self, directory: Path) -> dict[str, str]:
+    def credentials(self, directory: Path) -> dict[str, str]:
+        """Return the variables in `credentials_file`. Raise ConfigError if it is malformed or unreadable."""
         try:
             text = (directory / self.credentials_file).read_text("utf-8") if self.credentials_file else ""
         except (OSError, ValueError) as error:
@@ -199,12 +200,14 @@ class Inventory(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         hosts: The hosts by node name, in the order that determines their node IDs.
         settings: Settings for every node.
         backup: The backup configuration, or None for no backup.
+        generation: The setting of that name, which `boreal hosts restore` and `boreal hosts recover` write.
     """
 
     cluster: Annotated[str, Meta(min_length=1)]
     hosts: Annotated[dict[NodeName, HostSetting], Meta(min_length=1, max_length=HOSTS_MAX)]
     settings: dict[str, Any] = {}
     backup: BackupSetting | None = None
+    generation: Annotated[int, Meta(ge=1)] = 1
 
     @property
     def backup_hosts(self) -> list[str]:
@@ -240,6 +243,8 @@ class Inventory(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
             "peer_certificate_file": f"{SETTINGS_DIRECTORY}/members/node.pem",
             "peer_key_file": f"{SETTINGS_DIRECTORY}/members/node.key",
         }
+        if self.generation > 1:  # earlier releases do not know the setting
+            values["generation"] = self.generation
         if host.kind in ("gateway", "storage node"):
             del values["node_id"]
         if host.kind != "full node":
@@ -344,7 +349,7 @@ def read(file: Path) -> Inventory:
             if key in _DERIVED_SETTINGS:
                 raise ConfigError(f"inventory {file}: {where}: {key} is derived from the inventory and cannot be set")
     try:
-        _check_roles(inventory)
+        check_roles(inventory)
         if inventory.backup is not None:
             inventory.backup.environment(file.parent)
         for name in inventory.hosts:
@@ -354,7 +359,31 @@ def read(file: Path) -> Inventory:
     return inventory
 
 
-def _check_roles(inventory: Inventory) -> None:
+def with_generation(file: Path, generation: int) -> tuple[str, Inventory]:
+    """Return the text and the contents that an inventory has in a later generation, which needs a new backup target.
+
+    Raises:
+        ConfigError: The inventory is invalid, or it is written in a way that this function cannot edit.
+    """
+    old, text = read(file), file.read_text("utf-8")
+    if old.generation == generation:
+        return text, old
+    new = msgspec.structs.replace(old, generation=generation)
+    text = re.sub(r"(?m)^generation *=.*\n", "", text)
+    text = re.sub(r"(?m)^cluster *=.*\n", rf"\g<0>generation = {generation}\n", text)
+    if old.backup is not None:
+        stem = old.backup.target.rstrip("/").removesuffix(f"generation-{old.generation}")
+        # The new target is next to the old one, unless that is a whole bucket, so that it can outlive it.
+        separator = "" if stem != old.backup.target.rstrip("/") else "-" if stem.count("/") > 2 else "/"
+        backup = msgspec.structs.replace(old.backup, target=f"{stem}{separator}generation-{generation}")
+        new = msgspec.structs.replace(new, backup=backup)
+        text = re.sub(rf"""(["']){re.escape(old.backup.target)}\1""", lambda _: _toml(backup.target), text)
+    if msgspec.convert(tomllib.loads(text), Inventory) != new:
+        raise ConfigError(f"inventory {file}: cannot be edited; write cluster and target as in docs/guides/backups.md")
+    return text, new
+
+
+def check_roles(inventory: Inventory) -> None:
     """Raise ConfigError unless each host's roles are valid, and the journal, the tables and SQL all have a host."""
     for name, host in inventory.hosts.items():
         if host.witness and host.gateway:

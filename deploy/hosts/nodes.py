@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import shlex
 import time
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from pathlib import Path
 from typing import TypeVar
 
@@ -24,11 +25,22 @@ IDLE = "idle: starts with its first client"
 
 NO_BACKUP = "There is no backup. Add a [backup] section to the inventory (docs/guides/backups.md), and deploy."
 
+NO_MAJORITY = (
+    "If a majority of the members is lost for good, `boreal hosts recover INVENTORY` goes on from the surviving ones, "
+    "and `boreal hosts restore INVENTORY TARGET` from a backup (docs/guides/lost-cluster.md)."
+)
+
 LEADER_SECONDS_MAX = 20.0
 """How long to wait for a leader before failing. An election takes a second or two, and longer on busy hosts."""
 
 _SQL = "boreal sql --socket /run/boreal $(boreal sql --help | grep -o -m 1 -e --plain)"
 """Prints bare rows on every release. Releases without the option --plain always print them that way."""
+
+
+class NoMajority(RemoteError):
+    """No member of the inventory's cluster is in contact with a majority."""
+
+    next_step = f"Run `boreal hosts status INVENTORY` for details. {NO_MAJORITY}"
 
 
 class Nodes:
@@ -38,13 +50,32 @@ class Nodes:
         sockets: Directory for the SSH control sockets.
 
     Attributes:
+        inventory, whole_inventory: The inventory without and with the hosts that `use` has left out.
         configurations, remotes: Each node's configuration and SSH connection, by node name.
     """
 
     def __init__(self, inventory: Inventory, sockets: Path) -> None:
-        self.inventory = inventory
-        self.configurations = {name: inventory.node(name) for name in inventory.hosts}
         self.remotes = {name: Remote(name, host.ssh or host.address, sockets) for name, host in inventory.hosts.items()}
+        self.use(inventory)
+
+    def use(self, inventory: Inventory, absent: Collection[str] = ()) -> None:
+        """Switch to this version of the inventory, and stop contacting the absent hosts."""
+        hosts = {name: host for name, host in inventory.hosts.items() if name not in absent}
+        self.whole_inventory, self.inventory = inventory, msgspec.structs.replace(inventory, hosts=hosts)
+        self.configurations = {name: inventory.node(name) for name in hosts}
+        self.remotes = {name: self.remotes[name] for name in hosts}
+
+    def unreachable(self) -> dict[str, str]:
+        """Return the reason for each host on which no command can be run."""
+
+        def ask(remote: Remote) -> str:
+            try:
+                remote.run("true")
+            except RemoteError as error:
+                return str(error).removeprefix(f"{remote.name}: ")
+            return ""
+
+        return {name: reason for name, reason in self.each(ask).items() if reason}
 
     @property
     def serving(self) -> list[str]:
@@ -85,9 +116,14 @@ class Nodes:
         is_installed = 'command -v boreal > /dev/null || { echo "Boreal is not installed on this host" >&2; exit 1; }\n'
         answer = self.remotes[name].run(is_installed + (f"{idles} || {ask}" if self.is_gateway(name) else ask))
         try:
-            return msgspec.json.decode(answer, type=NodeStatus)
+            status = msgspec.json.decode(answer, type=NodeStatus)
         except msgspec.MsgspecError as error:
             raise RemoteError(f"{name}: {_failure_text(answer)}") from error
+        if status.cluster and status.cluster.cluster != (wanted := self.configurations[name].peer_cluster):
+            raise RemoteError(
+                f"{name}: it runs a member of {status.cluster.cluster}, not of {wanted}; keep clients away"
+            )
+        return status
 
     def statuses(self, names: Iterable[str] | None = None) -> dict[str, NodeStatus | str]:
         """Return, by name, each node's status, or else `IDLE` or the reason why the status is unavailable."""
@@ -104,7 +140,7 @@ class Nodes:
         """Return the cluster status from the leader, or else from a node that knows the leader.
 
         Raises:
-            RemoteError: There is no leader within `LEADER_SECONDS_MAX`.
+            NoMajority: There is no leader within `LEADER_SECONDS_MAX`.
         """
         deadline = time.monotonic() + LEADER_SECONDS_MAX
         while True:
@@ -114,8 +150,16 @@ class Nodes:
                 if status.cluster is not None and status.cluster.has_majority and status.cluster.leader:
                     return status.cluster
             if time.monotonic() > deadline:
-                raise RemoteError("no node has a majority; run `boreal hosts status` for details")
+                raise NoMajority("no node has a majority")
             time.sleep(0.5)
+
+    def has_majority(self) -> bool:
+        """Check whether the cluster has a majority. Wait for an election only if enough members are running."""
+        statuses = self.statuses(self.inventory.members)
+        if not lacks_majority(self.inventory, statuses):
+            with suppress(NoMajority):
+                return self.cluster() is not None
+        return False
 
     def storage(self) -> Overview | None:
         """Return the ranges and storage nodes as a ready member sees them, preferably the leader.
@@ -171,6 +215,13 @@ def _failure_text(answer: str) -> str:
         return f"the node is not running, or its HTTP port is closed: {msgspec.json.decode(answer)['error']}"
     except (msgspec.MsgspecError, KeyError, TypeError):
         return answer.strip() or "`boreal status` printed nothing"
+
+
+def lacks_majority(inventory: Inventory, statuses: Mapping[str, NodeStatus | str]) -> bool:
+    """Check whether at most half of the members are running, and none of them has a majority of its own voters."""
+    running = [status for name in inventory.members if isinstance(status := statuses[name], NodeStatus)]
+    has_majority = any(status.cluster and status.cluster.has_majority for status in running)
+    return not has_majority and 2 * len(running) <= len(inventory.members)
 
 
 def backup_state(inventory: Inventory, statuses: Mapping[str, NodeStatus | str]) -> list[str]:

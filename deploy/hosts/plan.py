@@ -90,7 +90,7 @@ def make(
             sentences.append("STOP SERVING SQL, so its clients must be able to reach a gateway")
     encrypts = facts.encryption == "plain" and bool(tomllib.loads(configuration).get("kms_key"))
     if encrypts:
-        sentences.append("stop the node while its data is copied into an encrypted directory")
+        sentences.append("stop the node while its data is encrypted and the disk's free space is overwritten")
         effect = Effect.RESTART
     for path, text in texts.items():
         if path != CONFIGURATION and facts.files.get(path, "") != text:

@@ -154,7 +154,9 @@ def _encryption(data: str, existing: str) -> str:
         os.close(descriptor)
     if existing != data or "user.boreal.key" not in os.listxattr(data):
         return "foreign"
-    return "locked" if os.listdir(data) and not os.path.exists(os.path.join(data, "lock")) else "encrypted"
+    if os.listdir(data) and not os.path.exists(os.path.join(data, "lock")):
+        return "locked"
+    return "plain" if os.path.exists(os.path.realpath(data) + ".encrypting") else "encrypted"  # it was interrupted
 
 
 def _size_bytes(directory: str) -> int:

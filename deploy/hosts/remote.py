@@ -14,7 +14,7 @@ import subprocess
 import tarfile
 from collections.abc import Mapping
 from pathlib import Path
-from typing import Any
+from typing import IO, Any
 
 from journal.errors import BorealError
 
@@ -52,8 +52,11 @@ class Remote:
         self._ssh = ["ssh", *(f"-o{key}={value}" for key, value in options.items())]
         self._destination = destination
 
-    def run(self, script: str, given: bytes = b"") -> str:
+    def run(self, script: str, given: bytes | IO[bytes] = b"", seconds_max: float | None = COMMAND_SECONDS_MAX) -> str:
         """Run a shell script as root, with `given` as standard input, and return its standard output.
+
+        Args:
+            seconds_max: None for work that grows with the data. ssh still notices a host that has stopped answering.
 
         Raises:
             RemoteError: The host is unreachable, or the script failed or timed out.
@@ -63,15 +66,16 @@ class Remote:
         try:
             done = subprocess.run(
                 [*self._ssh, self._destination, as_root],
-                input=given,
+                input=given if isinstance(given, bytes) else None,
+                stdin=None if isinstance(given, bytes) else given,
                 capture_output=True,
-                timeout=COMMAND_SECONDS_MAX,
+                timeout=seconds_max,
                 check=False,
             )
         except FileNotFoundError:
             raise RemoteError("the ssh command is missing; run apt-get install openssh-client") from None
         except subprocess.TimeoutExpired:
-            raise RemoteError(f"{self.name}: a command did not finish within {COMMAND_SECONDS_MAX:g} s") from None
+            raise RemoteError(f"{self.name}: a command did not finish within {seconds_max:g} s") from None
         except OSError as error:
             raise RemoteError(f"{self.name}: {error}") from error
         if done.returncode:

@@ -24,7 +24,7 @@ import msgspec
 
 from deploy.backup import status_file
 from deploy.hosts import credentials
-from deploy.hosts.checks import Facts, Finding, check_host
+from deploy.hosts.checks import Facts, Finding, check_host, generation_in, other_generation
 from deploy.hosts.inventory import (
     ACCESS_DIRECTORY,
     ACCESS_FILES,
@@ -53,7 +53,22 @@ STALLED_SECONDS_MAX = 1800.0
 BACKUP_SECONDS_MAX = 90
 """How long to watch a starting backup. An unreachable bucket fails sooner; a large first backup continues unwatched."""
 PASSWORD = "postgres.password"
+DECISION = "rebuild.json"
+"""The file in the state directory that records an unfinished restore or recovery (`deploy.hosts.rebuild`)."""
 GROUP = "boreal"
+STOP_SCRIPT = (
+    "active=; for unit in boreal.socket boreal.service boreal-backup.service; do\n"
+    '    case "$(systemctl is-active $unit)" in inactive | failed) ;; *) active="$active $unit" ;; esac\n'
+    "done\n"
+    '[ -z "$active" ] || systemctl stop $active'
+)
+"""Stops the units that use the data directory, also while they are starting, and leaves their names in $active."""
+WITH_KMS = (
+    f'if [ -e {KMS_FILE} ]; then while read -r line || [ -n "$line" ]; do case $line in\n'
+    """    [A-Za-z]*=[\\"\\']*) eval "export $line" ;; [A-Za-z]*=*) export "$line" ;;\n"""
+    f"esac; done < {KMS_FILE}; fi"
+)
+"""Exports the KMS client's variables. As in systemd, and unlike in a shell, a value with spaces needs no quotes."""
 _PROOF = "boreal_hosts_proof"
 _TEXTS = (CONFIGURATION, *ACCESS_FILES.values(), SOCKET_UNIT, BACKUP_FILE, *KMS_UNITS)
 """Paths of the managed files on a host, other than certificates."""
@@ -73,11 +88,8 @@ def encryption_script(release: str, kms_key: str) -> str:
     """Return a script that stops a host's units and encrypts its data. If the data stays plain, they start again."""
     command = [f"{RELEASES}/{release}/bin/boreal", "key", "encrypt", "--data", DATA_DIRECTORY, "--kms-key", kms_key]
     return (
-        "active=; for unit in boreal.socket boreal.service boreal-backup.service; do\n"
-        '    if systemctl --quiet is-active $unit; then active="$active $unit"; fi\n'
-        "done\n"
-        '[ -z "$active" ] || systemctl stop $active\n'
-        f"if ! (set -a; [ ! -e {KMS_FILE} ] || . {KMS_FILE}; exec {shlex.join(command)}); then\n"
+        f"{STOP_SCRIPT}\n"
+        f"if ! ({WITH_KMS}; exec {shlex.join(command)}); then\n"
         '    [ -z "$active" ] || systemctl start --no-block $active\n'
         '    echo "if the release lacks this command or the KMS client, run boreal hosts upgrade" >&2; exit 1\n'
         "fi"
@@ -107,11 +119,8 @@ class Rollout:
 
     # ── inspection and planning ────────────────────────────────────────────────────────────────────────────────────
 
-    def inspect_hosts(self, *, upgrade: bool) -> dict[str, list[Finding]]:
-        """Gather facts from all hosts and return the findings by host name.
-
-        Unless all nodes are already active, also check that the hosts can reach each other.
-        """
+    def gather_facts(self) -> dict[str, float]:
+        """Fill in `facts`, and return by how many seconds each host's clock is ahead."""
         configurations = self._nodes.configurations
 
         def ask(remote: Remote) -> tuple[Facts, float]:
@@ -133,12 +142,21 @@ class Rollout:
 
         answers = self._nodes.each(ask)
         self.facts = {name: facts for name, (facts, _) in answers.items()}
+        return {name: ahead for name, (_, ahead) in answers.items()}
+
+    def inspect_hosts(self, *, upgrade: bool) -> dict[str, list[Finding]]:
+        """Gather facts from all hosts and return the findings by host name.
+
+        Unless all nodes are already active, also check that the hosts can reach each other.
+        """
+        ahead, findings = self.gather_facts(), {}
         if upgrade or not all(facts.release for facts in self.facts.values()):
             self._package = describe(self._archive())
-        findings = {
-            name: check_host(configurations[name], facts, self._package, ahead)
-            for name, (facts, ahead) in answers.items()
-        }
+        for name, facts in self.facts.items():
+            node, generation = self._nodes.configurations[name], generation_in(facts.files.get(CONFIGURATION, ""))
+            findings[name] = check_host(node, facts, self._package, ahead[name])
+            if not self._accepts_generation(generation):
+                findings[name].append(other_generation(generation, node.generation))
         for name in self._nodes.inventory.backup_hosts:
             if not self.facts[name].has_ca_certificates:
                 findings[name].append(Finding("the backup needs CA certificates: apt-get install ca-certificates"))
@@ -150,6 +168,9 @@ class Rollout:
                     self._unreachable_finding(name, other, reason) for other, reason in unreached.items()
                 ]
         return findings
+
+    def _accepts_generation(self, generation: int) -> bool:
+        return generation in (0, self._nodes.inventory.generation)
 
     @property
     def _replicas(self) -> int:
@@ -205,7 +226,7 @@ class Rollout:
 
     def plan(self, *, upgrade: bool) -> list[Plan]:
         """Return the plan for each host. A host keeps its installed release unless `upgrade` is set."""
-        inventory, plans = self._nodes.inventory, []
+        inventory, plans = self._nodes.whole_inventory, []
         for name, facts in self.facts.items():
             release = self._package.name if self._package and (upgrade or not facts.release) else facts.release
             host, made = inventory.hosts[name], {}
@@ -230,20 +251,16 @@ class Rollout:
         backups = [plan for plan in plans if plan.backup]
         inventory = self._nodes.inventory
         is_new = not any(facts.has_data for facts in self.facts.values())
-        if not is_new:
-            self._refuse_lost()
-        unpacking = [plan.name for plan in plans if plan.unpacks]
-        if unpacking and self._package:
-            began = time.monotonic()
-            release, archive = self._package.name, self._archive().read_bytes()
-            self._nodes.each(lambda remote: self._unpack(remote, release, archive), unpacking)
-            self._say(f"installed {release} on {', '.join(unpacking)} in {time.monotonic() - began:.1f} s")
+        for name in () if is_new else self._lost_members():
+            raise RolloutError(f"{name} is a member but has lost its data: run `boreal hosts replace INVENTORY {name}`")
+        self._unpack_on([plan.name for plan in plans if plan.unpacks])
         plans = [plan for plan in plans if not plan.is_empty]
         members = [plan for plan in plans if plan.name in inventory.members]
         if is_new:
             self._start_together(members)  # none is ready until a quorum is running
         else:
             self._change_each(plan for plan in members if not plan.drops_tables)
+            self._promote_learners()
         self._change_storage([plan for plan in plans if plan.name in inventory.of_kind("storage node")])
         if any(plan.drops_tables or plan.name in inventory.of_kind("gateway", "storage node") for plan in plans):
             self._wait_until_served()
@@ -313,14 +330,22 @@ class Rollout:
             self._nodes.run_at_leader("member", "remove", name)
             self._say(f"the old {name} was removed from the cluster")
 
-    def _refuse_lost(self) -> None:
-        """Raise RolloutError if a member has lost its data: it must not rejoin with its old vote."""
+    def _lost_members(self) -> list[str]:
+        """Return the members that have lost their data, and so must not rejoin with their old votes."""
         members = {member.name for member in self._nodes.cluster().members}
-        for name, facts in self.facts.items():
-            if name in members and not facts.has_data and self._nodes.configurations[name].is_member:
-                raise RolloutError(
-                    f"{name} is a member but has lost its data: run `boreal hosts replace INVENTORY {name}`"
-                )
+        empty = [name for name, facts in self.facts.items() if not facts.has_data]
+        return [name for name in empty if name in members and self._nodes.configurations[name].is_member]
+
+    def forget_decision(self) -> None:
+        """Record that no restore or recovery is unfinished, because all hosts are in the inventory's generation."""
+        (self._kept / DECISION).unlink(missing_ok=True)
+
+    def _unpack_on(self, names: list[str]) -> None:
+        if names and self._package:
+            began = time.monotonic()
+            release, archive = self._package.name, self._archive().read_bytes()
+            self._nodes.each(lambda remote: self._unpack(remote, release, archive), names)
+            self._say(f"installed {release} on {', '.join(names)} in {time.monotonic() - began:.1f} s")
 
     def _unpack(self, remote: Remote, name: str, archive: bytes) -> None:
         """Unpack a release next to the existing ones, and check that its `boreal` command runs."""
@@ -402,14 +427,17 @@ class Rollout:
         self._start(plan)
         self._wait(remote)
         remote.run(f"rm {_JOINING}; systemctl daemon-reload")
-        deadline = time.monotonic() + PROMOTE_SECONDS_MAX
-        while True:
+        self._promote_learners()
+
+    def _promote_learners(self) -> None:
+        """Give a vote to each of the inventory's members that lacks one, which an interrupted run may leave."""
+        deadline, wanted = time.monotonic() + PROMOTE_SECONDS_MAX, self._nodes.inventory.members
+        while names := [one.name for one in self._nodes.cluster().members if one.name in wanted and not one.voter]:
             try:
-                self._nodes.run_at_leader("member", "promote", plan.name)
-                return
+                self._nodes.run_at_leader("member", "promote", names[0])
             except RemoteError as error:
                 if time.monotonic() > deadline:
-                    raise RolloutError(f"{plan.name} could not be promoted to a voter: {error}") from error
+                    raise RolloutError(f"{names[0]} could not be promoted to a voter: {error}") from error
                 time.sleep(1.0)
 
     def _change_backup(self, plan: Plan) -> None:
@@ -456,7 +484,10 @@ class Rollout:
     def _apply(self, plan: Plan) -> None:
         remote = self._nodes.remotes[plan.name]
         if plan.encrypts:
-            remote.run(encryption_script(plan.release, self._nodes.configurations[plan.name].kms_key))
+            script = encryption_script(plan.release, self._nodes.configurations[plan.name].kms_key)
+            for line in remote.run(script, seconds_max=None).splitlines():
+                if line.startswith("warning"):
+                    self._say(f"{plan.name}: {line}")
         if plan.activates:
             remote.run(f"{RELEASES}/{plan.release}/bin/activate")
         if plan.files:
@@ -489,6 +520,11 @@ class Rollout:
         )
 
     # ── after all nodes are ready ──────────────────────────────────────────────────────────────────────────────────
+
+    @property
+    def begins_again(self) -> bool:
+        """Check whether the inventory has been deployed before, and no host has any of its data."""
+        return not self.lacks_password and not any(facts.has_data for facts in self.facts.values())
 
     @property
     def lacks_backup(self) -> bool:
@@ -526,6 +562,7 @@ class Rollout:
     def smoke_test(self) -> None:
         """Check that a write on each node is immediately visible on all others. Raise RolloutError if not."""
         nodes, full = self._nodes, self._nodes.serving
+        nodes.sql(full[0], f"DROP TABLE IF EXISTS {_PROOF}")  # a restored database may have it
         nodes.sql(full[0], f"CREATE TABLE {_PROOF} (node text PRIMARY KEY)")
         try:
             for writer in full:

@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import ctypes
+import errno
 import fcntl
 import logging
 import os
 import resource
 import shutil
+import struct
 import subprocess
+import tempfile
 from pathlib import Path
 
 from deploy.data_directory import holder, lock
@@ -22,6 +25,8 @@ ENABLE_HINT = (
     "kernel needs CONFIG_FS_ENCRYPTION. Otherwise, omit kms_key and use an encrypted volume such as LUKS."
 )
 _AT_FDCWD, _RENAME_EXCHANGE = -100, 2
+_FITRIM = 0xC0185879
+_ZEROS_BYTES = 8 << 20
 
 
 def kms_key_of(directory: Path) -> str:
@@ -110,15 +115,31 @@ def rewrap(directory: Path, uri: str = "") -> None:
     fscrypt.write_wrapped_key(directory, kms.wrap(uri or kms.decode(wrapped).uri, kms.unwrap(wrapped)))
 
 
-def encrypt_existing(directory: Path, uri: str) -> None:
-    """Replace a stopped node's directory with an encrypted copy, in one atomic step. Repeat this after a crash."""
+def encrypt_existing(directory: Path, uri: str) -> bool:
+    """Replace a stopped node's directory with an encrypted copy, and overwrite the free blocks of its file system.
+
+    Repeat this after a crash: DIRECTORY.encrypting exists until all is done. Return False if the free blocks could not
+    also be discarded, which needs root and a device that supports it.
+    """
     directory = directory.resolve(strict=True)
     other = directory.with_name(f"{directory.name}.encrypting")
     if fscrypt.read_wrapped_key(directory):
         unlock(directory, uri)
-        if other.exists():
-            shutil.rmtree(other)
-        return
+        if not other.exists():
+            return True
+    else:
+        _exchange_for_copy(directory, other, uri)
+    # A running node would hide old blocks from this, in the space that it allocates for its logs but has not written.
+    with lock(directory):
+        for path in other.iterdir():
+            shutil.rmtree(path) if path.is_dir() and not path.is_symlink() else path.unlink()
+        is_discarded = _overwrite_free_blocks(other)
+        other.rmdir()
+    return is_discarded
+
+
+def _exchange_for_copy(directory: Path, other: Path, uri: str) -> None:
+    """Make an encrypted copy of `directory` in `other`, and exchange the two in one atomic step."""
     if directory.is_mount():
         raise EncryptionError(f"{directory} is the root of a file system", "Move the data to a directory below it.")
     with lock(directory):
@@ -133,13 +154,44 @@ def encrypt_existing(directory: Path, uri: str) -> None:
             if (done := subprocess.run(command, capture_output=True, text=True, check=False)).returncode:
                 reason = done.stderr.partition("\n")[0]
                 raise EncryptionError(f"could not copy {directory}: {reason}", "The disk needs room for a second copy.")
-            os.sync()
-            libc = ctypes.CDLL(None, use_errno=True)
-            if libc.renameat2(_AT_FDCWD, bytes(directory), _AT_FDCWD, bytes(other), _RENAME_EXCHANGE):
-                raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()), str(directory))
-            os.sync()
-        finally:
-            shutil.rmtree(other)  # the unfinished copy or, after the exchange, the plain directory
+        except BaseException:
+            shutil.rmtree(other)
+            raise
+        os.sync()
+        libc = ctypes.CDLL(None, use_errno=True)
+        if libc.renameat2(_AT_FDCWD, bytes(directory), _AT_FDCWD, bytes(other), _RENAME_EXCHANGE):
+            raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()), str(directory))
+        os.sync()
+
+
+def _overwrite_free_blocks(directory: Path) -> bool:
+    """Fill the directory's file system with zeros, free them, and discard all free blocks. Return False if that fails.
+
+    Overwriting only the old files would miss those that the node has deleted before. Discarding alone does nothing on
+    many cloud volumes, but it reaches the few blocks that ext4 lets no file have.
+    """
+    os.sync()  # the blocks of deleted files are free only after a commit
+    zeros = memoryview(bytes(_ZEROS_BYTES))
+    with tempfile.TemporaryFile(dir=directory, buffering=0) as file:  # it has no name, so even a kill frees the space
+        while zeros:
+            try:
+                file.write(zeros)
+            except OSError as error:
+                if error.errno not in (errno.ENOSPC, errno.EDQUOT):
+                    raise
+                os.fsync(file.fileno())  # this releases space that was only reserved for delayed writes
+                zeros = zeros[: len(zeros) // 16]
+    os.sync()
+    descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
+    try:
+        fcntl.ioctl(descriptor, _FITRIM, struct.pack("3Q", 0, (1 << 64) - 1, 0))
+    except OSError as error:
+        if error.errno not in (errno.EPERM, *fscrypt.UNSUPPORTED):
+            raise
+        return False
+    finally:
+        os.close(descriptor)
+    return True
 
 
 def forbid_core_dumps() -> None:

@@ -58,7 +58,9 @@ class Client(JournalPart):
             NoMember: No member with a quorum answered within `CONNECT_SECONDS_MAX`.
         """
         config, context, began = self.config, self.context, time.perf_counter()
-        self.endpoint = Endpoint(context.environment, config.cluster, config.name, config.region, *context.peer_tls)
+        self.endpoint = Endpoint(
+            context.environment, config.peer_cluster, config.name, config.region, *context.peer_tls
+        )
         context.closing.push_async_callback(self.endpoint.close)
         host, port = config.peer_address
         with naming("peer_port", port):

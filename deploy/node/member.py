@@ -108,7 +108,7 @@ class Member(JournalPart):
         from storage.ranges.transfer import RangeLender
 
         config, context, replica = self.config, self.context, self.replica
-        endpoint = Endpoint(context.environment, config.cluster, config.name, config.region, *context.peer_tls)
+        endpoint = Endpoint(context.environment, config.peer_cluster, config.name, config.region, *context.peer_tls)
         self.endpoint = endpoint
         self.gateway_services = GatewayServices(replica, endpoint)
         context.closing.push_async_callback(endpoint.close)
@@ -156,7 +156,7 @@ class Member(JournalPart):
             ranges.append(RangeLocation(each.low, each.high, [Peer(node.name, node.host, node.port) for node in nodes]))
         ca, certificate, key = map(abspath, (config.peer_ca_file, config.peer_certificate_file, config.peer_key_file))
         files = (ca, certificate, key) if self.context.peer_tls[0] is not None else None
-        return RangeLocations(config.cluster, config.name, config.region, files, ranges)
+        return RangeLocations(config.peer_cluster, config.name, config.region, files, ranges)
 
     async def horizon(self) -> int:
         """Invalidate the slots that lag too far. Return the commit timestamp (µs) from which to keep history, or 0."""
@@ -227,7 +227,7 @@ class Member(JournalPart):
             )
         status.cluster = cluster_status(
             report,
-            cluster=self.config.cluster,
+            cluster=self.config.peer_cluster,
             now_us=self.context.environment.clock.wall_us(),
             has_majority=readiness.has_majority,
             read_path=None,
@@ -235,13 +235,12 @@ class Member(JournalPart):
         status.cluster.clock_distrusted = replica.reads.clock_watch.distrusted
 
 
-def _replica(
-    config: Config, environment: Environment, server_tls: ssl.SSLContext | None, client_tls: ssl.SSLContext | None
-) -> Replica:
-    settings = ReplicaSettings(
+def replica_settings(config: Config) -> ReplicaSettings:
+    """Return the journal's share of a member's settings."""
+    return ReplicaSettings(
         node=config.node_id,
         name=config.name,
-        cluster=config.cluster,
+        cluster=config.peer_cluster,
         region=config.region,
         directory=str(Path(config.data_directory) / "journal"),
         base_directory=config.data_directory,
@@ -265,9 +264,14 @@ def _replica(
         fast_commit=config.fast_commit,
         commit_lead_ms=config.commit_lead_ms,
     )
+
+
+def _replica(
+    config: Config, environment: Environment, server_tls: ssl.SSLContext | None, client_tls: ssl.SSLContext | None
+) -> Replica:
     return Replica(
         environment,
-        settings,
+        replica_settings(config),
         address=config.peer_address,
         peers=config.peers,
         server_tls=server_tls,

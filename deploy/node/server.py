@@ -207,7 +207,7 @@ class Node:
         control = self._control = Control(
             self.replica if config.is_member else None,
             directory,
-            config.cluster if config.members else "",
+            config.peer_cluster if config.members else "",
             Checkpoints(self.view, directory) if self.view is not None and config.is_member else None,
             self.retention,
             lambda: journal.position,

@@ -45,6 +45,13 @@ def replaced_directory_message(name: str) -> str:
     )
 
 
+def remove_identities(disk: Disk, directory: str) -> None:
+    """Durably remove a directory's identity, after which its former peers reject it. Raises OSError."""
+    if _NAME in disk.names(directory):
+        disk.remove(f"{directory}/{_NAME}")
+        disk.fsync_directory(directory)
+
+
 class _Known(msgspec.Struct, array_like=True):
     own: int
     others: dict[str, int]

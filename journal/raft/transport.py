@@ -308,7 +308,7 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
         self.identity_refusal: Callable[[str, int, Added], str] = lambda name, identity, added: ""
         self.applied: Callable[[], int] = int
         self.on_turned_away: Callable[[str, TurnedAway], None] = lambda name, answer: None
-        self._last_refusal = ""
+        self._refusals: deque[str] = deque(maxlen=PEERS_MAX)
         self.acknowledged: dict[str, float] = {}
         """Per peer, the monotonic send time in seconds of the newest heartbeat that it has acknowledged."""
 
@@ -580,9 +580,9 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
             if refusal:
                 if hello.purpose == CHANNEL:
                     write_frame(writer, _encode(Welcome(self._own.name, self.region, refusal)))
-                if refusal != self._last_refusal:  # a rejected member keeps reconnecting; log it once
+                if refusal not in self._refusals:  # a rejected member keeps reconnecting; log it once
                     logger.warning("refused a peer: %s", refusal)
-                    self._last_refusal = refusal
+                    self._refusals.append(refusal)
                 return
             reader.introduced()
             if hello.purpose == "feed":

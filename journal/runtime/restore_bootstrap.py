@@ -34,7 +34,7 @@ FIRST_INDEX = 1 << 32
 Members that were not restored start their own log at a far lower index, so they believe a restored member that rejects
 them (`journal.runtime.members`).
 """
-_NEW_EVENT_INDEX = FIRST_INDEX + 16
+_NEW_EVENT_ENTRIES = 16
 _FIRST_TERM = 1
 _IDENTITY_BYTES = 7
 
@@ -53,7 +53,7 @@ def begin_cluster(
 ) -> list[Event]:
     """Create the Raft log, identity, transaction id mark and snapshot for a restored event log.
 
-    The event log must be complete and must record `FIRST_INDEX` as its last Raft entry. This function closes it.
+    The event log must be complete, and this function closes it. If restored, its last Raft entry is `FIRST_INDEX`.
 
     Args:
         directory: The replica's data directory.
@@ -80,9 +80,9 @@ def begin_cluster(
             for member in founding(founders).members
         )
         Identities(disk, directory, _identity(seed + layout, own))
-    index, added = FIRST_INDEX, []
+    index, added = max(FIRST_INDEX, events.raft_index), []
     if writes:
-        index = _NEW_EVENT_INDEX
+        index += _NEW_EVENT_ENTRIES
         added = [
             Event(events.position + 1, events.commit_ts + 1, 0, NO_PROVENANCE, [], [], 0, False, [], False, writes)
         ]

@@ -63,12 +63,18 @@ def build(base: Path) -> None:
 
 
 class Machine:
-    """One running host."""
+    """One running host.
+
+    Attributes:
+        features: If set before the first boot, /var/lib is an ext4 file system with these features, in `image`.
+    """
 
     def __init__(self, name: str, address: str, directory: Path, group: Path, namespace: str) -> None:
         self.name = name
         self.address = address
         self.root = directory / "root"
+        self.features = ""
+        self.image = directory / "image"
         self._directory = directory
         self._group = group
         self._namespace = namespace
@@ -85,6 +91,10 @@ class Machine:
             (self.root / "etc/hostname").write_text(self.name + "\n")
             network = f"[Match]\nName=host0\n[Network]\nAddress={self.address}/16\nLinkLocalAddressing=no\n"
             (self.root / "etc/systemd/network/10-host0.network").write_text(network)
+            if self.features:
+                run("mkfs.ext4", "-q", "-b", "4096", "-O", self.features, "-d", base / "var/lib", self.image, "2700M")
+        if self.features and not (self.root / "var/lib").is_mount():
+            run("mount", "-o", "loop", self.image, self.root / "var/lib")
         self._group.mkdir(parents=True, exist_ok=True)
         container = (
             f"systemd-nspawn --quiet --boot --directory={self.root} --machine={self.name} --network-bridge=bridge0"
@@ -127,6 +137,8 @@ class Machine:
             self._process = None
         while "populated 1" in (self._group / "cgroup.events").read_text():
             time.sleep(0.05)
+        if (self.root / "var/lib").is_mount():  # like a reboot, this makes the kernel forget the keys
+            run("umount", self.root / "var/lib")
         subprocess.run(
             ["nsenter", f"--net=/run/netns/{self._namespace}", "ip", "link", "delete", f"vb-{self.name}"],
             check=False,
@@ -158,7 +170,7 @@ class Machine:
         if self._throttle.exists():
             self._throttle.rmdir()
         if self.root.is_mount():
-            run("umount", self.root)
+            run("umount", "--recursive", self.root)
         if self._directory.exists():
             shutil.rmtree(self._directory)
 
@@ -202,6 +214,13 @@ class Machines:
 
     def operate(self, *command: str | Path) -> subprocess.CompletedProcess[str]:
         """Run a command in the hosts' network namespace, with an `ssh` that can log in to the hosts."""
+        command_line, environment = self.inside(*command), self.environment()
+        return subprocess.run(
+            command_line, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False, env=environment
+        )
+
+    def environment(self) -> dict[str, str]:
+        """Return the environment variables with which `ssh` can log in to the hosts."""
         tools = self._directory / "tools"
         tools.mkdir(exist_ok=True)
         options = (
@@ -209,8 +228,7 @@ class Machines:
         )
         (tools / "ssh").write_text(f'#!/bin/sh\nexec {shutil.which("ssh")} {options} -o LogLevel=ERROR "$@"\n')
         (tools / "ssh").chmod(0o755)
-        environment = {**os.environ, "PATH": f"{tools}:{os.environ['PATH']}"}
-        return subprocess.run(self.inside(*command), capture_output=True, text=True, check=False, env=environment)
+        return {**os.environ, "PATH": f"{tools}:{os.environ['PATH']}"}
 
     def boot(self) -> None:
         """Start every host."""

@@ -115,8 +115,8 @@ def operator() -> Iterator[Operator]:
     yield from operate(ADDRESSES)
 
 
-def operate(addresses: dict[str, str]) -> Iterator[Operator]:
-    """Boot empty hosts at these addresses, yield their operator, and remove them."""
+def operate(addresses: dict[str, str], features: str = "") -> Iterator[Operator]:
+    """Boot empty hosts at these addresses, yield their operator, and remove them. See `Machine.features`."""
     directory = Path(tempfile.gettempdir()) / "boreal-test-hosts"
     directory.mkdir(exist_ok=True)
     desk = directory / "operator"
@@ -125,6 +125,8 @@ def operate(addresses: dict[str, str]) -> Iterator[Operator]:
         for each in desk.glob("shop*"):
             shutil.rmtree(each) if each.is_dir() else each.unlink()
         desk.mkdir(exist_ok=True)
+        for machine in machines.all:
+            machine.features = features
         machines.boot()
         yield Operator(machines, desk)
     finally:

@@ -60,7 +60,9 @@ def test_package_has_the_client_and_its_dependencies(tmp_path: Path) -> None:
 @pytest.mark.parametrize("status", [0, 1])
 def test_units_start_again_if_encryption_fails(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, status: int) -> None:
     (tmp_path / "r/bin").mkdir(parents=True)
-    systemctl = 'if [ "$2" = is-active ]; then [ "$3" = boreal.service ]; else echo "$@"; fi'
+    systemctl = (
+        'case "$*" in "is-active boreal.service") echo activating ;; is-*) echo inactive ;; *) echo "$@" ;; esac'
+    )
     for name, text in (("systemctl", systemctl), ("r/bin/boreal", f'echo "$1 $2"; exit {status}')):
         (tmp_path / name).write_text(f"#!/bin/sh\n{text}\n")
         (tmp_path / name).chmod(0o755)

@@ -1,0 +1,114 @@
+"""Turns a member that has outlived its cluster's majority into the only voter of a new cluster.
+
+A commit is acknowledged as soon as a majority has its Raft entry, which is before a follower learns that it is
+committed. The survivor cannot tell which entries at the end of its log were acknowledged, so it applies all of them.
+Some may belong to transactions whose clients got no answer.
+
+The event log stays in place and begins a new timeline, as in a restore (`journal.runtime.restore_bootstrap`). Each
+function can be run again after a crash. All raise CorruptData, NodeFatal or OSError, and the replica must be stopped.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import NamedTuple
+
+from journal.adjudication.state_machine import StateMachine
+from journal.configuration import Peer, decode_configuration
+from journal.environment import Disk
+from journal.event import Block, Event, Fragment, decode_entry
+from journal.feeds.catch_up import CatchUpMarker, remove_mark, write_mark
+from journal.log.event_log import EventLog
+from journal.proposals.transaction_ids import IdMark
+from journal.raft.identity import remove_identities
+from journal.runtime.recovery import Recovered, adjudicator_for, load_fragment, recover, restage
+from journal.runtime.restore_bootstrap import begin_cluster
+from journal.settings import ReplicaSettings
+
+
+class Survivor(NamedTuple):
+    """What a stopped member's journal has, including the entries that it has not applied.
+
+    Attributes:
+        last_term, last_index: Those of its last Raft entry. As in an election, the greatest pair wins.
+        first, position: Positions of its first and last events.
+        commit_ts: Commit timestamp (µs) of the last event.
+        voters: The voters of its newest configuration. Empty if it has recorded none, so the founders are meant.
+    """
+
+    last_term: int
+    last_index: int
+    first: int
+    position: int
+    commit_ts: int
+    voters: list[str]
+
+
+class _Discarding(EventLog):
+    """Takes the place of an event log for a state machine whose events must not be kept."""
+
+    def __init__(self, events: EventLog) -> None:
+        self.position, self.commit_ts = events.position, events.commit_ts
+
+    def append_later(self, raft_index: int, events: list[Event]) -> None:
+        """Discard the events."""
+
+    def append_part(self, raft_index: int, event: Event, packed: bytes) -> None:
+        """Discard the part."""
+
+
+def survey(disk: Disk, settings: ReplicaSettings) -> Survivor:
+    """Describe a member's journal. The member can go on in its old cluster afterward."""
+    found = recover(disk, settings)
+    log, events = found.log, found.events
+    machine = StateMachine(_Discarding(events), adjudicator_for(events, settings), partial(load_fragment, log))
+    if found.mark is CatchUpMarker.NONE:
+        restage(machine, log, found.applied)
+        _apply_entries(found, machine)
+    configuration = found.snapshot.configuration
+    if log.memberships:
+        configuration = decode_configuration(log.entry(log.memberships[-1])[0])
+    term = log.term_of(log.last_index) if log.last_index >= log.first_index else 0
+    index = max(log.last_index, found.applied)
+    survivor = Survivor(term, index, events.first_position, *machine.frontier, configuration.voters)
+    events.close()
+    log.close()
+    return survivor
+
+
+def complete_events(disk: Disk, settings: ReplicaSettings) -> None:
+    """Apply all Raft entries to the event log. The old cluster may decide otherwise, so it will reject this member."""
+    found = recover(disk, settings)
+    remove_identities(disk, settings.directory)
+    if found.mark is CatchUpMarker.NONE:  # during a catch-up, the Raft log is older than the events
+        _apply_entries(found, found.machine)
+    found.events.close()
+    found.log.close()
+
+
+def found_cluster(disk: Disk, settings: ReplicaSettings, own: Peer) -> None:
+    """Complete the event log, and begin the cluster `settings.cluster` after it, with `own` as its only member."""
+    complete_events(disk, settings)
+    directory, ids = settings.directory, IdMark(disk, settings.directory)
+    ids.close()
+    write_mark(disk, directory, CatchUpMarker.BEHIND)  # until it is removed, the two logs need not fit together
+    events = EventLog(disk, f"{directory}/events", segment_bytes=settings.event_segment_bytes)
+    used_us = max(ids.us, events.commit_ts)
+    begin_cluster(disk, directory, events, events.timelines, settings.cluster, [own], own.name, used_us, [])
+    remove_mark(disk, directory)
+
+
+def _apply_entries(found: Recovered, machine: StateMachine) -> None:
+    """Apply the entries after `found.applied`, with the same decisions as `journal.runtime.applier`."""
+    for index in range(found.applied + 1, found.log.last_index + 1):
+        content = decode_entry(found.log.entry(index)[0])
+        if isinstance(content, Fragment):
+            machine.stage(index, content)
+        elif isinstance(content, Block):
+            machine.abandon(content.abandoned)
+            if len(content.proposals) == 1 and content.proposals[0].fragments:
+                for _ in machine.conclude(index, content.timestamp, content.proposals[0])[1] or ():
+                    pass
+            elif content.proposals:
+                machine.apply(index, content.timestamp, content.proposals)
+            found.events.write_behind()
