@@ -169,7 +169,9 @@ class Rebuild(Rollout):
         replace_file(self._kept / DECISION, msgspec.json.encode(decision))
         self._nodes.use(new, self._absent)
         if not self._is_founded:
-            self._found(decision)
+            if decision is not earlier or not self._has_started(decision.founder):
+                self._found(decision)
+            self._is_founded = True
             replace_file(self._file.resolve(), text.encode(), self._file.stat().st_mode & 0o777)
         self._add_others(decision)
         if self._absent:
@@ -201,7 +203,8 @@ class Rebuild(Rollout):
         decision = Decision(request, self._generation_max + 1, founder, [], target, at, storage_nodes)
         end = self._step(decision.founder, "check", End, decision)
         sentences = [f"The backup {target} ends at {_point(*end)}."]
-        sentences.append(f"EVERY TRANSACTION AFTER {at or 'that'} IS LOST.")
+        last = f"POSITION {at or end.position}" if not at or at.isdecimal() else at
+        sentences.append(f"EVERY TRANSACTION AFTER {last} IS LOST.")
         if self._old.backup and self._old.backup.target.rstrip("/") != target.rstrip("/"):
             sentences.append(f"The cluster's own backup, {self._old.backup.target}, may have later transactions.")
         if not at and (survivors := self._survivors(inventory.members)):
@@ -317,6 +320,11 @@ class Rebuild(Rollout):
         script = f"{STOP_SCRIPT}\nsystemctl reset-failed 'boreal*'"
         self._nodes.each(lambda remote: remote.run(script), names)
 
+    def _has_started(self, founder: str) -> bool:
+        """Check whether an interrupted run has started the founder, whose clients may have committed since."""
+        status = self._nodes.statuses([founder])[founder]
+        return not isinstance(status, str) and status.ready and status.journal_position > 0
+
     def _found(self, decision: Decision) -> None:
         """Give the first hosts their data, and start the founder."""
         first = [decision.founder, *decision.storage_nodes]
@@ -332,7 +340,6 @@ class Rebuild(Rollout):
         self._nodes.each(lambda remote: self._step(remote.name, action, type(None), decision), first)
         self._remove_uploads()
         self._start_together([replace(plans[decision.founder], files={}, activates=False, encrypts=False)])
-        self._is_founded = True
 
     def _add_others(self, decision: Decision) -> None:
         self.gather_facts()
@@ -376,7 +383,8 @@ class Rebuild(Rollout):
         except RemoteError as error:
             message, _, hint = str(error).replace("Error: ", "", 1).partition("\nHint: ")
             failure = RemoteError(message)
-            failure.next_step = hint or error.next_step
+            is_useful = hint and "hosts step" not in hint
+            failure.next_step = hint if is_useful else "Fix the cause, and run the command again."
             raise failure from None
         return msgspec.json.decode(answer, type=result)
 
