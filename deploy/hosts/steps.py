@@ -23,6 +23,7 @@ from deploy.backup.planning import RestorePoint, parse_restore_point
 from deploy.backup.restore import plan_restore, restore
 from deploy.backup.target import open_target
 from deploy.config import Config
+from deploy.data.disk_space import DiskSpace
 from deploy.data.view_consumer import install_received_base
 from deploy.data_directory import ASIDE_NAME, LOCK_NAME, RESTORING_NAME, lock, refuse_unfinished
 from deploy.keys import fscrypt
@@ -31,6 +32,7 @@ from deploy.node.member import replica_settings
 from journal.configuration import Peer
 from journal.runtime import survivor
 from journal.runtime.host import SystemDisk
+from journal.settings import ReplicaSettings
 from storage.base_snapshot import open_base
 from storage.encoding.bounds import NO_KEYS
 from storage.ranges.replica_files import ReplicaFiles
@@ -66,6 +68,11 @@ class Step(msgspec.Struct, frozen=True):
     def directory(self) -> Path:
         """Return the node's data directory."""
         return Path(self.config.data_directory)
+
+    @property
+    def journal(self) -> ReplicaSettings:
+        """Return the settings of a member's journal."""
+        return replica_settings(self.config, DiskSpace(self.directory, None))
 
     @property
     def restore_point(self) -> RestorePoint:
@@ -110,7 +117,7 @@ def _open(step: Step) -> EncryptingTarget:
 
 def _survey(step: Step) -> survivor.Survivor:
     install_received_base(SystemDisk(), step.directory, has_tables=step.config.has_all_tables)
-    return survivor.survey(SystemDisk(), replica_settings(step.config))
+    return survivor.survey(SystemDisk(), step.journal)
 
 
 def _list_ranges(step: Step) -> list[RangeCopy]:
@@ -123,7 +130,7 @@ def _list_ranges(step: Step) -> list[RangeCopy]:
 
 def _found(step: Step) -> None:
     own = Peer(step.config.name, *step.config.peer_address, step.config.is_witness)
-    survivor.found_cluster(SystemDisk(), replica_settings(step.config), own)
+    survivor.found_cluster(SystemDisk(), step.journal, own)
 
 
 def _list_backup(step: Step) -> End:
@@ -132,7 +139,7 @@ def _list_backup(step: Step) -> End:
 
 
 def _extend_backup(step: Step) -> None:
-    survivor.complete_events(SystemDisk(), replica_settings(step.config))
+    survivor.complete_events(SystemDisk(), step.journal)
     BackupWriter(_open(step), step.directory).advance()
 
 
