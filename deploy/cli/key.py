@@ -30,8 +30,8 @@ def key() -> None:
 def encrypt(data: Path, kms_key: str) -> None:
     """Encrypt the data directory of a stopped node.
 
-    The disk needs room for a second copy. The command then overwrites the old data by filling the file system for a
-    moment, so run it as root. If it is interrupted, run it again.
+    The disk needs room for a second copy. The command then overwrites the old data by briefly filling the file
+    system, so run it as root. If it is interrupted, run it again.
     """
     from deploy.keys.directory import encrypt_existing
 

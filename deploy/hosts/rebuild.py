@@ -36,9 +36,10 @@ from deploy.hosts.inventory import (
 from deploy.hosts.nodes import Nodes
 from deploy.hosts.package import RELEASES
 from deploy.hosts.remote import Remote, RemoteError
-from deploy.hosts.rollout import DECISION, STOP_SCRIPT, WITH_KMS, Rollout, RolloutError
+from deploy.hosts.rollout import DECISION, STOP_SCRIPT, WITH_KMS, Rollout
 from deploy.hosts.steps import IN_DIRECTORY, Action, End, RangeCopy, Step
 from journal.durable_files import replace_file
+from journal.errors import BorealError
 from journal.runtime.survivor import Survivor
 from storage.ranges.range_map import END_KEY, FIRST_KEY
 
@@ -75,8 +76,10 @@ class Decision(msgspec.Struct, frozen=True):
     storage_nodes: list[str] = []
 
 
-class Refused(RolloutError):
+class Refused(BorealError):
     """The cluster must not, or cannot, be rebuilt in this way. Nothing has been changed."""
+
+    sqlstate = "F0000"
 
     def __init__(self, message: str, next_step: str) -> None:
         super().__init__(message)
@@ -123,7 +126,7 @@ class Rebuild(Rollout):
         self._generation_max = max(self._old.generation, self._earlier.generation if self._earlier else 0)
 
     def prepare(self, request: Request) -> None:
-        """Leave out the unreachable hosts. Raise RolloutError if the cluster has a majority or too few hosts."""
+        """Leave out the unreachable hosts. Raise Refused if the cluster has a majority or too few hosts."""
         nodes, earlier = self._nodes, self._earlier
         for name, reason in nodes.unreachable().items():
             self._say(f"{name} is left out: {reason}")

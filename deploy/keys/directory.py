@@ -21,8 +21,8 @@ from deploy.keys.kms import EncryptionError
 logger = logging.getLogger(__name__)
 
 ENABLE_HINT = (
-    "Use ext4, and enable its encryption once as root, also while it is mounted: tune2fs -O encrypt DEVICE. The "
-    "kernel needs CONFIG_FS_ENCRYPTION. Otherwise, omit kms_key and use an encrypted volume such as LUKS."
+    "Use ext4, and enable its encryption once as root: tune2fs -O encrypt DEVICE. If the device is busy, unmount it "
+    "first. The kernel needs CONFIG_FS_ENCRYPTION. Otherwise, omit kms_key and use an encrypted volume such as LUKS."
 )
 _AT_FDCWD, _RENAME_EXCHANGE = -100, 2
 _FITRIM = 0xC0185879

@@ -104,6 +104,7 @@ WRONG_VALUES = {
     "busy_poll_us": 10_001,
     "node_name": "not a name",
     "cluster": 7,
+    "generation": 0,
     "members": [{"name": "a", "host": "127.0.0.1"}],
     "joining": "perhaps",
     "kms_key": 7,

@@ -85,10 +85,12 @@ def readable(host: Machine) -> set[str]:
     return Disk(host.image, host.root / "var/lib").readable(MARKS)
 
 
-def enable_encryption(kms: Kms, *hosts: Machine) -> None:
+def enable_encryption(operator: Operator, kms: Kms, *hosts: Machine) -> None:
     for host in hosts:
         host.features = "encrypt"
-        run("tune2fs", "-O", "encrypt", run("findmnt", "-no", "SOURCE", host.root / "var/lib").strip())
+        host.power_off()  # some kernels forbid writing to a mounted device
+        run("tune2fs", "-O", "encrypt", host.image)
+        host.boot(operator.machines.base)
     kms.admit(*hosts)
 
 
@@ -120,7 +122,8 @@ def test_existing_cluster_is_encrypted(operator: Operator, package: Path, kms: K
 
     edit(operator, "[settings]", f'[settings]\nkms_key = "{kms.uri}"\nkms_check_seconds = 5\n')
     assert operator.hosts("check", fails=True).count("cannot encrypt. Use ext4") == 3
-    enable_encryption(kms, *members)
+    enable_encryption(operator, kms, *members)
+    members[2].run("until /usr/local/bin/boreal status; do sleep 2; done")
     operator.inventory.write_text(operator.inventory.read_text() + BACKUP)
     with operator.writers("n1", "n2") as reports:
         said = operator.hosts("upgrade", "--package", package, "--yes")
@@ -168,7 +171,7 @@ def test_witness_completes_the_backup(operator: Operator, package: Path, kms: Km
 
 def test_separate_roles(operator: Operator, package: Path, kms: Kms) -> None:
     """Members without tables are recovered while only the storage nodes have them, and then all is restored."""
-    enable_encryption(kms, *operator.machines.all[3:])
+    enable_encryption(operator, kms, *operator.machines.all[3:])
     for name in ("n1", "n2"):
         edit(operator, f"[hosts.{name}]\n", f'[hosts.{name}]\nroles = ["journal"]\n')
     (added,) = (block for block in code_blocks(PAGE, "toml") if block.startswith("[hosts.s1]"))

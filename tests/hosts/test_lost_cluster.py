@@ -112,7 +112,7 @@ def test_two_hosts_are_destroyed(operator: Operator, package: Path, lost: tuple[
         while written(operator, "n1", "n1") < before + 20:
             time.sleep(1)
         destroy(operator, *lost)
-    assert "ARE LOST" in operator.hosts("recover", "--package", package, fails=True)  # nobody confirms
+    assert "ARE LOST" in operator.hosts("recover", "--package", package, fails=True)  # without --yes
     assert "keeps its data" in operator.hosts("recover", "--package", package, "--yes")
     for name in ("n1", "n2"):
         assert written(operator, name, "n1") - before >= int(str(reports[0]["written"]))

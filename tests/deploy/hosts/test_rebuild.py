@@ -129,7 +129,7 @@ def test_survivor_keeps_what_only_its_raft_log_has(tmp_path: Path, monkeypatch: 
     begin_after = RaftLog.begin_after
     with monkeypatch.context() as patch:
         patch.setattr(RaftLog, "begin_after", crash)
-        with pytest.raises(OSError):  # noqa: PT011 - it is the one above
+        with pytest.raises(OSError):
             run_step(Step("found", config))
     run_step(Step("found", config))
     with node, node.connect() as connection:
