@@ -93,20 +93,20 @@ class Machine:
             (self.root / "etc/systemd/network/10-host0.network").write_text(network)
             if self.features:
                 run("mkfs.ext4", "-q", "-b", "4096", "-O", self.features, "-d", base / "var/lib", self.image, "2700M")
-        if self.features and not (self.root / "var/lib").is_mount():
-            run("mount", "-o", "loop", self.image, self.root / "var/lib")
         self._group.mkdir(parents=True, exist_ok=True)
         container = (
             f"systemd-nspawn --quiet --boot --directory={self.root} --machine={self.name} --network-bridge=bridge0"
         )
         options = "--register=no --keep-unit --console=read-only --resolv-conf=off --timezone=off --link-journal=no"
+        # In a mount namespace of its own, the disk is unmounted when the host stops, so the kernel forgets its keys.
+        mount = f"mount -o loop {self.image} {self.root}/var/lib || exit; " if self.features else ""
         inside = (
-            f"echo $$ > {self._group}/cgroup.procs; exec nsenter --net=/run/netns/{self._namespace} {container} "
+            f"{mount}echo $$ > {self._group}/cgroup.procs; exec nsenter --net=/run/netns/{self._namespace} {container} "
             f"{options}"
         )
         with (self._directory / "console").open("wb") as console:
             self._process = subprocess.Popen(
-                ["bash", "-c", inside],
+                [*(("unshare", "--mount") if self.features else ()), "bash", "-c", inside],
                 stdin=subprocess.DEVNULL,
                 stdout=console,
                 stderr=console,
@@ -137,8 +137,8 @@ class Machine:
             self._process = None
         while "populated 1" in (self._group / "cgroup.events").read_text():
             time.sleep(0.05)
-        if (self.root / "var/lib").is_mount():  # like a reboot, this makes the kernel forget the keys
-            run("umount", self.root / "var/lib")
+        while self.image.exists() and run("losetup", "--associated", self.image):
+            time.sleep(0.05)
         subprocess.run(
             ["nsenter", f"--net=/run/netns/{self._namespace}", "ip", "link", "delete", f"vb-{self.name}"],
             check=False,
@@ -170,7 +170,7 @@ class Machine:
         if self._throttle.exists():
             self._throttle.rmdir()
         if self.root.is_mount():
-            run("umount", "--recursive", self.root)
+            run("umount", self.root)
         if self._directory.exists():
             shutil.rmtree(self._directory)
 

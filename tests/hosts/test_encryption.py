@@ -82,7 +82,8 @@ def kms(operator: Operator) -> Iterator[Kms]:
 
 
 def readable(host: Machine) -> set[str]:
-    return Disk(host.image, host.root / "var/lib").readable(MARKS)
+    host.run("sync -f /var/lib")
+    return Disk(host.image, host.image).readable(MARKS)
 
 
 def enable_encryption(operator: Operator, kms: Kms, *hosts: Machine) -> None:
