@@ -37,6 +37,7 @@ nav:
       - docs/guides/disk-space.md
       - docs/guides/usage.md
       - docs/guides/backups.md
+      - docs/guides/lost-cluster.md
       - docs/guides/upgrade.md
       - docs/guides/troubleshoot.md
       - docs/guides/console.md

@@ -166,7 +166,7 @@ class _Parent:
             path.chmod(0o777)  # as in PostgreSQL, pg_hba.conf and the directory's permissions control access
         url = f"http://{f'[{config.http_host}]' if ':' in config.http_host else config.http_host}:{http_port}"
         self._control = Control(
-            None, Path(config.data_directory), config.cluster, None, None, self._position, self._diagnostic_state
+            None, Path(config.data_directory), config.peer_cluster, None, None, self._position, self._diagnostic_state
         )
         self._control.open(url, config.pg_host if path is None else str(path.parent), pg_port)
         closing.callback(self._control.close)
