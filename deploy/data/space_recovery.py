@@ -54,6 +54,7 @@ class SpaceRecovery:
     @property
     def _can_flush(self) -> bool:
         """Check whether a flush would succeed. RocksDB accepts no further write after one has failed."""
+        self._disk.measure()
         return self._disk.free_bytes > 2 * self._view.memtable_bytes
 
     async def covers(self, position: int, event_bytes: int) -> bool:

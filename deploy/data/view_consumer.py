@@ -14,7 +14,9 @@ a crash in between, either role finds what it needs, and a member with a whole s
 from __future__ import annotations
 
 import asyncio
+import errno
 import logging
+import os
 import shutil
 import time
 from collections.abc import Callable, Sequence
@@ -23,7 +25,7 @@ from pathlib import Path
 
 from deploy.data.erasure import ERASED_NAME
 from journal.environment import Disk
-from journal.errors import BorealError, CorruptData
+from journal.errors import BorealError, CorruptData, NodeFatal
 from journal.event import Event
 from journal.feeds.base_transfer import RECEIVED_FILES_NAME, RECEIVED_NAME, read_received
 from journal.log.event_segments import begin_log
@@ -196,8 +198,13 @@ class ViewConsumer:
         )
 
     def close(self) -> None:
-        """Flush and close the storage view."""
-        self.view.close()
+        """Flush and close the storage view. On a full disk it is closed without the flush, as in a crash."""
+        try:
+            self.view.close()
+        except NodeFatal as error:
+            if os.strerror(errno.ENOSPC) not in str(error):  # rocksdict has no error codes
+                raise
+            logger.warning("%s; the next start replays the unwritten events from the journal", error)
 
     async def follow(self, replica: Replica, *, is_member: bool) -> int:
         """Replay missing events into the storage view, subscribe it to new ones, and return the number replayed.

@@ -9,6 +9,7 @@ from __future__ import annotations
 import contextlib
 import os
 import re
+import shutil
 import subprocess
 import textwrap
 import time
@@ -99,9 +100,8 @@ def table_bytes(node: Server) -> int:
 def fill_from_outside(node: Server) -> Path:
     """Take all free space, as another program would, and return the file."""
     path = node.directory / "other"
-    with contextlib.suppress(OSError), path.open("ab", buffering=0) as file:
-        while True:
-            file.write(bytes(1 << 20))
+    with path.open("ab") as file:
+        os.posix_fallocate(file.fileno(), file.tell(), shutil.disk_usage(node.directory).free)
     return path
 
 
@@ -217,12 +217,20 @@ def test_single_node(new_node: NewNode, tmp_path: Path) -> None:
     load.until_refused([node, node], node)
     assert "keeps every transaction forever" in node.log.read_text()
 
-    wait_for((node.data / "ballast").exists, node)
-    other = fill_from_outside(node)
-    wait_for(lambda: not (node.data / "ballast").exists(), node)
+    # Another program takes the reserve, and then also the space of the ballast file.
+    ballast = node.data / "ballast"
+    wait_for(ballast.exists, node)
+    fill_from_outside(node)
+    wait_for(lambda: not ballast.exists(), node)
     with node.connect() as connection:
         connection.execute("TRUNCATE scratch")
+    other = fill_from_outside(node)
     assert node.stop() == 0
+    other.unlink()
+    restart(node)
+    wait_for(lambda: ballast.exists() and ballast.stat().st_size, node)
+    assert node.stop() == 0
+    fill_from_outside(node)
     restart(node)
     other.unlink()
     with node.connect() as connection:
