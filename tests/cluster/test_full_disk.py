@@ -207,6 +207,13 @@ def test_single_node(new_node: NewNode, tmp_path: Path) -> None:
     node.start()
     prepare(node)
     with node.connect() as connection:
+        load.write(connection)
+    other = fill_from_outside(node)  # a new node has no ballast file
+    assert node.stop() == 0
+    assert "the next start replays" in node.log.read_text()
+    other.unlink()
+    node.start()
+    with node.connect() as connection:
         # Neither of these fits, and neither stops other writes.
         connection.execute("SET work_mem = '1MB'")
         rows = "SELECT g, repeat(md5(g::text), 3000)::bytea FROM generate_series(1, %s) g"
@@ -217,17 +224,14 @@ def test_single_node(new_node: NewNode, tmp_path: Path) -> None:
     load.until_refused([node, node], node)
     assert "keeps every transaction forever" in node.log.read_text()
 
-    # Another program takes the reserve, and then also the space of the ballast file.
+    # Another program takes the reserve, while the node runs and while it is stopped.
     ballast = node.data / "ballast"
     wait_for(ballast.exists, node)
-    fill_from_outside(node)
+    other = fill_from_outside(node)
     wait_for(lambda: not ballast.exists(), node)
     with node.connect() as connection:
         connection.execute("TRUNCATE scratch")
-    other = fill_from_outside(node)
-    assert node.stop() == 0
     other.unlink()
-    restart(node)
     wait_for(lambda: ballast.exists() and ballast.stat().st_size, node)
     assert node.stop() == 0
     fill_from_outside(node)
