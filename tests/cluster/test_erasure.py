@@ -115,6 +115,7 @@ def flush(node: Server) -> None:
         pass
 
 
+@soak
 def test_three_members_of_which_one_is_down_and_one_is_killed(tmp_path: Path) -> None:
     markers, target = Markers(), tmp_path / "backup"
     with ScaleOut(tmp_path, members=3, storage_nodes=0, gateways=0, member_roles=FULL, **SETTINGS) as cluster:
@@ -160,7 +161,8 @@ def test_three_members_of_which_one_is_down_and_one_is_killed(tmp_path: Path) ->
         for node in cluster.members:
             assert value_of(node, people) == expected
             with closing(lines(node, "from=beginning")) as stream:  # type: ignore[type-var]
-                assert "bob" in json.dumps(next(line for line in stream if line.get("changes")))
+                changes = (change for line in stream for change in line.get("changes", ()))
+                assert next(each for each in changes if each["table"] != "public.probe")["after"]["name"] == "bob"
         run("backup", target, "--data", n1.data)
         assert cluster.stop() == 0
         for node in cluster.members:
@@ -180,7 +182,7 @@ def _is_writable(node: Server) -> bool:
     return False
 
 
-def test_later_history_is_kept_and_what_needs_older_history_is_named() -> None:
+def test_one_node_keeps_later_history_and_waits_for_what_needs_the_older() -> None:
     markers = Markers()
     with Server(**SETTINGS) as node, node.connect() as reader:
         for options, message in ((("--before", "2999-01-01T00:00:00Z"), "in the future"), ((), "no erasure")):
@@ -215,18 +217,26 @@ def test_later_history_is_kept_and_what_needs_older_history_is_named() -> None:
         changes = reader.execute("SELECT before ->> 'v', after ->> 'v' FROM sys.journal").fetchall()
         assert changes == [(markers["later"], "new")]
 
+        markers.run(node, HISTORY)
+        flush(node)
+        assert markers.found_in(node.data / "view").keys() == markers.keys() - {"old"}
+        markers.run(node, DELETIONS)
         # A consumer with nothing to receive has confirmed only what precedes the record of its own progress.
         reader.execute("CREATE PUBLICATION p FOR TABLE quiet")
         reader.execute("SELECT pg_create_logical_replication_slot('s', 'pgoutput')")
         consumer = following(node)
         erase(node, "--before", "now", "--timeout", 0)
         while (message := consumer.get_copy_data(0)[1].tobytes())[25:26] != b"C":
-            assert not all(state == "finished" for state in states(node).values())
+            consumer.put_copy_data(b"r" + message[1:9] + bytes(24) + b"\0")  # received, but not confirmed
+            consumer.flush()
         consumer.put_copy_data(b"r" + message[1:9] * 3 + bytes(8) + b"\1")
         consumer.flush()
         assert erase(node)["finished"]
-        assert not markers.found_in(node.data)
+        assert markers.found_in(node.data).keys() == {"kept"}
+        assert value_of(node, "SELECT more FROM person") == markers["kept"]
         consumer.finish()
+        node.kill()
+        assert verify_directory(node.data).ok
 
 
 @soak
