@@ -217,6 +217,7 @@ def test_one_node_keeps_later_history_and_waits_for_what_needs_the_older() -> No
         changes = reader.execute("SELECT before ->> 'v', after ->> 'v' FROM sys.journal").fetchall()
         assert changes == [(markers["later"], "new")]
 
+        reader.execute("SELECT sys.drop_webhook('up_to_date')")  # it could not deliver the message
         markers.run(node, HISTORY)
         flush(node)
         assert markers.found_in(node.data / "view").keys() == markers.keys() - {"old"}
@@ -224,6 +225,7 @@ def test_one_node_keeps_later_history_and_waits_for_what_needs_the_older() -> No
         # A consumer with nothing to receive has confirmed only what precedes the record of its own progress.
         reader.execute("CREATE PUBLICATION p FOR TABLE quiet")
         reader.execute("SELECT pg_create_logical_replication_slot('s', 'pgoutput')")
+        reader.execute("SELECT sys.create_webhook('up_to_date', 'http://127.0.0.1:9/', 'quiet')")
         consumer = following(node)
         erase(node, "--before", "now", "--timeout", 0)
         while (message := consumer.get_copy_data(0)[1].tobytes())[25:26] != b"C":
