@@ -12,6 +12,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import os
+import re
 from collections.abc import AsyncGenerator
 from contextlib import aclosing, suppress
 from pathlib import Path
@@ -32,6 +33,7 @@ from deploy.data.erasure import (
     save_finished,
 )
 from deploy.data.view_consumer import BASE_NAME
+from deploy.data_directory import ASIDE_NAME
 from deploy.monitoring.status import utc_text
 from deploy.node.journal_part import JournalPart
 from deploy.node.member import Member
@@ -46,7 +48,9 @@ if TYPE_CHECKING:
     from deploy.node.sql_part import SqlPart
 
 POLL_SECONDS = 1.0
-_SPILLS_NAME = "transactions"
+_FILE_WITH_ROWS = re.compile(r"\d+\.sst|(events|raft)-\d+\.log")
+_OWN_NAMES = (BASE_NAME, "journal", "transactions")
+"""Directories that are not copies. Spilled writes belong to open transactions, which are newer than what is erased."""
 
 logger = logging.getLogger(__name__)
 
@@ -162,19 +166,20 @@ class Eraser:
             self._journal.report_damage(view, error)
 
     async def _await_copies(self) -> Step:
-        """Wait until the directory has no checkpoints, damaged ranges or other copies of a storage view."""
+        """Wait until the directory has no checkpoints, damaged ranges or other copies of tables or of a journal."""
         while True:
-            found = await asyncio.to_thread(_table_directories, self._directory)
-            # Spilled writes belong to open transactions, which are newer than the erased history.
-            own = [view.path for view in self._views()] + [self._directory / name for name in (BASE_NAME, _SPILLS_NAME)]
+            found = await asyncio.to_thread(_directories_with_rows, self._directory)
+            own = [view.path for view in self._views()] + [self._directory / name for name in _OWN_NAMES]
             others = [path for path in found if not any(map(path.is_relative_to, own))]
             if not others:
                 return
             yield f"{others[0]} to be deleted"
 
 
-def _table_directories(directory: Path) -> list[Path]:
-    return sorted(Path(path) for path, _, names in os.walk(directory) if any(name.endswith(".sst") for name in names))
+def _directories_with_rows(directory: Path) -> list[Path]:
+    """Search a data directory, and the one next to it in which `boreal hosts` sets former data aside."""
+    walked = [*os.walk(directory), *os.walk(f"{directory.absolute()}.{ASIDE_NAME}")]
+    return sorted(Path(path) for path, _, names in walked if any(map(_FILE_WITH_ROWS.fullmatch, names)))
 
 
 async def request_erasure(member: Member, order: ErasureOrder) -> ErasureStatus:

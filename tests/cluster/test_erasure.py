@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import json
 import secrets
+import shutil
 import subprocess
 import sys
 from collections import defaultdict
@@ -210,6 +211,9 @@ def test_one_node_keeps_later_history_and_waits_for_what_needs_the_older() -> No
         with borrow_checkpoint(node.data) as path:
             reader.execute("COMMIT")
             wait_until(lambda: waits_for(path.name + " to be deleted"))
+            shutil.copytree(node.data / "journal", aside := node.directory / "data.old" / "1" / "journal")
+        wait_until(lambda: waits_for(str(aside)))
+        shutil.rmtree(aside)
         assert erase(node)["finished"]
 
         assert markers.found_in(node.data).keys() == {"later"}
