@@ -28,6 +28,7 @@ from click.testing import CliRunner, Result
 from deploy.admin.api import borrow_checkpoint
 from deploy.cli.main import main
 from deploy.data.verify import verify_directory
+from loadtest.target import foreign_environment
 from tests.cluster.test_moving_consumer import lines, value_of, wait_until
 from tests.cluster.test_slots import following
 from tests.server import ScaleOut, Server, start_together
@@ -94,7 +95,7 @@ def boreal(*arguments: object) -> Result:
 
 
 def run(*arguments: object) -> None:
-    subprocess.run([sys.executable, "-m", "deploy.cli", *map(str, arguments)], check=True)
+    subprocess.run([sys.executable, "-m", "deploy.cli", *map(str, arguments)], check=True, env=foreign_environment())
 
 
 def erase(node: Server, *options: object) -> dict[str, Any]:
