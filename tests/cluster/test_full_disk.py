@@ -100,9 +100,11 @@ def table_bytes(node: Server) -> int:
 def fill_from_outside(node: Server) -> Path:
     """Take all free space, as another program would, and return the file."""
     path = node.directory / "other"
-    with path.open("ab") as file:
-        os.posix_fallocate(file.fileno(), file.tell(), shutil.disk_usage(node.directory).free)
-    return path
+    with path.open("wb") as file:
+        while True:
+            with contextlib.suppress(OSError):  # the node has taken some of the space in the meantime
+                os.posix_fallocate(file.fileno(), 0, shutil.disk_usage(node.directory).free)
+                return path
 
 
 class Load:
