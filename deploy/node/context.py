@@ -8,10 +8,13 @@ import gc
 import importlib
 import ssl
 from collections.abc import Callable, Coroutine, Iterator
+from functools import cached_property
 from pathlib import Path
 from typing import Any
 
 from deploy.config import Config, ConfigError
+from deploy.data.disk_space import DiskSpace
+from deploy.node.memory import MemoryGuard
 from journal.environment import Environment
 
 HOUR_US = 3_600_000_000
@@ -38,8 +41,15 @@ class NodeContext:
         self.hosted_as = hosted_as
         self.directory = Path(config.data_directory)
         self.retention_us = round(config.retention_hours * HOUR_US)
+        self.memory = MemoryGuard(config.memory_bytes)
         self.closing = contextlib.AsyncExitStack()
         self.peer_tls: tuple[ssl.SSLContext, ssl.SSLContext] | tuple[None, None] = (None, None)
+
+    @cached_property
+    def disk(self) -> DiskSpace:
+        """Return the space on the file system of the data directory, which must exist. Only members have a reserve."""
+        reserve_bytes = self.config.disk_reserve_bytes if self.config.is_member else 0
+        return DiskSpace(self.directory, None if reserve_bytes < 0 else reserve_bytes)
 
     def spawn(self, work: Coroutine[Any, Any, None]) -> None:
         """Run a task for the lifetime of the node. An exception in the task stops the node."""

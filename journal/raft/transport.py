@@ -76,7 +76,7 @@ _RAFT_FRAME = b"\x00"
 _SIDE_FRAME = b"\x01"
 
 RECORD_FORMAT = 2
-"""The newest format of the records in events that this release can read. See `storage.catalog.formats`."""
+"""The newest format of the records in events that this release can read. See `frontend.sql.ddl.format_gate`."""
 
 Message = dict[str, Any]
 
@@ -300,6 +300,8 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
         self._changes: deque[Callable[[], None]] = deque()
         self._outbox: list[tuple[str, float, int, Message]] = []
         self._answering = 0.0
+        self.is_paused = False
+        """Whether to drop the Raft messages that arrive (`journal.raft.free_space`)."""
         self._term: Callable[[], int] = int
         self._admit: Callable[[str, Message], bool] = lambda name, message: True
         self._annotate: Callable[[Message], None] = lambda message: None
@@ -314,7 +316,7 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
         self.identity_refusal: Callable[[str, int, Added], str] = lambda name, identity, added: ""
         self.applied: Callable[[], int] = int
         self.on_turned_away: Callable[[str, TurnedAway], None] = lambda name, answer: None
-        self._last_refusal = ""
+        self._refusals: deque[str] = deque(maxlen=PEERS_MAX)
         self.acknowledged: dict[str, float] = {}
         """Per peer, the monotonic send time in seconds of the newest heartbeat that it has acknowledged."""
 
@@ -510,13 +512,10 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
         """Check whether a peer served SQL and accepted channels when it last connected to this node."""
         return name in self._hellos and self._hellos[name].has_gateway
 
-    def older_members(self) -> list[str]:
-        """Return the peers with a storage view that are not known to read `RECORD_FORMAT`.
-
-        These run an earlier release, or have not connected since this node started.
-        """
-        current = {name for name, hello in self._hellos.items() if hello.record_format >= RECORD_FORMAT}
-        return [peer.name for peer in self.peers if not peer.witness and peer.name not in current]
+    def member_formats(self) -> dict[str, int]:
+        """Return the `record_format` of each peer with a storage view, or 0 if it has not connected to this process."""
+        names = [peer.name for peer in self.peers if not peer.witness]
+        return {name: self._hellos[name].record_format if name in self._hellos else 0 for name in names}
 
     def identity_of(self, name: str) -> int:
         """Return the directory identity from the peer's inbound connection, or 0 if there is no such connection."""
@@ -594,9 +593,9 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
             if refusal:
                 if hello.purpose == CHANNEL:
                     write_frame(writer, _encode(Welcome(self._own.name, self.region, refusal)))
-                if refusal != self._last_refusal:  # a rejected member keeps reconnecting; log it once
+                if refusal not in self._refusals:  # a rejected member keeps reconnecting; log it once
                     logger.warning("refused a peer: %s", refusal)
-                    self._last_refusal = refusal
+                    self._refusals.append(refusal)
                 return
             reader.introduced()
             if hello.purpose == "feed":
@@ -637,7 +636,7 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
         stamp, term, message = _decode(memoryview(frame)[1:])
         if not is_well_formed(message):
             raise ValueError(f"invalid Raft message of type {message.get('type')!r}")
-        if len(self._inbox) >= INBOX_MESSAGES_MAX:
+        if len(self._inbox) >= INBOX_MESSAGES_MAX or self.is_paused:
             return
         self._inbox.append((name, stamp, term, message))
 

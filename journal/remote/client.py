@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from functools import partial
 
 from journal.adjudication.adjudicator import Adjudicator
@@ -155,10 +155,10 @@ class JournalClient:
         """Check whether any member is known to be in another region than this node."""
         return any(region not in ("", self.endpoint.region) for _, region in self.status.members)
 
-    def older_members(self) -> list[str]:
-        """Return the members that are not known to read this release's records (`journal.raft.transport`)."""
-        names = self.status.older_members
-        return [peer.name for peer, _ in self.status.members if not peer.witness] if names is None else names
+    def member_formats(self) -> Mapping[str, int]:
+        """Return the record formats that the members read, as the current member knows them. 0 means unknown."""
+        formats = self.status.member_formats
+        return {"the member that serves this gateway": 1} if formats is None else formats
 
     def now_us(self) -> int:
         """Return a timestamp from this host's clock that is later than every event that the subscriber has."""

@@ -56,6 +56,7 @@ class GarbageCollector:
 
     Attributes:
         horizon: Commit timestamp (µs). Versions needed by older snapshots may have been deleted.
+        dropped_count: How many dropped tables and indexes this object has deleted.
     """
 
     def __init__(
@@ -65,6 +66,7 @@ class GarbageCollector:
         self._staged = staged
         self._row_counts = row_counts
         self._sizes = sizes
+        self.dropped_count = 0
         self._archived: bytes = database.get(version_archive.RECORD_KEY) or b""  # the last archived queue record
         stored = database.get(HORIZON_KEY)
         self.horizon: int = commit_ts if stored is None else _U64.unpack(stored)[0]
@@ -137,6 +139,7 @@ class GarbageCollector:
         self._sizes.remove(versions)  # archived versions have a reserved prefix, which has no size
         for stored, prefix in [*self._queued(DROPPED_PREFIX, horizon), *self._queued(DROPPED_INDEXES_PREFIX, horizon)]:
             done += 1
+            self.dropped_count += 1
             self._collect_dropped(prefix, batch)
             batch.delete(stored)
             removed_through = max(removed_through, version_archive.superseded_at(stored))
@@ -145,6 +148,27 @@ class GarbageCollector:
             self._sizes.save(batch, HORIZON_KEY, _U64.pack(removed_through))
             write_batch(self._database, batch)
         return done
+
+    def delete_older(self, prefix: bytes, before_us: int, keys_max: int) -> Iterator[None]:
+        """Delete all versions of the system keys with a prefix from before a timestamp, yielding between batches."""
+        start = prefix
+        while start:
+            old: dict[bytes, bytes] = {}
+            for count, (stored, value) in enumerate(self._database.items(from_key=start)):
+                if count == keys_max or not stored.startswith(prefix):
+                    break
+                if timestamp_of(stored) < before_us:
+                    old[stored] = value
+            else:
+                raise damage(self._database, start)
+            start = stored if stored.startswith(prefix) else b""
+            batch = WriteBatch(raw_mode=True)
+            for stored in old:
+                batch.delete(stored)
+            self._sizes.remove(old)
+            self._sizes.save(batch, HORIZON_KEY, _U64.pack(self.horizon))
+            write_batch(self._database, batch)
+            yield
 
     def is_dropped(self, prefix: bytes) -> bool:
         """Check whether the table or index with this key prefix has been dropped, but not yet deleted."""

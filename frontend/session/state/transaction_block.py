@@ -545,8 +545,8 @@ class TransactionBlock:
     def current_draft(self) -> CatalogDraft:
         """Return the transaction's catalog draft, which DDL modifies. Create it on first use."""
         if self.draft is None:
-            transaction = self.current()
-            self.draft = CatalogDraft(self.snapshot_catalog, transaction, self._gateway.identifiers)
+            transaction, gateway = self.current(), self._gateway
+            self.draft = CatalogDraft(self.snapshot_catalog, transaction, gateway.identifiers, gateway.member_formats)
         return self.draft
 
     # ── BEGIN and modes ────────────────────────────────────────────────────────────────────────────────────────────
