@@ -22,10 +22,20 @@ class CallSite:
         columns: The fields that the caller expects in a result of type record; empty if it takes any.
         relation: For a trigger function, the OID of the table or view.
         transition_tables: For a trigger function, the names of its transition tables.
+        collation: The OID of the collation that parameters and variables inherit from the arguments, or 0.
         latest: The scope of the latest call and the body compiled for it, which saves a lookup in the node's cache.
     """
 
-    __slots__ = ("argument_types", "columns", "latest", "oid", "relation", "result_type", "transition_tables")
+    __slots__ = (
+        "argument_types",
+        "collation",
+        "columns",
+        "latest",
+        "oid",
+        "relation",
+        "result_type",
+        "transition_tables",
+    )
 
     def __init__(
         self,
@@ -35,6 +45,7 @@ class CallSite:
         columns: tuple[ResultColumn, ...] = (),
         relation: int = 0,
         transition_tables: tuple[str, ...] = (),
+        collation: int = 0,
     ) -> None:
         self.oid = oid
         self.argument_types = argument_types
@@ -42,12 +53,14 @@ class CallSite:
         self.columns = columns
         self.relation = relation
         self.transition_tables = transition_tables
+        self.collation = collation
         self.latest: tuple[int, Any] = 0, None
 
     @property
     def key(self) -> Hashable:
         """Return a value that is equal for the calls that can share a compiled body."""
-        return self.oid, self.argument_types, self.result_type, self.columns, self.relation, self.transition_tables
+        types = self.argument_types, self.result_type, self.columns, self.collation
+        return self.oid, types, self.relation, self.transition_tables
 
 
 class Routines(Protocol):

@@ -18,7 +18,7 @@ from frontend.errors import SqlError
 from frontend.sql.binder.calls import bind_filter, level_of, require_distinct_support
 from frontend.sql.binder.clauses import check_aggregate
 from frontend.sql.binder.coercion import coerce, common_type, to_common
-from frontend.sql.binder.collations import collator_for, grouping_key, inherit, with_collation
+from frontend.sql.binder.collations import collator_for, grouping_key, inherit, input_collation, with_collation
 from frontend.sql.binder.operations import signature
 from frontend.sql.binder.scopes import TableSource
 from frontend.sql.binder.sorting import bind_sort_items, make_sort_key
@@ -54,6 +54,7 @@ def bind_aggregate(
     call = logical.AggregateCall(
         proc_oid=proc.oid,
         signature=with_collation(query.binding, signature(proc), arguments),
+        input_collation=input_collation(query.binding, proc.oid, arguments),
         collators=tuple([collator_for(query.binding, [item]) for item in arguments]) if is_compared else (),
         arguments=tuple(arguments),
         type=result,

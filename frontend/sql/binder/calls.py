@@ -18,7 +18,7 @@ from frontend.builtin.procs import Proc, aggregate_by_oid
 from frontend.errors import SqlError, unsupported
 from frontend.sql.binder.clauses import LATERAL_HINT, check_aggregate, check_set_returning
 from frontend.sql.binder.coercion import apply_typmod, cast_path, coerce, coerce_to, to_boolean
-from frontend.sql.binder.collations import inherit, name_of_collation, with_collation
+from frontend.sql.binder.collations import inherit, input_collation, name_of_collation, with_collation
 from frontend.sql.binder.expressions import bind, binds, shifted
 from frontend.sql.binder.operations import call, call_by_name, require_equality, signature
 from frontend.sql.binder.polymorphism import unify
@@ -138,6 +138,7 @@ def bind_any_call(
             type=result,
             proc_oid=proc.oid,
             signature=with_collation(binding, signature(proc), converted),
+            input_collation=input_collation(binding, proc.oid, converted),
             arguments=tuple(converted),
             strict=proc.is_strict,
             volatile=proc.volatility,  # type: ignore[arg-type]

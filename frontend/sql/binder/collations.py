@@ -14,6 +14,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING, NamedTuple, TypeGuard
 
+from frontend.builtin.lookup import is_routine
 from frontend.builtin.procs import procs_by_name, signature_of
 from frontend.builtin.registry import COLLATED, COLLATION_KEY, COLLATION_KEYS, collated_signature
 from frontend.errors import SqlError
@@ -206,6 +207,12 @@ def with_collation(binding: StatementBinding, signature: str, arguments: Sequenc
     """Return the signature of the implementation that a function has under the collation of its arguments."""
     collator = collator_for(binding, arguments) if signature in COLLATED else None
     return signature if collator is None else collated_signature(signature, collator, arguments[0].type)
+
+
+def input_collation(binding: StatementBinding, proc_oid: int, arguments: Sequence[logical.Expression]) -> int:
+    """Return the collation that the parameters of a user-defined routine inherit, or 0 for those of their types."""
+    oid = combine(binding, arguments).oid if is_routine(proc_oid) else 0
+    return 0 if oid in (CONFLICT, DEFAULT_COLLATION) else oid
 
 
 def collated_call(

@@ -11,7 +11,7 @@ from frontend.builtin.procs import Proc, proc_by_oid, procs_by_name, signature_o
 from frontend.builtin.registry import COLLATED
 from frontend.errors import SqlError
 from frontend.sql.binder.coercion import coerce
-from frontend.sql.binder.collations import collated_call
+from frontend.sql.binder.collations import collated_call, input_collation
 from frontend.sql.binder.resolution import ResolvedOperator, find_operator, resolve_operator
 from frontend.sql.binder.statement import StatementBinding
 from frontend.sql.plan import logical
@@ -59,6 +59,7 @@ def call(
         volatile=cast(Volatility, proc.volatility),
         operator=operator,
         variadic=variadic,
+        input_collation=input_collation(binding, proc.oid, operands or arguments),
         position=position,
     )
     return collated_call(binding, made, operands or arguments) if made.signature in COLLATED else made

@@ -11,7 +11,7 @@ from frontend.errors import SqlError
 from frontend.sql.binder.calls import bind_filter
 from frontend.sql.binder.clauses import LATERAL_HINT, check_window
 from frontend.sql.binder.coercion import can_coerce, coerce, to_specific
-from frontend.sql.binder.collations import inherit, with_collation
+from frontend.sql.binder.collations import inherit, input_collation, with_collation
 from frontend.sql.binder.expressions import bind
 from frontend.sql.binder.operations import apply_operator, require_equality, signature
 from frontend.sql.binder.resolution import find_operator
@@ -65,6 +65,7 @@ def bind_window_call(
     call = logical.WindowCall(
         proc_oid=proc.oid,
         signature=with_collation(query.binding, signature(proc), arguments),
+        input_collation=input_collation(query.binding, proc.oid, arguments),
         arguments=tuple(arguments),
         type=result,
         aggregate=proc.kind == "a",

@@ -40,7 +40,8 @@ input early.
 def implementation_of(call: logical.AggregateCall | logical.WindowCall) -> registry.AggregateImplementation:
     """Return the implementation of a built-in or user-defined aggregate. Raise 0A000 if Boreal has none."""
     if is_routine(call.proc_oid):
-        site = CallSite(call.proc_oid, tuple([argument.type for argument in call.arguments]), call.type)
+        types = tuple([argument.type for argument in call.arguments])
+        site = CallSite(call.proc_oid, types, call.type, collation=call.input_collation)
         return registry.AggregateImplementation(lambda context: context.routines.accumulator(site), False, context=True)
     implementation = registry.AGGREGATES.get(call.signature)
     if implementation is None:

@@ -261,7 +261,8 @@ class Expressions:
     def routine_call(self, method: str, call: logical.Call | logical.SetReturningCall, codes: Sequence[str]) -> str:
         """Return the source that runs a user-defined function through a method of `Context.routines`."""
         columns = tuple([(column.name, column.type, column.typmod) for column in call.columns])
-        site = CallSite(call.proc_oid, tuple([argument.type for argument in call.arguments]), call.type, columns)
+        types = tuple([argument.type for argument in call.arguments])
+        site = CallSite(call.proc_oid, types, call.type, columns, collation=call.input_collation)
         arguments = "".join([f"{code}, " for code in codes])
         return f"{self.function.need('context')}.routines.{method}({self.module.bind(site, 'site')}, ({arguments}))"
 

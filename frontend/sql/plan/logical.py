@@ -113,6 +113,7 @@ class Call(Expression):
     variadic: bool = False  # the call passed an array with the VARIADIC keyword
     columns: tuple[Column, ...] = ()  # the fields of the result, if the function has several OUT parameters
     collator: Collator | None = None
+    input_collation: int = 0  # for a user-defined function, the OID of the collation that its parameters inherit
 
 
 @plan_node
@@ -374,6 +375,7 @@ class SetReturningCall(Expression):
     strict: bool
     volatile: Literal["i", "s", "v"]
     columns: tuple[Column, ...] = ()  # the result columns, if the function returns a record
+    input_collation: int = 0  # as in `Call`
 
 
 # ── plan nodes ──────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -588,6 +590,7 @@ class AggregateCall:
     within_group: bool = False
     star: bool = False
     collators: tuple[Collator | None, ...] = ()  # of the arguments, for DISTINCT, min and max
+    input_collation: int = 0  # as in `Call`
 
 
 @plan_node
@@ -650,6 +653,7 @@ class WindowCall:
     aggregate: bool
     filter: Expression | None = None
     star: bool = False
+    input_collation: int = 0  # as in `Call`
 
 
 @plan_node

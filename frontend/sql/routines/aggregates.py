@@ -51,7 +51,10 @@ def compile_body(context: Context, routine: Routine, types: CallTypes, scope: in
     binding, support, options = types.binding, dict(routine.support), dict(routine.options)
     given = [column.type for column in types.parameters]
     state_type = concrete_type(binding, routine.signature, given, dict(routine.state_types)["stype"])
-    columns = [logical.ColumnRef(type=oid, id=number) for number, oid in enumerate([state_type, *given])]
+    columns = [
+        logical.ColumnRef(type=oid, collation=types.variable("", oid).collation, id=number)
+        for number, oid in enumerate([state_type, *given])
+    ]
 
     def compiled(name: str, parameters: Sequence[logical.ColumnRef], extra: Sequence[int] = ()) -> Callable[..., Any]:
         proc = function_by_oid(context.catalog, support[name])

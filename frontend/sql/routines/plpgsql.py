@@ -16,9 +16,10 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
+from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
-from frontend.errors import SqlError, unsupported
+from frontend.errors import SqlError
 from frontend.sql.binder.statement import Query
 from frontend.sql.binder.types import POLYMORPHIC
 from frontend.sql.compiler.codegen import Binding, Function, Module
@@ -35,6 +36,7 @@ from frontend.sql.routines.stack import PLACES
 from frontend.sql.system_catalog import registry
 from frontend.sql.system_catalog.members import member_name
 from frontend.types import oids
+from frontend.types.collations import require_collation
 from frontend.types.user_types import checked_in_domain
 
 if TYPE_CHECKING:
@@ -115,7 +117,14 @@ def _variable_columns(
                 if error.position is None:
                     error.context = f'compilation of PL/pgSQL function "{routine.name}" near line {variable.line}'
                 raise
-        columns.append(logical.Column(id=0, name=variable.name, type=type_oid, typmod=typmod))
+        column = types.variable(variable.name, type_oid, typmod)
+        if variable.collation is not None:
+            if not types.binding.types.fact(type_oid).collation:
+                raise SqlError("42804", f"collations are not supported by type {types.binding.types.name(type_oid)}")
+            column = replace(
+                column, collation=require_collation(context.catalog, context.search_path, variable.collation).oid
+            )
+        columns.append(column)
     return columns
 
 
@@ -124,10 +133,6 @@ def _declared_type(
 ) -> tuple[int, int]:
     types, path, node = call.binding.types, context.search_path, variable.type
     assert node is not None
-    if variable.collation is not None:
-        raise unsupported(
-            "COLLATE in the declaration of a variable", hint="Use COLLATE where the variable is compared."
-        )
     if variable.type_of is not None:
         column, fields = columns[variable.type_of[0].number], variable.type_of[1]
         found = (

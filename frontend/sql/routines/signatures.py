@@ -29,12 +29,19 @@ class CallTypes(NamedTuple):
     Attributes:
         parameters: The name and type of each parameter, including OUT ones.
         fields: The fields of the result, or None if it is not a row or can be any row.
+        collation: As in `CallSite`.
     """
 
     binding: StatementBinding
     parameters: list[logical.Column]
     result: int
     fields: tuple[logical.Column, ...] | None
+    collation: int
+
+    def variable(self, name: str, type_oid: int, typmod: int = -1) -> logical.Column:
+        """Describe a parameter or variable, which inherits the call's collation if its type can have one."""
+        collation = self.collation if self.binding.types.fact(type_oid).collation else 0
+        return logical.Column(id=0, name=name, type=type_oid, typmod=typmod, collation=collation)
 
 
 def _new_binding(context: Context) -> StatementBinding:
@@ -44,12 +51,14 @@ def _new_binding(context: Context) -> StatementBinding:
 def call_types(context: Context, routine: Routine, site: CallSite) -> CallTypes:
     """Resolve the polymorphic types of a routine for a call."""
     binding, declared = _new_binding(context), routine.signature
-    parameters = [
-        logical.Column(id=0, name=each.name, type=concrete_type(binding, declared, site.argument_types, each.type))
-        for each in routine.parameters
-    ]
     columns = tuple([logical.Column(id=0, name=name, type=oid, typmod=typmod) for name, oid, typmod in site.columns])
-    return CallTypes(binding, parameters, site.result_type, binding.types.fields(site.result_type) or columns or None)
+    fields = binding.types.fields(site.result_type) or columns or None
+    # PostgreSQL binds an SQL-standard body when the routine is created, before there are any arguments.
+    types = CallTypes(binding, [], site.result_type, fields, 0 if routine.is_standard_body else site.collation)
+    for each in routine.parameters:
+        type_oid = concrete_type(binding, declared, site.argument_types, each.type)
+        types.parameters.append(types.variable(each.name, type_oid))
+    return types
 
 
 def direct_call(context: Context, routine: Routine, argument_types: tuple[int, ...]) -> CallSite:

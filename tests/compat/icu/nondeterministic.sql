@@ -53,3 +53,6 @@ SELECT email FROM users WHERE email = ANY ('{ÉMILE,émile}');
 SELECT min(email), max(email), count(DISTINCT x) FROM users, unnest('{é,É,e}'::citext[]) x;
 DROP TABLE users;
 DROP EXTENSION citext;
+CREATE FUNCTION same(x text, y text) RETURNS boolean LANGUAGE plpgsql IMMUTABLE AS 'BEGIN RETURN x = y; END';
+CREATE FUNCTION below(x text, y text) RETURNS boolean LANGUAGE sql IMMUTABLE AS 'SELECT x < y';
+SELECT same('a', 'A'), same('a' COLLATE ci, 'A'), below('a', 'B'), below('a' COLLATE "C", 'B'), below('a9', 'a10' COLLATE numbers);

@@ -64,3 +64,16 @@ DROP COLLATION yours;
 DROP COLLATION yours CASCADE;
 DROP COLLATION IF EXISTS yours;
 INSERT INTO uses(b) VALUES ('é') RETURNING *;
+-- Parameters and variables of routines inherit the collation of the arguments.
+CREATE FUNCTION in_sql(x text) RETURNS text LANGUAGE sql AS 'SELECT pg_collation_for(x)';
+CREATE FUNCTION in_rows(x text) RETURNS SETOF text LANGUAGE sql AS 'SELECT pg_collation_for(y) FROM (SELECT x) q(y)';
+CREATE FUNCTION in_plpgsql(x text, n int) RETURNS text LANGUAGE plpgsql AS $$
+DECLARE copied text := x; own text COLLATE "ucs_basic" := x;
+BEGIN RETURN concat_ws(' ', pg_collation_for(x), pg_collation_for(copied), pg_collation_for(own), in_sql(own), n); END $$;
+CREATE FUNCTION step(state text, x text) RETURNS text LANGUAGE sql AS 'SELECT in_sql(x)';
+CREATE FUNCTION standard(x text) RETURNS text LANGUAGE sql RETURN in_sql(x);
+CREATE AGGREGATE in_aggregate(text) (SFUNC = step, STYPE = text);
+SELECT in_sql(x), in_sql(y), in_rows(x), in_rows(y), in_plpgsql(x, 1), in_plpgsql(y, 2), in_aggregate(y) OVER ()
+    FROM (VALUES ('a', 'b' COLLATE "POSIX")) v(x, y);
+SELECT in_aggregate('a'), in_aggregate('a' COLLATE "POSIX"), standard('a' COLLATE "POSIX");
+SELECT step('a' COLLATE "C", 'b' COLLATE "POSIX");
