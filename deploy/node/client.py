@@ -16,6 +16,8 @@ from deploy.node.journal_part import JournalPart
 from frontend.stream.retention import ask_needed_us
 from journal.configuration import Peer
 from journal.errors import BorealError
+from journal.event import Proposal, Verdict, Write
+from journal.proposals.transaction_ids import TRANSACTION_ID
 from journal.raft.listener import PeerListener
 from journal.remote.channel import Endpoint
 from journal.remote.client import JournalClient
@@ -58,7 +60,9 @@ class Client(JournalPart):
             NoMember: No member with a quorum answered within `CONNECT_SECONDS_MAX`.
         """
         config, context, began = self.config, self.context, time.perf_counter()
-        self.endpoint = Endpoint(context.environment, config.cluster, config.name, config.region, *context.peer_tls)
+        self.endpoint = Endpoint(
+            context.environment, config.peer_cluster, config.name, config.region, *context.peer_tls
+        )
         context.closing.push_async_callback(self.endpoint.close)
         host, port = config.peer_address
         with naming("peer_port", port):
@@ -103,6 +107,11 @@ class Client(JournalPart):
     async def needed_us(self) -> int:
         """Return the commit timestamp (µs) from which replication slots need old row versions."""
         return await ask_needed_us(self.client.call)
+
+    async def commit(self, writes: list[Write]) -> Verdict:
+        """Commit writes to system keys, as of this node's frontier. Raises ConnectionError."""
+        txid = await self.client.call(TRANSACTION_ID, 0, int)
+        return await self.client.submit(Proposal(txid, self.view.snapshot, writes))
 
     async def horizon(self) -> int:
         """Return the commit timestamp (µs) from which the view must keep history, or 0 to keep all."""
