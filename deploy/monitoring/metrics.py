@@ -17,6 +17,7 @@
 
 from __future__ import annotations
 
+import math
 import resource
 import time
 from collections import Counter
@@ -37,6 +38,7 @@ from storage import waiting
 
 if TYPE_CHECKING:
     from deploy.config import Config
+    from deploy.data.disk_space import DiskSpace
     from deploy.data.retention import RetainedEvents, Retention
     from deploy.monitoring.loop_lag import LoopLagMonitor
     from frontend.gateway.node_state import Gateway
@@ -66,11 +68,25 @@ class JournalPart(Protocol):
         """Return the views of a storage node's replicas, or None on any other node."""
 
 
+class Memory(Protocol):
+    """What metrics read of `deploy.node.memory.MemoryGuard`."""
+
+    limit_bytes: int
+    ended_count: int
+
+    def used_bytes(self) -> int:
+        """Return the memory of the node and its forked workers."""
+
+
 class Node(Protocol):
     """The parts of a node that metrics read."""
 
     config: Config
     loop_waiting: LoopLagMonitor
+
+    @property
+    def memory(self) -> Memory:
+        """Return the guard of `memory_bytes`."""
 
     @property
     def journal(self) -> JournalPart:
@@ -83,6 +99,10 @@ class Node(Protocol):
     @property
     def gateway(self) -> Gateway | None:
         """Return the state of the SQL sessions, or None if the node runs no SQL."""
+
+    @property
+    def disk(self) -> DiskSpace:
+        """Return the space on the file system of the data directory."""
 
     @property
     def retention(self) -> Retention | None:
@@ -243,6 +263,30 @@ METRICS: tuple[Metric, ...] = (
         "gauge",
         "1 if the node is serving clients and can commit writes, otherwise 0.",
         lambda node: node.is_ready,
+    ),
+    Metric(
+        "boreal_disk_size_bytes",
+        "gauge",
+        "Size of the file system of the data directory.",
+        lambda node: node.disk.total_bytes,
+    ),
+    Metric(
+        "boreal_disk_free_bytes",
+        "gauge",
+        "Free space on the file system of the data directory, including the reserve.",
+        lambda node: node.disk.free_bytes,
+    ),
+    Metric(
+        "boreal_disk_room_bytes",
+        "gauge",
+        "Free disk space beyond the reserve (`disk_reserve_bytes`). At 0, the disk counts as full.",
+        lambda node: max(node.disk.room_bytes, 0),
+    ),
+    Metric(
+        "boreal_disk_until_full_seconds",
+        "gauge",
+        "Time until the disk is full, at the rate of the last hour. +Inf if the free space is not shrinking.",
+        lambda node: math.inf if (seconds := node.disk.seconds_until_full) is None else seconds,
     ),
     Metric(
         "boreal_disk_synchronization_seconds",
@@ -567,6 +611,19 @@ METRICS: tuple[Metric, ...] = (
         "gauge",
         "Sessions whose statement is delayed because their role has exceeded `boreal.dpu_per_minute`.",
         _served(lambda gateway: sum(client.throttle.is_waiting for client in clients_of(gateway))),
+    ),
+    Metric(
+        "boreal_memory_used_bytes",
+        "gauge",
+        "Memory of the node and its forked workers, without mapped files.",
+        lambda node: node.memory.used_bytes(),
+    ),
+    Metric("boreal_memory_limit_bytes", "gauge", "The limit `memory_bytes`.", lambda node: node.memory.limit_bytes),
+    Metric(
+        "boreal_memory_victims",
+        "counter",
+        "Statements and sessions that were ended because the node exceeded `memory_bytes`.",
+        lambda node: node.memory.ended_count,
     ),
     Metric("process_resident_memory_bytes", "gauge", "Resident memory.", lambda node: resident_bytes()),
     Metric("process_cpu_seconds", "counter", "Total user and system CPU time.", _cpu_seconds),

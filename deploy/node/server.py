@@ -23,11 +23,8 @@ journal that cannot be trusted is left untouched for an operator to examine.
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import dataclasses
 import logging
-import os
-import shutil
 import socket
 import ssl
 import time
@@ -47,6 +44,7 @@ from deploy.certificates import (
 )
 from deploy.config import Config, ConfigError
 from deploy.data.checkpoints import Checkpoints
+from deploy.data.disk_space import DiskSpace
 from deploy.data.retention import Retention
 from deploy.data.view_consumer import mark_damaged
 from deploy.data_directory import (
@@ -64,9 +62,11 @@ from deploy.monitoring.status import NodeStatus, utc_text
 from deploy.node.auth_config import CatalogRoles, load_access
 from deploy.node.client_tls import RENEWAL_CHECK_SECONDS, load_tls
 from deploy.node.context import NodeContext, load_module, naming
+from deploy.node.erasure import Eraser, request_erasure
 from deploy.node.exit_status import EXIT_AGAIN, EXIT_VIEW, exit_status
 from deploy.node.journal_part import JournalPart
 from deploy.node.member import Member
+from deploy.node.memory import with_memory_shares
 from deploy.node.process import encryption_problems
 from deploy.sandbox.faults import Faults, FaultyNetwork, SkewedClock
 from deploy.sandbox.faulty_disk import FaultyDisk, FaultySynchronizer
@@ -110,7 +110,7 @@ class Node:
     journal: JournalPart
 
     def __init__(self, config: Config, environment: Environment | None = None, *, hosted_as: int = 0) -> None:
-        self.config = config
+        self.config = config = with_memory_shares(config)
         self._faults = Faults(Path(config.faults_file), config.peers) if config.faults_file else None
         self._context = NodeContext(config, environment or _environment(config, self._faults), self._fail, hosted_as)
         self.stopped = asyncio.Event()
@@ -119,6 +119,7 @@ class Node:
         self.http_port = 0
         self.http: NodeHttpServer | None = None
         self.loop_waiting = LoopLagMonitor()
+        self.memory = self._context.memory
         self._is_serving = False
         self._draining = False
         self._began = time.monotonic()
@@ -134,6 +135,11 @@ class Node:
         """Return the journal replica. The node must be a member."""
         assert isinstance(self.journal, Member)
         return self.journal.replica
+
+    @property
+    def disk(self) -> DiskSpace:
+        """Return the space on the file system of the data directory."""
+        return self._context.disk
 
     @property
     def retention(self) -> Retention | None:
@@ -182,13 +188,10 @@ class Node:
         began = time.perf_counter()
         access = load_access(config)
         journal_of, sql_of = _import_parts(config)
-        memory_bytes = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")
-        if config.cache_bytes > memory_bytes:  # RocksDB allocates the cache's hash table up front
-            raise ConfigError(
-                f"cache_bytes {config.cache_bytes} is more than this host's memory of {memory_bytes} bytes"
-            )
         directory.mkdir(0o700, parents=True, exist_ok=True)
+        context.disk.measure()  # the first write may need the space of the ballast file
         self._closing.enter_context(lock(directory))
+        context.spawn(context.disk.run())
         refuse_unfinished(directory)
         refuse_other_role(directory, config.kind)
         make_private(directory)
@@ -207,7 +210,7 @@ class Node:
         control = self._control = Control(
             self.replica if config.is_member else None,
             directory,
-            config.cluster if config.members else "",
+            config.peer_cluster if config.members else "",
             Checkpoints(self.view, directory) if self.view is not None and config.is_member else None,
             self.retention,
             lambda: journal.position,
@@ -215,6 +218,8 @@ class Node:
             journal.range_locations if isinstance(journal, Member) else None,
         )
         control.placer = journal.placer
+        if isinstance(journal, Member) and self.view is not None:
+            control.erasure = partial(request_erasure, journal)
         if journal.placer is not None:
             context.spawn(_sweep_scratch_directories(directory))
         url = await (self._listen_admin_only if context.hosted_as else self._listen_http)(control)
@@ -226,9 +231,11 @@ class Node:
             control.open(url, pg_host, self.pg_port)
             self.sql.run()
         journal.run()
+        context.spawn(Eraser(journal, self.sql).run())
         self._is_serving = True
         if config.local_ca_directory is not None:
             context.spawn(self._renew_certificates())
+        context.spawn(self.memory.run())
         self.loop_waiting.start()
         self._closing.callback(self.loop_waiting.stop)
         logger.info("%s, listening after %.2f s", timings, time.perf_counter() - began)
@@ -240,6 +247,7 @@ class Node:
         finally all state is made durable.
         """
         self._draining = True
+        self.disk.measure()  # stopping may need the space of the ballast file
         if self.gateway is not None:
             self.gateway.draining = True
         await self.journal.hand_over()
@@ -401,13 +409,17 @@ class Node:
             resident_bytes=resident_bytes(),
             backup_at=utc_text(round(backup.at * 1e6)) if backup is not None else "",
         )
-        with contextlib.suppress(OSError):  # a node with a failing disk must still report the rest
-            status.disk_total_bytes, _, status.disk_free_bytes = shutil.disk_usage(config.data_directory)
+        disk = self.disk
+        status.disk_room_bytes = max(disk.measure(), 0)
+        status.disk_total_bytes, status.disk_free_bytes = disk.total_bytes, disk.free_bytes
+        if (seconds := disk.seconds_until_full) is not None:
+            status.disk_full_in_seconds, status.disk_trend_seconds = round(seconds), round(disk.trend_seconds)
         for part in (self.journal, self.sql):
             if part is not None:
                 part.describe(status)
         status.waiting_for = status.waiting_for or (self.waiting_for if self.has_joined else "")
         status.problems = [*encryption_problems(config), *problems_of(status, certificate_expiry_times(config), backup)]
+        status.problems += self.memory.problems()
         return status
 
     async def _diagnostic_state(self) -> Picture:

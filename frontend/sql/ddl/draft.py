@@ -41,12 +41,13 @@ creation order).
 from __future__ import annotations
 
 import struct
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import NamedTuple
 
 import msgspec
 
 from frontend.errors import SqlError, unsupported
+from frontend.sql.ddl.format_gate import require_readable
 from frontend.transaction.temporary import own_versions
 from frontend.transaction.transaction import (
     DELETE,
@@ -293,15 +294,25 @@ class DraftMark(NamedTuple):
 class CatalogDraft:
     """The catalog as one transaction sees and changes it.
 
+    Args:
+        member_formats: Returns the record formats of the other members (`frontend.sql.ddl.format_gate`).
+
     Attributes:
         catalog: The catalog for name resolution and planning. Until the first change it is the same object that was
             passed to the constructor.
     """
 
-    __slots__ = ("_allocator", "_base", "_over", "_transaction", "catalog")
+    __slots__ = ("_allocator", "_base", "_member_formats", "_over", "_transaction", "catalog")
 
-    def __init__(self, catalog: Catalog, transaction: Transaction, allocator: IdentifierAllocator) -> None:
+    def __init__(
+        self,
+        catalog: Catalog,
+        transaction: Transaction,
+        allocator: IdentifierAllocator,
+        member_formats: Callable[[], Mapping[str, int]] = dict,
+    ) -> None:
         self.catalog = catalog
+        self._member_formats = member_formats
         self._transaction = transaction
         self._allocator = allocator
         self._base = catalog
@@ -328,7 +339,7 @@ class CatalogDraft:
 
     def for_database(self, catalog: Catalog) -> CatalogDraft:
         """Return a `CatalogDraft` through which the same transaction can change another database's catalog."""
-        return CatalogDraft(catalog, self._transaction, self._allocator)
+        return CatalogDraft(catalog, self._transaction, self._allocator, self._member_formats)
 
     # ── identifiers ────────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -368,6 +379,7 @@ class CatalogDraft:
     def hold(self, item: CatalogObject) -> None:
         """Write an object unchanged, so that concurrent DDL on it waits or conflicts as if it had changed."""
         if not is_temporary(item.oid) and item.oid not in self._transaction.catalog_changes:
+            require_readable(item, self._base, self._member_formats())
             self._transaction.catalog_changes.add(item.oid)
             self._transaction.put(object_key(item.oid), encode_object(item), KEY_UPDATE)
 
@@ -398,6 +410,7 @@ class CatalogDraft:
             if item is None:
                 transaction.put(object_key(oid), b"", DELETE)
                 continue
+            require_readable(item, self._base, self._member_formats())
             changed_kind = UPDATE if isinstance(item, Database) else KEY_UPDATE
             transaction.put(object_key(oid), encode_object(item), INSERT if old is None else changed_kind)
             if old is None and isinstance(item, _IN_DATABASES) and item.database != DATABASE_OID:
