@@ -85,5 +85,18 @@ class Routines(Protocol):
     ) -> Callable[[Any, TriggerData, Row | None, Row | None], Row | None]:
         """Return a function from (execution state, data, OLD, NEW) to the row that the trigger function returns."""
 
+    def run_inline(self, run: Callable[[Any], Any], skips: list[int], state: Any) -> Any:
+        """Return `run(state)`, an inline plan that calls routines. Outside a task, this is only an attempt.
+
+        Args:
+            skips: Has one element, which belongs to the plan: how many more executions make no such attempt.
+
+        Raises:
+            MustRetry: A routine has run for too long, or has to wait or to send a notice.
+        """
+
+    def abandon_attempt(self) -> None:
+        """Raise `MustRetry` during an attempt of `run_inline`."""
+
     def steps(self, run: Callable[[Any], Iterator[Any]], state: Any) -> Iterator[Any]:
         """Yield the batches of `run(state)`, a plan that calls routines, while they run nested in it."""

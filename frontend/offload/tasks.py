@@ -42,6 +42,7 @@ from greenlet import getcurrent
 
 from frontend.errors import SqlError
 from frontend.sql.executor.state import Sleep
+from frontend.transaction.locks import MustRetry
 from frontend.transaction.meter import UNMETERED, Meter
 from journal.errors import NodeFatal
 from storage.waiting import STACKS_KEPT_MAX, Pending, ReadFailed, Stack, new_stack, switch_back
@@ -176,6 +177,7 @@ class TaskRunner:
         deadline: The perf_counter() time at which the running statement times out, or 0.0 for no timeout.
         uninterruptible: Whether a commit has been proposed, so that cancel requests and timeouts are ignored.
         meter: Receives the CPU time of each slice.
+        is_attempting: A message handler is making the first attempt of a statement that calls routines.
         node_waits: The number of waits in progress that only the node process can complete (`in_node`).
         raised: An exception from the last slice, to be re-raised in the caller that started the slice.
     """
@@ -183,7 +185,7 @@ class TaskRunner:
     __slots__ = (
         "_cancelled", "_connection", "_parked", "_paused_mid_slice", "_reading", "_scheduled", "_slice_end",
         "_stack", "_suspended", "_task", "_woken", "_writing", "deadline", "meter", "node_waits", "raised",
-        "uninterruptible",
+        "is_attempting", "uninterruptible",
     )  # fmt: skip
 
     def __init__(self, connection: Connection, meter: Meter = UNMETERED) -> None:
@@ -202,6 +204,7 @@ class TaskRunner:
         self._cancelled: SqlError | None = None
         self.deadline = 0.0
         self.node_waits = 0
+        self.is_attempting = False
         self.uninterruptible = False
         self.raised: BaseException | None = None
 
@@ -308,6 +311,7 @@ class TaskRunner:
             RuntimeError: The caller is not running inside this task.
         """
         if not self.is_running_here:
+            self.abandon_attempt()
             raise RuntimeError("cannot wait outside the running task")
         if self._woken:
             self._woken = False
@@ -356,6 +360,7 @@ class TaskRunner:
         Raises:
             Interrupted: The statement was canceled or timed out.
         """
+        self.abandon_attempt()
         self._paused_mid_slice = True
         self._suspend()
         loop = self._connection.loop
@@ -364,6 +369,11 @@ class TaskRunner:
         error = self._interruption(perf_counter())
         if error is not None:
             raise Interrupted(error)
+
+    def abandon_attempt(self) -> None:
+        """Raise `MustRetry` if `is_attempting`, so that the statement is undone and runs again as a task."""
+        if self.is_attempting:
+            raise MustRetry
 
     def tick(self) -> bool:
         """Do what yielding TICK does, from any call depth. Return False, and do nothing, outside the task."""

@@ -171,7 +171,7 @@ def _task_to_preempt(frame: FrameType | None) -> TaskRunner | None:
         number = id(code)
         if number in ROUTINE_STEPS and frame is not innermost:
             runner = frame.f_locals["self"].tasks
-            return runner if runner.is_running_here else None
+            return runner if runner.is_running_here or runner.is_attempting else None
         if code is OFFLOADABLE_STEP or number in INLINE_ENTRY_POINTS or number in OPTIONAL or not is_preemptible(frame):
             return None
         if number in PLANNING:

@@ -114,7 +114,7 @@ class WritesTooMuch(LockConflict):
 
 
 class MustRetry(LockConflict):
-    """Raised when a statement whose locks are on another node must be rolled back and retried, without a lock wait."""
+    """Raised when a statement must be rolled back and retried, without a lock wait."""
 
     def __init__(self) -> None:
         super().__init__(b"", LOOK)

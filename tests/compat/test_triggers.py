@@ -43,7 +43,7 @@ def node() -> Iterator[Server]:
 
 @pytest.fixture
 def db(node: Server) -> Iterator[Connection]:
-    with node.connect(prepare_threshold=None) as connection:
+    with node.connect() as connection:
         connection.execute("DROP SCHEMA public CASCADE; CREATE SCHEMA public; GRANT USAGE ON SCHEMA public TO PUBLIC")
         connection.execute(SCHEMA)
         yield connection
@@ -134,3 +134,30 @@ def test_an_undo_reverses_what_triggers_wrote_and_fires_none(node: Server, db: C
         db.execute(f"SET LOCAL ROLE editor; {undo}")
     db.execute(undo)
     assert db.execute(STATE).fetchall() == [(2, 2, 2)]
+
+
+@pytest.mark.parametrize(
+    "needs_task",
+    [
+        "RAISE NOTICE 'x'",
+        "PERFORM pg_sleep(0.001)",
+        "FOR i IN 1..100000 LOOP END LOOP",
+        "PERFORM to_tsvector('english', repeat('running words ', 4000) || NEW.id)",
+        "EXECUTE 'SET LOCAL work_mem = 100'",
+        "PERFORM pg_advisory_xact_lock(1)",
+    ],
+)
+def test_an_abandoned_first_attempt_leaves_no_trace(db: Connection, needs_task: str) -> None:
+    db.execute(f"""
+        CREATE TABLE numbered (id serial PRIMARY KEY); CREATE TABLE audit (id serial, depth int);
+        CREATE FUNCTION audit() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
+            INSERT INTO audit (depth) VALUES (pg_trigger_depth());
+            IF NEW.id = 20 THEN {needs_task}; END IF;
+            RETURN NULL;
+        END $$;
+        CREATE TRIGGER audit AFTER INSERT ON numbered FOR EACH ROW EXECUTE FUNCTION audit();
+    """)
+    for _ in range(22):
+        db.execute("INSERT INTO numbered DEFAULT VALUES", prepare=True)
+    totals = "SELECT count(*), max(id), max(depth), (SELECT max(id) FROM numbered) FROM audit"
+    assert db.execute(totals).fetchall() == [(22, 22, 1, 22)]

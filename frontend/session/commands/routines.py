@@ -20,7 +20,7 @@ from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from contextlib import ExitStack
 from functools import partial
 from itertools import islice
-from time import thread_time
+from time import perf_counter, thread_time
 from typing import TYPE_CHECKING, Any, NoReturn, TypeVar
 
 from frontend.errors import SqlError, unsupported
@@ -67,6 +67,12 @@ FRAMES_RESERVED = 1000
 UNCHECKED_DEPTH = 16
 ROWS_PER_CHECK = 100
 
+ATTEMPT_SECONDS = 0.003
+"""How long routines may run in the first attempt of an inline statement, which cannot yield."""
+
+ATTEMPT_SKIPS = 15
+"""The number of executions of a plan that make no first attempt after one has been abandoned."""
+
 OUTSIDE_TASK_SECONDS = 0.05
 """The CPU time that a routine may use where it cannot yield, as in the check of a domain during Bind."""
 
@@ -97,7 +103,7 @@ class SessionRoutines:
         self._may_commit = False
         self._is_read_only = False  # The running routine is not VOLATILE.
         self._view: Reader | None = None  # What such a routine reads
-        self._cpu_end = 0.0
+        self._cpu_end = self._attempt_end = 0.0
         self._cursor_count = 0
 
     # ── calls ─────────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -165,6 +171,45 @@ class SessionRoutines:
                 yield batch
         finally:
             batches.close()  # type: ignore[attr-defined]  # A plan that calls routines is a generator.
+
+    def run_inline(self, run: Callable[[Any], Any], skips: list[int], state: Any) -> Any:
+        self._stay_in_node()
+        outer = self._view, self._is_top, state.cursor_view
+        self._view = state.cursor_view = state.cursor_view or state.transaction.view()
+        self._is_top = False
+        try:
+            if self.tasks.is_attempting or self.tasks.is_running_here:
+                return self._run_plan(run, state)
+            return self._attempt(run, skips, state)
+        finally:
+            self._view, self._is_top, state.cursor_view = outer
+
+    def _run_plan(self, run: Callable[[Any], Any], state: Any) -> Any:
+        return run(state)  # The watchdog may interrupt what this frame calls.
+
+    def _attempt(self, run: Callable[[Any], Any], skips: list[int], state: Any) -> Any:
+        """Run a statement in a message handler. If it has to be retried, leave no gap in any sequence."""
+        if skips[0]:
+            skips[0] -= 1
+            raise MustRetry
+        context, transaction = self.context, state.transaction
+        before = transaction.tables_in_use, transaction.meter.read, transaction.meter.written
+        drawn = context.sequences.drawn = []
+        self.tasks.is_attempting, self._attempt_end = True, perf_counter() + ATTEMPT_SECONDS
+        try:
+            return self._run_plan(run, state)
+        except LockConflict as conflict:
+            for take_back in reversed(drawn):
+                take_back()
+            context.firing.clear()
+            transaction.tables_in_use, transaction.meter.read, transaction.meter.written = before
+            skips[0] = ATTEMPT_SKIPS if isinstance(conflict, MustRetry) else 0
+            raise
+        finally:
+            self.tasks.is_attempting, context.sequences.drawn = False, None
+
+    def abandon_attempt(self) -> None:
+        self.tasks.abandon_attempt()
 
     def _stay_in_node(self) -> None:
         if self._client.workers.worker_side is not None:
@@ -340,7 +385,7 @@ class SessionRoutines:
         if writes and self._is_read_only:
             command = "SELECT FOR UPDATE" if planned.tag == "SELECT" else planned.bound.command
             raise SqlError("0A000", f"{command} is not allowed in a non-volatile function")
-        if self.tasks.is_running_here:
+        if self.tasks.is_attempting or self.tasks.is_running_here:
             state = self._runner.start(planned, values)
         elif writes or planned.uses_sequences:
             raise unsupported("a write by a function that checks a parameter")
@@ -403,6 +448,7 @@ class SessionRoutines:
 
     def command(self, node: ast.Statement, text: str, variables: Variables | None, values: Values) -> Result:
         client, block = self._client, self._block
+        self.abandon_attempt()
         if isinstance(node, REFUSED) or not self.tasks.is_running_here:
             raise unsupported(f"{text.split(maxsplit=1)[0].upper()} in a function or procedure")
         if self._is_read_only and not isinstance(node, _CURSOR_COMMANDS):
@@ -449,11 +495,16 @@ class SessionRoutines:
     def tick(self) -> None:
         if self.tasks.tick():
             return
+        if self.tasks.is_attempting:
+            if perf_counter() > self._attempt_end:
+                raise MustRetry
+            return
         self._cpu_end = self._cpu_end or thread_time() + OUTSIDE_TASK_SECONDS
         if thread_time() > self._cpu_end:
             raise unsupported("a slow function in the check of a parameter")
 
     def _wait(self, signal: Signal) -> None:
+        self.abandon_attempt()
         if not self.tasks.is_running_here:
             raise unsupported("waiting in a function that checks a parameter")
         self.tasks.obey(signal)
@@ -499,6 +550,7 @@ class SessionRoutines:
 
     def _failed_wait(self, conflict: LockConflict) -> SqlError:
         """Wait for a lock here, where a handler can catch a timeout or a deadlock. Start over if it is granted."""
+        self.abandon_attempt()
         try:
             self.tasks.run_here(self._runner.wait_for(conflict))
         except SqlError as error:
@@ -513,6 +565,7 @@ class SessionRoutines:
 ROUTINE_STEPS.add(
     SessionRoutines.steps,
     SessionRoutines._run,
+    SessionRoutines._run_plan,
     SessionRoutines._compile,
     SessionRoutines._plan,
     SessionRoutines._rows_of,

@@ -874,6 +874,7 @@ class Session(Client):
         self.meter.stop()
         note_error(self, error)
         self.tasks.abandon()
+        self.context.firing.clear()  # A cancel request can interrupt the code that maintains it.
         if self.timer is not None:
             self.timer.forget()
         self.copy_input = None

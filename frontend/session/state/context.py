@@ -518,5 +518,6 @@ class SessionContext:
         least = _NOTICE_LEVELS.get(self.settings.get("client_min_messages") or "notice", 6)
         if severity == "INFO" or _SEVERITY_LEVELS.get(severity, 6) >= least:
             if self.routines.depth:
+                self.routines.abandon_attempt()
                 add_stack(notice, sys._getframe())
             self.notices.send(messages.notice_response(notice))

@@ -79,11 +79,13 @@ def compile_plan(
         instrument: Count rows and measure time for EXPLAIN ANALYZE.
         is_remote: The plan will read from a store whose reads may wait.
     """
-    inline = ENABLED.inline_plans and not (instrument or statement.calls_routines) and can_run_inline(statement.plan)
+    inline = ENABLED.inline_plans and not instrument and can_run_inline(statement.plan)
+    if statement.calls_routines and (is_remote or statement.command == "SELECT"):
+        inline = False
     compiler = PlanCompiler(Module(inline, is_remote=is_remote), instrument)
     function = compiler.statement(statement)
     if statement.calls_routines:
-        function = partial(_with_routines, function)
+        function = partial(_inline_with_routines, function, [0]) if inline else partial(_with_routines, function)
     run: Callable[[ExecutionState], Iterator[Any]] = function
     run_inline = cast("Callable[[ExecutionState], Batch]", function)
     if inline:
@@ -105,6 +107,10 @@ def compile_plan(
 
 def _with_routines(run: Callable[[ExecutionState], Iterator[Any]], state: ExecutionState) -> Iterator[Any]:
     return state.context.routines.steps(run, state)
+
+
+def _inline_with_routines(run: Callable[[ExecutionState], Batch], skips: list[int], state: ExecutionState) -> Any:
+    return state.context.routines.run_inline(run, skips, state)
 
 
 def compile_new_row(insert: logical.Insert) -> Callable[[ExecutionState], list[Any]]:

@@ -33,6 +33,7 @@ from __future__ import annotations
 import struct
 import time
 from collections.abc import Callable
+from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
 import msgspec
@@ -171,6 +172,9 @@ class SuspendableTask(Protocol):
         """Suspend the statement until `wake` is called, or for at most `seconds`."""
 
     def wake(self) -> None: ...
+
+    def abandon_attempt(self) -> None:
+        """Make a statement that runs outside a task start over in one."""
 
 
 class SequenceState:
@@ -609,13 +613,14 @@ TEMPORARY_STATES_MAX = 100
 class SessionSequences:
     """One session's implementation of nextval, setval, currval and lastval."""
 
-    __slots__ = ("_allocator", "_first_private_oid", "_last", "_task", "_temporary", "_values")
+    __slots__ = ("_allocator", "_first_private_oid", "_last", "_task", "_temporary", "_values", "drawn")
 
     def __init__(self, allocator: SequenceAllocator, task: SuspendableTask) -> None:
         self._allocator = allocator
         self._task = task
         self._values: dict[int, int] = {}
         self._last = 0
+        self.drawn: list[Callable[[], None]] | None = None  # During an attempt, callbacks that return its values
         self._temporary: dict[tuple[int, int], TemporarySequence] = {}
         self._first_private_oid = FIRST_TEMPORARY_OID
 
@@ -648,7 +653,14 @@ class SessionSequences:
         """Return nextval(oid). Hot path."""
         definition = _definition(oid, catalog)
         state = self._allocator.state(definition) if oid < self._first_private_oid else self.state(definition)
-        value = state.next_value(self._task)
+        if self.drawn is None:
+            value = state.next_value(self._task)
+        else:
+            if not state.has_values(1):
+                self._task.abandon_attempt()
+            run = state.next_run(1, self._task)
+            value = run.first
+            self.drawn.append(partial(state.take_back, 1, run.mark))
         self._values[oid] = value
         self._last = oid
         return value
@@ -692,6 +704,8 @@ class SessionSequences:
 
     def set_value(self, oid: int, value: int, is_called: bool, catalog: Catalog) -> int:
         """Perform setval(oid, value, is_called). Raise 22003 if the value is outside the sequence's bounds."""
+        if self.drawn is not None:
+            self._task.abandon_attempt()
         definition = _definition(oid, catalog)
         if not definition.minimum <= value <= definition.maximum:
             raise SqlError(
