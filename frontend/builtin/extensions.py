@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from storage.catalog.type_oids import CITEXT_OID, HALFVEC_OID, HSTORE_OID, VECTOR_OID
+from storage.catalog.type_oids import CITEXT_OID, HALFVEC_OID, HSTORE_OID, LTREE_OID, VECTOR_OID
 
 
 class ExtensionFunction(NamedTuple):
@@ -414,6 +414,34 @@ def _pgvector() -> AvailableExtension:
     )  # fmt: skip
 
 
+LTREE_COMPARISONS = (
+    ("=", "ltree_eq", "="), ("<>", "ltree_ne", "<>"), ("<", "ltree_lt", ">"), ("<=", "ltree_le", ">="),
+    (">", "ltree_gt", "<"), (">=", "ltree_ge", "<="),
+)  # fmt: skip
+
+
+def _ltree() -> AvailableExtension:
+    tests = (*LTREE_COMPARISONS, ("@>", "ltree_isparent", "<@"), ("<@", "ltree_risparent", "@>"))
+    operators = [(*test, "ltree", "ltree") for test in tests] + [
+        ("||", "ltree_addltree", "", "ltree", "ltree"), ("||", "ltree_addtext", "", "ltree", "text"),
+        ("||", "ltree_textadd", "", "text", "ltree"),
+        ("~", "ltq_regex", "", "ltree", "text"), ("@", "ltxtq_exec", "", "ltree", "text"),  # refused by name
+    ]  # fmt: skip
+    functions = [
+        (f"{name}({left},{right})", "ltree" if symbol == "||" else "bool") for symbol, name, _, left, right in operators
+    ] + [
+        ("text2ltree(text)", "ltree"), ("ltree2text(ltree)", "text"), ("nlevel(ltree)", "int4"),
+        ("subltree(ltree,int4,int4)", "ltree"), ("subpath(ltree,int4)", "ltree"), ("subpath(ltree,int4,int4)", "ltree"),
+        ("index(ltree,ltree)", "int4"), ("index(ltree,ltree,int4)", "int4"), ("lca(ltree,ltree)", "ltree"),
+    ]  # fmt: skip
+    return AvailableExtension(
+        "ltree", "1.2", "data type for hierarchical tree-like structures",
+        tuple([ExtensionFunction(14800 + place, *each) for place, each in enumerate(functions)]),
+        tuple([ExtensionOperator(14850 + place, *each) for place, each in enumerate(operators)]),
+        types=(("ltree", LTREE_OID),),
+    )  # fmt: skip
+
+
 EXTENSIONS = {
     fact.name: fact
     for fact in (
@@ -440,6 +468,7 @@ EXTENSIONS = {
         AvailableExtension("plpgsql", "1.0", "PL/pgSQL procedural language", relocatable=False, schema="pg_catalog"),
         AvailableExtension("unaccent", "1.1", "text search dictionary that removes accents", _UNACCENT),
         AvailableExtension("uuid-ossp", "1.1", "generate universally unique identifiers (UUIDs)", _UUID_OSSP),
+        _ltree(),
         _pgvector(),
     )
 }  # fmt: skip

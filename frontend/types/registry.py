@@ -29,6 +29,7 @@ from frontend.types import (
     datetime_types,
     floats,
     hstore,
+    ltree,
     integers,
     json_types,
     jsonpath,
@@ -161,6 +162,7 @@ _BEHAVIORS[type_oids.CASELESS_TEXT] = replace(
 )
 _BEHAVIORS[oids.REFCURSOR] = characters.BEHAVIORS[oids.TEXT]
 _BEHAVIORS[type_oids.HSTORE] = hstore.BEHAVIOR
+_BEHAVIORS[type_oids.LTREE] = ltree.BEHAVIOR
 _BEHAVIORS[type_oids.VECTOR] = pgvector.VECTOR.behavior()
 _BEHAVIORS[type_oids.HALFVEC] = pgvector.HALFVEC.behavior()
 _PLAIN_BOUND = replace(characters.BEHAVIORS[oids.TEXT], hash_key=ranges.plain_key)
@@ -178,6 +180,8 @@ LIKE_BUILT_IN = {
     type_oids.CASELESS_TEXT + 1: 1009,
     type_oids.HSTORE: oids.JSONB,
     type_oids.HSTORE + 1: 3807,
+    type_oids.LTREE: oids.JSONB,
+    type_oids.LTREE + 1: 3807,
     **dict.fromkeys((type_oids.VECTOR, type_oids.HALFVEC), oids.BYTEA),
     **dict.fromkeys((type_oids.VECTOR + 1, type_oids.HALFVEC + 1), 1001),
 }

@@ -28,11 +28,11 @@ _ARRAY_BIT = 1 << _ARRAY_SHIFT
 NUMBER_MAX = _ARRAY_BIT - 1
 
 TEXT, RECORD, ENUM = 25, 2249, 3500
-PLAIN_RANGE, PLAIN_MULTIRANGE, CASELESS_TEXT, HSTORE, VECTOR, HALFVEC = range(9000, 9012, 2)
+PLAIN_RANGE, PLAIN_MULTIRANGE, CASELESS_TEXT, HSTORE, VECTOR, HALFVEC, LTREE = range(9000, 9014, 2)
 """Pseudo-OIDs of forms that have no built-in PostgreSQL type. No real type has these OIDs.
 
 They stand for ranges of floats, strings or bytes, multiranges of those, case-insensitive text, hstore, and the
-types of pgvector.
+types of pgvector and ltree.
 """
 
 # (type OID, array type OID). Positions in this tuple are encoded in OIDs on disk, so only append, up to 48 entries. The
@@ -45,7 +45,7 @@ _PAIRS: tuple[tuple[int, int], ...] = (
     (3904, 3905), (3906, 3907), (3908, 3909), (3910, 3911), (3912, 3913), (3926, 3927), (4451, 6150), (4532, 6151),
     (4533, 6152), (4534, 6153), (4535, 6155), (4536, 6157), (PLAIN_RANGE, PLAIN_RANGE + 1),
     (PLAIN_MULTIRANGE, PLAIN_MULTIRANGE + 1), (CASELESS_TEXT, CASELESS_TEXT + 1), (HSTORE, HSTORE + 1),
-    (3614, 3643), (3615, 3645), (VECTOR, VECTOR + 1), (HALFVEC, HALFVEC + 1),
+    (3614, 3643), (3615, 3645), (VECTOR, VECTOR + 1), (HALFVEC, HALFVEC + 1), (LTREE, LTREE + 1),
 )  # fmt: skip
 
 _ALIKE: dict[int, int] = {
@@ -75,6 +75,7 @@ CITEXT_OID = _USER_BIT | _FORMS[CASELESS_TEXT] << _FORM_SHIFT
 HSTORE_OID = _USER_BIT | _FORMS[HSTORE] << _FORM_SHIFT
 VECTOR_OID = _USER_BIT | _FORMS[VECTOR] << _FORM_SHIFT
 HALFVEC_OID = _USER_BIT | _FORMS[HALFVEC] << _FORM_SHIFT
+LTREE_OID = _USER_BIT | _FORMS[LTREE] << _FORM_SHIFT
 """OIDs of the extension types in every database. No other type has the number 0."""
 
 

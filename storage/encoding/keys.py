@@ -43,7 +43,7 @@ from itertools import zip_longest
 from typing import Any, NamedTuple, Protocol
 
 from storage.catalog.objects import Locale
-from storage.catalog.type_oids import CASELESS_TEXT, HSTORE, form_of
+from storage.catalog.type_oids import CASELESS_TEXT, HSTORE, LTREE, form_of
 from storage.encoding.ascii_case import lower_ascii
 from storage.encoding.rows import MULTIRANGE_RANGES, RANGE_ARRAYS, RANGE_SUBTYPES, Range
 
@@ -277,6 +277,7 @@ _ENCODERS: dict[int, Callable[[Any], bytes]] = {
     5069: _encode_xid8,
     CASELESS_TEXT: _encode_caseless,
     HSTORE: _encode_text,
+    LTREE: _encode_text,
 }
 _ENCODERS.update(
     {oid: _range_encoder(_ENCODERS.get(subtype, _encode_plain)) for oid, subtype in RANGE_SUBTYPES.items()}
@@ -287,7 +288,7 @@ _ARRAY_ELEMENTS: dict[int, int] = {
     1000: 16, 1008: 24, 1010: 27, 1001: 17, 1002: 18, 1003: 19, 1005: 21, 1007: 23, 1009: 25, 1014: 1042, 1015: 1043,
     1016: 20, 1021: 700, 1022: 701, 1028: 26, 1115: 1114, 1182: 1082, 1183: 1083, 1185: 1184, 1187: 1186, 1231: 1700,
     1270: 1266, 1561: 1560, 1563: 1562, 2207: 2202, 2210: 2205, 2211: 2206, 2951: 2950, 3221: 3220, 3807: 3802,
-    4090: 4089, 4097: 4096, CASELESS_TEXT + 1: CASELESS_TEXT, HSTORE + 1: HSTORE, **RANGE_ARRAYS,
+    4090: 4089, 4097: 4096, CASELESS_TEXT + 1: CASELESS_TEXT, HSTORE + 1: HSTORE, LTREE + 1: LTREE, **RANGE_ARRAYS,
 }  # fmt: skip
 
 

@@ -25,7 +25,7 @@ def session(boreal: Server) -> Iterator[Connection]:
     name = f"extensions_{random.randrange(10**9)}"
     with boreal.connect() as connection:
         connection.execute(f"CREATE SCHEMA {name}; SET search_path = {name}")
-        for extension in ("pgcrypto", "uuid-ossp", "pg_trgm", "citext", "unaccent", "hstore"):
+        for extension in ("pgcrypto", "uuid-ossp", "pg_trgm", "citext", "unaccent", "hstore", "ltree"):
             connection.execute(f'CREATE EXTENSION "{extension}"')
         yield connection
         connection.execute("RESET ROLE")
@@ -64,6 +64,12 @@ ANSWERS = {
     """'a=>1, "b c"=>NULL,cc=>x,a=>2'::hstore""": '"a"=>"1", "cc"=>"x", "b c"=>NULL',
     "(('a=>1,b=>2'::hstore || 'b=>3') - 'a'::text) -> 'b'": "3",
     "'a=>1,b=>NULL'::hstore @> 'b=>NULL' AND 'a=>1'::hstore ? 'a' AND NOT 'a=>1'::hstore ?& '{a,b}'": "true",
+    "('a.b'::ltree @> 'a.b.c', 'a.b'::ltree @> 'a.bc', 'a.b'::ltree <@ '', nlevel(''), nlevel('0.1.2'))": "(t,f,t,0,3)",
+    "(subpath('a.b.c.d', 1, 2), subpath('a.b.c.d', -2), subpath('a.b.c', 0, -1), subltree('a.b.c', 1, 9))": (
+        "(b.c,c.d,a.b,b.c)"
+    ),
+    "(index('0.1.2.1.2', '1.2', 2), index('a', 'b'), 'a'::ltree || 'b.c'::text || 'd'::ltree)": "(3,-1,a.b.c.d)",
+    "(SELECT array_agg(p ORDER BY p) FROM unnest('{ab,a.b,a_b,a}'::ltree[]) p)": "{a,a.b,a_b,ab}",
     "hstore(ARRAY['a','b'], ARRAY['1',NULL])::jsonb": '{"a": "1", "b": null}',
     "hstore_to_json_loose('a=>1,b=>t,c=>1.5x')": '{"a": 1, "b": true, "c": "1.5x"}',
     "(SELECT string_agg(key || value, ',') FROM each('a=>1,b=>2'::hstore))": "a1,b2",

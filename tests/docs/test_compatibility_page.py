@@ -96,7 +96,7 @@ REFUSED: dict[str, list[str]] = {
     "Columns of a table's row type": ["CREATE TABLE x (a page_t)"],
     "Indexes on whole composite values": ["CREATE TYPE c1 AS (a int); CREATE TABLE x (a c1 PRIMARY KEY)"],
     "Arrays of domains over arrays": ["CREATE DOMAIN d1 AS int[]; CREATE TABLE x (a d1[])"],
-    "Extensions other than those [listed below](#extensions)": ["CREATE EXTENSION postgis", "CREATE EXTENSION ltree"],
+    "Extensions other than those [listed below](#extensions)": ["CREATE EXTENSION postgis", "CREATE EXTENSION cube"],
     "Large objects": ["SELECT lo_create(0)"],
     "Two-phase commit (`PREPARE TRANSACTION`)": ["BEGIN; PREPARE TRANSACTION 'x'"],
     "Text search parsers and templates, and dictionaries that read files (Ispell, synonym, thesaurus)": [

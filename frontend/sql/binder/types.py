@@ -339,6 +339,8 @@ class Types:
         written = ".".join(node.names)
         if oid is None and _is_catalog_type(node.names):
             raise unsupported(f'the type "{written}" of the system catalog', position=node.position or None)
+        if oid is None and node.names[-1] in ("lquery", "ltxtquery") and "ltree" in self._catalog.extensions:
+            raise unsupported(f"the type {node.names[-1]}", position=node.position or None)
         if oid is None and node.names[-1] == "sparsevec" and "vector" in self._catalog.extensions:
             raise unsupported("the type sparsevec", position=node.position or None, hint="Use vector or halfvec.")
         if oid is None:

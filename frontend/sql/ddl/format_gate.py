@@ -28,7 +28,7 @@ from storage.catalog.objects import (
 )
 
 _NEW_TYPES = {oids.TSVECTOR, oids.TSQUERY, oids.JSONPATH, oids.REGCONFIG, oids.REGDICTIONARY}
-_NEW_TYPES |= {type_oids.VECTOR, type_oids.HALFVEC}
+_NEW_TYPES |= {type_oids.VECTOR, type_oids.HALFVEC, type_oids.LTREE}
 
 
 def is_new_format(item: CatalogObject) -> bool:

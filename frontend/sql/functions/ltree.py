@@ -1,0 +1,66 @@
+"""The ltree extension (PostgreSQL manual, F.23), without the patterns of lquery and ltxtquery."""
+
+from __future__ import annotations
+
+import operator
+
+from frontend.builtin.extensions import LTREE_COMPARISONS
+from frontend.builtin.registry import scalar
+from frontend.errors import SqlError
+from frontend.types.ltree import SEPARATOR, labels_of, parse, path_of, text_of
+
+for _, _name, _ in LTREE_COMPARISONS:
+    scalar(f"ltree.{_name}(ltree,ltree)")(getattr(operator, _name.removeprefix("ltree_")))
+
+scalar("ltree.text2ltree(text)")(parse)
+scalar("ltree.ltree2text(ltree)")(text_of)
+
+
+@scalar("ltree.ltree_isparent(ltree,ltree)")
+def is_ancestor(above: str, below: str) -> bool:
+    """Check whether `above` is `below` or one of its ancestors."""
+    return not above or above == below or below.startswith(above + SEPARATOR)
+
+
+@scalar("ltree.ltree_risparent(ltree,ltree)")
+def is_descendant(below: str, above: str) -> bool:
+    return is_ancestor(above, below)
+
+
+@scalar("ltree.nlevel(ltree)")
+def nlevel(value: str) -> int:
+    return len(labels_of(value))
+
+
+@scalar("ltree.subltree(ltree,int4,int4)")
+def subltree(value: str, start: int, end: int) -> str:
+    labels = labels_of(value)
+    if not 0 <= start < len(labels) or start > end:
+        raise SqlError("22023", "invalid positions")
+    return path_of(labels[start:end])
+
+
+@scalar("ltree.subpath(ltree,int4)", "ltree.subpath(ltree,int4,int4)")
+def subpath(value: str, start: int, length: int | None = None) -> str:
+    """Return `length` labels from `start`. A negative start or length counts from the end."""
+    count = nlevel(value)
+    for _ in range(2):  # PostgreSQL wraps around twice.
+        start += count if start < 0 else 0
+    return subltree(value, start, count if length is None else count + length if length < 0 else start + length)
+
+
+@scalar("ltree.index(ltree,ltree)", "ltree.index(ltree,ltree,int4)")
+def index(value: str, part: str, start: int = 0) -> int:
+    """Return the position of the first occurrence of `part` from `start` on, or -1."""
+    labels, wanted = labels_of(value), labels_of(part)
+    places = range(max(len(labels) + start, 0) if start < 0 else start, len(labels) if wanted else 0)
+    return next((place for place in places if labels[place : place + len(wanted)] == wanted), -1)
+
+
+@scalar("ltree.ltree_addltree(ltree,ltree)")
+def concatenate(first: str, second: str) -> str:
+    return path_of(labels_of(first) + labels_of(second))
+
+
+scalar("ltree.ltree_addtext(ltree,text)")(lambda value, text: concatenate(value, parse(text)))
+scalar("ltree.ltree_textadd(text,ltree)")(lambda text, value: concatenate(parse(text), value))
