@@ -80,8 +80,11 @@ def compile_plan(
         is_remote: The plan will read from a store whose reads may wait.
     """
     inline = ENABLED.inline_plans and not instrument and can_run_inline(statement.plan)
-    if statement.calls_routines and (is_remote or statement.command == "SELECT"):
-        inline = False
+    if statement.calls_routines and inline:
+        # An inline plan computes all rows of these nodes at once, but a routine must see the writes of earlier rows.
+        eager = logical.Values | logical.With | logical.SetOperation
+        is_simple = not any(isinstance(item, eager) for item in walk.walk(statement.plan))
+        inline = is_simple and not is_remote and statement.command != "SELECT"
     compiler = PlanCompiler(Module(inline, is_remote=is_remote), instrument)
     function = compiler.statement(statement)
     if statement.calls_routines:

@@ -231,7 +231,7 @@ def _condition(
     for each in used:
         _check_reference(node, table, written[each.id][:3], numbers.get(each.id), each.position)
     text = canonical_text(condition, written, catalog, node.condition, path, keeps_qualifiers=True)
-    return text, tuple(sorted({numbers[item.id] for item in used if item.id in numbers}))
+    return str(text), tuple(sorted({numbers[item.id] for item in used if item.id in numbers}))
 
 
 def _check_reference(node: ast.CreateTrigger, table: Table, side: str, number: int | None, position: int) -> None:
