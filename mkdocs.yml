@@ -52,6 +52,7 @@ nav:
   - Reference:
       - docs/reference/compatibility.md
       - docs/reference/locales.md
+      - docs/reference/routines.md
       - docs/reference/dsql.md
       - docs/reference/dsql-rules.md
       - docs/reference/commands.md

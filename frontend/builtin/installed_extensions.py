@@ -2,27 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
-from frontend.builtin.procs import Proc, extension_procs, procs_by_name
+from frontend.builtin.procs import Proc, extension_procs
 
 if TYPE_CHECKING:
     from storage.catalog.catalog import Catalog
     from storage.catalog.objects import Extension
-
-
-def extension_function(catalog: Catalog, search_path: Collection[str], names: Sequence[str]) -> str | None:
-    """Resolve a possibly qualified function name to an extension function's lookup key, `extension.function`.
-
-    Return None if no installed extension has such a function in the given schema or on the search path.
-    """
-    for extension in catalog.extensions.values():
-        key = f"{extension.name}.{names[-1]}"
-        schema = schema_of(catalog, extension.name)
-        if procs_by_name(key) and (schema in search_path if len(names) == 1 else schema == names[-2]):
-            return key
-    return None
 
 
 def extension_operators(catalog: Catalog, name: str, schema: str | None) -> Iterator[str]:

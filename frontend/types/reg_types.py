@@ -1,8 +1,8 @@
 """The reg* types: OIDs of catalog objects that are read and printed as names.
 
 Resolving a name depends on the catalog and the search path, which belong to a higher layer. That layer installs a pair
-of functions for each type with `set_name_resolver`. Resolvers for regtype and regproc(edure) over PostgreSQL's built-in
-types and functions are installed by default. The other types print and accept only numbers until they have a resolver.
+of functions for each type with `set_name_resolver`. A resolver for regtype over PostgreSQL's built-in
+types is installed by default. The other types print and accept only numbers until they have a resolver.
 """
 
 from __future__ import annotations
@@ -10,8 +10,6 @@ from __future__ import annotations
 import struct
 from collections.abc import Callable
 
-from frontend.builtin import procs
-from frontend.builtin.lookup import written_name
 from frontend.errors import SqlError
 from frontend.evaluation.context import Context
 from frontend.types import oids
@@ -87,36 +85,3 @@ def _behavior(oid: int) -> TypeBehavior:
 
 
 BEHAVIORS: dict[int, TypeBehavior] = {oid: _behavior(oid) for oid in _NAMES.values()}
-
-
-def _strip_catalog(text: str) -> str:
-    name = text.strip()
-    return name.removeprefix("pg_catalog.").strip('"') if '"' in name else name.removeprefix("pg_catalog.").lower()
-
-
-def procedure_to_text(oid: int, context: Context) -> str | None:
-    """Return the regproc text for a function OID, or None if it is unknown.
-
-    The name is schema-qualified if it is overloaded or belongs to an extension.
-    """
-    try:
-        proc = procs.proc_by_oid(oid)
-    except KeyError:
-        return None
-    name = proc.name
-    if "." in name:
-        return ".".join([part for part in written_name(context.catalog, proc) if part is not None])
-    return name if len(procs.procs_by_name(name)) == 1 else f"pg_catalog.{name}"
-
-
-def procedure_from_text(text: str, context: Context) -> int:
-    """Resolve a regproc name to its OID. Raises 42883 if it is unknown and 42725 if it is overloaded."""
-    found = procs.procs_by_name(_strip_catalog(text))
-    if not found:
-        raise SqlError("42883", f'function "{text}" does not exist')
-    if len(found) > 1:
-        raise SqlError("42725", f'more than one function named "{text}"')
-    return found[0].oid
-
-
-set_name_resolver("regproc", procedure_to_text, procedure_from_text)

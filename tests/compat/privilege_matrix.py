@@ -59,6 +59,14 @@ CREATE TYPE mood AS ENUM ('sad', 'ok');
 CREATE DOMAIN positive AS int CHECK (VALUE > 0);
 CREATE TYPE pair AS (x int, y int);
 CREATE COLLATION bytes FROM "C";
+CREATE FUNCTION as_caller() RETURNS bigint LANGUAGE sql AS 'SELECT count(*) FROM rm.t';
+CREATE FUNCTION as_owner() RETURNS text SECURITY DEFINER LANGUAGE plpgsql AS 'BEGIN RETURN current_user || as_caller(); END';
+CREATE FUNCTION escapes() RETURNS text SECURITY DEFINER LANGUAGE sql AS 'SELECT set_config(''role'', ''none'', true)';
+CREATE FUNCTION private(int) RETURNS int IMMUTABLE RETURN 1;
+CREATE PROCEDURE private_work() LANGUAGE sql AS '';
+CREATE VIEW calls AS SELECT private(1);
+GRANT SELECT ON calls TO PUBLIC;
+REVOKE ALL ON ROUTINE private, private_work FROM PUBLIC;
 REVOKE USAGE ON TYPE mood FROM PUBLIC;
 RESET ROLE;
 CREATE VIEW foreign_view AS SELECT a FROM t;
@@ -283,6 +291,22 @@ ALTER COLLATION bytes OWNER TO rm_outsider
 COMMENT ON COLLATION bytes IS 'x'
 DROP COLLATION bytes
 ALTER DOMAIN positive SET NOT NULL
+SELECT as_caller()
+SELECT as_owner()
+SELECT escapes()
+SELECT private(1), has_function_privilege('private(int)', 'EXECUTE')
+SELECT * FROM calls
+CALL private_work()
+CREATE FUNCTION rm_empty.f(mood) RETURNS int RETURN 1
+CREATE OR REPLACE FUNCTION private(int) RETURNS int RETURN 2
+CREATE AGGREGATE rm_empty.a(int) (sfunc = int4pl, stype = int, finalfunc = private)
+ALTER FUNCTION as_caller STRICT
+ALTER FUNCTION as_caller LEAKPROOF
+ALTER FUNCTION as_caller OWNER TO rm_outsider
+ALTER PROCEDURE private_work RENAME TO other
+COMMENT ON FUNCTION private IS 'x'
+GRANT EXECUTE ON FUNCTION private TO rm_outsider
+DROP FUNCTION as_caller
 ALTER DOMAIN positive OWNER TO rm_outsider
 SELECT 'ok'::mood
 SELECT 1 / has_type_privilege('mood', 'USAGE')::int

@@ -138,6 +138,27 @@ INSERT INTO booking VALUES (1, '[1,2)'), (2, '[2,3)');
 """
 
 
+ROUTINES = """
+CREATE SCHEMA coded;
+SET search_path = coded;
+CREATE TYPE mood AS ENUM ('sad', 'ok');
+CREATE FUNCTION z_valid(n int, m mood DEFAULT 'ok') RETURNS boolean IMMUTABLE STRICT PARALLEL SAFE COST 5 RETURN n > 0;
+CREATE DOMAIN a_count AS int CHECK (z_valid(VALUE, 'sad'));
+CREATE TABLE item (id a_count CHECK (z_valid(id, 'ok')), fine boolean DEFAULT z_valid(1, 'ok'));
+CREATE FUNCTION a_items(VARIADIC ids int[]) RETURNS SETOF item STABLE SECURITY DEFINER ROWS 3 LANGUAGE sql
+  SET search_path = coded, pg_temp SET work_mem = '1MB' AS 'SELECT * FROM item WHERE id = ANY (ids)';
+CREATE FUNCTION pairs(anyarray) RETURNS TABLE (n int, "Value" anyelement) LANGUAGE plpgsql AS $$ BEGIN END $$;
+CREATE PROCEDURE work(a int, INOUT b text, OUT c item) LANGUAGE plpgsql AS $x$ BEGIN b := $$'$$; END $x$;
+CREATE FUNCTION step(text, int) RETURNS text LANGUAGE sql AS 'SELECT $1 || $2';
+CREATE AGGREGATE digits(int) (sfunc = step, stype = text, initcond = '', finalfunc = reverse, parallel = safe);
+CREATE INDEX ON item (z_valid(id, 'ok'));
+COMMENT ON PROCEDURE work IS 'works';
+REVOKE ALL ON FUNCTION a_items FROM PUBLIC;
+GRANT EXECUTE ON ALL PROCEDURES IN SCHEMA coded TO pg_monitor;
+INSERT INTO item VALUES (1);
+"""
+
+
 PUBLICATIONS = """
 CREATE SCHEMA "Other one";
 CREATE TABLE item (id int PRIMARY KEY, label text, price numeric(8, 2));
@@ -182,15 +203,18 @@ def test_dump_and_restore(boreal: Server, oracle: Oracle) -> None:
         run("psql", server, "--quiet", script="DROP SCHEMA dumped CASCADE")
 
 
-def test_partitions_and_exclusion_constraints(boreal: Server, oracle: Oracle) -> None:
+@pytest.mark.parametrize(
+    ("schema", "statements"), [("parted", PARTITIONS), ("coded", ROUTINES)], ids=["partitions", "routines"]
+)
+def test_created_or_restored(boreal: Server, oracle: Oracle, schema: str, statements: str) -> None:
     """The dump is the same whether Boreal has run the original statements, or has restored PostgreSQL's dump."""
-    options, removal = ("--quiet", "--set=ON_ERROR_STOP=1"), "DROP SCHEMA parted CASCADE"
-    run("psql", oracle, *options, script=PARTITIONS)
-    original = dump(oracle, "--schema=parted")
+    options, removal = ("--quiet", "--set=ON_ERROR_STOP=1"), f"DROP SCHEMA {schema} CASCADE"
+    run("psql", oracle, *options, script=statements)
+    original = dump(oracle, f"--schema={schema}")
     run("psql", oracle, *options, script=removal)
-    for script in (PARTITIONS, original):
+    for script in (statements, original):
         run("psql", boreal, *options, script=script)
-        assert dump(boreal, "--schema=parted").splitlines() == original.splitlines()
+        assert dump(boreal, f"--schema={schema}").splitlines() == original.splitlines()
         assert run("psql", boreal, "-Atc", "SELECT count(*) FROM pg_index WHERE NOT indisvalid") == "0\n"
         run("psql", boreal, *options, script=removal)
 

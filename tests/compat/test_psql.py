@@ -69,6 +69,12 @@ COMMENT ON INDEX purchase_placed IS 'an index';
 COMMENT ON CONSTRAINT name_not_empty ON customer IS 'a check';
 CREATE ROLE psql_reader;
 CREATE ROLE psql_writer LOGIN CREATEDB VALID UNTIL '2100-01-01 00:00:00+00';
+CREATE FUNCTION spent(who customer, since date DEFAULT NULL) RETURNS TABLE (n bigint) STABLE STRICT LANGUAGE sql
+  SET search_path = psql, public AS 'SELECT count(*) FROM purchase';
+CREATE PROCEDURE settle(id int, OUT paid boolean) SECURITY DEFINER LANGUAGE plpgsql AS 'BEGIN END';
+CREATE AGGREGATE largest(int) (sfunc = int4larger, stype = int);
+COMMENT ON FUNCTION spent IS 'so far';
+GRANT EXECUTE ON PROCEDURE settle TO psql_reader;
 GRANT psql_reader TO psql_writer;
 GRANT SELECT ON customer TO psql_reader;
 GRANT SELECT, INSERT, UPDATE ON purchase TO psql_writer WITH GRANT OPTION;
@@ -131,6 +137,11 @@ DESCRIPTIONS = [
     r"\dT", r"\dC", r"\dd", r"\dD", r"\db", r"\dc", r"\dE", r"\dm", r"\dO C", r"\des", r"\dew",
     r"\det", r"\deu", r"\dy", r"\dRp", r"\dRs", r"\dX", r"\drds", r"\ddp", r"\dA", r"\dAc btree int4", r"\sv recent",
     r"\dP", r"\drg psql*", r"\d+ visit", r"\d+ visit_old", r"\d visit_new", r"\d+ visit_pkey", r"\d stay",
+    r"\df+ psql.*", r"\da psql.*", r"\sf spent", r"\sf+ settle(int)",
+    "SELECT routine_name, routine_type, data_type, routine_body, is_null_call, security_type, ordinal_position, "
+    "parameter_name, parameter_mode, p.udt_name, parameter_default FROM information_schema.routines JOIN "
+    "(SELECT specific_name, ordinal_position, parameter_name, parameter_mode, udt_name, parameter_default FROM "
+    "information_schema.parameters) p USING (specific_name) WHERE routine_schema = 'psql' ORDER BY 1, 7;",
 ]  # fmt: skip
 
 

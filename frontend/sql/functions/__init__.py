@@ -36,5 +36,5 @@ def load() -> None:
     """Import every module that implements SQL functions, so that the registry is complete."""
     for module in iter_modules(__path__):
         import_module(f"frontend.sql.functions.{module.name}")
-    for name in ("collations", "functions", "partitions", "policies", "publications", "text_search"):
+    for name in ("collations", "functions", "partitions", "policies", "publications", "routines", "text_search"):
         import_module(f"frontend.sql.system_catalog.{name}")

@@ -14,7 +14,8 @@ from typing import Any, NamedTuple
 from frontend.access.acl import PUBLIC, access_of
 from frontend.access.memberships import can_set_role, has_privileges_of, is_admin_of, is_member_of
 from frontend.access.privileges import Principal
-from frontend.builtin import catalog_rows, procs
+from frontend.builtin import catalog_rows
+from frontend.builtin.lookup import function_by_oid
 from frontend.builtin.registry import scalar
 from frontend.errors import SqlError
 from frontend.evaluation.context import Context
@@ -95,10 +96,10 @@ def _database_by_name(context: Context, name: str) -> int:
 
 def _function(principal: Principal, oid: int) -> PrivilegeCodes | None:
     try:
-        procs.proc_by_oid(oid)
+        function_by_oid(principal.catalog, oid)
     except KeyError:
         return None
-    return principal.builtin_privileges("function", oid)
+    return principal.function_privileges(oid)
 
 
 def _function_by_name(context: Context, name: str) -> int:

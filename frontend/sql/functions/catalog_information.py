@@ -13,10 +13,11 @@ from frontend.builtin.procs import QUALIFIED_PROCS
 from frontend.builtin.registry import scalar
 from frontend.evaluation.context import Context
 from frontend.sql.binder.types import Types
+from frontend.sql.system_catalog import members
 from frontend.sql.system_catalog.object_names import composite_of, find_relation_oid
 from frontend.sql.system_catalog.registry import VirtualRelation, find, find_by_oid
 from frontend.types.registry import is_known_type
-from storage.catalog.objects import CompositeType, Relation
+from storage.catalog.objects import CompositeType, Relation, Routine
 
 # ── visibility ──────────────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -54,9 +55,11 @@ _QUALIFIED_PROC_OIDS = frozenset(proc.oid for proc in QUALIFIED_PROCS)
 
 
 def _built_in(relation: str) -> Callable[[Context, int], bool | None]:
-    """Build the pg_*_is_visible function for a catalog `relation` that only holds built-in objects."""
+    """Build the pg_*_is_visible function for a catalog `relation` of built-in objects and routines."""
 
     def is_visible(context: Context, oid: int) -> bool | None:
+        if relation == "pg_proc" and isinstance(routine := context.catalog.objects.get(oid), Routine):
+            return members.is_visible(context.catalog, routine, context.search_path)
         if _lookup(relation, oid, context) is None:
             return None
         for extension, proc in installed_functions(context.catalog) if relation == "pg_proc" else ():

@@ -1,8 +1,4 @@
-"""System relations that list only PostgreSQL's built-in objects: functions, operators, casts and so on.
-
-These rows never change, so each relation is prepared once per process and shared by all catalogs. PL/pgSQL and its
-handlers are omitted because Boreal has neither.
-"""
+"""System relations that list mostly or only PostgreSQL's built-in objects: functions, operators, casts and so on."""
 
 from __future__ import annotations
 
@@ -15,11 +11,10 @@ from frontend.builtin.procs import QUALIFIED_PROCS, newer_procs
 from frontend.evaluation.context import Context
 from frontend.sql.system_catalog.registry import SYSTEM_SCHEMAS, Row, rows_of
 from frontend.sql.system_catalog.relations import with_changed_acls
-
-PLPGSQL = 12760
+from frontend.sql.system_catalog.routines import aggregate_rows, proc_rows
 
 _WHOLE = (
-    "pg_aggregate", "pg_amop", "pg_amproc", "pg_cast", "pg_operator", "pg_tablespace",
+    "pg_amop", "pg_amproc", "pg_cast", "pg_language", "pg_operator", "pg_tablespace",
 )  # fmt: skip
 
 
@@ -40,14 +35,14 @@ def _pg_am(context: Context) -> Iterable[Row]:
     return [*catalog_rows.builtin_rows("pg_am"), *[(oid, name, 0, "i") for name, oid in added.items()]]
 
 
-@rows_of("pg_catalog", "pg_language")
-def _pg_language(context: Context) -> Iterable[Row]:
-    return [row for row in catalog_rows.builtin_rows("pg_language") if row[0] != PLPGSQL]
+@rows_of("pg_catalog", "pg_aggregate")
+def _pg_aggregate(context: Context) -> Iterable[Row]:
+    return [*catalog_rows.builtin_rows("pg_aggregate"), *aggregate_rows(context.catalog)]
 
 
 @rows_of("pg_catalog", "pg_proc")
 def _pg_proc(context: Context) -> Iterable[Row]:
-    rows = [row for row in catalog_rows.builtin_rows("pg_proc") if not row[1].startswith("plpgsql_")]
+    rows = list(catalog_rows.builtin_rows("pg_proc"))
     columns = [column.name for column in catalog_rows.catalog_relations()["pg_proc"].columns]
     pattern = dict(zip(columns, next(row for row in rows if row[1] == "txid_status"), strict=True))
     own_procs = [
@@ -73,4 +68,5 @@ def _pg_proc(context: Context) -> Iterable[Row]:
             "prosrc": name,
         }
         rows.append(tuple((pattern | own).values()))
+    rows += proc_rows(context.catalog)
     return with_changed_acls(context.catalog, "function", rows, columns.index("proacl"))

@@ -26,6 +26,7 @@ from frontend.sql.system_catalog.relations import (
     default_oid,
     rule_oid,
 )
+from frontend.sql.system_catalog.routines import routine_dependencies
 from frontend.sql.system_catalog.text_search import text_search_dependencies
 from storage.catalog.catalog import Catalog
 from storage.catalog.objects import (
@@ -65,6 +66,7 @@ def _pg_depend(context: Context) -> Iterator[Row]:
     yield from extension_members(context)
     catalog = context.catalog
     yield from text_search_dependencies(catalog)
+    yield from routine_dependencies(catalog)
     sequences = _sequences_by_text(catalog)
     for item in catalog.objects.values():
         if isinstance(item, Collation):

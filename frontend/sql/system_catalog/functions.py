@@ -13,13 +13,14 @@ from frontend.access.acl import access_of
 from frontend.access.privileges import denied, object_kind
 from frontend.builtin import catalog_rows
 from frontend.builtin.keywords import BARE_LABELS, KEYWORDS, quote_identifier
-from frontend.builtin.procs import Proc, proc_by_oid, procs_by_name
+from frontend.builtin.procs import Proc, procs_by_name
 from frontend.builtin.registry import scalar, set_returning
 from frontend.errors import SqlError, unsupported
 from frontend.evaluation.context import Context
 from frontend.evaluation.system_information import DatabaseActivity, TableActivity
 from frontend.sql.system_catalog import object_ddl, object_names, partitions, registry
 from frontend.sql.system_catalog.information_schema import type_columns
+from frontend.sql.system_catalog.members import member_name
 from frontend.sql.system_catalog.privileges import PRIVILEGES_BY_CODE
 from frontend.sql.system_catalog.publications import describe_entry
 from frontend.sql.system_catalog.relations import (
@@ -39,7 +40,7 @@ from frontend.sql.system_catalog.sizes import database_size, table_sizes
 from frontend.sql.system_catalog.statistics import analyze_count, postgres_time
 from frontend.sql.system_catalog.updatability import writable_columns
 from frontend.types.arrays import flatten
-from frontend.types.registry import format_type, is_known_type
+from frontend.types.registry import is_known_type
 from storage.catalog.objects import (
     READ_ALL_STATS_ROLE_OID,
     AnyView,
@@ -50,6 +51,7 @@ from storage.catalog.objects import (
     MaterializedView,
     Publication,
     Role,
+    Routine,
     Sequence,
     Table,
     UserType,
@@ -158,7 +160,6 @@ def pg_get_serial_sequence(context: Context, table: str, column: str) -> str | N
     "pg_get_triggerdef(oid,bool)",
     "pg_get_statisticsobjdef(oid)",
     "pg_get_statisticsobjdef_columns(oid)",
-    "pg_get_function_sqlbody(oid)",
 )
 def no_such_definition(*arguments: object) -> None:
     """Return NULL for objects that Boreal does not have: triggers and extended statistics."""
@@ -192,92 +193,9 @@ def pg_get_keywords() -> Iterator[tuple[str, str, bool, str, str]]:
         yield (word, category, bare, _KEYWORD_CATEGORIES[category], described)
 
 
-# ── function definitions ────────────────────────────────────────────────────────────────────────────────────────────
-
-
-def _proc(oid: int) -> Proc | None:
-    try:
-        return proc_by_oid(oid)
-    except KeyError:
-        return None
-
-
-_MODE_WORDS = {"i": "", "o": "OUT ", "b": "INOUT ", "v": "VARIADIC ", "t": ""}
-
-
-def _arguments(proc: Proc, *, with_defaults: bool) -> str:
-    types = proc.all_argument_types or proc.argument_types
-    modes = proc.argument_modes or (("i",) * len(types))
-    names = proc.argument_names or (("",) * len(types))
-    defaults: list[str] = []
-    if with_defaults and proc.default_count and proc.default_expressions:
-        defaults = proc.default_expressions.split(", ")
-    inputs = sum(1 for mode in modes if mode in "ibv")
-    parts: list[str] = []
-    seen = 0
-    for oid, mode, name in zip(types, modes, names, strict=True):
-        if mode == "t":
-            continue
-        word = (
-            "VARIADIC "
-            if mode == "i" and proc.variadic and oid == proc.argument_types[-1] and seen == inputs - 1
-            else ""
-        )
-        text = (_MODE_WORDS[mode] or word) + (f"{quote_identifier(name)} " if name else "") + format_type(oid)
-        if mode in "ibv":
-            seen += 1
-            place = seen - (inputs - len(defaults))
-            if defaults and place > 0:
-                text += f" DEFAULT {defaults[place - 1]}"
-        parts.append(text)
-    return ", ".join(parts)
-
-
 @scalar("oidvectortypes(oidvector)", context=True)
 def oidvectortypes(context: Context, types: list[int]) -> str:
     return ", ".join([object_ddl.type_text(context, oid) for oid in types])
-
-
-@scalar("pg_get_function_arguments(oid)")
-def pg_get_function_arguments(oid: int) -> str | None:
-    proc = _proc(oid)
-    return None if proc is None else _arguments(proc, with_defaults=True)
-
-
-@scalar("pg_get_function_identity_arguments(oid)")
-def pg_get_function_identity_arguments(oid: int) -> str | None:
-    proc = _proc(oid)
-    return None if proc is None else _arguments(proc, with_defaults=False)
-
-
-@scalar("pg_get_function_result(oid)")
-def pg_get_function_result(oid: int) -> str | None:
-    proc = _proc(oid)
-    if proc is None or proc.kind == "p":
-        return None
-    if proc.argument_modes is not None and "t" in proc.argument_modes:
-        columns = ", ".join(f"{quote_identifier(name)} {format_type(kind)}" for name, kind in proc.output_columns)
-        return f"TABLE({columns})"
-    return ("SETOF " if proc.returns_set else "") + format_type(proc.result_type)
-
-
-_LANGUAGES = {"i": " IMMUTABLE", "s": " STABLE", "v": ""}
-
-
-@scalar("pg_get_functiondef(oid)")
-def pg_get_functiondef(oid: int) -> str | None:
-    proc = _proc(oid)
-    if proc is None:
-        return None
-    if proc.kind == "a":
-        raise SqlError("42809", f'"{proc.name}" is an aggregate function')
-    strict = " STRICT" if proc.is_strict else ""
-    window = " WINDOW" if proc.kind == "w" else ""
-    return (
-        f"CREATE OR REPLACE FUNCTION pg_catalog.{quote_identifier(proc.name)}"
-        f"({_arguments(proc, with_defaults=True)})\n RETURNS {pg_get_function_result(oid)}\n"
-        f" LANGUAGE internal\n{window}{_LANGUAGES[proc.volatility]}{strict}\nAS $function${proc.source}$function$\n"
-    )
 
 
 # ── sizes ───────────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -590,6 +508,8 @@ def pg_describe_object(context: Context, class_oid: int, oid: int, part: int) ->
         return f"role {item.name}"
     if isinstance(item, Database | Publication | Extension):
         return f"{type(item).__name__.lower()} {item.name}"
+    if isinstance(item, Routine):
+        return f"function {member_name(context.catalog, item, context.search_path)}"
     if isinstance(item, UserType):
         return f"type {object_ddl.type_text(context, oid)}"
     name = object_names.relation_to_text(oid, context)

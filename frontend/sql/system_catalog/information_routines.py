@@ -1,88 +1,111 @@
-"""information_schema.routines and information_schema.parameters, for the built-in functions in pg_proc."""
+"""The views of information_schema about functions and procedures: routines, parameters and their privileges."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
+from typing import Any
 
+from frontend.access.acl import PUBLIC, access_of
+from frontend.builtin.lookup import proc_of
 from frontend.builtin.procs import Proc, all_procs
 from frontend.evaluation.context import Context
-from frontend.sql.system_catalog.information_schema import SCHEMA, information_row
+from frontend.sql.system_catalog.information_schema import SCHEMA, information_row, type_columns
 from frontend.sql.system_catalog.registry import Row, rows_of
-from frontend.types.pg_type import pg_type_rows
-from frontend.types.registry import format_type
+from frontend.sql.system_catalog.routines import parameters_of
+from storage.catalog.objects import Routine
 
 _MODES = {"i": "IN", "o": "OUT", "b": "INOUT", "v": "IN", "t": "OUT"}
 
 
-def _data_type(oid: int) -> str:
-    fact = pg_type_rows().get(oid)
-    if fact is not None and fact.category == "A" and fact.element and fact.length == -1:
-        return "ARRAY"
-    return format_type(oid)
+def _visible(context: Context) -> Iterator[tuple[Proc, Routine | None]]:
+    """Yield the built-in functions, and the routines that the current role owns or may execute."""
+    catalog, principal = context.catalog, context.principal
+    yield from ((proc, None) for proc in all_procs() if proc.kind in "fp")
+    for routine in catalog.all_members(Routine):
+        if principal.owns(routine) or principal.may_execute(routine.oid):
+            yield proc_of(catalog, routine), routine
 
 
-def _specific_name(proc: Proc) -> str:
-    return f"{proc.name}_{proc.oid}"[-63:]
+def _names(context: Context, proc: Proc, routine: Routine | None, *, is_specific_only: bool = False) -> dict[str, str]:
+    database, suffix = context.database_name, f"_{proc.oid}"
+    schema = "pg_catalog" if routine is None else context.catalog.objects[routine.schema].name
+    names = {
+        "specific_catalog": database,
+        "specific_schema": schema,
+        "specific_name": proc.name[: 63 - len(suffix)] + suffix,
+    }
+    return (
+        names
+        if is_specific_only
+        else names | {"routine_catalog": database, "routine_schema": schema, "routine_name": proc.name}
+    )
+
+
+def _type(context: Context, oid: int, prefix: str) -> dict[str, Any]:
+    found = type_columns(context.catalog, oid, -1)
+    named = {f"{prefix}udt_{part}": found[f"udt_{part}"] for part in ("schema", "name")}
+    return {"data_type": found["data_type"], f"{prefix}udt_catalog": context.database_name, **named}
 
 
 @rows_of(SCHEMA, "routines", from_catalog=False)
 def _routines(context: Context) -> Iterator[Row]:
-    database = context.database_name
-    for proc in all_procs():
-        if proc.kind in "fp":
-            yield information_row(
-                "routines",
-                specific_catalog=database,
-                specific_schema="pg_catalog",
-                specific_name=_specific_name(proc),
-                routine_catalog=database,
-                routine_schema="pg_catalog",
-                routine_name=proc.name,
-                routine_type="PROCEDURE" if proc.kind == "p" else "FUNCTION",
-                data_type=_data_type(proc.result_type),
-                type_udt_catalog=database,
-                type_udt_schema="pg_catalog",
-                type_udt_name=pg_type_rows()[proc.result_type].name if proc.result_type in pg_type_rows() else None,
-                dtd_identifier="0",
-                routine_body="EXTERNAL",
-                external_language="INTERNAL",
-                parameter_style="GENERAL",
-                is_deterministic="YES" if proc.volatility == "i" else "NO",
-                sql_data_access="MODIFIES",
-                is_null_call="YES" if proc.is_strict else "NO",
-                schema_level_routine="YES",
-                max_dynamic_result_sets=0,
-                security_type="INVOKER",
-                as_locator="NO",
-                is_udt_dependent="NO",
-            )
+    for proc, routine in _visible(context):
+        language = "INTERNAL" if routine is None else routine.language.upper()
+        result = {} if proc.kind == "p" else _type(context, proc.result_type, "type_") | {"dtd_identifier": "0"}
+        is_shown = routine is not None and context.principal.owns(routine)
+        yield information_row(
+            "routines",
+            **_names(context, proc, routine),
+            **result,
+            routine_type={"f": "FUNCTION", "p": "PROCEDURE"}.get(proc.kind),
+            routine_body="SQL" if language == "SQL" else "EXTERNAL",
+            routine_definition=("" if routine.is_standard_body else routine.body) if routine and is_shown else None,
+            external_language=language,
+            parameter_style="GENERAL",
+            is_deterministic="YES" if proc.volatility == "i" else "NO",
+            sql_data_access="MODIFIES",
+            is_null_call=None if proc.kind == "p" else "YES" if proc.is_strict else "NO",
+            schema_level_routine="YES",
+            max_dynamic_result_sets=0,
+            security_type="DEFINER" if routine is not None and routine.is_security_definer else "INVOKER",
+            as_locator="NO",
+            is_udt_dependent="NO",
+        )
 
 
 @rows_of(SCHEMA, "parameters", from_catalog=False)
 def _parameters(context: Context) -> Iterator[Row]:
-    database = context.database_name
-    for proc in all_procs():
-        if proc.kind not in "fp":
-            continue
-        types = proc.all_argument_types or proc.argument_types
-        modes = proc.argument_modes or ("i",) * len(types)
-        names = proc.argument_names or ("",) * len(types)
-        for position, (oid, mode, name) in enumerate(zip(types, modes, names, strict=True), 1):
-            if mode == "t":
-                continue
+    for proc, routine in _visible(context):
+        names, is_shown = (
+            _names(context, proc, routine, is_specific_only=True),
+            routine and context.principal.owns(routine),
+        )
+        for position, (name, oid, mode, default) in enumerate(parameters_of(context, proc), 1):
             yield information_row(
                 "parameters",
-                specific_catalog=database,
-                specific_schema="pg_catalog",
-                specific_name=_specific_name(proc),
+                **names,
+                **_type(context, oid, ""),
                 ordinal_position=position,
                 parameter_mode=_MODES[mode],
                 is_result="NO",
                 as_locator="NO",
                 parameter_name=name or None,
-                data_type=_data_type(oid),
-                udt_catalog=database,
-                udt_schema="pg_catalog",
-                udt_name=pg_type_rows()[oid].name if oid in pg_type_rows() else None,
                 dtd_identifier=str(position),
+                parameter_default=default if is_shown else None,
             )
+
+
+@rows_of(SCHEMA, "routine_privileges", "role_routine_grants", from_catalog=False)
+def _routine_privileges(context: Context) -> Iterator[Row]:
+    catalog, principal = context.catalog, context.principal
+    for routine in catalog.all_members(Routine):
+        for grantee, grantor, codes in access_of(routine).acl:
+            if grantee == PUBLIC or principal.has_privileges_of(grantee) or principal.has_privileges_of(grantor):
+                yield information_row(
+                    "routine_privileges",
+                    **_names(context, proc_of(catalog, routine), routine),
+                    grantor=catalog.objects[grantor].name,
+                    grantee="PUBLIC" if grantee == PUBLIC else catalog.objects[grantee].name,
+                    privilege_type="EXECUTE",
+                    is_grantable="YES" if "*" in codes or grantee == routine.owner else "NO",
+                )

@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from frontend.access.privileges import OWN_RELATION_ACL, initial_acls
+from frontend.builtin import catalog_rows
 from frontend.builtin.extensions import EXTENSIONS
 from frontend.builtin.installed_extensions import installed_functions
 from frontend.builtin.procs import SYS_PROCS
@@ -23,12 +24,13 @@ from frontend.sql.system_catalog.relations import (
     NAMESPACE_OID,
     OPERATOR_CLASS_OID,
     OPERATOR_FAMILY_OID,
+    PROC_OID,
     extension_operator_classes,
 )
+from frontend.sql.system_catalog.routines import LANGUAGE_CLASS_OID, LANGUAGES
 from storage.catalog.bootstrap import bootstrap_catalog
 from storage.catalog.objects import BOOTSTRAP_ROLE_OID, PG_CATALOG_OID, PUBLIC_OID, SYS_SCHEMA_OID
 
-PROC_OID = 1255
 TYPE_OID = 1247
 PLPGSQL_EXTENSION_OID = 13002
 _DEFAULT_ACL_BASE = 0x80000000
@@ -92,6 +94,8 @@ def extension_members(context: Context) -> Iterator[Row]:
     members = [(NAMESPACE_OID, SYS_SCHEMA_OID)]
     members += [(CLASS_OID, relation.oid) for relation in registry.all_relations() if relation.schema == "sys"]
     members += [(PROC_OID, proc.oid) for proc in SYS_PROCS]
+    members += [(PROC_OID, row[0]) for row in catalog_rows.builtin_rows("pg_proc") if row[1].startswith("plpgsql_")]
+    members.append((LANGUAGE_CLASS_OID, LANGUAGES["plpgsql"]))
     for class_oid, oid in members:
         yield (class_oid, oid, 0, EXTENSION_OID, PLPGSQL_EXTENSION_OID, 0, "e")
     for extension, proc in installed_functions(context.catalog):

@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING
 
 from frontend.access.acl import HISTORY
 from frontend.builtin.extensions import EXTENSIONS
-from frontend.builtin.installed_extensions import extension_function
 from frontend.builtin.keywords import quote_identifier, quote_literal
+from frontend.builtin.lookup import functions_named
 from frontend.sql.parser.ast import FunctionCall
 from frontend.sql.text_search import objects as text_search
 from frontend.types.collations import written_collation
@@ -26,6 +26,7 @@ from storage.catalog.objects import (
     Index,
     KeyPart,
     Relation,
+    Routine,
     Schema,
     Sequence,
     Table,
@@ -108,7 +109,10 @@ def expression_text(context: Context, text: str) -> str:
 
     This applies to types, regclass constants and functions.
     """
-    if context.catalog.extensions or any(isinstance(item, UserRange) for item in context.catalog.types):
+    catalog = context.catalog
+    if "." in text and (
+        catalog.extensions or catalog.has_members(Routine) or any(isinstance(item, UserRange) for item in catalog.types)
+    ):
         text = _without_schemas(context, text)
     return _shortened(context, text)
 
@@ -140,8 +144,8 @@ def _without_schemas(context: Context, text: str) -> str:
     from frontend.sql.deparse.stored_text import parsed_expression, walk
 
     places = [
-        (node.position - 1, f"{quote_identifier(node.names[0])}.")
-        for node in walk(parsed_expression(text))
+        (node.position - 5, f"{quote_identifier(node.names[0])}.")
+        for node in walk(parsed_expression(f"ROW({text})"))  # pg_proc.proargdefaults is a list
         if isinstance(node, FunctionCall) and is_function_visible(context, node.names)
     ]
     for place, qualifier in sorted(places, reverse=True):
@@ -151,11 +155,14 @@ def _without_schemas(context: Context, text: str) -> str:
 
 
 def is_function_visible(context: Context, names: Items[str]) -> bool:
-    """Check whether a qualified extension function or range constructor also resolves without its schema."""
+    """Check whether a qualified function or range constructor also resolves without its schema."""
     if len(names) != 2:
         return False
-    if extension_function(context.catalog, context.search_path, names[1:]) is not None:
-        return True
+    if own := functions_named(context.catalog, (), names):
+        visible = {
+            proc.argument_types: proc for proc in functions_named(context.catalog, context.search_path, names[1:])[::-1]
+        }
+        return all(visible.get(proc.argument_types) == proc for proc in own)
     schema = context.catalog.schema(names[0])
     made = None if schema is None else context.catalog.type(schema.oid, names[1])
     return made is not None and type_text(context, made.oid) == quote_identifier(made.name)

@@ -10,13 +10,14 @@ from functools import cache
 
 from frontend.builtin import catalog_rows
 from frontend.builtin.keywords import quote_identifier
-from frontend.builtin.lookup import written_name
-from frontend.builtin.procs import operator_by_oid, operator_named, operators_by_name, proc_by_oid, procs_by_name
+from frontend.builtin.lookup import functions_named, written_name
+from frontend.builtin.procs import Proc, operator_by_oid, operator_named, operators_by_name
 from frontend.errors import SqlError
 from frontend.evaluation.context import Context
 from frontend.sql.binder.types import Types
 from frontend.sql.system_catalog import registry
 from frontend.sql.system_catalog.object_ddl import relation_text, type_text
+from frontend.sql.system_catalog.routines import find_proc
 from frontend.types.collations import collation_by_oid, require_collation, written_collation
 from frontend.types.reg_types import set_name_resolver
 from frontend.types.registry import format_type, is_known_type, type_by_name
@@ -230,16 +231,28 @@ def type_from_text(text: str, context: Context) -> int:
 
 def procedure_to_text(oid: int, context: Context) -> str | None:
     """Format a regprocedure as `name(argument types)`, or return None if the OID is unknown."""
-    try:
-        proc = proc_by_oid(oid)
-    except KeyError:
+    proc = find_proc(context, oid)
+    if proc is None:
         return None
+    visible = functions_named(context.catalog, context.search_path, written_name(context.catalog, proc)[1:])
+    name = _function_name(context, proc, [each for each in visible if each.argument_types == proc.argument_types][:1])
+    return f"{name}({','.join([type_text(context, item) for item in proc.argument_types])})"
+
+
+def function_to_text(oid: int, context: Context) -> str | None:
+    """Format a regproc as a name, which is qualified if it is overloaded. Return None if the OID is unknown."""
+    proc = find_proc(context, oid)
+    if proc is None:
+        return None
+    name = written_name(context.catalog, proc)[1:]
+    return _function_name(context, proc, functions_named(context.catalog, context.search_path, name))
+
+
+def _function_name(context: Context, proc: Proc, visible: list[Proc]) -> str:
+    """Return a function's name, with its schema unless it is the only one in `visible`."""
     schema, name = written_name(context.catalog, proc)
-    if schema is not None and schema not in context.search_path:
-        name = f"{quote_identifier(schema)}.{quote_identifier(name)}"
-    else:
-        name = quote_identifier(name)
-    return f"{name}({','.join(format_type(item) for item in proc.argument_types)})"
+    qualifier = "" if [each.oid for each in visible] == [proc.oid] else f"{quote_identifier(schema or 'pg_catalog')}."
+    return qualifier + quote_identifier(name)
 
 
 def procedure_from_text(text: str, context: Context) -> int:
@@ -247,12 +260,21 @@ def procedure_from_text(text: str, context: Context) -> int:
     name, separator, rest = text.partition("(")
     if not separator or not rest.rstrip().endswith(")"):
         raise SqlError("22P02", "expected a left parenthesis")
-    builtin = _builtin_name(name)
     wanted = tuple(type_from_text(part, context) for part in rest.rstrip()[:-1].split(",") if part.strip())
-    for proc in procs_by_name(builtin) if builtin is not None else ():
+    for proc in functions_named(context.catalog, context.search_path, split_name(name)):
         if proc.argument_types == wanted:
             return proc.oid
     raise SqlError("42883", f'function "{text}" does not exist')
+
+
+def function_from_text(text: str, context: Context) -> int:
+    """Parse a regproc: return the function's OID. Raise 42883 if there is none, 42725 if it is overloaded."""
+    found = functions_named(context.catalog, context.search_path, split_name(text))
+    if not found:
+        raise SqlError("42883", f'function "{text}" does not exist')
+    if len({proc.argument_types for proc in found}) > 1:
+        raise SqlError("42725", f'more than one function named "{text}"')
+    return found[0].oid
 
 
 def operator_to_text(oid: int, context: Context) -> str | None:
@@ -302,6 +324,7 @@ set_name_resolver("regnamespace", schema_to_text, schema_from_text)
 set_name_resolver("regrole", role_to_text, role_from_text)
 set_name_resolver("regcollation", collation_to_text, collation_from_text)
 set_name_resolver("regtype", type_to_text, type_from_text)
+set_name_resolver("regproc", function_to_text, function_from_text)
 set_name_resolver("regprocedure", procedure_to_text, procedure_from_text)
 set_name_resolver("regoper", operator_to_text, operator_from_text)
 set_name_resolver("regoperator", signature_to_text, signature_from_text)

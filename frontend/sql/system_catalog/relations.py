@@ -39,6 +39,7 @@ from storage.catalog.objects import (
     MaterializedView,
     Publication,
     Role,
+    Routine,
     Schema,
     Table,
     TextSearchConfiguration,
@@ -64,6 +65,7 @@ PUBLICATION_REL_OID = 6106
 PUBLICATION_NAMESPACE_OID = 6237
 COLLATION_OID = 3456
 TYPE_OID = 1247
+PROC_OID = 1255
 INT4_ARRAY_OID = 1007
 EXTENSION_OID = 3079
 HEAP = 2
@@ -92,6 +94,8 @@ def class_of(item: CatalogObject) -> int:
             return PUBLICATION_OID
         case Collation():
             return COLLATION_OID
+        case Routine():
+            return PROC_OID
         case EnumType() | Domain() | CompositeType() | UserRange() | UserMultirange():
             return TYPE_OID
         case Role():
