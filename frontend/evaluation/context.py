@@ -21,6 +21,7 @@ if TYPE_CHECKING:
 
     from frontend.evaluation.routines import Routines
     from frontend.evaluation.system_information import SystemInformation
+    from frontend.evaluation.trigger_data import TriggerData
     from storage.catalog.catalog import Catalog
 
 
@@ -94,6 +95,10 @@ class Context(Protocol):
 
     @property
     def database_name(self) -> str: ...
+
+    @property
+    def firing(self) -> list[TriggerData | None]:
+        """Return the stack of triggers whose functions are running, outermost first. None is a foreign key action."""
 
     @property
     def backend_pid(self) -> int: ...

@@ -534,6 +534,11 @@ EFFECTIVE: tuple[Definition, ...] = (
     )),
     Definition("row_security", "on", _boolean, "When off, a statement that row security policies would affect fails."),
     Definition("search_path", '"$user", public', _search_path, "Schemas searched for unqualified names."),
+    Definition(
+        "session_replication_role", "origin", _choice,
+        "With replica, foreign keys are not enforced, and only REPLICA and ALWAYS triggers fire.",
+        values=("origin", "replica", "local"),
+    ),
     Definition("statement_timeout", "0", _integer, "Ends a statement that takes longer.", unit="ms"),
     Definition("tcp_keepalives_count", "6", _socket_option, "How many keep-alives may go unanswered."),
     Definition(
@@ -823,6 +828,8 @@ class Settings:
             if not all(map(_SIMPLE_IDENTIFIER.fullmatch, name.split("."))):
                 detail = "Custom parameter names must be two or more simple identifiers separated by dots."
                 raise SqlError("42602", f'invalid configuration parameter name "{name}"', detail=detail)
+            if name.lower().startswith("plpgsql.extra_") and value.lower() not in ("", "none"):
+                raise SqlError("0A000", f'setting configuration parameter "{name}" is not supported')
             if name.lower().startswith("boreal."):
                 own = [each for each in definitions() if each.startswith("boreal.")]
                 [nearest] = difflib.get_close_matches(name.lower()[:64], own, n=1, cutoff=0)

@@ -33,6 +33,7 @@ if TYPE_CHECKING:
 
     from frontend.evaluation.routines import Routines
     from frontend.evaluation.system_information import SystemInformation
+    from frontend.evaluation.trigger_data import TriggerData
     from frontend.gateway.node_state import Gateway
     from frontend.session.state.transaction_block import TransactionBlock
     from frontend.settings.settings import Settings
@@ -73,7 +74,7 @@ class SessionContext:
         "_bytea_output", "_date_style", "_extra_float_digits", "_first_schema", "_interval_style", "_path", "_path_key",
         "_principal", "_scope", "_scope_key", "_settings_version", "_zone", "block", "connection", "gateway",
         "login_role_oid", "notices", "random", "role_oid", "sequences", "session_role_oid", "settings", "statement_us",
-        "system", "transaction_us", "is_read_only_session", "routines", "_acting_role",
+        "system", "transaction_us", "is_read_only_session", "firing", "routines", "_acting_role",
     )  # fmt: skip
 
     system: SystemInformation
@@ -110,6 +111,7 @@ class SessionContext:
         self._first_schema = ""
         self._acting_role = 0
         self._principal: Principal | None = None
+        self.firing: list[TriggerData | None] = []
         self._scope = 0
         self._scope_key: object = None
 

@@ -11,9 +11,9 @@ objects as PostgreSQL does ("constraint c on table t"). A dropped object has thr
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
-from functools import lru_cache
+from functools import cached_property, lru_cache
 from typing import TYPE_CHECKING
 
 import msgspec
@@ -35,6 +35,7 @@ from frontend.sql.parser import ast
 from frontend.sql.system_catalog.members import member_name
 from frontend.sql.system_catalog.publications import needed_columns
 from frontend.sql.system_catalog.relations import needs_btree_class, operator_class_name
+from frontend.sql.system_catalog.triggers import all_triggers
 from frontend.sql.text_search import objects as text_search
 from storage.catalog.catalog import Catalog
 from storage.catalog.objects import (
@@ -59,6 +60,7 @@ from storage.catalog.objects import (
     Sequence,
     Table,
     TextSearchConfiguration,
+    Trigger,
     UserRange,
     UserType,
     View,
@@ -81,7 +83,7 @@ class DropTarget:
     """
 
     # One of: relation, schema, type, attribute, extension, function, operator class, column, constraint, policy,
-    # default, publication entry, member (any `SchemaMember`).
+    # trigger, default, publication entry, member (any `SchemaMember`).
     kind: str
     oid: int
     part: int = 0
@@ -89,7 +91,7 @@ class DropTarget:
 
 def _oldest_first(item: DropTarget) -> int:
     """Return the sort key for dependents. PostgreSQL lists them in OID order."""
-    return item.part if item.kind in ("constraint", "policy", "publication entry") else item.oid
+    return item.part if item.kind in ("constraint", "policy", "trigger", "publication entry") else item.oid
 
 
 def _key_parts(item: CatalogObject) -> tuple[KeyPart, ...]:
@@ -154,7 +156,7 @@ class Removal:
     def _covered(self, item: DropTarget) -> bool:
         """Check whether `item` is part of a relation that is being dropped as a whole."""
         return (
-            item.kind in ("column", "constraint", "policy", "default")
+            item.kind in ("column", "constraint", "policy", "trigger", "default")
             and DropTarget("relation", item.oid) in self._chosen
         )
 
@@ -165,6 +167,7 @@ class Removal:
         objects = self.catalog.objects
         if item.kind == "relation":
             relation = objects[item.oid]
+            yield from self._triggers(lambda _, trigger: trigger.foreign_table == item.oid)
             if isinstance(relation, Table):
                 for oid in relation.indexes:
                     yield DropTarget("relation", oid)
@@ -249,6 +252,13 @@ class Removal:
     def _dependents(self, item: DropTarget) -> Iterator[DropTarget]:
         """Yield the objects that depend on `item` and are not part of it."""
         objects = self.catalog.objects
+        if item.kind == "member":
+            yield from self._triggers(lambda _, trigger: trigger.function == item.oid)
+        elif item.kind == "column":
+            yield from self._triggers(lambda oid, each: oid == item.oid and item.part in each.columns_used)
+        elif item.kind == "type":
+            name = objects[objects[item.oid].schema].name, objects[item.oid].name  # type: ignore[union-attr]
+            yield from self._triggers(lambda _, trigger: names_type(trigger.condition, *name))
         if item.kind in ("member", "extension"):
             yield from self._text_search_users(objects[item.oid])
         yield from self._routine_dependencies(item)
@@ -325,6 +335,14 @@ class Removal:
                             text = column.default or ""
                             if item.part in expressions.columns_of_text(self.environment, text, table):
                                 yield DropTarget("column", table.oid, column.number)
+
+    @cached_property
+    def _all_triggers(self) -> list[tuple[Table | View, Trigger]]:
+        return list(all_triggers(self.catalog.objects.values()))
+
+    def _triggers(self, is_wanted: Callable[[int, Trigger], bool]) -> list[DropTarget]:
+        """Return the triggers for which `is_wanted(relation OID, trigger)` is true."""
+        return [DropTarget("trigger", on.oid, each.oid) for on, each in self._all_triggers if is_wanted(on.oid, each)]
 
     def _routine_dependencies(self, item: DropTarget) -> Iterator[DropTarget]:
         """Yield the routines that depend on `item`, and if that is a routine, the objects that call it."""
@@ -501,6 +519,9 @@ class Removal:
         if item.kind == "policy":
             return f"policy {quote_identifier(self._policy(item).name)} on {whole}"
         assert isinstance(relation, Table | View)
+        if item.kind == "trigger":
+            name = next(each.name for each in relation.triggers if each.oid == item.part)
+            return f"trigger {name} on {whole}"
         column = f"column {quote_identifier(relation.columns[item.part - 1].name)} of {whole}"
         return f"default value for {column}" if item.kind == "default" else column
 
@@ -556,6 +577,11 @@ class Removal:
                     secured = draft.catalog.table(item.oid)
                     kept = tuple([policy for policy in secured.policies if policy.oid != item.part])
                     draft.put(msgspec.structs.replace(secured, policies=kept))
+                case "trigger":
+                    fired = draft.catalog.objects[item.oid]
+                    assert isinstance(fired, Table | View)
+                    others = tuple([each for each in fired.triggers if each.oid != item.part])
+                    draft.put(msgspec.structs.replace(fired, triggers=others))
                 case "default":
                     self._change_column(item, default=True)
         for item in self._chosen:
@@ -683,6 +709,9 @@ def callers(catalog: Catalog) -> dict[tuple[str, str], dict[DropTarget, list[ast
                 constant = f"{quote_literal(str(node.operand.value))}::{node.type.names[-1]}"
                 found.setdefault(("", constant), {}).setdefault(caller, [])
 
+    for relation, trigger in all_triggers(catalog.objects.values()):
+        if trigger.condition is not None:
+            look(DropTarget("trigger", relation.oid, trigger.oid), parsed_expression(trigger.condition))
     for item in catalog.objects.values():
         if isinstance(item, AnyView):
             look(DropTarget("relation", item.oid), parse_view(item.query))

@@ -140,6 +140,10 @@ def bind_default(
 
 def parameter_default(environment: DdlEnvironment, node: ast.Expression, type_oid: int) -> str:
     """Bind the default of a routine's parameter, and return the text that the catalog stores."""
+    is_untyped = isinstance(node, ast.Cast) and node.type.names[-1] == "unknown"
+    literal = node.operand if isinstance(node, ast.Cast) and is_untyped else node
+    if type_oid in POLYMORPHIC and isinstance(literal, ast.Constant) and literal.kind == "null":
+        return "NULL::unknown"
     bound = _bind(environment, node, "DEFAULT")
     if type_oid not in POLYMORPHIC:
         try:

@@ -23,12 +23,13 @@ from typing import TYPE_CHECKING, Any, Literal, NamedTuple
 
 from frontend.sql.plan.nodes import plan_node
 from frontend.sql.plan.value_identity import identity
+from storage.catalog.objects import Table
 
 if TYPE_CHECKING:
     from frontend.sql.plan.required_privileges import RequiredPrivileges
     from frontend.types.casts import CastPath
     from frontend.types.collators import Collator
-    from storage.catalog.objects import Constraint, Index, Table
+    from storage.catalog.objects import Constraint, Index, Trigger, View
 
 # Pseudo attribute numbers that a Scan can produce in addition to the table's columns.
 ROW_KEY = -100  # the row's key in the storage view, without the timestamp (bytes)
@@ -792,6 +793,28 @@ class PolicyCheck:
 
 
 @plan_node
+class BoundTrigger:
+    """An enabled trigger. Its WHEN `condition` refers to OLD and NEW by these column ids, indexed like `row_ids`."""
+
+    trigger: Trigger
+    condition: Expression | None = None
+    old_ids: tuple[int, ...] = ()
+    new_ids: tuple[int, ...] = ()
+
+
+class ViewTarget(Table, frozen=True, kw_only=True):
+    """A view whose INSTEAD OF triggers perform a statement's writes, as a table without storage or constraints."""
+
+    view: View
+
+    @classmethod
+    def of(cls, view: View) -> ViewTarget:
+        """Return the table that stands for `view`."""
+        shared = ("oid", "name", "version", "owner", "schema", "columns", "type", "triggers")
+        return cls(view=view, storage=0, **{name: getattr(view, name) for name in shared})
+
+
+@plan_node
 class WriteTarget:
     """Everything needed to write rows to a table, bound once per plan.
 
@@ -810,6 +833,8 @@ class WriteTarget:
             rows are routed. `checked_later` and `referencing` then only tell whether any leaf has such constraints.
         routed_from: For such a leaf, the partitioned table. Errors show rows as that table's.
         partition_id: The column id by which RETURNING refers to the OID of the leaf that holds the row.
+        triggers: The enabled triggers for the statement's operations, in name order. They are compiled separately.
+        schema: The name of the table's schema, if it has such triggers.
     """
 
     table: Table
@@ -827,6 +852,8 @@ class WriteTarget:
     routed_from: Table | None = None
     partition_id: int = 0
     policies: tuple[PolicyCheck, ...] = ()
+    triggers: tuple[BoundTrigger, ...] = field(default=(), metadata={"evaluated": False})
+    schema: str = ""
 
 
 @plan_node

@@ -14,6 +14,7 @@ from frontend.access.acl import HISTORY
 from frontend.builtin.extensions import EXTENSIONS
 from frontend.builtin.keywords import quote_identifier, quote_literal
 from frontend.builtin.lookup import functions_named
+from frontend.sql.deparse.stored_text import parsed_expression, walk
 from frontend.sql.parser.ast import FunctionCall
 from frontend.sql.text_search import objects as text_search
 from frontend.types.collations import written_collation
@@ -141,8 +142,6 @@ def _shortened(context: Context, text: str) -> str:
 
 def _without_schemas(context: Context, text: str) -> str:
     """Remove unnecessary schemas from function calls, leaving the rest of the text exactly as it is."""
-    from frontend.sql.deparse.stored_text import parsed_expression, walk
-
     places = [
         (node.position - 5, f"{quote_identifier(node.names[0])}.")
         for node in walk(parsed_expression(f"ROW({text})"))  # pg_proc.proargdefaults is a list
@@ -176,13 +175,20 @@ def constraint_definition(
 ) -> str:
     """Return a constraint's definition, as pg_get_constraintdef does. `readable` selects pretty-printing."""
     if constraint.kind == "c":
-        condition = parenthesised(expression_text(context, constraint.expression or ""))
+        condition = expression_text(context, constraint.expression or "")
+        condition = (
+            condition
+            if condition.endswith(")") and isinstance(parsed_expression(condition), FunctionCall)
+            else parenthesised(condition)
+        )
         if readable:
             condition = pretty(condition)
         if isinstance(table, Domain):  # Pretty-printing turns VALUE into lowercase, like a column name.
             condition = _VALUE.sub(lambda match: match[0].upper() if match[0] == "value" else match[0], condition)
         text = f"CHECK ({condition})"
         return text + " NO INHERIT" * constraint.no_inherit + " NOT VALID" * (not constraint.validated)
+    if constraint.kind == "t":
+        return "TRIGGER" + " DEFERRABLE" * constraint.deferrable + " INITIALLY DEFERRED" * constraint.initially_deferred
     assert isinstance(table, Table)
     catalog = context.catalog
     match constraint.kind:

@@ -44,6 +44,8 @@ SELECT * FROM anything();
 CREATE FUNCTION twice(anyelement) RETURNS anyarray LANGUAGE sql AS $$ SELECT ARRAY[$1, $1] $$;
 SELECT twice(1), twice('a'::text), twice(1.5);
 SELECT twice('a');
+CREATE FUNCTION either(a anyelement, b anyelement = NULL) RETURNS anyelement LANGUAGE sql AS 'SELECT coalesce(b, a)';
+SELECT either(1), either('a'::text, b => 'b');
 CREATE FUNCTION over(int) RETURNS text IMMUTABLE LANGUAGE sql RETURN 'int';
 CREATE FUNCTION over(numeric) RETURNS text IMMUTABLE LANGUAGE sql RETURN 'numeric';
 SELECT over(1), over(1.0), over(1::bigint);
