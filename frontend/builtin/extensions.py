@@ -445,6 +445,5 @@ EXTENSIONS = {
 }  # fmt: skip
 """Available extensions by name.
 
-As in PostgreSQL, PL/pgSQL is installed in every database, because applications routinely request it. Functions written
-in that language are rejected.
+As in PostgreSQL, PL/pgSQL is installed in every database.
 """

@@ -12,7 +12,7 @@ from frontend.builtin.installed_extensions import schema_of
 from frontend.builtin.keywords import quote_identifier
 from frontend.builtin.procs import Proc, builtin_element, proc_by_oid, procs_by_name
 from storage.catalog.catalog import Catalog
-from storage.catalog.objects import FIRST_USER_OID, Routine, is_temporary
+from storage.catalog.objects import FIRST_USER_OID, Index, Routine, is_temporary
 from storage.catalog.type_oids import element_of
 
 _VARIADIC_ELEMENTS = {2276: 2276, 2277: 2283, 5078: 5077}
@@ -98,6 +98,11 @@ def variadic_element(catalog: Catalog, oid: int) -> int:
     if relation is not None:
         return relation.type if relation.array_type == oid else 0
     return _VARIADIC_ELEMENTS.get(oid) or element_of(oid) or builtin_element(oid)
+
+
+def index_calls_routine(catalog: Catalog, index: Index) -> bool:
+    """Check whether an index's entries may depend on a user-defined function, which runs only in a session."""
+    return any(may_call_routine(catalog, text) for text in (index.predicate, *[part.expression for part in index.key]))
 
 
 def may_call_routine(catalog: Catalog, text: str | None) -> bool:

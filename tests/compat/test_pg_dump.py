@@ -160,7 +160,7 @@ CREATE FUNCTION a_items(VARIADIC ids int[]) RETURNS SETOF item STABLE SECURITY D
 CREATE FUNCTION pairs(anyarray) RETURNS TABLE (n int, "Value" anyelement) LANGUAGE plpgsql AS $$ BEGIN END $$;
 CREATE PROCEDURE work(a int, INOUT b text, OUT c item) LANGUAGE plpgsql AS $x$ BEGIN b := $$'$$; END $x$;
 CREATE FUNCTION step(text, int) RETURNS text LANGUAGE sql AS 'SELECT $1 || $2';
-CREATE AGGREGATE digits(int) (sfunc = step, stype = text, initcond = '', finalfunc = reverse, parallel = safe);
+CREATE AGGREGATE digits(int) (sfunc = step, stype = text, initcond = '', finalfunc = initcap, parallel = safe);
 CREATE INDEX ON item (z_valid(id, 'ok'));
 COMMENT ON PROCEDURE work IS 'works';
 REVOKE ALL ON FUNCTION a_items FROM PUBLIC;

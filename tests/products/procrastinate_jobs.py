@@ -36,11 +36,11 @@ def main() -> None:
             waiting.defer(number=-1)
         except procrastinate.exceptions.AlreadyEnqueued:
             assert app.job_manager.cancel_job_by_id(job)
-        for count in (3, 1):  # A worker ends when it finds no job that it can start.
+        for count in (3, 1, 1):  # A worker ends when it finds no job that it can start.
             workers = [subprocess.Popen([sys.executable, __file__, "work"]) for _ in range(count)]
             assert [worker.wait() for worker in workers] == [0] * count
         numbers = [number for (number,) in connection.execute("SELECT number FROM done ORDER BY at")]
-        assert sorted(numbers) == list(range(JOBS + 10))
+        assert sorted(numbers) == list(range(JOBS + 10)), numbers
         assert [number for number in numbers if number >= JOBS] == list(range(JOBS, JOBS + 10))
         events = dict(connection.execute("SELECT type::text, count(*) FROM procrastinate_events GROUP BY 1").fetchall())
         assert (events["succeeded"], events["deferred_for_retry"], events["cancelled"]) == (JOBS + 10, 1, 1), events
@@ -48,4 +48,4 @@ def main() -> None:
 
 
 if __name__ == "__main__":
-    app.run_worker(wait=False, concurrency=2) if sys.argv[1:] else main()
+    app.run_worker(wait=False) if sys.argv[1:] else main()

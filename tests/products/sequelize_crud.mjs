@@ -24,6 +24,8 @@ for (const _ of [1, 2]) await sequelize.sync({ alter: true })
 const times = (count, work) => Promise.all(Array.from({ length: count }, (_, number) => work(number)))
 const ann = await Customer.create({ name: 'Ann', labels: ['a', 'b'], facts: { city: { zip: 1 } }, seats: [1, 5] })
 await times(40, (number) => Customer.findCreateFind({ where: { name: `guest ${number % 4}` } }))
+const tags = await times(40, (number) => Tag.findOrCreate({ where: { id: 100 + number % 4 } }))
+assert.equal(tags.filter(([, isNew]) => isNew).length, 4)
 assert.equal(await Customer.count(), 5)
 await times(40, () => sequelize.transaction(async (transaction) => {
   const customer = await Customer.findByPk(ann.id, { lock: transaction.LOCK.UPDATE, transaction })

@@ -310,7 +310,7 @@ class PlanCompiler:
         if self.calls_routines:
             function.preamble.insert(0, "state.reader = state.cursor_view or state.transaction.view()")
         elif self.reads and statement.writes:
-            function.preamble.insert(0, "state.reader = state.transaction.view()")
+            function.preamble.insert(0, "state.reader = state.cursor_view or state.transaction.view()")
             function.line("state.reader = None")
         elif self.reads:
             function.preamble.insert(0, "state.reader = state.cursor_view or state.transaction")

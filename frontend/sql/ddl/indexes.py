@@ -13,6 +13,7 @@ import msgspec
 
 from frontend.builtin import catalog_rows as system_facts
 from frontend.builtin.extensions import VECTOR_METHODS
+from frontend.builtin.lookup import index_calls_routine
 from frontend.builtin.procs import proc_by_oid
 from frontend.errors import SqlError, unsupported
 from frontend.sql.binder.collations import CONFLICT
@@ -96,6 +97,7 @@ def create_index(environment: DdlEnvironment, node: ast.CreateIndex) -> Steps:
         options=checked_options(node.options, INDEX_OPTIONS[method]),
         method=method,
     )
+    is_job = is_job and not index_calls_routine(environment.draft.catalog, index)
     if is_job or (node.only and found.partitions):
         index = msgspec.structs.replace(index, valid=False)
     table = attach(environment, found, index)
@@ -113,6 +115,7 @@ def rebuild_index(environment: DdlEnvironment, oid: int, *, concurrently: bool) 
     """Rebuild an index from its table's rows. Raise 23505 if a unique index finds duplicates."""
     index = environment.draft.catalog.index(oid)
     table = environment.draft.catalog.table(index.table)
+    concurrently = concurrently and not index_calls_routine(environment.draft.catalog, index)
     # A failed build clears `immediate`; a deferrable constraint keeps its value.
     immediate = index.immediate or not index.valid
     index = msgspec.structs.replace(index, index_id=table.next_index_id, valid=not concurrently, immediate=immediate)

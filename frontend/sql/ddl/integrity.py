@@ -22,6 +22,7 @@ import msgspec
 from rocksdict import Options, Rdict
 
 from frontend.builtin.keywords import quote_identifier
+from frontend.builtin.lookup import index_calls_routine, may_call_routine
 from frontend.errors import SqlError
 from frontend.evaluation.context import Context, plain_context
 from frontend.sql import functions
@@ -73,7 +74,8 @@ class Integrity:
     Attributes:
         violations: at most `NAMED_MAX` for each index or constraint and problem.
         counts: all violations, by (database, table, name, problem).
-        skipped: constraints that are not immutable, so that a valid row may fail them now.
+        skipped: constraints that are not immutable, so that a valid row may fail them now; constraints and indexes that
+            call user-defined functions.
     """
 
     table_count: int = 0
@@ -157,6 +159,9 @@ class _TableCheck:
         self._decode = table_decoder(table.columns)
         self._required = [column for column in table.columns if column.not_null and not column.dropped]
         self._indexes = [index for index in catalog.indexes_of(table) if index.is_maintained]
+        for index in [each for each in self._indexes if index_calls_routine(catalog, each)]:
+            self._indexes.remove(index)
+            self._skip(index.name)
         self._entries_of = {
             index.oid: entries_maker(self._environment, table, index) for index in self._indexes if not index.holds_rows
         }
@@ -196,10 +201,12 @@ class _TableCheck:
                     self._skip(constraint.name)
                 else:
                     yield constraint.name, self._foreign_key_check(constraint)
-            elif constraint.kind == "x":
+            elif constraint.kind == "x" and not index_calls_routine(
+                self._catalog, self._catalog.index(constraint.index)
+            ):
                 yield constraint.name, self._exclusion_check(constraint)
             elif constraint.validated and constraint.kind == "c" and constraint.expression is not None:
-                if expressions.is_stored_immutable(self._environment, constraint.expression, self._table):
+                if self._can_evaluate(constraint.expression, self._table):
                     yield constraint.name, self._condition_check(constraint.name, constraint.expression)
                 else:
                     self._skip(constraint.name)
@@ -234,7 +241,7 @@ class _TableCheck:
                 if not constraint.validated or constraint.expression is None:
                     continue
                 name, value_table = f"{column.name}: {constraint.name}", value_row(domain)
-                if expressions.is_stored_immutable(self._environment, constraint.expression, value_table):
+                if self._can_evaluate(constraint.expression, value_table):
                     compute = expressions.row_function(self._environment, [constraint.expression], value_table)
                     yield name, partial(self._check_domain_value, name, column, compute)
                 else:
@@ -250,6 +257,10 @@ class _TableCheck:
         value = row[column.number - 1]
         if value is not None and compute([value])[0] is False:
             self._report(name, "check constraint violated", self._row_text(row))
+
+    def _can_evaluate(self, text: str, table: Table) -> bool:
+        is_builtin = not may_call_routine(self._catalog, text)
+        return is_builtin and expressions.is_stored_immutable(self._environment, text, table)
 
     def _skip(self, name: str) -> None:
         self._result.skipped.append(f"{self._catalog.database.name}: {self._name}: {name}")

@@ -28,6 +28,7 @@ from frontend.sql.deparse.stored_text import parse_view, walk
 from frontend.sql.parser import ast
 from frontend.sql.parser.statements import parse_standard_body
 from frontend.sql.system_catalog import registry
+from frontend.types import oids
 from storage.catalog.objects import CatalogObject, Column, Domain, Index, Routine, Table
 
 if TYPE_CHECKING:
@@ -111,6 +112,9 @@ def with_qualified_body(environment: DdlEnvironment, routine: Routine) -> Routin
         normalize_literals(statement, binding.spelling.literals, catalog, path)
         qualify_functions(statement, binding.spelling.functions)
         used |= relations | set(filter(is_routine, binding.functions)) - {routine.oid}
+        used |= {
+            oid for kind, oid in binding.spelling.literals.values() if kind == oids.REGCLASS and oid in catalog.objects
+        }
         columns |= {
             (source.table.oid, number)
             for source, number in binding.provenance.values()

@@ -10,6 +10,7 @@ depends on its version and fails with OC001.
 from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterator, Sequence
+from contextlib import AbstractContextManager, nullcontext
 from operator import itemgetter
 from typing import TYPE_CHECKING, Any
 
@@ -29,7 +30,7 @@ from frontend.sql.system_catalog import registry
 from frontend.transaction.transaction import ENTRY_PUT, MOVED
 from frontend.transaction.write_only_buffer import make_readable
 from frontend.types.registry import type_by_oid
-from storage.catalog.objects import Column, Constraint, Index, Table, is_temporary
+from storage.catalog.objects import Column, Constraint, Index, Routine, Table, is_temporary
 from storage.encoding import keys
 from storage.encoding.rows import table_decoder
 from storage.optimizations import ENABLED
@@ -52,6 +53,7 @@ _kind = itemgetter(2)
 def table_writer(environment: DdlEnvironment, table: Table) -> RowWriter:
     """Return a writer for rows of the table, as defined after this transaction's uncommitted DDL."""
     binding = StatementBinding(environment.draft.catalog, expressions.STORED_PATH, registry, environment.context)
+    binding.view_depth = 1  # Stored names need no USAGE on their schemas.
     target = bind_own_target(binding, table, new_row_ids(Query(binding), table))
     check_functions(environment.context, binding.functions)
     return RowWriter(target)
@@ -112,6 +114,17 @@ def build_index(environment: DdlEnvironment, table: Table, index: Index) -> Work
     Raises:
         SqlError: 23505 for duplicate keys in a unique index, 23502 for a NULL in a primary key.
     """
+    with _as_owner(environment, table):
+        yield from _build_index(environment, table, index)
+
+
+def _as_owner(environment: DdlEnvironment, table: Table) -> AbstractContextManager[None]:
+    """Run the functions of a table's indexes as its owner, so that maintaining it does not lend them other privileges."""
+    context = environment.context
+    return context.acting_as(table.owner) if context.catalog.has_members(Routine) else nullcontext()
+
+
+def _build_index(environment: DdlEnvironment, table: Table, index: Index) -> Work:
     writes = SortedWrites(
         environment.transaction,
         # Otherwise the entries are read again below.
@@ -277,7 +290,8 @@ def cluster_on_primary_key(environment: DdlEnvironment, table: Table) -> Work:
     """Rewrite a table whose primary key is a separate index, so that its rows are stored under that key."""
     records = under_primary_key(environment, in_new_storage(environment, table, only_moves=True))
     environment.draft.put(*records)
-    yield from rewrite_rows(environment, table, records[0])
+    with _as_owner(environment, table):
+        yield from rewrite_rows(environment, table, records[0])
 
 
 def _complete_indexes(environment: DdlEnvironment, table: Table, only_kept: bool) -> None:

@@ -16,6 +16,8 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
+from dataclasses import replace
+from sys import getrefcount
 from typing import TYPE_CHECKING, Any
 
 from frontend.errors import SqlError, unsupported
@@ -283,6 +285,8 @@ class _Compiler:
 
     def assign(self, target: tree.Target, sql: tree.Sql) -> None:
         subscripts = [step for step in target.steps if isinstance(step, list)]
+        if len(target.steps) == 1 and subscripts and self.assign_element(target.variable, subscripts[0], sql):
+            return
 
         def finish(query: Query, value: logical.Expression) -> logical.Expression:
             return conversions.stored(query, [target], [value])[0]
@@ -290,6 +294,19 @@ class _Compiler:
         self.set(
             target.variable, self.evaluated(sites.Evaluation(self.layout, sql, finish, [target.variable], subscripts))
         )
+
+    def assign_element(self, variable: tree.Variable, subscripts: Sequence[ast.Index], sql: tree.Sql) -> bool:
+        """Emit `array[i] := value` so that it does not copy the array each time. Return False for any other form."""
+        column, types, index = self.layout.columns[variable.number], self.types.binding.types, subscripts[0]
+        element = types.element(column.type) if types.base(column.type)[0] == column.type else 0
+        if not element or len(subscripts) > 1 or index.slice or index.upper is None:
+            return False
+        number = self.typed(replace(sql, statement=ast.Select(targets=[ast.Target(index.upper)])), oids.INT4)
+        value = self.value(sql, lambda query, value: conversions.assigned(query, value, element, column.typmod))
+        self.line(f"number = {number}; new = {value}")
+        name = f"v{variable.number}"
+        self.line(f"{name} = {self.call(statements.with_element, self.call(getrefcount, name), name, 'number', 'new')}")
+        return True
 
     def store(self, targets: Sequence[tree.Target], code: str, type_code: object, *, as_whole: bool = False) -> None:
         """Emit the assignment of a value to one target, or of a row's fields to the targets."""

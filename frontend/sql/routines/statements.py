@@ -11,6 +11,7 @@ from frontend.builtin.keywords import quote_literal
 from frontend.errors import SqlError
 from frontend.settings.settings import parse_boolean
 from frontend.sql.binder.types import Types
+from frontend.sql.executor.array_assignment import assign_element
 from frontend.sql.functions.text_output import output_text
 from frontend.sql.parser import ast
 from frontend.sql.parser.ast import plpgsql as tree
@@ -99,6 +100,27 @@ def slices_of(context: Context, array: Record, dimensions: int, target: int) -> 
     for _ in range(depth - dimensions):
         parts = [part for each in parts for part in each]
     return parts, types.base(type_oid)[0]
+
+
+def _references_of_a_local() -> int:
+    array: list[Any] = []
+    return sys.getrefcount(array)
+
+
+_UNSHARED = _references_of_a_local()
+
+
+def with_element(references: int, array: Any, number: int | None, value: Any) -> Any:
+    """Return the array with one element replaced or added. Values are shared, so it is copied unless nothing else has it.
+
+    Args:
+        references: `sys.getrefcount` of the variable that holds the array.
+    """
+    if references != _UNSHARED or not array or type(array[0]) is list or not 0 < (number or 0) <= len(array) + 1:
+        return assign_element(array, (number,), value)
+    assert number is not None
+    array[number - 1 : number] = (value,)
+    return array
 
 
 # ── errors and notices ──────────────────────────────────────────────────────────────────────────────────────────────

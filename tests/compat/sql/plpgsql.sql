@@ -18,6 +18,8 @@ BEGIN
   RAISE NOTICE '% % %', p, s, FOUND;
   s := 'too long';
 END $$;
+DO $$ DECLARE a int[] := '{1}'; b int[]; r record;
+BEGIN a[2] := 2; b := a; a[1] := 5; SELECT a INTO r; a[3] := 3.4; a[a[2]] := 0; a[5] := 1; RAISE NOTICE '% % %', a, b, r; END $$;
 DO $$ DECLARE n int NOT NULL := 1; BEGIN n := NULL; END $$;
 DO $$ DECLARE r record; BEGIN RAISE NOTICE '%', r.a; END $$;
 DO $$ DECLARE n int; BEGIN SELECT id INTO STRICT n FROM t; END $$;

@@ -149,3 +149,18 @@ SELECT (testfunc.response).id, testfunc.failure FROM pg_temp.testfunc();
 SELECT (testfunc.response).id, testfunc.failure FROM pg_temp.testfunc();
 SELECT testfunc();
 DROP FUNCTION IF EXISTS pg_temp.testfunc();
+-- a function is not shown the rows that a policy or a security barrier hides
+CREATE FUNCTION leak(int) RETURNS boolean IMMUTABLE COST 0.001 LANGUAGE plpgsql AS $$ BEGIN RAISE NOTICE '%', $1; RETURN true; END $$;
+CREATE TABLE secret (id int PRIMARY KEY, v int);
+INSERT INTO secret VALUES (1, 11), (2, 22);
+ALTER TABLE secret ENABLE ROW LEVEL SECURITY;
+CREATE POLICY first ON secret USING (id IN (SELECT n FROM generate_series(1, 1) n));
+CREATE VIEW barrier WITH (security_barrier) AS SELECT * FROM secret WHERE id IN (SELECT n FROM generate_series(1, 1) n);
+GRANT ALL ON secret, barrier TO PUBLIC;
+DO $$ BEGIN EXECUTE format('GRANT USAGE ON SCHEMA %I TO PUBLIC', current_schema); END $$;
+SET ROLE pg_monitor;
+SELECT * FROM secret WHERE leak(v);
+SELECT * FROM barrier WHERE leak(v);
+UPDATE secret SET v = 0 WHERE leak(v);
+DELETE FROM barrier WHERE leak(v);
+RESET ROLE;

@@ -1,0 +1,188 @@
+"""Routines among other sessions: lock waits, cancellation, and the places where they cannot simply be called.
+
+Goal: a function that waits for a lock takes effect once and sees the holder's commit, as in PostgreSQL. An endless one
+can be canceled and does not delay other sessions. Results without concurrency are compared with PostgreSQL's in
+sql/routines.sql and sql/plpgsql.sql.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from typing import Any
+
+import psycopg
+import pytest
+from psycopg import errors
+
+from tests.oracle import Oracle
+from tests.server import Server
+
+Connection = psycopg.Connection[Any]
+
+SCHEMA = """
+DROP SCHEMA IF EXISTS coded CASCADE; CREATE SCHEMA coded;
+CREATE TABLE t (id int PRIMARY KEY, v int); INSERT INTO t VALUES (1, 0), (2, 0);
+CREATE TABLE log (n int);
+CREATE FUNCTION touch(n int) RETURNS int LANGUAGE plpgsql AS $$ BEGIN
+  IF n = 3000 THEN
+    INSERT INTO log VALUES (n); RAISE NOTICE 'once'; UPDATE t SET v = v + 1 WHERE id = 1 RETURNING v INTO n;
+  END IF;
+  RETURN n;
+END $$;
+CREATE FUNCTION put(k int) RETURNS void LANGUAGE plpgsql AS $$ BEGIN LOOP
+  UPDATE t SET v = v + 1 WHERE id = k;
+  EXIT WHEN found;
+  BEGIN INSERT INTO t VALUES (k, 1); RETURN; EXCEPTION WHEN unique_violation THEN NULL; END;
+END LOOP; END $$;
+CREATE FUNCTION after_lock() RETURNS int LANGUAGE plpgsql AS $$ BEGIN
+  PERFORM pg_advisory_xact_lock(35); UPDATE t SET v = (SELECT v FROM t WHERE id = 1) + 1 WHERE id = 2;
+  RETURN (SELECT sum(v) FROM t);
+END $$;
+CREATE FUNCTION impatient() RETURNS text SET lock_timeout = 50 LANGUAGE plpgsql AS $$ BEGIN
+  DELETE FROM t; RETURN 'deleted';
+EXCEPTION WHEN lock_not_available THEN RETURN 'busy';
+END $$;
+CREATE PROCEDURE in_steps(INOUT n int) LANGUAGE plpgsql AS $$ BEGIN
+  INSERT INTO log VALUES (0); COMMIT; n := touch(n);
+END $$;
+CREATE FUNCTION endless(int) RETURNS boolean IMMUTABLE LANGUAGE plpgsql AS $$ BEGIN
+  LOOP BEGIN EXIT WHEN $1 > 0; EXCEPTION WHEN OTHERS THEN NULL; END; END LOOP;
+  RETURN $1 < 10;
+END $$;
+CREATE DOMAIN checked AS int CHECK (endless(VALUE))
+"""
+
+
+def connect(dsn: str) -> Connection:
+    return psycopg.connect(dsn, autocommit=True, options="-c search_path=coded")
+
+
+@pytest.fixture
+def session(boreal: Server) -> Iterator[Connection]:
+    with connect(boreal.dsn) as connection:
+        connection.execute(SCHEMA)
+        yield connection
+        connection.execute("DROP SCHEMA coded CASCADE")
+
+
+def after_waiting(dsn: str, held: str, statement: str) -> list[object]:
+    """Run `statement` until it waits for a transaction that has run `held`, commit that, and return all effects."""
+    with connect(dsn) as holder, connect(dsn) as waiter, connect(dsn) as watcher, ThreadPoolExecutor() as pool:
+        holder.execute(SCHEMA)
+        notices: list[object] = []
+        waiter.add_notice_handler(lambda notice: notices.append(notice.message_primary))
+        with holder.transaction():
+            holder.execute(held)
+            result = pool.submit(lambda: waiter.execute(statement).fetchall())
+            while not result.done() and not watcher.execute("SELECT 1 FROM pg_locks WHERE NOT granted").fetchall():
+                time.sleep(0.01)
+            if "impatient" in statement:
+                result.result()
+        effects = [result.result(), notices, *holder.execute("TABLE t UNION ALL SELECT 0, n FROM log ORDER BY 1, 2")]
+        holder.execute("DROP SCHEMA coded CASCADE")
+        return effects
+
+
+@pytest.mark.parametrize(
+    ("held", "statement"),
+    [
+        ("UPDATE t SET v = 10", "SELECT touch(n) FROM generate_series(1, 3000) n"),
+        ("UPDATE t SET v = 10", "CALL in_steps(3000)"),
+        ("UPDATE t SET v = 10", "SELECT impatient()"),
+        ("INSERT INTO t VALUES (3, 10)", "SELECT put(3)"),
+        ("DELETE FROM t", "SELECT put(1)"),
+        ("SELECT pg_advisory_xact_lock(35); UPDATE t SET v = 10 WHERE id = 1", "SELECT after_lock()"),
+        ("SELECT pg_advisory_xact_lock(35); UPDATE t SET v = 10", "SELECT after_lock()"),
+    ],
+)
+def test_waiting_routine_takes_effect_once(boreal: Server, oracle: Oracle, held: str, statement: str) -> None:
+    assert after_waiting(boreal.dsn, held, statement) == after_waiting(oracle.dsn, held, statement)
+
+
+def test_concurrent_calls_lose_no_updates(boreal: Server, session: Connection) -> None:
+    def work(_: int) -> None:
+        with connect(boreal.dsn) as connection:
+            for number in range(30):
+                connection.execute("SELECT put(%s)", (number % 6,))
+
+    with ThreadPoolExecutor(6) as pool:
+        list(pool.map(work, range(6)))
+    assert session.execute("SELECT count(*), min(v), max(v) FROM t").fetchall() == [(6, 30, 30)]
+
+
+@pytest.mark.parametrize(
+    "statement",
+    [
+        "SELECT endless(0)",
+        "DO 'BEGIN LOOP END LOOP; END'",
+        "DO 'BEGIN FOR i IN 1..2000000000 LOOP UPDATE t SET v = i; END LOOP; END'",
+        "INSERT INTO t VALUES (3, 0::checked)",
+        "DO 'BEGIN PERFORM count(*) FROM generate_series(1, 1e12); END'",
+    ],
+)
+def test_endless_routine_yields_and_can_be_canceled(boreal: Server, session: Connection, statement: str) -> None:
+    with connect(boreal.dsn) as looping, ThreadPoolExecutor() as pool:
+        result = pool.submit(looping.execute, statement)
+        while not session.execute("SELECT 1 FROM pg_stat_activity WHERE query = %s", (statement,)).fetchall():
+            assert not result.done(), result.exception()
+        for _ in range(20):
+            assert session.execute("SELECT sum(v) FROM t").fetchall() == [(0,)]
+        looping.cancel()
+        assert isinstance(result.exception(), errors.QueryCanceled)
+        looping.execute("SET statement_timeout = 30")
+        with pytest.raises(errors.QueryCanceled):
+            looping.execute(statement)
+
+
+def test_terminated_session_releases_the_locks_of_its_routine(boreal: Server, session: Connection) -> None:
+    statement = (
+        "DO 'BEGIN DELETE FROM t; PERFORM pg_advisory_lock(35); PERFORM endless(0); EXCEPTION WHEN OTHERS THEN END'"
+    )
+    with connect(boreal.dsn) as looping, ThreadPoolExecutor() as pool:
+        process = looping.info.backend_pid
+        result = pool.submit(looping.execute, statement)
+        while not session.execute("SELECT 1 FROM pg_locks WHERE locktype = 'advisory'").fetchall():
+            assert not result.done(), result.exception()
+        session.execute("SELECT pg_terminate_backend(%s)", (process,))
+        assert isinstance(result.exception(), errors.AdminShutdown)
+    assert session.execute("UPDATE t SET v = 1").rowcount == 2
+
+
+def test_parameters_and_prepared_calls(session: Connection) -> None:
+    for _ in range(2):
+        assert session.execute("CALL in_steps(%s::int)", (7,), prepare=True).fetchall() == [(7,)]
+        assert session.execute("SELECT %s::checked", ("3",), prepare=True).fetchall() == [(3,)]
+        with pytest.raises(errors.CheckViolation):
+            session.execute("SELECT %s::checked", ("30",), prepare=True)
+        assert session.execute("SELECT touch(%s)", (1,), prepare=True).fetchall() == [(1,)]
+    session.execute("CREATE OR REPLACE FUNCTION touch(n int) RETURNS int RETURN -n")
+    assert session.execute("SELECT touch(%s)", (1,), prepare=True).fetchall() == [(-1,)]
+
+
+def test_expensive_statement_stays_in_the_node(session: Connection) -> None:
+    """Without its call, each would move to a forked worker, whose changes to the session would be lost."""
+    session.execute("CREATE FUNCTION made() RETURNS void LANGUAGE sql AS 'CREATE TABLE IF NOT EXISTS made ()'")
+    for statement in ("SELECT made(), count(*) FROM generate_series(1, 3000000)", f"SELECT made(), '{'x' * 20_000}'"):
+        session.execute(statement)
+        session.execute("DROP TABLE made")
+
+
+def test_functions_in_indexes_run_as_the_owner_and_in_a_session(session: Connection) -> None:
+    session.execute("CREATE FUNCTION who(int) RETURNS text IMMUTABLE LANGUAGE sql AS 'SELECT current_user::text'")
+    session.execute("ALTER TABLE t OWNER TO pg_monitor")
+    session.execute("CREATE INDEX CONCURRENTLY ON t (who(v))")
+    with pytest.raises(errors.UniqueViolation, match=r"=\(pg_monitor\)"):
+        session.execute("CREATE UNIQUE INDEX CONCURRENTLY ON t (who(v))")
+    with pytest.raises(errors.FeatureNotSupported, match="invalid publication WHERE"):
+        session.execute("CREATE PUBLICATION coded FOR TABLE t WHERE (who(v) = '')")
+
+
+def test_read_only_session_cannot_write_through_a_routine(boreal: Server, session: Connection) -> None:
+    options = "-c search_path=coded -c boreal.read_only_session=on"
+    with psycopg.connect(boreal.dsn, autocommit=True, options=options) as reader:
+        assert reader.execute("SELECT touch(1)").fetchall() == [(1,)]
+        for statement in ("SELECT put(1)", "CALL in_steps(1)", "DO 'BEGIN DROP TABLE t; END'"):
+            with pytest.raises(errors.ReadOnlySqlTransaction):
+                reader.execute(statement)
