@@ -31,10 +31,13 @@ nav:
       - docs/guides/serve.md
       - docs/guides/secure.md
       - docs/guides/encryption.md
+      - docs/guides/erasure.md
       - docs/guides/iam.md
       - docs/guides/monitor.md
+      - docs/guides/disk-space.md
       - docs/guides/usage.md
       - docs/guides/backups.md
+      - docs/guides/lost-cluster.md
       - docs/guides/upgrade.md
       - docs/guides/troubleshoot.md
       - docs/guides/console.md

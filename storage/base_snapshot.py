@@ -5,7 +5,8 @@
 
 The base snapshot is a storage view that lags behind: its frontier is at or shortly after the start of the event log.
 Like any storage view it is built by replay, from events that were verified first. It shares no files with the node's
-own storage view and is written at different times, so damage to one leaves the other intact.
+own storage view and is written at different times, so damage to one leaves the other intact. The exception is a
+node that is short of disk space (`share`).
 
 No query reads it, and it is open only while it applies events. It keeps only the state from which the journal's
 retained history starts: one version of each row. A copy of it replaces a damaged storage view (`restore`), and is sent
@@ -58,7 +59,7 @@ def advance(base: StorageView, events: Iterable[Event], position: int, horizon: 
 
     Args:
         events: Consecutive events that start at or before the base snapshot's position.
-        horizon: Commit timestamp (µs), at most that of the event at `position`.
+        horizon: Commit timestamp (µs), at most 1 more than that of the event at `position`.
     """
     deadline = time.monotonic() + STEP_SECONDS
     waiting: list[Event] = []
@@ -107,18 +108,40 @@ async def rebuild(base: Path, view: StorageView) -> None:
         DamagedView: The copy is corrupt.
     """
     links, copy = base.with_name("base.links"), base.with_name("base.new")
-    for path in (links, copy):
-        shutil.rmtree(path, ignore_errors=True)
+    remove_unfinished(base)
     await link_files(view, links)
     await asyncio.get_running_loop().run_in_executor(None, copy_durably, links, copy)
     shutil.rmtree(links)
     copied = open_base(copy, view.bounds)
     try:
-        for number, _ in enumerate(contents(copied)):
-            if number % READ_VERSIONS == 0:
-                await asyncio.sleep(READ_PAUSE_SECONDS)
+        await read_all(copied, READ_PAUSE_SECONDS)
     finally:
         copied.close()
+    _replace(base, copy)
+
+
+async def read_all(view: StorageView, pause_seconds: float) -> None:
+    """Read every version in a storage view, with a pause every few milliseconds. Raise DamagedView if it is corrupt."""
+    for number, _ in enumerate(contents(view)):
+        if number % READ_VERSIONS == 0:
+            await asyncio.sleep(pause_seconds)
+
+
+async def share(base: Path, view: StorageView) -> None:
+    """Replace the base snapshot with hard links to the storage view's files, which take no space. Raises NodeFatal."""
+    links = base.with_name("base.links")
+    remove_unfinished(base)
+    await link_files(view, links)
+    _replace(base, links)
+
+
+def remove_unfinished(base: Path) -> None:
+    """Delete what an interrupted `rebuild` or `share` has left."""
+    for name in ("base.links", "base.new"):
+        shutil.rmtree(base.with_name(name), ignore_errors=True)
+
+
+def _replace(base: Path, copy: Path) -> None:
     shutil.rmtree(base, ignore_errors=True)
     copy.rename(base)
     fsync_directory(base.parent)

@@ -14,15 +14,18 @@ a crash in between, either role finds what it needs, and a member with a whole s
 from __future__ import annotations
 
 import asyncio
+import errno
 import logging
+import os
 import shutil
 import time
 from collections.abc import Callable, Sequence
 from contextlib import closing
 from pathlib import Path
 
+from deploy.data.erasure import ERASED_NAME
 from journal.environment import Disk
-from journal.errors import BorealError, CorruptData
+from journal.errors import BorealError, CorruptData, NodeFatal
 from journal.event import Event
 from journal.feeds.base_transfer import RECEIVED_FILES_NAME, RECEIVED_NAME, read_received
 from journal.log.event_segments import begin_log
@@ -31,7 +34,7 @@ from storage.base_snapshot import fsync_directory, open_base, restore
 from storage.encoding.bounds import ALL_KEYS, NO_KEYS, SYSTEM_KEYS, Bounds
 from storage.encoding.versions import DamagedView
 from storage.ranges.range_map import RangeMap
-from storage.view import StorageView
+from storage.view import WRITE_BUFFER_BYTES, StorageView
 
 logger = logging.getLogger(__name__)
 
@@ -73,6 +76,7 @@ def install_received_base(disk: Disk, directory: Path, *, has_tables: bool = Tru
         "restarting the journal after position %d, using a base snapshot from another member",
         beginning.next_position - 1,
     )
+    (directory / ERASED_NAME).unlink(missing_ok=True)  # the other member may not have finished
     begin_log(disk, str(directory / "journal" / "events"), beginning)
     received, base = directory / RECEIVED_FILES_NAME, directory / BASE_NAME
     if received.exists():
@@ -119,6 +123,7 @@ class ViewConsumer:
 
     Args:
         has_tables: False on a member without tables.
+        write_buffer_bytes: Size of a memtable.
 
     Attributes:
         view: The storage view. `follow` may replace it with a rebuilt one.
@@ -127,7 +132,15 @@ class ViewConsumer:
         RolesRefused: The directory has tables that the member must not give up yet.
     """
 
-    def __init__(self, directory: Path, cache_bytes: int, *, has_tables: bool = True) -> None:
+    def __init__(
+        self,
+        directory: Path,
+        cache_bytes: int,
+        *,
+        has_tables: bool = True,
+        write_buffer_bytes: int = WRITE_BUFFER_BYTES,
+    ) -> None:
+        self._write_buffer_bytes = write_buffer_bytes
         self._bounds = ALL_KEYS if has_tables else SYSTEM_KEYS
         self._directory = directory
         self._cache_bytes = cache_bytes
@@ -176,11 +189,22 @@ class ViewConsumer:
         def later(work: Callable[[], None]) -> None:
             loop.call_later(WRITE_BEHIND_SECONDS, work)
 
-        return StorageView(self._directory / VIEW_NAME, bounds=bounds, cache_bytes=self._cache_bytes, later=later)
+        return StorageView(
+            self._directory / VIEW_NAME,
+            bounds=bounds,
+            cache_bytes=self._cache_bytes,
+            write_buffer_bytes=self._write_buffer_bytes,
+            later=later,
+        )
 
     def close(self) -> None:
-        """Flush and close the storage view."""
-        self.view.close()
+        """Flush and close the storage view. On a full disk it is closed without the flush, as in a crash."""
+        try:
+            self.view.close()
+        except NodeFatal as error:
+            if os.strerror(errno.ENOSPC) not in str(error):  # rocksdict has no error codes
+                raise
+            logger.warning("%s; the next start replays the unwritten events from the journal", error)
 
     async def follow(self, replica: Replica, *, is_member: bool) -> int:
         """Replay missing events into the storage view, subscribe it to new ones, and return the number replayed.

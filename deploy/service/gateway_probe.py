@@ -49,7 +49,7 @@ class MemberProbe:
         config = self._config
         files = config.peer_ca_file, config.peer_certificate_file, config.peer_key_file
         tls = (None, None) if config.peer_tls == "off" else peer_contexts(*files)
-        endpoint = Endpoint(real_environment(), config.cluster, config.name, config.region, *tls)
+        endpoint = Endpoint(real_environment(), config.peer_cluster, config.name, config.region, *tls)
         lifetime = Lifetime(time.monotonic, lambda error: None)  # `failed` is raised below
         lifetime.begin()
         lifetime.running = True

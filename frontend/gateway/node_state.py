@@ -29,7 +29,17 @@ from frontend.gateway.database_usage import DatabaseUsage
 from frontend.gateway.index_builds import IndexBuilds
 from frontend.gateway.node_leases import has_left
 from frontend.gateway.notifications import Notifications
-from frontend.gateway.plan_cache import NO_ARGUMENTS, PLANS_MAX, Arguments, BoundedCache, LiftedPlan, PlannedStatement
+from frontend.gateway.plan_cache import (
+    NO_ARGUMENTS,
+    PLAN_BYTES_MAX,
+    PLANS_MAX,
+    Arguments,
+    BoundedCache,
+    LiftedPlan,
+    PlannedStatement,
+    plan_bytes,
+    text_bytes,
+)
 from frontend.gateway.plan_variants import plan_statement
 from frontend.gateway.region import Region
 from frontend.gateway.region_locks import RegionLocks
@@ -259,6 +269,7 @@ class Gateway:
         workers: The pool of forked workers for long or expensive statements. None: never offload.
         facts: Parameters determined by the node's settings, keyed by lowercase name and formatted as by SHOW.
         stream: The journal tail that serves change streams. None: change streams are unavailable.
+        plan_bytes_max: Limit on the estimated memory of cached syntax trees and plans.
         cluster: The cluster name, from which the system identifier is derived.
         is_alone: Whether no other node shares this journal, or will before this node restarts.
         profile: The initial parameter values of sessions, and whether DSQL's rules apply.
@@ -289,6 +300,7 @@ class Gateway:
         workers: WorkerPool | None = None,
         facts: Mapping[str, str] = MappingProxyType({}),
         stream: JournalTailer | None = None,
+        plan_bytes_max: int = PLAN_BYTES_MAX,
         cluster: str = "",
         is_alone: bool = True,
         profile: Profile = PROFILES["postgres"],
@@ -318,9 +330,9 @@ class Gateway:
         self.counts: dict[int, DatabaseCounts] = {}
         self.workers = workers or WorkerPool()
         self.watchdog: Watchdog | None = None
-        self.plans: BoundedCache[Any, LiftedPlan] = BoundedCache(PLANS_MAX)
-        self.prepared_plans: BoundedCache[Any, PlannedStatement] = BoundedCache(PLANS_MAX)
-        self.parsed: BoundedCache[str, list[Parsed]] = BoundedCache(PLANS_MAX)
+        self.plans: BoundedCache[Any, LiftedPlan] = BoundedCache(PLANS_MAX, plan_bytes_max * 2 // 5)
+        self.prepared_plans: BoundedCache[Any, PlannedStatement] = BoundedCache(PLANS_MAX, plan_bytes_max * 2 // 5)
+        self.parsed: BoundedCache[str, list[Parsed]] = BoundedCache(PLANS_MAX, plan_bytes_max // 5)
         self.bodies: BoundedCache[Any, Any] = BoundedCache(PLANS_MAX)  # Compiled routines, and their call sites
         self.identifiers = IdentifierAllocator(node_id)
         self.statistics = Statistics(view, self.temporary, statistics_directory)
@@ -342,6 +354,7 @@ class Gateway:
         self.presence = DatabaseUsage(node_id, next_transaction_id, view, journal, is_alone=is_alone)
         self.slot_retention: SlotRetention | None = None
         self.fetch_ranges: Callable[[], Coroutine[Any, Any, Overview | None]] = _no_ranges
+        self.member_formats: Callable[[], Mapping[str, int]] = dict  # see `frontend.sql.ddl.format_gate`
         self.started_us = time.time_ns() // 1000
         # These return the current contents of pg_hba.conf and pg_ident.conf, for the system catalog.
         self.access_rules: Callable[[], list[AccessRule | FaultyLine]] = list
@@ -370,7 +383,7 @@ class Gateway:
         if found is None:
             found = parse(sql)
             if len(sql) <= PARSED_TEXT_MAX:
-                self.parsed.put(sql, found)
+                self.parsed.put(sql, found, text_bytes(sql))
         return found
 
     def scope(
@@ -428,7 +441,7 @@ class Gateway:
         if found is None:
             found = self._plan(context, node, parameter_types, lifted=False)
             if not found.bound.depends_on_bind_time and ENABLED.plan_cache:
-                self.prepared_plans.put(key, found)
+                self.prepared_plans.put(key, found, plan_bytes(found, sql))
         return found
 
     def plan_text(
@@ -497,8 +510,8 @@ class Gateway:
         if planned.bound.depends_on_bind_time or not ENABLED.plan_cache:
             return lifted
         if lifted.fixed:
-            self.plans.put((key, scope, lifted.fixed_values(literals)), lifted)
-        self.plans.put((key, scope), lifted)
+            self.plans.put((key, scope, lifted.fixed_values(literals)), lifted, plan_bytes(planned, text))
+        self.plans.put((key, scope), lifted, plan_bytes(planned, text))
         return lifted
 
     def _plan(
@@ -598,7 +611,7 @@ class Gateway:
             ):
                 return None  # '5' as INTERVAL DAY is five days, but parameter input ignores the typmod
             if not found.bound.depends_on_bind_time:
-                self.prepared_plans.put(key, found)
+                self.prepared_plans.put(key, found, plan_bytes(found, values.template))
         return found
 
     def plan_stored(self, context: PlanningContext, node: ast.Statement) -> PlannedStatement:

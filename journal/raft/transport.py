@@ -75,6 +75,9 @@ _ACKNOWLEDGEMENT = "next_node_idx"
 _RAFT_FRAME = b"\x00"
 _SIDE_FRAME = b"\x01"
 
+RECORD_FORMAT = 2
+"""The newest format of the records in events that this release can read. See `frontend.sql.ddl.format_gate`."""
+
 Message = dict[str, Any]
 
 
@@ -90,6 +93,7 @@ class Hello(msgspec.Struct, array_like=True):
         takes_region_messages: Always False now. If it were True, some earlier releases would send side messages that
             this one cannot decode.
         has_gateway: Whether the sender serves SQL and accepts channels. False from earlier releases.
+        record_format: The newest format of records that the sender can read (`RECORD_FORMAT`).
     """
 
     version: int
@@ -104,6 +108,7 @@ class Hello(msgspec.Struct, array_like=True):
     region: str = ""
     takes_region_messages: bool = False
     has_gateway: bool = False
+    record_format: int = 1
 
 
 class Welcome(msgspec.Struct, array_like=True):
@@ -197,6 +202,7 @@ async def dial(
     async with asyncio.timeout(_CONNECT_SECONDS_MAX):
         reader, writer = await environment.network.connect(peer.host, peer.port, tls)
     hello = Hello(PROTOCOL_VERSION, cluster, name, purpose, identity, region=region, has_gateway=has_gateway)
+    hello.record_format = RECORD_FORMAT
     if own_membership is not None:
         own = own_membership.peer
         hello.added, hello.host, hello.port, hello.witness = own_membership.added, own.host, own.port, own.witness
@@ -294,6 +300,8 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
         self._changes: deque[Callable[[], None]] = deque()
         self._outbox: list[tuple[str, float, int, Message]] = []
         self._answering = 0.0
+        self.is_paused = False
+        """Whether to drop the Raft messages that arrive (`journal.raft.free_space`)."""
         self._term: Callable[[], int] = int
         self._admit: Callable[[str, Message], bool] = lambda name, message: True
         self._annotate: Callable[[Message], None] = lambda message: None
@@ -308,7 +316,7 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
         self.identity_refusal: Callable[[str, int, Added], str] = lambda name, identity, added: ""
         self.applied: Callable[[], int] = int
         self.on_turned_away: Callable[[str, TurnedAway], None] = lambda name, answer: None
-        self._last_refusal = ""
+        self._refusals: deque[str] = deque(maxlen=PEERS_MAX)
         self.acknowledged: dict[str, float] = {}
         """Per peer, the monotonic send time in seconds of the newest heartbeat that it has acknowledged."""
 
@@ -504,6 +512,11 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
         """Check whether a peer served SQL and accepted channels when it last connected to this node."""
         return name in self._hellos and self._hellos[name].has_gateway
 
+    def member_formats(self) -> dict[str, int]:
+        """Return the `record_format` of each peer with a storage view, or 0 if it has not connected to this process."""
+        names = [peer.name for peer in self.peers if not peer.witness]
+        return {name: self._hellos[name].record_format if name in self._hellos else 0 for name in names}
+
     def identity_of(self, name: str) -> int:
         """Return the directory identity from the peer's inbound connection, or 0 if there is no such connection."""
         return self._hellos[name].identity if name in self._inbound_of else 0
@@ -580,9 +593,9 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
             if refusal:
                 if hello.purpose == CHANNEL:
                     write_frame(writer, _encode(Welcome(self._own.name, self.region, refusal)))
-                if refusal != self._last_refusal:  # a rejected member keeps reconnecting; log it once
+                if refusal not in self._refusals:  # a rejected member keeps reconnecting; log it once
                     logger.warning("refused a peer: %s", refusal)
-                    self._last_refusal = refusal
+                    self._refusals.append(refusal)
                 return
             reader.introduced()
             if hello.purpose == "feed":
@@ -623,7 +636,7 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
         stamp, term, message = _decode(memoryview(frame)[1:])
         if not is_well_formed(message):
             raise ValueError(f"invalid Raft message of type {message.get('type')!r}")
-        if len(self._inbox) >= INBOX_MESSAGES_MAX:
+        if len(self._inbox) >= INBOX_MESSAGES_MAX or self.is_paused:
             return
         self._inbox.append((name, stamp, term, message))
 

@@ -329,6 +329,7 @@ class Trigger(msgspec.Struct, frozen=True, kw_only=True):
         enabled: As in pg_trigger.tgenabled: O unless session_replication_role is replica, R only then, A always,
             D never.
         constraint, foreign_table: A constraint trigger's constraint, and the OID of the table named by its FROM.
+        parent: For a partition's copy of a row trigger, the OID of the trigger of the partitioned table.
     """
 
     oid: int
@@ -347,6 +348,7 @@ class Trigger(msgspec.Struct, frozen=True, kw_only=True):
     constraint: Constraint | None = None
     foreign_table: int = 0
     comment: str | None = None
+    parent: int = 0
 
     @property
     def columns_used(self) -> set[int]:
@@ -812,6 +814,21 @@ class SchemaMember(Record, frozen=True, kw_only=True):
         return None
 
 
+class ExtendedStatistics(SchemaMember, frozen=True, kw_only=True, tag="statistics object"):
+    """The definition given in CREATE STATISTICS. It is kept for display and dumps; the planner does not use it.
+
+    Attributes:
+        numbers, expressions: The attribute numbers of the columns in ascending order, and canonical SQL texts.
+        kinds: Letters as in pg_statistic_ext.stxkind: d (ndistinct), f (dependencies) and m (mcv).
+    """
+
+    table: int
+    numbers: tuple[int, ...]
+    expressions: tuple[str, ...]
+    kinds: str
+    target: int = -1
+
+
 class Collation(SchemaMember, frozen=True, kw_only=True, tag="collation"):
     """A collation: a name for a locale."""
 
@@ -924,6 +941,7 @@ CatalogObject = (
     | Extension
     | Routine
     | Collation
+    | ExtendedStatistics
 )
 Relation = Table | View | Index | Sequence
 

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 from frontend.errors import SqlError, unsupported
 from frontend.sql.ddl import (
     collations,
+    extended_statistics,
     extensions,
     names,
     policies,
@@ -36,7 +37,6 @@ _RELATIONS = frozenset(names.KIND_NAMES.values())
 _NEVER_EXISTING = {
     "foreign table": "foreign table",
     "subscription": "subscription",
-    "statistics": "statistics object",
     "foreign data wrapper": "foreign-data wrapper",
     "server": "server",
     "event trigger": "event trigger",
@@ -57,6 +57,9 @@ def drop(environment: DdlEnvironment, node: ast.Drop) -> str:
         return tag
     if node.kind in ("type", "domain"):
         user_types.drop_types(environment, node)
+        return tag
+    if node.kind == "statistics":
+        extended_statistics.drop_statistics(environment, node)
         return tag
     if node.kind == "collation":
         collations.drop_collations(environment, node)

@@ -38,6 +38,7 @@ def load() -> None:
         import_module(f"frontend.sql.functions.{module.name}")
     for name in (
         "collations",
+        "extended_statistics",
         "functions",
         "partitions",
         "policies",

@@ -1,4 +1,4 @@
-"""The parts of PL/pgSQL statements that compiled bodies call instead of containing: RAISE, EXECUTE, cursors and loops."""
+"""The parts of PL/pgSQL statements that compiled bodies call: RAISE, EXECUTE, cursors and loops."""
 
 from __future__ import annotations
 
@@ -111,7 +111,7 @@ _UNSHARED = _references_of_a_local()
 
 
 def with_element(references: int, array: Any, number: int | None, value: Any) -> Any:
-    """Return the array with one element replaced or added. Values are shared, so it is copied unless nothing else has it.
+    """Return the array with one element replaced or added. It is copied unless nothing else refers to it.
 
     Args:
         references: `sys.getrefcount` of the variable that holds the array.

@@ -21,6 +21,7 @@ from frontend.sql.system_catalog.relations import (
     PUBLICATION_OID,
     PUBLICATION_REL_OID,
     REWRITE_OID,
+    STATISTICS_OID,
     TRIGGER_OID,
     TYPE_OID,
     class_of,
@@ -37,6 +38,7 @@ from storage.catalog.objects import (
     CompositeType,
     Database,
     Domain,
+    ExtendedStatistics,
     Index,
     MaterializedView,
     Publication,
@@ -71,6 +73,10 @@ def _pg_depend(context: Context) -> Iterator[Row]:
     yield from routine_dependencies(catalog)
     sequences = _sequences_by_text(catalog)
     for item in catalog.objects.values():
+        if isinstance(item, ExtendedStatistics):
+            yield (STATISTICS_OID, item.oid, 0, NAMESPACE_OID, item.schema, 0, "n")
+            for number in item.numbers or (0,):
+                yield (STATISTICS_OID, item.oid, 0, CLASS_OID, item.table, number, "a")
         if isinstance(item, Collation):
             yield (COLLATION_OID, item.oid, 0, NAMESPACE_OID, item.schema, 0, "n")
         if isinstance(item, Publication):
@@ -141,6 +147,9 @@ def _triggers(relation: Table | View) -> Iterator[Row]:
             yield (TRIGGER_OID, trigger.oid, 0, CLASS_OID, oid, 0, "a")
         for number in sorted(trigger.columns_used):
             yield (TRIGGER_OID, trigger.oid, 0, CLASS_OID, relation.oid, number, "n")
+        if trigger.parent:
+            yield (TRIGGER_OID, trigger.oid, 0, TRIGGER_OID, trigger.parent, 0, "P")
+            yield (TRIGGER_OID, trigger.oid, 0, CLASS_OID, relation.oid, 0, "S")
         if trigger.constraint is not None:
             yield (CONSTRAINT_OID, trigger.constraint.oid, 0, TRIGGER_OID, trigger.oid, 0, "i")
 

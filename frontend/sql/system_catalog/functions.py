@@ -156,15 +156,6 @@ def pg_get_serial_sequence(context: Context, table: str, column: str) -> str | N
     return None
 
 
-@scalar(
-    "pg_get_statisticsobjdef(oid)",
-    "pg_get_statisticsobjdef_columns(oid)",
-)
-def no_such_definition(*arguments: object) -> None:
-    """Return NULL for objects that Boreal does not have: extended statistics."""
-    return
-
-
 @scalar("gin_clean_pending_list(regclass)", context=True)
 def gin_clean_pending_list(context: Context, oid: int) -> int:
     """Return 0. GIN entries are written together with their rows, so there is no pending list to clean."""

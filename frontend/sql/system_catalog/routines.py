@@ -177,7 +177,8 @@ def aggregate_rows(catalog: Catalog) -> Iterator[Row]:
                 "finalfunc_extra" in options, "mfinalfunc_extra" in options,
                 modifies[options.get("finalfunc_modify")], modifies[options.get("mfinalfunc_modify")],
                 0 if operator is None else operator.oid, states["stype"], int(options.get("sspace", 0)),
-                states.get("mstype", 0), int(options.get("msspace", 0)), options.get("initcond"), options.get("minitcond"),
+                states.get("mstype", 0), int(options.get("msspace", 0)),
+                options.get("initcond"), options.get("minitcond"),
             )  # fmt: skip
 
 

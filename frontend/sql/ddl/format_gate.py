@@ -1,0 +1,86 @@
+"""Refuses DDL during a rolling upgrade if a member of the previous release could not read its catalog records.
+
+Such a member would stop at a record of an unknown kind. An unknown field is worse, because the member ignores it: it
+would write rows without firing a table's triggers, or encode keys without their collation.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from frontend.errors import SqlError
+from frontend.types import oids
+from frontend.types.registry import is_known_type, type_by_oid
+from journal.raft.transport import RECORD_FORMAT
+from storage.catalog import type_oids
+from storage.catalog.catalog import Catalog
+from storage.catalog.objects import (
+    C_LOCALE,
+    CatalogObject,
+    CompositeType,
+    Database,
+    Domain,
+    Extension,
+    Index,
+    SchemaMember,
+    Table,
+    View,
+)
+
+_NEW_TYPES = {oids.TSVECTOR, oids.TSQUERY, oids.JSONPATH, oids.REGCONFIG, oids.REGDICTIONARY}
+_NEW_TYPES |= {type_oids.VECTOR, type_oids.HALFVEC}
+
+
+def is_new_format(item: CatalogObject) -> bool:
+    """Check whether a record has anything that record format 1 lacks."""
+    columns = item.attributes if isinstance(item, CompositeType) else getattr(item, "columns", ())
+    if any(column.locale is not None or _is_new_type(column.type) for column in columns):
+        return True
+    match item:
+        case Table():
+            is_partitioned = item.partition_key is not None or bool(item.parent)
+            has_exclusion = any(constraint.kind == "x" for constraint in item.constraints)
+            return is_partitioned or has_exclusion or bool(item.triggers or item.disabled_constraints)
+        case View():
+            return bool(item.triggers or item.check_option)
+        case Index():
+            is_new_kind = item.method not in ("btree", "hash", "gin") or bool(item.structure or item.operators)
+            return is_new_kind or any(part.locale is not None or _is_new_type(part.type) for part in item.key)
+        case Database():
+            return item.locale != C_LOCALE
+        case Domain():
+            return _is_new_type(item.oid)
+        case Extension():
+            return any(_is_new_type(each.oid) for each in item.types)
+    return isinstance(item, SchemaMember)
+
+
+def _is_new_type(oid: int) -> bool:
+    form = type_oids.form_of(oid)
+    return form in _NEW_TYPES or (is_known_type(form) and type_by_oid(form).element in _NEW_TYPES)
+
+
+def require_readable(item: CatalogObject, committed: Catalog, member_formats: Mapping[str, int]) -> None:
+    """Raise 55000 unless all members can read the record.
+
+    Args:
+        committed: The catalog without the transaction's own changes.
+        member_formats: The format that each other member reads, or 0 if it has not said so.
+    """
+    older = {name: known for name, known in member_formats.items() if known < RECORD_FORMAT}
+    if not older or not is_new_format(item):
+        return
+    # A member that is down must not block DDL for good. It is current if an earlier statement has passed this check. A
+    # provisional locale (`storage.catalog.databases.first_catalogs`) counts too, so that a new cluster can begin.
+    if any(map(is_new_format, committed.objects.values())):
+        older = {name: known for name, known in older.items() if known}
+    if older:
+        raise SqlError(
+            "55000",
+            f'cannot store "{item.name}" until all members of the cluster are upgraded',
+            detail=" ".join(
+                f"{name} runs an earlier release." if known else f"{name} has not connected since this node started."
+                for name, known in sorted(older.items())
+            ),
+            hint="Finish the upgrade, and start or remove the members that are down.",
+        )

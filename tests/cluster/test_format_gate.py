@@ -1,0 +1,59 @@
+"""During a rolling upgrade, DDL that the previous release cannot read waits until all members are upgraded.
+
+One of three members announces the previous record format. It is then upgraded, and later stopped.
+"""
+
+from __future__ import annotations
+
+import time
+
+import psycopg
+import pytest
+
+from tests.region import region
+
+NEW = (
+    "CREATE FUNCTION f() RETURNS int LANGUAGE sql RETURN 1",
+    "CREATE TRIGGER same BEFORE UPDATE ON t FOR EACH ROW EXECUTE FUNCTION suppress_redundant_updates_trigger()",
+    "CREATE TABLE parted (a int) PARTITION BY LIST (a)",
+    'CREATE INDEX ON t (b COLLATE "en-x-icu")',
+    "CREATE INDEX ON t USING brin (a)",
+    "ALTER TABLE t ADD EXCLUDE (a WITH =)",
+    "ALTER TABLE t ADD words tsvector[]",
+    "CREATE VIEW v AS SELECT * FROM t WHERE a > 0 WITH CHECK OPTION",
+    "CREATE STATISTICS s ON a, b FROM t",
+    "CREATE DATABASE german TEMPLATE template0 LOCALE 'de_DE.UTF-8'",
+    "CREATE EXTENSION vector",
+)
+
+
+@pytest.mark.long
+def test_new_records_wait_for_the_last_member() -> None:
+    with region(is_split=True) as (first, _, last):
+        last.stop()
+        last.module = "tests.older_member"
+        last.start()
+        with last.connect() as connection:  # The commit shows that the member has connected to the others.
+            connection.execute("CREATE TABLE t (a int, b text)")
+
+        def attempt(sql: str) -> str:
+            with first.connect() as connection:
+                try:
+                    connection.execute(sql)
+                except psycopg.errors.ObjectNotInPrerequisiteState as error:
+                    return error.diag.message_detail or ""
+            return ""
+
+        while not attempt(f"BEGIN; {NEW[0]}; ROLLBACK"):
+            time.sleep(0.1)
+        assert [attempt(sql) for sql in NEW] == ["n3 runs an earlier release."] * len(NEW)
+        assert not attempt("CREATE INDEX ON t (b); CREATE FUNCTION pg_temp.f() RETURNS int LANGUAGE sql RETURN 1")
+        last.stop()
+        last.module = first.module
+        last.start()
+        while attempt(NEW[0]):
+            time.sleep(0.1)
+        last.stop()
+        first.stop()
+        first.start()  # It now knows nothing of the last member, but the catalog has a record of the new format.
+        assert [attempt(sql) for sql in NEW[1:]] == [""] * len(NEW[1:])
