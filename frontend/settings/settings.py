@@ -602,7 +602,7 @@ _WITHOUT_EFFECT: tuple[Definition, ...] = (
         "temp_buffers", "8MB", _integer,
         "Temporary tables are kept entirely in memory, limited by the node setting temporary_bytes_max.", unit="8kB",
     ),
-    Definition("check_function_bodies", "on", _boolean, "Whether CREATE FUNCTION checks a body that is given as a string."),
+    Definition("check_function_bodies", "on", _boolean, "Whether CREATE FUNCTION checks a quoted body."),
     Definition("default_table_access_method", "heap", _choice, "There is one access method.", values=("heap",)),
     Definition("default_tablespace", "", _choice, "There are no tablespaces.", values=("", "pg_default")),
     Definition("default_transaction_deferrable", "off", _boolean, "No transaction waits for a safe snapshot."),

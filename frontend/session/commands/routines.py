@@ -81,7 +81,7 @@ may well run the statement, so a handler that ignored the error would let a migr
 
 
 class SessionRoutines:
-    """Implements `frontend.evaluation.routines.Routines` for plans, and `frontend.sql.routines.sites.Session` for bodies.
+    """Implements `frontend.evaluation.routines.Routines` and `frontend.sql.routines.sites.Session`.
 
     Attributes:
         depth: The number of running routines.

@@ -119,7 +119,7 @@ def build_index(environment: DdlEnvironment, table: Table, index: Index) -> Work
 
 
 def _as_owner(environment: DdlEnvironment, table: Table) -> AbstractContextManager[None]:
-    """Run the functions of a table's indexes as its owner, so that maintaining it does not lend them other privileges."""
+    """Run the functions of a table's indexes as its owner, so that they do not get a maintainer's privileges."""
     context = environment.context
     return context.acting_as(table.owner) if context.catalog.has_members(Routine) else nullcontext()
 

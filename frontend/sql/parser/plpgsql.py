@@ -130,7 +130,7 @@ class _Parser(TokenStream):
     # ── embedded SQL ───────────────────────────────────────────────────────────────────────────────────────────────
 
     def skip_to(self, ends: Sequence[str], what: str = "expression") -> tuple[int, int]:
-        """Advance to the next of the keywords `ends` outside parentheses, and return the offsets of the skipped text."""
+        """Advance to the next of the keywords `ends` outside parentheses, and return the skipped text's offsets."""
         first, depth = self.index, 0
         while depth or self.word not in ends:
             depth += (self.type in _OPENING) - (self.type in _CLOSING)
