@@ -169,6 +169,8 @@ def alter_mapping(environment: DdlEnvironment, node: ast.AlterTextSearchMapping)
 def alter_object(environment: DdlEnvironment, node: Change) -> str:
     """Execute RENAME TO, SET SCHEMA, OWNER TO or COMMENT ON."""
     draft, principal = environment.draft, environment.context.principal
+    if isinstance(node, ast.SetSchema):  # PostgreSQL checks this before the ownership.
+        principal.require_schema(names.find_schema(environment, node.schema), "C")
     before, item = draft.catalog, _owned(environment, KINDS[node.kind], node.names)
     if isinstance(node, ast.Comment):
         draft.put(replace(item, comment=node.text or None))

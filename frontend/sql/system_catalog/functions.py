@@ -33,12 +33,14 @@ from frontend.sql.system_catalog.relations import (
     REWRITE_OID,
     TRIGGER_OID,
     TYPE_OID,
+    class_of,
     default_oid,
     rule_oid,
 )
 from frontend.sql.system_catalog.sizes import database_size, table_sizes
 from frontend.sql.system_catalog.statistics import analyze_count, postgres_time
 from frontend.sql.system_catalog.updatability import is_updatable, writable_columns
+from frontend.sql.text_search import objects as text_search
 from frontend.types.arrays import flatten
 from frontend.types.registry import format_type, is_known_type
 from storage.catalog.objects import (
@@ -579,6 +581,10 @@ def pg_describe_object(context: Context, class_oid: int, oid: int, part: int) ->
         return describe_entry(context, oid)
     if class_oid in _PARTS:
         return next((text for found, text in _PARTS[class_oid](context) if found == oid), None)
+    for kind in text_search.KIND_NAMES:
+        made = text_search.by_oid(context.catalog, kind, oid)  # type: ignore[type-var]
+        if made is not None and class_of(made) == class_oid:
+            return f"{made.kind_name} {text_search.written_name(context, made)}"
     item = context.catalog.objects.get(oid)
     if item is None:
         system = object_names.relation_to_text(oid, context) if class_oid == CLASS_OID else None

@@ -41,6 +41,7 @@ alter text search dictionary few (stopwords);
 select to_tsvector('own', 'The 2 Katzen'), (select dictinitoption from pg_ts_dict where dictname = 'few');
 create index by_own on notes using gin (to_tsvector('own', body));
 create view found as select id from notes where to_tsvector('own', body) @@ to_tsquery('own', 'cats');
+select pg_describe_object(3602, 'own'::regconfig, 0), pg_describe_object(3600, 'simple'::regdictionary, 0);
 drop text search configuration own;
 drop text search dictionary few;
 alter text search configuration own rename to renamed;
