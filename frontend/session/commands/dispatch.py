@@ -312,7 +312,7 @@ def _execute(client: Client, node: ast.Execute, arguments: Arguments) -> Steps:
     result: CommandResult
     if prepared.node is None or isinstance(prepared.node, (*PLANNABLE, ast.AsOfQuery)):
         result = yield from client.runner.execute(partial(_execute_plan, client, prepared, node))
-    elif client.routines.depth and isinstance(prepared.node, routines.REFUSED):
+    elif client.context.routines.depth and isinstance(prepared.node, routines.REFUSED):
         raise unsupported(f"{prepared.sql.split(maxsplit=1)[0].upper()} in a function or procedure")
     else:  # a Parse message can prepare any statement
         given = Arguments(_values(client, prepared, node), prepared.parameters)
@@ -489,7 +489,7 @@ def _refuse(feature: str) -> Callable[[Client, Any, Arguments], Steps]:
 def _call(client: Client, node: ast.Call, arguments: Arguments) -> Steps:
     """Run CALL. As in Aurora DSQL, the result of sys.wait_for_job for a failed job is false and not an error."""
     if not ast.is_job_wait(node):
-        row = yield from client.routines.call_statement(node, arguments)
+        row = yield from routines.of(client).call_statement(node, arguments)
         if row is None:
             return CommandResult("CALL")
         columns = [Column(id=0, name=name, type=oid) for name, oid in zip(row.names, row.types, strict=True)]
@@ -510,7 +510,7 @@ def _call(client: Client, node: ast.Call, arguments: Arguments) -> Steps:
 
 
 def _do(client: Client, node: ast.Do, arguments: Arguments) -> Steps:
-    yield from client.routines.do(node)
+    yield from routines.of(client).do(node)
     return CommandResult("DO")
 
 

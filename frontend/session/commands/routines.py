@@ -21,7 +21,7 @@ from contextlib import ExitStack
 from functools import partial
 from itertools import islice
 from time import thread_time
-from typing import TYPE_CHECKING, Any, NoReturn, TypeVar
+from typing import TYPE_CHECKING, Any, NoReturn, TypeVar, cast
 
 from frontend.errors import SqlError, unsupported
 from frontend.evaluation.routines import CallSite
@@ -105,7 +105,7 @@ class SessionRoutines:
     def call(self, site: CallSite, arguments: Sequence[Any]) -> Any:
         scope, found = site.latest
         if scope == self.scope():
-            return self._run(*found, arguments)
+            return self._run(found[0], found[1], arguments)
         routine = self._routine(site)
         if not (routine.is_security_definer or routine.settings):
             found = routine, self._body(routine, site)
@@ -142,10 +142,10 @@ class SessionRoutines:
         return partial(self._fire, oid)
 
     def _fire(self, oid: int, state: Any, data: TriggerData, old: Row | None, new: Row | None) -> Any:
-        key = oid, data.relation.oid, data.transition_tables and tuple([name for name, _ in data.transition_tables])
+        key = oid, data.relation.oid, tuple(dict(data.transition_tables)) if data.transition_tables else ()
         site = self._bodies.get(key)
         if site is None:
-            self._bodies.put(key, site := CallSite(oid, (), oids.TRIGGER, (), key[1], key[2] or ()))
+            self._bodies.put(key, site := CallSite(oid, (), oids.TRIGGER, (), key[1], key[2]))
         return self.call(site, (data, old, new))
 
     def steps(self, run: Callable[[Any], Iterator[Any]], state: Any) -> Iterator[Any]:
@@ -517,6 +517,11 @@ ROUTINE_STEPS.add(
     SessionRoutines._plan,
     SessionRoutines._rows_of,
 )
+
+
+def of(client: Client) -> SessionRoutines:
+    """Return the part of a session that runs its routines."""
+    return cast("SessionRoutines", client.context.routines)
 
 
 class _Rows:

@@ -107,7 +107,7 @@ class Session(Client):
         settings.live["boreal.snapshot"] = partial(snapshot_shown, self.block)
         identity.show_identity(self.context)
         self.context.system = SessionInformation(self)
-        self.routines = self.context.routines = SessionRoutines(self, dispatch.run)
+        self.context.routines = SessionRoutines(self, dispatch.run)
         initial_settings.apply(self.context, connection.startup)
         if gateway.profile.is_strict:
             strict.restrict(self)

@@ -39,7 +39,6 @@ from frontend.transaction.remote_locks import Requester
 
 if TYPE_CHECKING:
     from frontend.gateway.node_state import Gateway
-    from frontend.session.commands.routines import SessionRoutines
     from frontend.session.state.copy_input import CopyInput
     from frontend.session.state.walsender import WalSender
     from frontend.wire.session_contract import Connection
@@ -59,7 +58,6 @@ class Client:
     """
 
     missed_nodes: tuple[int, frozenset[str]] = 0, frozenset()
-    routines: SessionRoutines
 
     def __init__(self, connection: Connection, gateway: Gateway, login: LoggedIn) -> None:
         self.connection = connection

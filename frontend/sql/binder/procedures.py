@@ -13,6 +13,7 @@ from frontend.sql.binder.resolution import call_signature, find_function, visibl
 from frontend.sql.binder.statement import Query, StatementBinding
 from frontend.sql.parser import ast
 from frontend.sql.plan import logical
+from frontend.sql.plan.virtual_relations import NoSystemRelations
 from frontend.sql.plan.walk import SUBQUERIES, walk
 from frontend.types import oids
 from storage.catalog.catalog import Catalog
@@ -61,4 +62,4 @@ def procedure_columns(catalog: Catalog, bound: logical.BoundStatement) -> Sequen
     procedure, *arguments = next(item for item in walk(bound.plan) if isinstance(item, logical.RowConstructor)).fields
     assert isinstance(procedure, logical.Constant)
     proc, types = function_by_oid(catalog, procedure.value), tuple([each.type for each in arguments])
-    return output_columns(StatementBinding(catalog, (), None, plain_context(catalog)), proc, types)
+    return output_columns(StatementBinding(catalog, (), NoSystemRelations(), plain_context(catalog)), proc, types)

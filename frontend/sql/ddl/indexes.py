@@ -19,6 +19,7 @@ from frontend.errors import SqlError, unsupported
 from frontend.sql.binder.collations import CONFLICT
 from frontend.sql.binder.operations import make_operator
 from frontend.sql.binder.statement import StatementBinding
+from frontend.sql.binder.stored_expressions import STORED_PATH
 from frontend.sql.binder.types import Types
 from frontend.sql.ddl import expressions, index_jobs, inherited, names, partition_keys, table_rewrite, vector_indexes
 from frontend.sql.ddl.columns import resolve_collation
@@ -156,7 +157,7 @@ def check_features(method: IndexMethod, elements: Sequence[ast.IndexElement], in
 
 def check_exclusion(environment: DdlEnvironment, index: Index) -> None:
     """Raise 42883 or 42809 unless each operator of an exclusion constraint is commutative and fits the index."""
-    binding = StatementBinding(environment.draft.catalog, expressions.STORED_PATH, registry, environment.context)
+    binding = StatementBinding(environment.draft.catalog, STORED_PATH, registry, environment.context)
     for part, name in zip(index.key, index.operators, strict=False):
         value = logical.CaseValue(type=part.type)
         call = make_operator(binding, name, value, value, 0)

@@ -20,11 +20,10 @@ from frontend.sql.binder.coercion import to_boolean
 from frontend.sql.binder.expressions import bind
 from frontend.sql.binder.scopes import PlanSource, RowSource, Source, TableSource
 from frontend.sql.binder.statement import Query, ResolvedShorthand, StatementBinding
-from frontend.sql.binder.stored_expressions import row_namespace
+from frontend.sql.binder.stored_expressions import STORED_PATH, row_namespace
 from frontend.sql.ddl import names
 from frontend.sql.ddl.canonical import canonical_text, normalize_literals, pin_overloads, qualify_functions
 from frontend.sql.ddl.environment import as_generator
-from frontend.sql.ddl.expressions import STORED_PATH
 from frontend.sql.ddl.view_text import qualify_expression
 from frontend.sql.deparse.statements import deparse_expression
 from frontend.sql.deparse.stored_text import parsed_expression, walk

@@ -19,6 +19,7 @@ import msgspec
 from frontend.builtin.keywords import quote_identifier
 from frontend.errors import SqlError
 from frontend.sql.binder.statement import Query, StatementBinding
+from frontend.sql.binder.stored_expressions import STORED_PATH
 from frontend.sql.binder.write_targets import bind_own_target, new_row_ids
 from frontend.sql.compiler.foreign_keys import PendingCheck, parent_finder, prefetch_checks
 from frontend.sql.compiler.row_writer import RowWriter, value_text
@@ -52,7 +53,7 @@ _kind = itemgetter(2)
 
 def table_writer(environment: DdlEnvironment, table: Table) -> RowWriter:
     """Return a writer for rows of the table, as defined after this transaction's uncommitted DDL."""
-    binding = StatementBinding(environment.draft.catalog, expressions.STORED_PATH, registry, environment.context)
+    binding = StatementBinding(environment.draft.catalog, STORED_PATH, registry, environment.context)
     binding.view_depth = 1  # Stored names need no USAGE on their schemas.
     target = bind_own_target(binding, table, new_row_ids(Query(binding), table))
     check_functions(environment.context, binding.functions)

@@ -13,7 +13,7 @@ Sites are shared by all sessions with the same scope. Hot path: `Query.run`, `Co
 
 from __future__ import annotations
 
-from collections.abc import Callable, Hashable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
 import msgspec
@@ -157,13 +157,13 @@ class Site:
         self.variables = list(numbers)
         self._columns = [layout.columns[variable.number] for variable in numbers]
         self._records = [place for place, column in enumerate(self._columns) if column.type == oids.RECORD]
-        self.compiled: dict[Hashable, Any] = {}
+        self.compiled: dict[object, Any] = {}
 
-    def classes(self, values: Values) -> Hashable:
+    def classes(self, values: Values) -> object:
         """Return the classes of the records among `values`, which determine their fields."""
         return tuple([type(values[place]) for place in self._records]) if self._records else ()
 
-    def keep(self, key: Hashable, compiled: Any) -> None:
+    def keep(self, key: object, compiled: Any) -> None:
         """Add an entry to `compiled`, which is emptied when it is full."""
         if len(self.compiled) >= VARIANTS_MAX:
             self.compiled.clear()
@@ -278,7 +278,7 @@ class Conversion(Site):
         return function(session.context, *values, value)
 
     def _compile(
-        self, session: Session, key: Hashable, query: binder.Query, expression: logical.Expression
+        self, session: Session, key: object, query: binder.Query, expression: logical.Expression
     ) -> Callable[..., Any]:
         binding = query.binding
         if not is_simple(query, expression):

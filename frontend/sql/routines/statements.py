@@ -194,7 +194,9 @@ def first_row(result: Result) -> Record:
     """Return the row for INTO, whose fields are NULL if there is none. Raise 42601 if the statement has no result."""
     if result.record is None:
         raise SqlError("42601", "INTO used with a command that cannot return data")
-    return result.record(next(iter(result.rows), None) or (None,) * len(result.record.types))
+    for row in result.rows:
+        return result.record(row)
+    return result.record((None,) * len(result.record.types))
 
 
 def require_one_row(result: Result, is_strict: bool, is_dynamic: bool, detail: str | None) -> None:

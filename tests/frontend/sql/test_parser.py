@@ -208,7 +208,7 @@ def test_identifiers_are_truncated_to_63_bytes() -> None:
                 options=[ast.Option("format", "csv"), ast.Option("header")],
             ),
         ),
-        ("create function f() returns int as 'x;y' language sql", ast.UnsupportedStatement("CREATE FUNCTION")),
+        ("create language l handler h", ast.UnsupportedStatement("CREATE LANGUAGE")),
     ],
 )
 def test_commands(text: str, statement: ast.Statement) -> None:
