@@ -160,7 +160,7 @@ def _integrity_lines(integrity: Integrity) -> Iterator[str]:
         if group_count > NAMED_MAX:
             yield ": ".join([*group, f"{group_count - NAMED_MAX} more"])
     for name in integrity.skipped:
-        yield f"{name}: not checked, because the condition is not immutable"
+        yield f"{name}: not checked, because its value depends on a session"
     if count:
         yield 'See "Repairing violations" in docs/guides/troubleshoot.md.'
 

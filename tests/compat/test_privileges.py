@@ -51,7 +51,6 @@ EXEMPT_STATEMENTS: dict[type[ast.Statement], str] = {
     ast.Transaction: "the session's own",
     ast.Fetch: "DECLARE has asked",
     ast.CloseCursor: "the session's own",
-    ast.Call: "calls only sys.wait_for_job, which needs no privilege",
     ast.CreateDatabase: "in no block: tests/compat/test_databases.py",
     ast.DropDatabase: "in no block: tests/compat/test_databases.py",
     ast.IamGrant: "not in PostgreSQL: tests/deploy/node/test_iam.py compares it with setting a password",

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
+from frontend.access.privileges import not_owner
 from frontend.builtin.lookup import functions_named
 from frontend.errors import SqlError, unsupported
 from frontend.sql.binder.types import Types
@@ -69,7 +70,8 @@ def require_routine(environment: DdlEnvironment, kind: str, signature: ast.Funct
     routine = environment.draft.catalog.objects.get(find_function(environment, kind, signature).oid)
     if not isinstance(routine, Routine):
         raise unsupported(f"{command} for a built-in function")
-    names.require_owner(environment, routine)
+    if not environment.context.principal.owns(routine):
+        raise not_owner(routine.kind_name if command == "COMMENT" else "function", routine.name)
     return routine
 
 

@@ -165,7 +165,7 @@ class _SqlFunction:
         for query in self._queries:
             result = query.run(session, arguments)
         if self._result == oids.VOID:
-            return [""] * result.processed * (result.record is not None) if self._returns_set else ""
+            return [""] * result.processed * (result.record is not None) if self._returns_set else None
         rows, _, record = result
         if record is None:
             raise _mismatch(

@@ -16,6 +16,8 @@ SELECT id, v, bump(3) FROM t ORDER BY id;
 SELECT * FROM t WHERE v > 0 ORDER BY v;
 CREATE FUNCTION writes() RETURNS void STABLE LANGUAGE plpgsql AS $$ BEGIN DELETE FROM t; END $$;
 SELECT writes();
+CREATE FUNCTION nothing_back() RETURNS void LANGUAGE sql AS 'SELECT 1';
+SELECT nothing_back() IS NULL;
 BEGIN READ ONLY;
 SELECT total(1);
 SELECT bump(1);
