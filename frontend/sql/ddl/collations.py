@@ -140,7 +140,10 @@ def rename_collation(environment: DdlEnvironment, parts: Sequence[str], name: st
 
 def set_schema(environment: DdlEnvironment, parts: Sequence[str], name: str) -> str:
     """Execute ALTER COLLATION … SET SCHEMA."""
-    found, schema = _owned(environment, parts, "ALTER COLLATION"), names.find_schema(environment, name)
+    _require(environment, parts)  # The checks are in PostgreSQL's order.
+    schema = names.find_schema(environment, name)
+    environment.context.principal.require_schema(schema, "C")
+    found = _owned(environment, parts, "ALTER COLLATION")
     if is_temporary(schema.oid):
         raise SqlError("0A000", "cannot move objects into or out of temporary schemas")
     if schema.oid != found.schema:

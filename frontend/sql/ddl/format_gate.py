@@ -10,6 +10,7 @@ from collections.abc import Mapping
 
 from frontend.errors import SqlError
 from frontend.types import oids
+from frontend.types.collations import C_COLLATIONS
 from frontend.types.registry import is_known_type, type_by_oid
 from journal.raft.transport import RECORD_FORMAT
 from storage.catalog import type_oids
@@ -49,7 +50,7 @@ def is_new_format(item: CatalogObject) -> bool:
         case Database():
             return item.locale != C_LOCALE
         case Domain():
-            return _is_new_type(item.oid)
+            return _is_new_type(item.oid) or item.collation not in (0, *C_COLLATIONS)
         case Extension():
             return any(_is_new_type(each.oid) for each in item.types)
     return isinstance(item, SchemaMember)
