@@ -602,7 +602,7 @@ _WITHOUT_EFFECT: tuple[Definition, ...] = (
         "temp_buffers", "8MB", _integer,
         "Temporary tables are kept entirely in memory, limited by the node setting temporary_bytes_max.", unit="8kB",
     ),
-    Definition("check_function_bodies", "on", _boolean, "There are no user-defined functions."),
+    Definition("check_function_bodies", "on", _boolean, "Whether CREATE FUNCTION checks a quoted body."),
     Definition("default_table_access_method", "heap", _choice, "There is one access method.", values=("heap",)),
     Definition("default_tablespace", "", _choice, "There are no tablespaces.", values=("", "pg_default")),
     Definition("default_transaction_deferrable", "off", _boolean, "No transaction waits for a safe snapshot."),
@@ -828,6 +828,8 @@ class Settings:
             if not all(map(_SIMPLE_IDENTIFIER.fullmatch, name.split("."))):
                 detail = "Custom parameter names must be two or more simple identifiers separated by dots."
                 raise SqlError("42602", f'invalid configuration parameter name "{name}"', detail=detail)
+            if name.lower().startswith("plpgsql.extra_") and value.lower() not in ("", "none"):
+                raise SqlError("0A000", f'setting configuration parameter "{name}" is not supported')
             if name.lower().startswith("boreal."):
                 own = [each for each in definitions() if each.startswith("boreal.")]
                 [nearest] = difflib.get_close_matches(name.lower()[:64], own, n=1, cutoff=0)

@@ -13,11 +13,13 @@ import msgspec
 
 from frontend.builtin import catalog_rows as system_facts
 from frontend.builtin.extensions import VECTOR_METHODS
+from frontend.builtin.lookup import index_calls_routine
 from frontend.builtin.procs import proc_by_oid
 from frontend.errors import SqlError, unsupported
 from frontend.sql.binder.collations import CONFLICT
 from frontend.sql.binder.operations import make_operator
 from frontend.sql.binder.statement import StatementBinding
+from frontend.sql.binder.stored_expressions import STORED_PATH
 from frontend.sql.binder.types import Types
 from frontend.sql.ddl import expressions, index_jobs, inherited, names, partition_keys, table_rewrite, vector_indexes
 from frontend.sql.ddl.columns import resolve_collation
@@ -36,7 +38,7 @@ from frontend.types import oids
 from frontend.types.casts import is_binary_coercible
 from frontend.types.collations import collation_names, key_locale
 from storage.catalog.objects import Index, IndexMethod, IndexStructure, KeyPart, Locale, Table, is_temporary
-from storage.catalog.type_oids import form_of
+from storage.catalog.type_oids import LTREE, form_of
 from storage.encoding import keys
 
 if TYPE_CHECKING:
@@ -96,6 +98,7 @@ def create_index(environment: DdlEnvironment, node: ast.CreateIndex) -> Steps:
         options=checked_options(node.options, INDEX_OPTIONS[method]),
         method=method,
     )
+    is_job = is_job and not index_calls_routine(environment.draft.catalog, index)
     if is_job or (node.only and found.partitions):
         index = msgspec.structs.replace(index, valid=False)
     table = attach(environment, found, index)
@@ -113,6 +116,7 @@ def rebuild_index(environment: DdlEnvironment, oid: int, *, concurrently: bool) 
     """Rebuild an index from its table's rows. Raise 23505 if a unique index finds duplicates."""
     index = environment.draft.catalog.index(oid)
     table = environment.draft.catalog.table(index.table)
+    concurrently = concurrently and not index_calls_routine(environment.draft.catalog, index)
     # A failed build clears `immediate`; a deferrable constraint keeps its value.
     immediate = index.immediate or not index.valid
     index = msgspec.structs.replace(index, index_id=table.next_index_id, valid=not concurrently, immediate=immediate)
@@ -153,7 +157,7 @@ def check_features(method: IndexMethod, elements: Sequence[ast.IndexElement], in
 
 def check_exclusion(environment: DdlEnvironment, index: Index) -> None:
     """Raise 42883 or 42809 unless each operator of an exclusion constraint is commutative and fits the index."""
-    binding = StatementBinding(environment.draft.catalog, expressions.STORED_PATH, registry, environment.context)
+    binding = StatementBinding(environment.draft.catalog, STORED_PATH, registry, environment.context)
     for part, name in zip(index.key, index.operators, strict=False):
         value = logical.CaseValue(type=part.type)
         call = make_operator(binding, name, value, value, 0)
@@ -367,6 +371,10 @@ def key_part(environment: DdlEnvironment, table: Table, element: ast.IndexElemen
         raise SqlError("42P22", "could not determine which collation to use for index expression", hint=hint)
     extensions = environment.draft.catalog.extensions
     has_extended_class = f"btree_{method}" in extensions and needs_btree_class(type_oid, method)
+    if form_of(type_oid) == LTREE:
+        if method not in ("btree", "hash", "gist"):
+            raise SqlError("42704", f'data type ltree has no default operator class for access method "{method}"')
+        has_extended_class = method == "gist"
     if method in VECTOR_METHODS:
         operator_class = vector_indexes.checked_class(environment.draft.catalog, element, method, type_oid, typmod)
     else:

@@ -43,6 +43,7 @@ def load() -> None:
         "partitions",
         "policies",
         "publications",
+        "routines",
         "text_search",
         "triggers",
     ):

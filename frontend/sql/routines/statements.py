@@ -1,4 +1,4 @@
-"""The parts of PL/pgSQL statements that compiled bodies call instead of containing: RAISE, EXECUTE, cursors and loops."""
+"""The parts of PL/pgSQL statements that compiled bodies call: RAISE, EXECUTE, cursors and loops."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ from frontend.builtin.keywords import quote_literal
 from frontend.errors import SqlError
 from frontend.settings.settings import parse_boolean
 from frontend.sql.binder.types import Types
+from frontend.sql.executor.array_assignment import assign_element
 from frontend.sql.functions.text_output import output_text
 from frontend.sql.parser import ast
 from frontend.sql.parser.ast import plpgsql as tree
@@ -101,6 +102,27 @@ def slices_of(context: Context, array: Record, dimensions: int, target: int) -> 
     return parts, types.base(type_oid)[0]
 
 
+def _references_of_a_local() -> int:
+    array: list[Any] = []
+    return sys.getrefcount(array)
+
+
+_UNSHARED = _references_of_a_local()
+
+
+def with_element(references: int, array: Any, number: int | None, value: Any) -> Any:
+    """Return the array with one element replaced or added. It is copied unless nothing else refers to it.
+
+    Args:
+        references: `sys.getrefcount` of the variable that holds the array.
+    """
+    if references != _UNSHARED or not array or type(array[0]) is list or not 0 < (number or 0) <= len(array) + 1:
+        return assign_element(array, (number,), value)
+    assert number is not None
+    array[number - 1 : number] = (value,)
+    return array
+
+
 # ── errors and notices ──────────────────────────────────────────────────────────────────────────────────────────────
 
 
@@ -172,7 +194,9 @@ def first_row(result: Result) -> Record:
     """Return the row for INTO, whose fields are NULL if there is none. Raise 42601 if the statement has no result."""
     if result.record is None:
         raise SqlError("42601", "INTO used with a command that cannot return data")
-    return result.record(next(iter(result.rows), None) or (None,) * len(result.record.types))
+    for row in result.rows:
+        return result.record(row)
+    return result.record((None,) * len(result.record.types))
 
 
 def require_one_row(result: Result, is_strict: bool, is_dynamic: bool, detail: str | None) -> None:

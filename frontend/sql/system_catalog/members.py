@@ -18,7 +18,8 @@ def is_visible(catalog: Catalog, item: SchemaMember, search_path: Sequence[str])
             if any(proc.argument_types == item.signature for proc in procs_by_name(item.name)):
                 return False
         elif (schema := catalog.schema(name)) is not None and not is_temporary(schema.oid):
-            if any(other.signature == item.signature for other in catalog.members(type(item), schema.oid, item.name)):
+            signatures = [other.signature for other in catalog.members(type(item), schema.oid, item.name)]
+            if item.signature in signatures:
                 return schema.oid == item.schema
     return False
 
