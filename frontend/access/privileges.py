@@ -448,6 +448,11 @@ def denied(kind: str, name: str) -> SqlError:
     return SqlError("42501", f"permission denied for {kind} {name}")
 
 
+def restricted(action: str) -> SqlError:
+    """Return the 42501 error for an action, such as "execute PREPARE", that `Context.is_restricted` forbids."""
+    return SqlError("42501", f"cannot {action} within security-restricted operation")
+
+
 def not_owner(kind: str, name: str) -> SqlError:
     """Return the 42501 error for an operation that only the object's owner may perform."""
     return SqlError("42501", f"must be owner of {kind} {name}")

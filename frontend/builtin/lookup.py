@@ -6,17 +6,20 @@ OID, because they belong to one version of one catalog.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Sequence
 
 from frontend.builtin.installed_extensions import schema_of
 from frontend.builtin.keywords import quote_identifier
 from frontend.builtin.procs import Proc, builtin_element, proc_by_oid, procs_by_name
 from storage.catalog.catalog import Catalog
-from storage.catalog.objects import FIRST_USER_OID, Index, Routine, is_temporary
+from storage.catalog.objects import FIRST_USER_OID, Domain, Index, Routine, is_temporary
 from storage.catalog.type_oids import element_of
 
 _VARIADIC_ELEMENTS = {2276: 2276, 2277: 2283, 5078: 5077}
 """The element types of the pseudo-types that can be VARIADIC: "any", anyarray and anycompatiblearray."""
+
+_CAST_TO_USER_TYPE = re.compile(r'::(?:[\w$]+|(?:"[^"]*")+)\.')
 
 
 def is_routine(oid: int) -> bool:
@@ -107,6 +110,11 @@ def index_calls_routine(catalog: Catalog, index: Index) -> bool:
 
 def may_call_routine(catalog: Catalog, text: str | None) -> bool:
     """Return False if stored SQL text certainly calls no user-defined routine. This does not parse the text."""
-    return text is not None and any(
-        f".{quote_identifier(routine.name)}(" in text for routine in catalog.all_members(Routine)
-    )
+    routines = catalog.all_members(Routine)
+    if text is None or not routines:
+        return False
+    texts = [text]
+    if _CAST_TO_USER_TYPE.search(text):  # The type may be, or contain, a domain.
+        domains = [item for item in catalog.objects.values() if isinstance(item, Domain)]
+        texts += [check.expression or "" for domain in domains for check in domain.constraints]
+    return any(f".{quote_identifier(routine.name)}(" in each for routine in routines for each in texts)

@@ -8,7 +8,8 @@ implements the interface; tests use a small fake. A function that needs no conte
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Protocol, cast
+from contextlib import closing
+from typing import TYPE_CHECKING, Protocol, TypeVar, cast
 
 from frontend.access.privileges import Principal
 from frontend.errors import SqlError
@@ -16,13 +17,16 @@ from storage.catalog.objects import BOOTSTRAP_ROLE_OID
 
 if TYPE_CHECKING:
     import random
-    from collections.abc import Sequence
+    from collections.abc import Generator, Sequence
     from contextlib import AbstractContextManager
 
     from frontend.evaluation.routines import Routines
     from frontend.evaluation.system_information import SystemInformation
     from frontend.evaluation.trigger_data import TriggerData
     from storage.catalog.catalog import Catalog
+
+Step = TypeVar("Step")
+Result = TypeVar("Result")
 
 
 class Context(Protocol):
@@ -75,11 +79,25 @@ class Context(Protocol):
         or at an older snapshot.
         """
 
-    def acting_as(self, role: int, schema: str = "") -> AbstractContextManager[None]:
+    def acting_as(self, role: int, schema: str = "", *, restricted: bool = False) -> AbstractContextManager[None]:
         """Return a context manager that switches to `role` and searches `schema` before all other schemas.
 
         Objects that a statement creates inside the context belong to `role`, and SET ROLE is refused.
+
+        Args:
+            restricted: Also set `is_restricted`.
         """
+
+    @property
+    def is_restricted(self) -> bool:
+        """Check whether a maintenance command is running the code of a relation's owner.
+
+        In such a *security-restricted operation*, that code may leave nothing in the session that would later run with
+        the caller's privileges, such as a temporary table, a prepared statement or a deferred trigger.
+        """
+
+    def settings_undone(self) -> AbstractContextManager[None]:
+        """Return a context manager that, if its block succeeds, undoes the settings that were changed in it."""
 
     @property
     def is_read_only_session(self) -> bool:
@@ -212,6 +230,20 @@ def plain_context(catalog: Catalog) -> Context:
     It provides fixed settings and name lookup in `catalog`. Accessing anything else raises 0A000.
     """
     return cast("Context", _PlainContext(catalog))
+
+
+def steps_as(
+    context: Context, role: int, steps: Generator[Step, None, Result], *, restricted: bool = False
+) -> Generator[Step, None, Result]:
+    """Run a generator as `role`. The role is not held across yields, where an interruption may abandon a generator."""
+    with closing(steps):
+        while True:
+            with context.acting_as(role, restricted=restricted):
+                try:
+                    step = next(steps)
+                except StopIteration as end:
+                    return cast("Result", end.value)
+            yield step
 
 
 def is_plain(context: Context) -> bool:

@@ -19,7 +19,7 @@ class Superuser:
     """The authorization part of a context, for a role that has all privileges."""
 
     catalog: Catalog
-    is_read_only_session = is_rollback_only = reads_history = False
+    is_read_only_session = is_rollback_only = reads_history = is_restricted = False
     role_oid = session_role_oid = BOOTSTRAP_ROLE_OID
 
     @property
@@ -32,10 +32,16 @@ class Superuser:
         return Principal(authority, self.role_oid)
 
     @contextmanager
-    def acting_as(self, role: int, schema: str) -> Iterator[None]:
+    def acting_as(self, role: int, schema: str = "", *, restricted: bool = False) -> Iterator[None]:
         before, self.role_oid = self.role_oid, role
+        try:
+            yield
+        finally:
+            self.role_oid = before
+
+    @contextmanager
+    def settings_undone(self) -> Iterator[None]:
         yield
-        self.role_oid = before
 
 
 class FakeContext(Superuser):

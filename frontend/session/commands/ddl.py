@@ -189,6 +189,9 @@ _HANDLERS: dict[type[ast.Statement], Callable[[DdlEnvironment, Any], Steps]] = {
     ast.Truncate: truncate.truncate,
 }
 
+_RUN_QUERIES = (ast.CreateTable, ast.CreateMaterializedView, ast.RefreshMaterializedView, ast.Truncate)
+"""The statements whose functions and triggers may run DDL on other tables."""
+
 DDL_STATEMENTS: tuple[type[ast.Statement], ...] = tuple(_HANDLERS)
 """The statement types that `execute_ddl` accepts. The session handles all others itself."""
 
@@ -248,6 +251,10 @@ def execute_ddl(
 ) -> Generator[Signal, None, str]:
     """Run a DDL statement in a session and return its command tag."""
     _require_alone(client, statement)
+    block = client.block
+    if block.refuses_ddl:  # The enclosing statement would write the catalog records that it has read before.
+        raise unsupported("DDL in a function that an index, a constraint or ALTER TABLE calls")
+    block.refuses_ddl = not isinstance(statement, _RUN_QUERIES)
     steps = (_run_strictly if client.gateway.profile.is_strict else run_statement)(environment, statement)
     try:
         while True:
@@ -256,6 +263,9 @@ def execute_ddl(
     except StopIteration as end:
         tag: str = end.value
         return tag
+    finally:
+        block.refuses_ddl = False
+        steps.close()
 
 
 SUSPENDABLE.add(execute_ddl)  # until COMMIT, it changes only the session's own catalog draft

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from frontend.access.privileges import Principal, denied, object_kind
+from frontend.access.privileges import Principal, denied, object_kind, restricted
 from frontend.errors import SqlError, unsupported
 from frontend.gateway.plan_cache import NO_ARGUMENTS, PLANNABLE, Arguments, PlannedStatement
 from frontend.offload.tasks import TICK, Signal
@@ -91,6 +91,11 @@ def run(client: Client, node: ast.Statement, text: str, arguments: Arguments = N
     if client.context.is_read_only_session and type(node) not in READING and not _is_tried(client, node):
         name = node.name if isinstance(node, ast.UnsupportedStatement) else command_name(node)
         raise read_only.refused(f"execute {name}")
+    if client.context.is_restricted:
+        if isinstance(node, ast.Prepare | ast.Deallocate | ast.Listen | ast.Unlisten):
+            raise restricted(f"execute {command_name(node)}")
+        if isinstance(node, ast.DeclareCursor) and node.hold:
+            raise restricted("create a cursor WITH HOLD")
     if client.gateway.profile.is_strict:
         check_syntax(node)
     if isinstance(node, ast.Fetch | ast.Notify | ast.Prepare):  # other statements that do work wait in `Runner.execute`

@@ -35,6 +35,7 @@ from frontend.session.state.transaction_block import INTERNAL_SAVEPOINT
 from frontend.sql.executor.spilling import count_of, spill_rows
 from frontend.sql.executor.state import ExecutionState
 from frontend.sql.parser import ast
+from frontend.sql.plan.required_privileges import may_act_as_definer
 from frontend.sql.routines.results import ALL, Result
 from frontend.sql.routines.stack import add_stack
 from frontend.transaction.locks import LockConflict, MustRetry, WritesTooMuch
@@ -244,8 +245,7 @@ class SessionRoutines:
         stack.callback(setattr, self, "_may_commit", self._may_commit)
         self._may_commit = False
         if routine.is_security_definer:
-            principal = context.principal
-            if context.reads_history and not (principal.reads_all_history or principal.owns(routine)):
+            if not may_act_as_definer(context.principal, routine, context.catalog, context.reads_history):
                 raise SqlError("42501", f"permission denied for function {routine.name} at a past snapshot")
             stack.enter_context(context.acting_as(routine.owner))
         stack.enter_context(context.overridden(routine.settings))

@@ -74,7 +74,7 @@ class SessionContext:
         "_bytea_output", "_date_style", "_extra_float_digits", "_first_schema", "_interval_style", "_path", "_path_key",
         "_principal", "_scope", "_scope_key", "_settings_version", "_zone", "block", "connection", "gateway",
         "login_role_oid", "notices", "random", "role_oid", "sequences", "session_role_oid", "settings", "statement_us",
-        "system", "transaction_us", "is_read_only_session", "firing", "routines", "_acting_role",
+        "system", "transaction_us", "is_read_only_session", "firing", "routines", "_acting_role", "is_restricted",
     )  # fmt: skip
 
     system: SystemInformation
@@ -96,7 +96,7 @@ class SessionContext:
         self.block = block
         self.sequences = sequences
         self.login_role_oid = self.session_role_oid = self.role_oid = role
-        self.is_read_only_session = False
+        self.is_read_only_session = self.is_restricted = False
         self.random = random.Random()
         self.statement_us = 0
         self.transaction_us = 0
@@ -201,13 +201,20 @@ class SessionContext:
         return found
 
     @contextmanager
-    def acting_as(self, role: int, schema: str = "") -> Iterator[None]:
-        before = self.role_oid, self._acting_role, self._first_schema
+    def acting_as(self, role: int, schema: str = "", *, restricted: bool = False) -> Iterator[None]:
+        before = self.role_oid, self._acting_role, self._first_schema, self.is_restricted
         self.role_oid, self._acting_role, self._first_schema = role, role, schema
+        self.is_restricted |= restricted
         try:
             yield
         finally:
-            self.role_oid, self._acting_role, self._first_schema = before
+            self.role_oid, self._acting_role, self._first_schema, self.is_restricted = before
+
+    @contextmanager
+    def settings_undone(self) -> Iterator[None]:
+        mark = self.settings.mark()
+        yield
+        self.settings.rollback_to(mark)
 
     @property
     def database_name(self) -> str:
@@ -423,7 +430,8 @@ class SessionContext:
         elif lowered == "default_text_search_config" and value is not None:
             value = configuration_setting(self, value)
         if self._acting_role and lowered in IDENTITY:
-            raise SqlError("42501", f'cannot set parameter "{lowered}" within security-definer function')
+            place = "security-restricted operation" if self.is_restricted else "security-definer function"
+            raise SqlError("42501", f'cannot set parameter "{lowered}" within {place}')
         if lowered == "role":
             return identity.set_role(self, value, local=is_local)
         if lowered == "session_authorization":

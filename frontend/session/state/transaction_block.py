@@ -159,6 +159,7 @@ class TransactionBlock:
         implicit_several: The transaction consists of several statements of one Query message, without BEGIN.
         compounds: The running compound statements, such as DO, from the outermost to the innermost.
         is_nested: A routine is running a utility statement as part of the statement that has called it.
+        refuses_ddl: A DDL statement is running that cannot have others nested in it.
         is_alone: The transaction ends with the current statement, whatever that statement does.
         restorers: Callbacks, by name, that undo the current statement's changes to session state before a retry. Code
             that changes such state first adds a callback, unless one with that name exists.
@@ -187,7 +188,7 @@ class TransactionBlock:
         "is_committing", "is_historical", "is_used", "may_retry", "meter", "newest", "oldest_cursor",
         "participants", "read_committed", "read_only", "requester", "restorers", "savepoints", "serializable",
         "snapshot_catalog", "status", "temporary", "transaction", "is_reader_waiting", "is_rollback_only",
-        "is_nested",
+        "is_nested", "refuses_ddl",
     )  # fmt: skip
 
     context: TransactionContext
@@ -221,7 +222,7 @@ class TransactionBlock:
         self.default_modes = (False, False, False)
         self.may_retry = False
         self.has_participants = False
-        self.is_alone = self.is_rollback_only = self.is_reader_waiting = self.is_nested = False
+        self.is_alone = self.is_rollback_only = self.is_reader_waiting = self.is_nested = self.refuses_ddl = False
         self._draft_before: DraftMark | None = None
         self._deferred_before = 0
         self._participants_before: tuple[int, ...] | None = None

@@ -23,7 +23,9 @@ from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
 from msgspec.structs import replace
 
+from frontend.access.privileges import restricted
 from frontend.errors import SqlError
+from frontend.evaluation.context import steps_as
 from frontend.evaluation.safepoints import STATEMENT_METHODS
 from frontend.sql.compiler.partition_bounds import bounds_of
 from frontend.sql.compiler.triggers import NO_ACTION, Event, EventQueue, Firing, Triggers
@@ -215,6 +217,8 @@ def finish_statement(state: ExecutionState, queue: list[Work]) -> Yields:
         if isinstance(work, Event):
             constraint = work.constraint
             if constraint and constraint.deferrable and is_deferred(constraint, state.constraints_deferred):
+                if context.is_restricted:
+                    raise restricted("fire deferred trigger")
                 state.deferred.append(work)
             else:
                 work.fire(state)
@@ -944,7 +948,8 @@ def _act(
         columns = constraint.on_delete_columns
     written = None if action == "c" and new_parent is None else columns
     describe = partial(action_context, context.catalog, table, constraint, action, written)
-    try:
+
+    def act() -> Yields:
         with _ActionTriggers(state, queue, child, written, describe) as triggers:
             if written is None:
                 yield from _delete_children(state, queue, child, found, triggers)
@@ -952,6 +957,9 @@ def _act(
                 yield from _update_children(
                     state, queue, child, found, triggers, constraint, columns, action, new_parent
                 )
+
+    try:  # As in PostgreSQL, the functions in the child's checks, indexes and BEFORE triggers run as its owner.
+        yield from steps_as(context, table.owner, act()) if isinstance(queue, EventQueue) else act()
     except SqlError as error:
         if error.context is None:
             error.context = describe()
@@ -960,8 +968,6 @@ def _act(
 
 class _ActionTriggers:
     """A context manager that fires a child table's triggers for one action. It does nothing if there are none.
-
-    As in PostgreSQL, BEFORE triggers run as the table's owner.
 
     Attributes:
         changed: The attributes that an update may change.
@@ -976,7 +982,7 @@ class _ActionTriggers:
         describe: Callable[[], str],
     ) -> None:
         self._describe = describe
-        self._state, self._queue, self._owner = state, queue, child.table.owner
+        self._state, self._queue = state, queue
         self.changed = frozenset(columns or ())
         self._triggers = (
             child.triggers(None if columns is None else self.changed) if child.target.has_triggers else None
@@ -1020,8 +1026,7 @@ class _ActionTriggers:
         context = self._state.context
         context.firing.append(None)
         try:
-            with context.acting_as(self._owner):
-                return call(*arguments)
+            return call(*arguments)
         finally:
             context.firing.pop()
 

@@ -36,6 +36,7 @@ from frontend.transaction.transaction import Transaction
 from frontend.types import oids
 from storage.catalog.catalog import Catalog
 from storage.catalog.objects import Column, Constraint, Index, Table
+from storage.catalog.partitions import ancestors
 from storage.encoding import keys
 from storage.encoding.rows import table_decoder
 from storage.view import StorageView
@@ -213,7 +214,10 @@ class _TableCheck:
         for column in self._table.columns:
             if not column.dropped:
                 yield from self._domain_checks(column)
-        if self._table.parent:
+        above = [each.partition_key for each in ancestors(self._catalog, self._table)]
+        if any(may_call_routine(self._catalog, part.expression) for key in above if key for part in key.parts):
+            self._skip("partition bound")
+        elif above:
             yield "", self._bound_check()
 
     def _exclusion_check(self, constraint: Constraint) -> RowCheck:

@@ -20,7 +20,7 @@ from frontend.sql.compiler.row_writer import value_text
 from frontend.sql.ddl import expressions, names
 from frontend.sql.ddl.default_privileges import initial_acl
 from frontend.sql.ddl.options import TABLE_OPTIONS, checked_options
-from frontend.sql.ddl.table_rewrite import RowSink, while_rewriting
+from frontend.sql.ddl.table_rewrite import RowSink, as_owner, while_rewriting
 from frontend.sql.ddl.tables import query_columns
 from frontend.sql.deparse.stored_text import parse_view
 from storage.catalog.objects import MaterializedView, Table, is_temporary
@@ -66,7 +66,7 @@ def create_materialized_view(environment: DdlEnvironment, node: ast.CreateMateri
     draft.rely_on(schema.oid, *query.relations)
     if not node.with_data:
         return "CREATE MATERIALIZED VIEW"
-    count = yield from _fill(environment, view)
+    count = yield from as_owner(environment, view, _fill(environment, view))
     return f"SELECT {count}"
 
 
@@ -78,6 +78,7 @@ def refresh_materialized_view(environment: DdlEnvironment, node: ast.RefreshMate
     names.require_owner(environment, found)
     if not isinstance(found, MaterializedView):
         raise SqlError("0A000", f'"{found.name}" is not a materialized view')
+    names.require_unused(environment, found, "REFRESH MATERIALIZED VIEW")
     if node.concurrently:
         _check_concurrently(environment, found, with_data=node.with_data)
     draft = environment.draft
@@ -86,7 +87,7 @@ def refresh_materialized_view(environment: DdlEnvironment, node: ast.RefreshMate
     )
     draft.put(fresh)
     if node.with_data:
-        yield from _fill(environment, fresh, concurrently=node.concurrently)
+        yield from as_owner(environment, fresh, _fill(environment, fresh, concurrently=node.concurrently))
     return "REFRESH MATERIALIZED VIEW"
 
 
@@ -110,9 +111,8 @@ def _fill(
     environment: DdlEnvironment, view: MaterializedView, *, concurrently: bool = False
 ) -> Generator[Batch, None, int]:
     """Run the view's query, store the resulting rows, and return their number."""
-    with environment.context.acting_as(view.owner, ""):
-        run = environment.run_query(parse_view(view.query), stored=True)
-        sink = RowSink(environment, view)
+    run = environment.run_query(parse_view(view.query), stored=True)
+    with RowSink(environment, view) as sink:
         for batch in run.batches:
             for row in batch:
                 try:

@@ -9,6 +9,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from frontend.access.memberships import can_set_role
+from frontend.access.privileges import restricted
 from frontend.builtin.keywords import quote_identifier
 from frontend.errors import SqlError, unsupported
 from frontend.settings.settings import split_identifiers
@@ -94,6 +95,8 @@ def creation_schema(
     if _is_for_temporary(environment, name, persistence):
         if persistence == "unlogged":
             raise SqlError("42P16", "only temporary relations may be created in temporary schemas")
+        if environment.context.is_restricted:
+            raise restricted("create temporary table")
         return temporary_schema(environment)
     if name.schema is not None:
         if name.schema in registry.SYSTEM_SCHEMAS:
@@ -225,12 +228,17 @@ def require_table(environment: DdlEnvironment, name: ast.RelationName) -> Table:
     return found
 
 
-def require_no_pending(environment: DdlEnvironment, table: Table, command: str) -> None:
-    """Raise 55006 if an enclosing statement uses the table, or if it has pending checks, which DDL would lose."""
+def require_unused(environment: DdlEnvironment, table: Table, command: str) -> None:
+    """Raise 55006 if an enclosing statement uses the table, which it would go on doing by the old definition."""
     if any(table.oid in tables for tables in environment.transaction.tables_in_use):
         raise SqlError(
             "55006", f'cannot {command} "{table.name}" because it is being used by active queries in this session'
         )
+
+
+def require_no_pending(environment: DdlEnvironment, table: Table, command: str) -> None:
+    """Raise 55006 if an enclosing statement uses the table, or if it has pending checks, which DDL would lose."""
+    require_unused(environment, table, command)
     if environment.has_deferred_checks(table.oid):
         raise SqlError("55006", f'cannot {command} "{table.name}" because it has pending trigger events')
 

@@ -106,7 +106,7 @@ def replace_key(environment: DdlEnvironment, oid: int, key: PartitionKey) -> Wor
         table = replace(table, partitions=partition_keys.with_partition(table, partition))
     environment.draft.put(table)
     for partition in table.partitions:
-        yield from _validate(environment, partition.table, _VIOLATED)
+        yield from table_rewrite.as_owner(environment, table, _validate(environment, partition.table, _VIOLATED))
 
 
 def _validate(environment: DdlEnvironment, oid: int, message: str) -> Work:

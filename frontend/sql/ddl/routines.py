@@ -15,7 +15,7 @@ from frontend.access.acl import owned_by
 from frontend.access.privileges import Principal
 from frontend.builtin.lookup import variadic_element
 from frontend.errors import SqlError, unsupported
-from frontend.settings.settings import IDENTITY, definitions, parse_boolean
+from frontend.settings.settings import IDENTITY, READ_ONLY_SESSION, TOKENS_VALID_FROM, definitions, parse_boolean
 from frontend.sql.binder.types import POLYMORPHIC, Types
 from frontend.sql.ddl import expressions, names, routine_calls
 from frontend.sql.ddl.columns import require_usage
@@ -132,7 +132,7 @@ def _with_clauses(
             settings.clear()
             continue
         lowered = clause.name.lower()
-        if lowered in IDENTITY or lowered.startswith("transaction_"):
+        if lowered in (*IDENTITY, READ_ONLY_SESSION, TOKENS_VALID_FROM) or lowered.startswith("transaction_"):
             raise unsupported(f"SET {lowered} in the definition of a routine")
         text = written_value(clause) if isinstance(clause, ast.Set) else None
         text = context.get_setting(lowered) if isinstance(clause, ast.SetFromCurrent) else text

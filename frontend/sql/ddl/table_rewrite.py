@@ -10,14 +10,14 @@ depends on its version and fails with OC001.
 from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterator, Sequence
-from contextlib import AbstractContextManager, nullcontext
 from operator import itemgetter
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, TypeVar
 
 import msgspec
 
 from frontend.builtin.keywords import quote_identifier
 from frontend.errors import SqlError
+from frontend.evaluation.context import steps_as
 from frontend.sql.binder.statement import Query, StatementBinding
 from frontend.sql.binder.stored_expressions import STORED_PATH
 from frontend.sql.binder.write_targets import bind_own_target, new_row_ids
@@ -31,7 +31,7 @@ from frontend.sql.system_catalog import registry
 from frontend.transaction.transaction import ENTRY_PUT, MOVED
 from frontend.transaction.write_only_buffer import make_readable
 from frontend.types.registry import type_by_oid
-from storage.catalog.objects import Column, Constraint, Index, Routine, Table, is_temporary
+from storage.catalog.objects import Column, Constraint, Index, MaterializedView, Routine, Table, is_temporary
 from storage.encoding import keys
 from storage.encoding.rows import table_decoder
 from storage.optimizations import ENABLED
@@ -47,6 +47,7 @@ PRESENT_MAX = 100_000
 """Maximum number of referenced keys that foreign key validation caches as present."""
 
 Row = list[Any]
+Result = TypeVar("Result")
 
 _kind = itemgetter(2)
 
@@ -70,7 +71,17 @@ class RowSink:
     def __init__(self, environment: DdlEnvironment, table: Table) -> None:
         self._environment = environment
         self._writer = table_writer(environment, table)
+        self._tables = frozenset([table.oid])
         self.count = 0
+
+    def __enter__(self) -> RowSink:
+        """Keep the functions that compute the rows from changing the table's definition."""
+        self._transaction = self._environment.transaction
+        self._transaction.tables_in_use += (self._tables,)
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._transaction.stop_using(self._tables)
 
     def insert(self, row: Row) -> None:
         """Insert one row, given as a list of values in attribute order."""
@@ -86,6 +97,7 @@ class RowSink:
 def _stored_rows(environment: DdlEnvironment, table: Table) -> Iterator[list[tuple[bytes, bytes]]]:
     """Yield all rows of the table in chunks of (key, encoded row). Concurrent writes conflict at COMMIT."""
     transaction = environment.transaction
+    names.require_unused(environment, table, "rebuild or validate")
     assert not transaction.write_only, "a write-only statement tried to read its own writes"
     low = keys.prefix(table.storage, 0)
     high = keys.successor(low)
@@ -115,14 +127,18 @@ def build_index(environment: DdlEnvironment, table: Table, index: Index) -> Work
     Raises:
         SqlError: 23505 for duplicate keys in a unique index, 23502 for a NULL in a primary key.
     """
-    with _as_owner(environment, table):
-        yield from _build_index(environment, table, index)
+    return as_owner(environment, table, _build_index(environment, table, index))
 
 
-def _as_owner(environment: DdlEnvironment, table: Table) -> AbstractContextManager[None]:
-    """Run the functions of a table's indexes as its owner, so that they do not get a maintainer's privileges."""
+def as_owner(
+    environment: DdlEnvironment, table: Table, work: Generator[Batch, None, Result]
+) -> Generator[Batch, None, Result]:
+    """Run work on a table as its owner, so that the owner's functions do not get a maintainer's privileges."""
     context = environment.context
-    return context.acting_as(table.owner) if context.catalog.has_members(Routine) else nullcontext()
+    if not (isinstance(table, MaterializedView) or context.catalog.has_members(Routine)):
+        return (yield from work)
+    with context.settings_undone():
+        return (yield from steps_as(context, table.owner, work, restricted=True))
 
 
 def _build_index(environment: DdlEnvironment, table: Table, index: Index) -> Work:
@@ -291,8 +307,7 @@ def cluster_on_primary_key(environment: DdlEnvironment, table: Table) -> Work:
     """Rewrite a table whose primary key is a separate index, so that its rows are stored under that key."""
     records = under_primary_key(environment, in_new_storage(environment, table, only_moves=True))
     environment.draft.put(*records)
-    with _as_owner(environment, table):
-        yield from rewrite_rows(environment, table, records[0])
+    yield from rewrite_rows(environment, table, records[0])
 
 
 def _complete_indexes(environment: DdlEnvironment, table: Table, only_kept: bool) -> None:
@@ -311,9 +326,23 @@ def _complete_indexes(environment: DdlEnvironment, table: Table, only_kept: bool
 def rewrite_rows(
     environment: DdlEnvironment, before: Table, after: Table, transform: Callable[[Row], Row] | None = None
 ) -> Work:
-    """Copy every row of `before` into `after`, which has a new storage id, and write all index entries."""
+    """Copy every row of `before` into `after`, which has a new storage id, and write all index entries.
+
+    `transform` is part of the statement, and runs as the current role. Everything else runs as the table's owner.
+    """
+    writer, role = table_writer(environment, after), environment.context.role_oid
+    return as_owner(environment, after, _rewrite_rows(environment, before, after, writer, transform, role))
+
+
+def _rewrite_rows(
+    environment: DdlEnvironment,
+    before: Table,
+    after: Table,
+    writer: RowWriter,
+    transform: Callable[[Row], Row] | None,
+    role: int,
+) -> Work:
     transaction, context = environment.transaction, environment.context
-    writer = table_writer(environment, after)
     if transform is None:
         # If two rows collide in a secondary unique index, one of them is read again. Such rows can exist if that index
         # was never completed.
@@ -331,7 +360,8 @@ def rewrite_rows(
         column.number - 1 for column in after.columns if column.not_null and not column.dropped and not column.generated
     ]
     for chunk in table_rows(environment, before):
-        rows = [transform(row) for _, row in chunk]
+        with context.acting_as(role):
+            rows = [transform(row) for _, row in chunk]
         for row in rows:
             row.extend([None] * (width - len(row)))
         null = _first_null(rows, places)

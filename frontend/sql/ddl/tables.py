@@ -380,8 +380,8 @@ def _create_table_as(environment: DdlEnvironment, table: Table, node: ast.Create
     environment.draft.put(table)
     if not node.with_data:
         return "CREATE TABLE AS"
-    sink = RowSink(environment, table)
-    for batch in run.batches:
-        sink.insert_many(list(batch))
-        yield []
+    with RowSink(environment, table) as sink:
+        for batch in run.batches:
+            sink.insert_many(list(batch))
+            yield []
     return f"SELECT {sink.count}"

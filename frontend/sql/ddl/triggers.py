@@ -30,7 +30,7 @@ from frontend.sql.plan.walk import walk as walk_bound
 from frontend.sql.system_catalog import registry
 from frontend.types import oids
 from storage.catalog.objects import FIRST_USER_OID, Constraint, MaterializedView, Relation, Table, Trigger, View
-from storage.catalog.partitions import column_numbers, partitions_of, references_to
+from storage.catalog.partitions import column_numbers, partitions_of, references_to, subtree
 
 if TYPE_CHECKING:
     from frontend.sql.ddl.environment import DdlEnvironment
@@ -49,6 +49,9 @@ def create_trigger(environment: DdlEnvironment, node: ast.CreateTrigger) -> str:
     principal.require_relation(relation, "t")
     if isinstance(referenced, Table | View):
         principal.require_relation(referenced, "t")
+    if node.per_row and isinstance(relation, Table):  # Each partition gets a copy.
+        for partition in subtree(draft.catalog, relation):
+            principal.require_relation(partition, "t")
     _check_form(node)
     tables = _transition_tables(node, relation)
     condition, condition_columns = _condition(environment, node, relation)

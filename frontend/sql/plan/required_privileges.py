@@ -16,6 +16,7 @@ even when nested in a view without that option.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Set
+from operator import attrgetter
 from typing import TYPE_CHECKING, NamedTuple
 
 from frontend.access.acl import HISTORY
@@ -34,8 +35,9 @@ from frontend.builtin.procs import proc_by_oid
 from frontend.errors import SqlError
 from frontend.evaluation.context import Context, is_plain
 from frontend.settings import read_only
+from frontend.types import oids
 from storage.catalog.catalog import Catalog
-from storage.catalog.objects import READ_ALL_DATA_ROLE_OID, CatalogObject, Sequence, Table, View
+from storage.catalog.objects import READ_ALL_DATA_ROLE_OID, CatalogObject, Routine, Sequence, Table, View
 
 if TYPE_CHECKING:
     from frontend.sql.plan.virtual_relations import VirtualRelation
@@ -216,6 +218,26 @@ def history_denial(
         if any(name.startswith("pg_get_") or name.endswith("_description") for name in names):
             return history_denied("schema", "pg_catalog")
     return None
+
+
+def may_act_as_definer(principal: Principal, then: Routine, catalog: Catalog, is_historical: bool) -> bool:
+    """Check whether a role that has EXECUTE now may run a SECURITY DEFINER routine as it is defined in `catalog`.
+
+    As with views, the privilege must not reach a definition that was replaced before the grant.
+    """
+    if (catalog is principal.catalog and not is_historical) or principal.owns(then):
+        return True
+    now = principal.catalog.objects.get(then.oid)
+    is_current = isinstance(now, Routine) and _definition(now) == _definition(then)
+    if is_historical:
+        return is_current and principal.reads_all_history
+    if is_current or then.type == oids.TRIGGER:  # A trigger function needs no EXECUTE when it fires.
+        return True
+    earlier = earlier_principal(principal, catalog)
+    return earlier is not None and earlier.may_execute(then.oid)
+
+
+_definition = attrgetter("body", "owner", "is_security_definer", "settings")
 
 
 def _may_read_past(principal: Principal, one: RequiredPrivileges, snapshot: Snapshot) -> bool:

@@ -11,6 +11,7 @@ from frontend.sql.binder.operations import call
 from frontend.sql.binder.resolution import Candidate
 from frontend.sql.compiler.row_writer import expression_function
 from frontend.sql.plan import logical
+from frontend.sql.plan.required_privileges import check_functions
 
 if TYPE_CHECKING:
     from frontend.evaluation.context import Context
@@ -65,6 +66,7 @@ def compile_body(context: Context, routine: Routine, types: CallTypes, scope: in
     step = compiled("sfunc", columns)
     extra = given if "finalfunc_extra" in options else ()
     final = compiled("finalfunc", columns[:1], extra) if "finalfunc" in support else None
+    check_functions(context, {support[name] for name in ("sfunc", "finalfunc") if name in support}, routine.owner)
     is_strict = function_by_oid(context.catalog, support["sfunc"]).is_strict
     initial = binding.literal(state_type, options["initcond"]) if "initcond" in options else None
     return lambda session, context, arguments: _Accumulator(context, step, final, is_strict, initial)
