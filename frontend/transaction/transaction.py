@@ -739,12 +739,16 @@ class Transaction(Reader):
         Raises:
             LockConflict: Concurrent DDL is changing one of the relations.
         """
-        dependencies = self.dependencies
+        dependencies, count = self.dependencies, len(self.locked_keys)
         for oid, version in relations:
             if oid not in dependencies:
                 if self.takes_locks and not is_temporary(oid):
                     assert self.lock_manager is not None
-                    self.lock_manager.share(oid, self)
+                    try:
+                        self.lock_manager.share(oid, self)
+                    except LockConflict:
+                        self.release_locks(count)  # The DDL may need the other relations too, which would deadlock.
+                        raise
                 dependencies[oid] = version
 
     def begin_dml(self) -> None:

@@ -1,8 +1,9 @@
 // pg-boss: three instances install its schema concurrently, then work on shared and on partitioned queues.
 import assert from "node:assert/strict";
 import { setTimeout as sleep } from "node:timers/promises";
-import { PgBoss } from "pg-boss";
+import * as library from "pg-boss";
 
+const PgBoss = library.PgBoss ?? library.default; // npm chooses the version by that of Node.js
 const JOBS = 90;
 const errors = [];
 const bosses = [0, 1, 2].map(() => new PgBoss(process.env.DATABASE_URL).on("error", (error) => errors.push(error)));
@@ -36,10 +37,11 @@ assert.deepEqual([job.state, job.retryCount], ["failed", 1]);
 
 await first.schedule("reports", "0 3 * * *", { n: -1 });
 assert.equal((await second.getSchedules()).length, 1);
-await first.supervise();
-await second.deleteQueue("short");
-assert.equal(await first.getQueue("short"), null);
+await (first.supervise ?? first.maintain).call(first);
+assert.deepEqual(errors, []); // Other instances may go on using a deleted queue until their caches expire.
+await first.createQueue("unused", { partition: true });
+await second.deleteQueue("unused");
+assert.equal(await first.getQueue("unused"), null);
 
 await Promise.all(bosses.map((boss) => boss.stop()));
-assert.deepEqual(errors, []);
 console.log(`${JOBS} jobs ran once each on 3 instances; a retry, a dead letter, a short queue and maintenance worked`);

@@ -26,7 +26,7 @@ from frontend.errors import SqlError
 from frontend.evaluation.context import Context, plain_context
 from frontend.sql import functions
 from frontend.sql.compiler.domains import domains_of, value_row
-from frontend.sql.compiler.foreign_keys import ParentFinder
+from frontend.sql.compiler.foreign_keys import parent_finder
 from frontend.sql.compiler.row_writer import value_text
 from frontend.sql.ddl import expressions
 from frontend.sql.ddl.table_rewrite import Row, entries_maker, index_key_text, table_writer
@@ -277,7 +277,7 @@ class _TableCheck:
 
     def _foreign_key_check(self, constraint: Constraint) -> RowCheck:
         parent = self._catalog.table(constraint.foreign_table)
-        finder = ParentFinder(self._catalog, parent, constraint)
+        finder = parent_finder(self._catalog, parent, constraint)
 
         def check(key: bytes, row: Row) -> None:
             values = tuple([row[number - 1] for number in constraint.columns])

@@ -110,7 +110,13 @@ def expression_text(context: Context, text: str) -> str:
     """
     if context.catalog.extensions or any(isinstance(item, UserRange) for item in context.catalog.types):
         text = _without_schemas(context, text)
+    if "\\" in text and context.get_setting("standard_conforming_strings") == "on":
+        text = _QUOTED.sub(lambda found: found[1].replace("\\\\", "\\") if found[1] else found[0], text)
     return _shortened(context, text)
+
+
+_QUOTED = re.compile(r"""\bE('(?:[^'\\]|''|\\\\)*')|\bE'(?:[^'\\]|''|\\.)*'|'[^']*'|"[^"]*\"""")
+"""Matches quoted text. Group 1 is an escape string whose only escapes are doubled backslashes, without its E."""
 
 
 def _shortened(context: Context, text: str) -> str:
