@@ -40,6 +40,7 @@ from storage.catalog.objects import (
     MaterializedView,
     Publication,
     Role,
+    Routine,
     Schema,
     Table,
     TextSearchConfiguration,
@@ -67,6 +68,7 @@ PUBLICATION_NAMESPACE_OID = 6237
 COLLATION_OID = 3456
 STATISTICS_OID = 3381
 TYPE_OID = 1247
+PROC_OID = 1255
 INT4_ARRAY_OID = 1007
 EXTENSION_OID = 3079
 HEAP = 2
@@ -97,6 +99,8 @@ def class_of(item: CatalogObject) -> int:
             return STATISTICS_OID
         case Collation():
             return COLLATION_OID
+        case Routine():
+            return PROC_OID
         case EnumType() | Domain() | CompositeType() | UserRange() | UserMultirange():
             return TYPE_OID
         case Role():
