@@ -1,4 +1,4 @@
-"""Partitioned tables, where a script cannot compare them (see sql/partitions.sql): publications and collations.
+"""Partitioned tables, where a script cannot compare them (see sql/partitions.sql): publications, collations and COPY.
 
 For publications, the same changes are made on both servers, and pgoutput's messages are read through the SQL interface.
 The comparison leaves out what identifies a server (OIDs, LSNs, times) and the order of the messages.
@@ -6,10 +6,12 @@ The comparison leaves out what identifies a server (OIDs, LSNs, times) and the o
 
 from __future__ import annotations
 
+from pathlib import Path
 from typing import Any
 
 import psycopg
 
+from deploy.data.verify import verify_directory
 from tests.oracle import Oracle
 from tests.server import Server
 
@@ -94,3 +96,32 @@ def test_keys_with_a_linguistic_collation(boreal: Server) -> None:
             ("SELECT l FROM letters WHERE l IN ('a', 'b')", ["A"]),
         ):
             assert [value for (value,) in connection.execute(query.encode())] == expected, query
+
+
+def test_verify_follows_foreign_keys_into_partitions(tmp_path: Path) -> None:
+    with Server(tmp_path) as node, node.connect() as connection:
+        connection.execute("""
+            CREATE TABLE tree (k int PRIMARY KEY, up int REFERENCES tree) PARTITION BY RANGE (k);
+            CREATE TABLE tree_low PARTITION OF tree FOR VALUES FROM (0) TO (10);
+            CREATE TABLE tree_rest PARTITION OF tree DEFAULT;
+            INSERT INTO tree VALUES (1, 11), (11, 1);
+            SET session_replication_role = replica;
+            INSERT INTO tree VALUES (2, 12)
+        """)
+    (violation,) = verify_directory(node.data).integrity.violations
+    assert "(up)=(12)" in str(violation)
+
+
+def test_copy_fires_the_triggers_of_partitions(boreal: Server) -> None:
+    with boreal.connect() as connection:
+        connection.execute("""
+            CREATE TEMP TABLE loaded (k int, v text) PARTITION BY LIST (k);
+            CREATE TEMP TABLE loaded_1 PARTITION OF loaded FOR VALUES IN (1);
+            CREATE TEMP TABLE loaded_rest PARTITION OF loaded DEFAULT;
+            CREATE FUNCTION shout() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN NEW.v = upper(NEW.v); RETURN NEW; END';
+            CREATE TRIGGER shout BEFORE INSERT ON loaded_1 FOR EACH ROW EXECUTE FUNCTION shout()
+        """)
+        with connection.cursor().copy("COPY loaded FROM STDIN") as copy:
+            copy.write("1\ta\n2\tb\n")
+        assert connection.execute("SELECT v FROM loaded ORDER BY k").fetchall() == [("A",), ("b",)]
+        connection.execute("DROP TABLE loaded; DROP FUNCTION shout")

@@ -7,7 +7,7 @@ in pg_catalog need no schema; relations in regclass constants are schema-qualifi
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from copy import deepcopy
 from decimal import Decimal
 from typing import Any
@@ -24,7 +24,6 @@ from frontend.sql.parser import ast
 from frontend.sql.parser.statements import parse_expression
 from frontend.sql.plan import logical
 from frontend.sql.plan.walk import walk as walk_bound
-from frontend.sql.system_catalog.object_ddl import parenthesised
 from frontend.types import oids
 from frontend.types.collations import collation_names, require_collation, written_collation
 from frontend.types.registry import is_known_type, type_by_oid
@@ -36,6 +35,7 @@ _SPECIAL_FUNCTIONS = frozenset(
     {"extract", "overlay", "position", "substring", "btrim", "ltrim", "rtrim", "normalize", "is_normalized", "timezone"}
     | {"overlaps", "pg_collation_for", "xmlexists", "like_escape", "similar_to_escape", "date_part"}
 )
+_TRIM_SIDES = {"btrim": "BOTH", "ltrim": "LEADING", "rtrim": "TRAILING"}
 
 
 class Word(str):
@@ -67,7 +67,8 @@ def canonical_text(
         # CURRENT_DATE and similar keywords keep their spelling.
         return _as_written(node, expression, catalog, search_path, keeps_qualifiers)
     try:
-        return _Printer(columns, catalog).top(expression)
+        trims = {item.position for item in walk(node) if isinstance(item, ast.FunctionCall) and item.syntax == "trim"}
+        return _Printer(columns, catalog, trims).top(expression)
     except _NotPrinted:
         return _as_written(node, expression, catalog, search_path, keeps_qualifiers)
 
@@ -197,8 +198,9 @@ def _qualified(catalog: Catalog, oid: int) -> str | None:
 
 
 class _Printer:
-    def __init__(self, columns: Mapping[int, str], catalog: Catalog) -> None:
+    def __init__(self, columns: Mapping[int, str], catalog: Catalog, trims: Collection[int] = ()) -> None:
         self.columns = columns
+        self.trims = trims  # the positions of the calls that were written as TRIM
         self.catalog = catalog
         self.types = Types(catalog)
 
@@ -268,7 +270,7 @@ class _Printer:
         return ", ".join(self.text(item) for item in items)
 
     def cast(self, operand: logical.Expression, type_oid: int, typmod: int) -> str:
-        return f"{parenthesised(self.text(operand))}::{self.type(type_oid, typmod)}"
+        return f"({self.text(operand)})::{self.type(type_oid, typmod)}"
 
     def type(self, oid: int, typmod: int) -> str:
         if not (is_known_type(oid) or is_user_type(oid)):
@@ -292,6 +294,9 @@ class _Printer:
             return f"({self.text(left)} {node.operator} {self.text(right)})"
         proc = function_by_oid(self.catalog, node.proc_oid)
         schema, name = written_name(self.catalog, proc)
+        if node.position and node.position in self.trims and proc.name in _TRIM_SIDES:
+            characters = "".join([f"{self.text(each)} " for each in node.arguments[1:]])
+            return f"TRIM({_TRIM_SIDES[proc.name]} {characters}FROM {self.text(node.arguments[0])})"
         if proc.name in _SPECIAL_FUNCTIONS or node.variadic or proc.variadic:
             raise _NotPrinted
         if is_routine(proc.oid) and not all(argument.position for argument in node.arguments):

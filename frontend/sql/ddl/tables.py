@@ -6,6 +6,7 @@ the same function that ALTER TABLE uses. Expressions are bound after all columns
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
 import msgspec
@@ -153,13 +154,24 @@ def _define(environment: DdlEnvironment, table: Table, node: ast.CreateTable) ->
     references = [
         item for item in wanted if item.kind == "foreign key"
     ]  # Added last: a foreign key may reference this table by a key that LIKE copies.
-    for item in table_constraints([item for item in wanted if item.kind != "foreign key"]):
+    for item in _without_repeated_keys(table_constraints([item for item in wanted if item.kind != "foreign key"])):
         yield from constraints.add_constraint(environment, table.oid, item, fresh=True)
     for like, source, mapping in likes:
         yield from _like_constraints(environment, table.oid, like, source, mapping)
     for item in references:
         yield from constraints.add_constraint(environment, table.oid, item, fresh=True)
     return "CREATE TABLE"
+
+
+def _without_repeated_keys(wanted: Iterable[ast.Constraint]) -> list[ast.Constraint]:
+    """Leave out each UNIQUE that repeats an earlier key, as PostgreSQL does. A key without a name takes its name."""
+    kept: dict[object, ast.Constraint] = {}
+    for place, item in enumerate(wanted):
+        rule = tuple(item.columns), tuple(item.including), item.nulls_distinct, item.deferrable, item.initially_deferred
+        key = rule if item.kind in ("primary key", "unique") and item.index is None else place
+        first = kept.get(key, item)
+        kept[key] = msgspec.structs.replace(first, name=first.name or item.name)
+    return list(kept.values())
 
 
 def _check_columns(defined: list[DefinedColumn]) -> None:
