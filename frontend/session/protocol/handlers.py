@@ -107,7 +107,7 @@ class Session(Client):
         settings.live["boreal.snapshot"] = partial(snapshot_shown, self.block)
         identity.show_identity(self.context)
         self.context.system = SessionInformation(self)
-        self.routines = self.context.routines = SessionRoutines(self, dispatch.run)
+        self.context.routines = SessionRoutines(self, dispatch.run)
         initial_settings.apply(self.context, connection.startup)
         if gateway.profile.is_strict:
             strict.restrict(self)
@@ -874,6 +874,7 @@ class Session(Client):
         self.meter.stop()
         note_error(self, error)
         self.tasks.abandon()
+        self.context.firing.clear()  # A cancel request can interrupt the code that maintains it.
         if self.timer is not None:
             self.timer.forget()
         self.copy_input = None

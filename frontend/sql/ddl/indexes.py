@@ -19,6 +19,7 @@ from frontend.errors import SqlError, unsupported
 from frontend.sql.binder.collations import CONFLICT
 from frontend.sql.binder.operations import make_operator
 from frontend.sql.binder.statement import StatementBinding
+from frontend.sql.binder.stored_expressions import STORED_PATH
 from frontend.sql.binder.types import Types
 from frontend.sql.ddl import expressions, index_jobs, inherited, names, partition_keys, table_rewrite, vector_indexes
 from frontend.sql.ddl.columns import resolve_collation
@@ -37,7 +38,7 @@ from frontend.types import oids
 from frontend.types.casts import is_binary_coercible
 from frontend.types.collations import collation_names, key_locale
 from storage.catalog.objects import Index, IndexMethod, IndexStructure, KeyPart, Locale, Table, is_temporary
-from storage.catalog.type_oids import form_of
+from storage.catalog.type_oids import LTREE, form_of
 from storage.encoding import keys
 
 if TYPE_CHECKING:
@@ -156,7 +157,7 @@ def check_features(method: IndexMethod, elements: Sequence[ast.IndexElement], in
 
 def check_exclusion(environment: DdlEnvironment, index: Index) -> None:
     """Raise 42883 or 42809 unless each operator of an exclusion constraint is commutative and fits the index."""
-    binding = StatementBinding(environment.draft.catalog, expressions.STORED_PATH, registry, environment.context)
+    binding = StatementBinding(environment.draft.catalog, STORED_PATH, registry, environment.context)
     for part, name in zip(index.key, index.operators, strict=False):
         value = logical.CaseValue(type=part.type)
         call = make_operator(binding, name, value, value, 0)
@@ -370,6 +371,10 @@ def key_part(environment: DdlEnvironment, table: Table, element: ast.IndexElemen
         raise SqlError("42P22", "could not determine which collation to use for index expression", hint=hint)
     extensions = environment.draft.catalog.extensions
     has_extended_class = f"btree_{method}" in extensions and needs_btree_class(type_oid, method)
+    if form_of(type_oid) == LTREE:
+        if method not in ("btree", "hash", "gist"):
+            raise SqlError("42704", f'data type ltree has no default operator class for access method "{method}"')
+        has_extended_class = method == "gist"
     if method in VECTOR_METHODS:
         operator_class = vector_indexes.checked_class(environment.draft.catalog, element, method, type_oid, typmod)
     else:
