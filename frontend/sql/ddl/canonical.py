@@ -135,7 +135,7 @@ def normalize_literals(
         values: (type OID, value) of each literal, by its position in the statement text.
     """
     types = Types(catalog)
-    _qualify_types(tree, types, search_path)
+    _qualify_types(tree, catalog, search_path)
     typed = {
         position: kind
         for position, (kind, value) in values.items()
@@ -158,14 +158,16 @@ def normalize_literals(
                     node.value = entry.output(value, PLAIN_CONTEXT)
 
 
-def _qualify_types(tree: ast.Node, types: Types, search_path: Sequence[str]) -> None:
+def _qualify_types(tree: ast.Node, catalog: Catalog, search_path: Sequence[str]) -> None:
+    types = Types(catalog)
     for node in walk(tree):
         if isinstance(node, ast.TypeName) or (
             isinstance(node, ast.FunctionCall)
             and not procs_by_name(node.names[-1])  # The call may be the constructor of a user-defined range type.
         ):
             oid = types.lookup(node.names, search_path)
-            if oid is not None and is_user_type(oid):
+            is_row = oid is not None and isinstance(node, ast.TypeName) and catalog.relation_of_type(oid) is not None
+            if oid is not None and (is_row or is_user_type(oid)):
                 node.names = types.qualified_name(oid)
 
 

@@ -30,13 +30,13 @@ def _find(context: Context, oid: int) -> ExtendedStatistics | None:
 @scalar("pg_statistics_obj_is_visible(oid)", context=True)
 def pg_statistics_obj_is_visible(context: Context, oid: int) -> bool | None:
     item = _find(context, oid)
-    return item and members.is_visible(context.catalog, item, context.search_path)
+    return None if item is None else members.is_visible(context.catalog, item, context.search_path)
 
 
 @scalar("pg_get_statisticsobjdef_expressions(oid)", context=True)
 def pg_get_statisticsobjdef_expressions(context: Context, oid: int) -> list[str] | None:
     item = _find(context, oid)
-    return item and ([object_ddl.expression_text(context, text) for text in item.expressions] or None)
+    return None if item is None else [object_ddl.expression_text(context, text) for text in item.expressions] or None
 
 
 @scalar("pg_get_statisticsobjdef_columns(oid)", context=True)

@@ -38,7 +38,10 @@ CREATE FUNCTION negated() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN NEW.a = -
 CREATE TRIGGER negated INSTEAD OF INSERT ON counted FOR EACH ROW EXECUTE FUNCTION negated();
 INSERT INTO over_counted VALUES (1);
 INSERT INTO over_counted VALUES (-1);
+CREATE VIEW two AS SELECT * FROM allowed WHERE allowed = '(2)'::allowed WITH CHECK OPTION;
+INSERT INTO two VALUES (2);
+INSERT INTO two VALUES (3);
 SELECT * FROM amount ORDER BY a;
-DROP VIEW over_counted, counted, listed, above, small, small_local, positive;
+DROP VIEW two, over_counted, counted, listed, above, small, small_local, positive;
 DROP FUNCTION negated;
 DROP TABLE amount, allowed;
