@@ -57,7 +57,7 @@ def queries_of(routine: Routine, types: CallTypes, scope: int) -> list[sites.Que
     inputs = [column for column, each in zip(types.parameters, routine.parameters, strict=True) if each.mode in "ibv"]
     variables, namespace = _namespace(routine.name, inputs)
     statements = parsed_body(routine)
-    rows_max = 0 if types.result == oids.VOID and not routine.returns_set else ALL if routine.returns_set else 1
+    rows_max = 0 if types.result == oids.VOID else ALL if routine.returns_set else 1
     return [
         sites.Query(
             sites.Layout(inputs, scope),
@@ -165,7 +165,7 @@ class _SqlFunction:
         for query in self._queries:
             result = query.run(session, arguments)
         if self._result == oids.VOID:
-            return [""] * result.processed * (result.record is not None) if self._returns_set else None
+            return [] if self._returns_set else None
         rows, _, record = result
         if record is None:
             raise _mismatch(
