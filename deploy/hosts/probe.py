@@ -52,7 +52,7 @@ def gather_facts(order: dict[str, Any]) -> dict[str, Any]:
         "has_ca_certificates": _has_ca_certificates(),
         "memory_bytes": os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES"),
         "disk_free_bytes": shutil.disk_usage(existing).free,
-        "synchronization_ms": _synchronization_ms(existing),
+        "synchronization_ms": _synchronization_ms(os.path.dirname(existing) if _is_locked(existing) else existing),
         "time": time.time(),
         "clock_is_synchronized": _output("timedatectl", "show", "--property=NTPSynchronized", "--value") == "yes",
         "is_active": is_active,
@@ -154,9 +154,18 @@ def _encryption(data: str, existing: str) -> str:
         os.close(descriptor)
     if existing != data or "user.boreal.key" not in os.listxattr(data):
         return "foreign"
-    if os.listdir(data) and not os.path.exists(os.path.join(data, "lock")):
+    if os.listdir(data) and _is_locked(data):
         return "locked"
     return "plain" if os.path.exists(os.path.realpath(data) + ".encrypting") else "encrypted"  # it was interrupted
+
+
+def _is_locked(directory: str) -> bool:
+    """Check whether a directory is encrypted with a key that the kernel lacks."""
+    try:
+        tempfile.TemporaryFile(dir=directory).close()
+    except OSError as error:
+        return error.errno == errno.ENOKEY
+    return False
 
 
 def _size_bytes(directory: str) -> int:

@@ -157,7 +157,7 @@ def test_revoked_key_and_reboot(operator: Operator, kms: Kms) -> None:
 
 def test_witness_completes_the_backup(operator: Operator, package: Path, kms: Kms) -> None:
     n1, n2, n3 = operator.machines.all[:3]
-    n2.power_off()
+    n2.run("systemctl stop boreal boreal-backup")
     n1.run("systemctl stop boreal-backup")
     operator.ask("n1", "INSERT INTO marked VALUES ('mark-of-a-current-row, the last')")
     destroy(operator, "n1", "n2")

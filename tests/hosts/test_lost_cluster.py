@@ -107,7 +107,7 @@ def test_all_hosts_are_destroyed(operator: Operator, package: Path, key: Path) -
 def test_two_hosts_are_destroyed(operator: Operator, package: Path, lost: tuple[str, str], timeline: str) -> None:
     """The survivor is a full node, and then the witness. Every commit needs it, as the third member is off."""
     digest, before = operator.ask("n1", DIGEST), written(operator, "n1", "n1")
-    machine(operator, lost[1]).power_off()
+    machine(operator, lost[1]).run("systemctl stop boreal")
     with operator.writers("n1") as reports:
         while written(operator, "n1", "n1") < before + 20:
             time.sleep(1)

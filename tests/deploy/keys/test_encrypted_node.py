@@ -173,7 +173,7 @@ def test_revocation_stops_every_role(disk: Disk, tmp_path: Path) -> None:
         assert not disk.readable(MARKS)
 
 
-def test_existing_directory_is_encrypted(node: Server, tmp_path: Path) -> None:
+def test_existing_directory_is_encrypted(node: Server, disk: Disk, tmp_path: Path) -> None:
     node.start()
     _fill(node)
     uri = key_file(tmp_path / "key")
@@ -186,6 +186,7 @@ def test_existing_directory_is_encrypted(node: Server, tmp_path: Path) -> None:
     node.data.with_suffix(".encrypting").mkdir()  # as after a crash
     boreal("key", "encrypt", "--data", node.data, "--kms-key", uri)
     assert not node.data.with_suffix(".encrypting").exists()
+    assert not disk.readable(MARKS)
     assert fscrypt.remove_key(node.data)
     assert _is_locked(node.data)
     node.settings["kms_key"] = other = key_file(tmp_path / "other")
@@ -224,6 +225,10 @@ def test_probe_of_a_host_tells_the_states_apart(disk: Disk, tmp_path: Path) -> N
     uri = key_file(tmp_path / "key")
     directory.encrypt_existing(data, uri)
     assert (state(data), state(data / "below")) == ("encrypted", "foreign")
+    data.with_suffix(".encrypting").mkdir()  # as after a crash that has left old data
+    assert state(data) == "plain"
+    directory.encrypt_existing(data, uri)
+    assert state(data) == "encrypted"
     assert fscrypt.remove_key(data)
     assert state(data) == "locked"
 
