@@ -155,15 +155,19 @@ def test_interrupted_rollback_from_a_directory(operator: Operator, package: Path
     assert "a majority of the members has its data" in operator.hosts("recover", "--package", package, fails=True)
 
     arguments = (tmp_path / "backup", "--at", position, "--package", package, "--yes")
+    text, generation = operator.inventory.read_text(), read(operator.inventory).generation + 1
     for watched in (n1, n2):
         command = (sys.executable, "-m", "deploy.cli", "hosts", "restore", operator.inventory, *arguments)
         with subprocess.Popen(operator.machines.inside(*command), env=operator.machines.environment()) as process:
-            while watched.run("grep -c 'generation = 6' /etc/boreal/boreal.toml || true").strip() != "1":
+            while watched.run(f"grep -c 'generation = {generation}' /etc/boreal/boreal.toml || true").strip() != "1":
                 assert process.poll() is None
                 time.sleep(0.05)
             process.kill()
         watched.run("while pgrep -f 'hosts [s]tep'; do sleep 0.2; done")
+    operator.ask("n1", "CREATE TABLE meanwhile AS SELECT 1 AS n")
+    operator.inventory.write_text(text)  # as if it had been killed just after starting the first member
     assert "continuing the earlier run" in operator.hosts("restore", *arguments)
+    assert operator.ask("n2", "TABLE meanwhile") == "1"
     assert operator.ask("n1", DIGEST) == operator.ask("n2", DIGEST) == digest
     n1.run("test ! -e /var/lib/boreal.upload")
     assert_complete(operator)
