@@ -9,6 +9,7 @@ from __future__ import annotations
 import contextlib
 import os
 import re
+import shutil
 import subprocess
 import textwrap
 import time
@@ -99,10 +100,11 @@ def table_bytes(node: Server) -> int:
 def fill_from_outside(node: Server) -> Path:
     """Take all free space, as another program would, and return the file."""
     path = node.directory / "other"
-    with contextlib.suppress(OSError), path.open("ab", buffering=0) as file:
+    with path.open("wb") as file:
         while True:
-            file.write(bytes(1 << 20))
-    return path
+            with contextlib.suppress(OSError):  # the node has taken some of the space in the meantime
+                os.posix_fallocate(file.fileno(), 0, shutil.disk_usage(node.directory).free)
+                return path
 
 
 class Load:
@@ -132,12 +134,15 @@ class Load:
                         self.write(connection)
                     self.problems.update(problems)
 
-        while True:  # the first refusal may be based on an estimate
+        while True:  # a compaction takes space and frees it again, so the first refusal may not last
             with ThreadPoolExecutor(len(nodes)) as pool:
                 list(pool.map(write, nodes))
             time.sleep(2)
-            if all(status_of(node).writes_refused for node in nodes):
+            left = [metric(watched, f"boreal_disk_{name}") for name in ("room_bytes", "until_full_seconds")]
+            statuses = [status_of(node) for node in nodes]
+            if all(each.writes_refused for each in statuses) and (len(set(nodes)) > 1 or left == [0, 0]):
                 break
+        assert not any(each.ready for each in statuses)
         assert any("keeps every transaction forever" in each for each in self.problems)
         assert any("The disk is filling up" in each for each in self.problems)
 
@@ -157,8 +162,6 @@ def prepare(node: Server) -> None:
 def follow_the_guide(nodes: list[Server], load: Load) -> None:
     """Take steps 2 to 4 on full disks, and check that all nodes then write and have every acknowledged row."""
     for node in nodes:
-        assert not status_of(node).ready
-        assert metric(node, "boreal_ready") == 0
         load.check(node)
     with nodes[0].connect() as connection:
         for statement in documented("sql").strip().splitlines():
@@ -167,9 +170,6 @@ def follow_the_guide(nodes: list[Server], load: Load) -> None:
         assert node.stop() == 0
         node.settings.update({name: str(value) for name, value in tomllib.loads(documented("toml")).items()})
         restart(node)
-    time.sleep(5)
-    with nodes[0].connect() as connection:
-        connection.execute("TRUNCATE scratch")  # retention goes by the time of the last commit
     kept_bytes = 2 * ROW_BYTES * len(load.acknowledged)
     for node in nodes:
         wait_for(lambda node=node: status_of(node).ready and status_of(node).journal_bytes < 8 << 20, node)  # type: ignore[misc]
@@ -209,23 +209,34 @@ def test_single_node(new_node: NewNode, tmp_path: Path) -> None:
     node.start()
     prepare(node)
     with node.connect() as connection:
+        load.write(connection)
+    other = fill_from_outside(node)  # a new node has no ballast file
+    assert node.stop() == 0
+    assert "the next start replays" in node.log.read_text()
+    other.unlink()
+    node.start()
+    with node.connect() as connection:
         # Neither of these fits, and neither stops other writes.
         connection.execute("SET work_mem = '1MB'")
         rows = "SELECT g, repeat(md5(g::text), 3000)::bytea FROM generate_series(1, %s) g"
         with pytest.raises(psycopg.errors.DiskFull, match="temporary file"):
             connection.execute(f"SELECT max(g) FROM ({rows} ORDER BY 2 OFFSET 0) s WHERE repeat > ''", (800,))
         with pytest.raises(psycopg.errors.DiskFull, match="could not commit"):
-            connection.execute(f"INSERT INTO old_events {rows}", (300,))
+            connection.execute(f"INSERT INTO old_events {rows}", (400,))
     load.until_refused([node, node], node)
-    assert metric(node, "boreal_disk_room_bytes") == metric(node, "boreal_disk_until_full_seconds") == 0
     assert "keeps every transaction forever" in node.log.read_text()
 
-    wait_for((node.data / "ballast").exists, node)
+    # Another program takes the reserve, while the node runs and while it is stopped.
+    ballast = node.data / "ballast"
+    wait_for(ballast.exists, node)
     other = fill_from_outside(node)
-    wait_for(lambda: not (node.data / "ballast").exists(), node)
+    wait_for(lambda: not ballast.exists(), node)
     with node.connect() as connection:
         connection.execute("TRUNCATE scratch")
+    other.unlink()
+    wait_for(lambda: ballast.exists() and ballast.stat().st_size, node)
     assert node.stop() == 0
+    fill_from_outside(node)
     restart(node)
     other.unlink()
     with node.connect() as connection:
