@@ -30,7 +30,7 @@ VALUE_BYTES_MAX = 1 << 20
 NON_OFFLOADABLE_BYTES_MAX = 64 << 20
 """The size limit for work that cannot be offloaded.
 
-This covers cursors, arguments of EXECUTE and AS OF, and commands other than queries and DML.
+This covers routines, cursors, arguments of EXECUTE and AS OF, and commands other than queries and DML.
 """
 
 _BYTES_PER_DIGIT = 1 << 10  # A 1,024-digit number counts as much as a text of VALUE_BYTES_MAX.
@@ -68,7 +68,7 @@ def check_value_size(size_bytes: int) -> None:
             if size_bytes > NON_OFFLOADABLE_BYTES_MAX:
                 raise unsupported(
                     f"a value of more than {NON_OFFLOADABLE_BYTES_MAX >> 20} MB or "
-                    f"{NON_OFFLOADABLE_BYTES_MAX // _BYTES_PER_DIGIT} digits in a cursor, "
+                    f"{NON_OFFLOADABLE_BYTES_MAX // _BYTES_PER_DIGIT} digits in a routine, a cursor, "
                     "an argument of EXECUTE or AS OF, or a command"
                 )
 

@@ -523,6 +523,8 @@ class TaskRunner:
             self._finish(end.error)
         except ReadFailed as failure:
             self._finish(read_error(failure))
+        except RecursionError:
+            self._finish(SqlError("54001", "stack depth limit exceeded"))
         except NodeFatal:
             raise  # Propagates to the event loop's exception handler, which stops the node.
         except Exception as failure:

@@ -179,10 +179,48 @@ def test_functions_in_indexes_run_as_the_owner_and_in_a_session(session: Connect
         session.execute("CREATE PUBLICATION coded FOR TABLE t WHERE (who(v) = '')")
 
 
+def test_jobs_for_definitions_with_functions(session: Connection) -> None:
+    session.execute("ALTER TABLE t ADD CONSTRAINT c CHECK (endless(id)) NOT VALID")
+    for statement in ("CREATE INDEX ASYNC ON t (endless(id))", "ALTER TABLE ASYNC t VALIDATE CONSTRAINT c"):
+        [(job,)] = session.execute(statement).fetchall()
+        assert session.execute("CALL sys.wait_for_job(%s)", (job,)).fetchall() == [(True,)]
+
+
+@pytest.mark.parametrize(
+    "statement",
+    [
+        "CREATE DOMAIN d AS int CHECK (touch(VALUE) > 0)",
+        "CREATE TRIGGER g BEFORE UPDATE ON t FOR EACH ROW WHEN (touch(1) > 0)"
+        " EXECUTE FUNCTION suppress_redundant_updates_trigger()",
+    ],
+)
+def test_new_dependency_conflicts_with_drop(boreal: Server, session: Connection, statement: str) -> None:
+    with connect(boreal.dsn) as dropping:
+        dropping.execute("BEGIN ISOLATION LEVEL REPEATABLE READ; DROP FUNCTION touch")
+        session.execute(f"BEGIN ISOLATION LEVEL REPEATABLE READ; {statement}; COMMIT")
+        with pytest.raises(errors.SerializationFailure):
+            dropping.execute("COMMIT")
+
+
+def test_limits_of_a_body(session: Connection) -> None:
+    with pytest.raises(errors.StatementTooComplex):
+        session.execute(f"DO '{'BEGIN ' * 3000}{'END;' * 3000}'")
+    with pytest.raises(errors.FeatureNotSupported, match="more than 64 MB"):
+        session.execute("DO 'DECLARE a int[] := ARRAY[1]; BEGIN a[50000000] := 1; END'")
+
+
+def test_case_statement_uses_the_collation_of_the_call(session: Connection) -> None:
+    session.execute("CREATE COLLATION caseless (provider = icu, locale = 'und-u-ks-level2', deterministic = false)")
+    body = "BEGIN CASE $1 WHEN 'A' THEN RETURN true; ELSE RETURN false; END CASE; END"
+    session.execute(f"CREATE FUNCTION is_a(text) RETURNS boolean LANGUAGE plpgsql AS $${body}$$")
+    assert session.execute("SELECT is_a('a' COLLATE caseless), is_a('a')").fetchall() == [(True, False)]
+
+
 def test_read_only_session_cannot_write_through_a_routine(boreal: Server, session: Connection) -> None:
+    session.execute("CREATE AGGREGATE canceling(int) (SFUNC = int4pl, STYPE = int, FINALFUNC = pg_cancel_backend)")
     options = "-c search_path=coded -c boreal.read_only_session=on"
     with psycopg.connect(boreal.dsn, autocommit=True, options=options) as reader:
         assert reader.execute("SELECT touch(1)").fetchall() == [(1,)]
-        for statement in ("SELECT put(1)", "CALL in_steps(1)", "DO 'BEGIN DROP TABLE t; END'"):
+        for statement in ("SELECT put(1)", "CALL in_steps(1)", "DO 'BEGIN DROP TABLE t; END'", "SELECT canceling(1)"):
             with pytest.raises(errors.ReadOnlySqlTransaction):
                 reader.execute(statement)

@@ -52,8 +52,9 @@ def find_variable(query: Query, names: tuple[str, ...], position: int) -> logica
     if not binding.types.is_row(value.type):
         return None
     place, field = find_field(binding, value, found[1][0])
+    collation = field.collation or value.collation
     return logical.FieldSelect(
-        type=field.type, typmod=field.typmod, collation=field.collation, operand=value, index=place, position=position
+        type=field.type, typmod=field.typmod, collation=collation, operand=value, index=place, position=position
     )
 
 

@@ -14,6 +14,7 @@ import msgspec
 
 from frontend.access.acl import owned_by
 from frontend.access.privileges import Principal
+from frontend.builtin.lookup import may_call_routine
 from frontend.errors import SqlError, unsupported
 from frontend.sql.binder.types import Types
 from frontend.sql.ddl import (
@@ -261,7 +262,8 @@ def _needs_session(environment: DdlEnvironment, table: Table, constraint: Constr
     """
     if constraint.expression is not None:
         expressions.row_function(environment, [constraint.expression], table)  # a job has no role to check
-        return not expressions.is_stored_immutable(environment, constraint.expression, table)
+        calls_routine = may_call_routine(environment.draft.catalog, constraint.expression)
+        return calls_routine or not expressions.is_stored_immutable(environment, constraint.expression, table)
     catalog = environment.draft.catalog
     parent, types = catalog.table(constraint.foreign_table), Types(catalog)
     pairs = [

@@ -98,14 +98,15 @@ def create_index(environment: DdlEnvironment, node: ast.CreateIndex) -> Steps:
         options=checked_options(node.options, INDEX_OPTIONS[method]),
         method=method,
     )
-    is_job = is_job and not index_calls_routine(environment.draft.catalog, index)
-    if is_job or (node.only and found.partitions):
+    # A job cannot run routines. The client of ASYNC still gets one, which only reports that the index is complete.
+    builds_later = is_job and not index_calls_routine(environment.draft.catalog, index)
+    if builds_later or (node.only and found.partitions):
         index = msgspec.structs.replace(index, valid=False)
     table = attach(environment, found, index)
-    if is_job:
+    if builds_later or (is_job and node.asynchronous):
         command = "CREATE INDEX CONCURRENTLY" if node.concurrently else "CREATE INDEX ASYNC"
         index_jobs.submit(environment, table, index, command)
-    else:
+    if not builds_later:
         yield from table_rewrite.build_index(environment, table, index)
     if not node.only:
         yield from inherited.to_partitions(environment, table.oid, index)

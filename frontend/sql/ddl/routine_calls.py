@@ -6,13 +6,13 @@ Stored text names a routine by schema and name. If that name is overloaded, bind
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from contextlib import suppress
+from functools import partial
 from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
 from frontend.builtin.keywords import quote_identifier
-from frontend.builtin.lookup import is_routine
+from frontend.builtin.lookup import functions_named, is_routine
 from frontend.errors import SqlError, unsupported
 from frontend.sql import binder
 from frontend.sql.binder.expressions import bind
@@ -28,21 +28,94 @@ from frontend.sql.deparse.stored_text import parse_view, walk
 from frontend.sql.parser import ast
 from frontend.sql.parser.statements import parse_standard_body
 from frontend.sql.system_catalog import registry
+from frontend.transaction.temporary import own_versions
 from frontend.types import oids
-from storage.catalog.objects import CatalogObject, Column, Domain, Index, Routine, Table
+from storage.catalog.objects import (
+    FIRST_TEMPORARY_OID,
+    CatalogObject,
+    Column,
+    Domain,
+    ExtendedStatistics,
+    Index,
+    Routine,
+    Table,
+    View,
+)
 
 if TYPE_CHECKING:
     from frontend.sql.ddl.environment import DdlEnvironment
+    from storage.catalog.catalog import Catalog
 
 
-def _new_binding(environment: DdlEnvironment, path: Sequence[str], routine: Routine | None = None) -> StatementBinding:
+def _new_binding(
+    environment: DdlEnvironment, path: Sequence[str], routine: Routine | None = None, catalog: Catalog | None = None
+) -> StatementBinding:
     """Return a binding that records how names are resolved. The parameters of `routine` are its variables."""
     from frontend.sql.routines.sql_functions import parameters_of
 
     variables = None if routine is None else parameters_of(routine)
-    binding = StatementBinding(environment.draft.catalog, path, registry, environment.context, variables=variables)
+    catalog = catalog or environment.draft.catalog
+    binding = StatementBinding(catalog, path, registry, environment.context, variables=variables)
     binding.row_security, binding.spelling = False, ResolvedShorthand()
     return binding
+
+
+def _bind_stored(binding: StatementBinding, holder: CatalogObject, tree: ast.Node) -> SqlError | None:
+    """Bind a stored text of `holder` as far as possible, and return the error that ended it, if any."""
+    context = binding.context
+    holder = binding.catalog.table(holder.table) if isinstance(holder, Index | ExtendedStatistics) else holder
+    columns = holder.columns if isinstance(holder, Table | View) else ()
+    columns = (Column(number=1, name="value", type=holder.type),) if isinstance(holder, Domain) else columns
+    qualifiers = {node.names[0] for node in walk(tree) if isinstance(node, ast.ColumnReference) and node.names}
+    is_trigger = isinstance(holder, Table | View) and holder.triggers and qualifiers and qualifiers <= {"old", "new"}
+    try:  # Reading a literal can run the check of a domain.
+        with context.acting_as(getattr(holder, "owner", context.role_oid), restricted=True), context.settings_undone():
+            if isinstance(tree, ast.Expression):
+                query = Query(binding)
+                for name in sorted(qualifiers) if is_trigger else [holder.name]:
+                    ids = {column.number: binding.new_id() for column in columns}
+                    query.namespace.append(row_namespace(query, name, columns, ids))
+                bind(query, tree)
+            elif isinstance(tree, ast.Statement):
+                binder.bind_statement(binding, tree)
+    except SqlError as error:
+        return error
+    return None
+
+
+def require_no_capture(environment: DdlEnvironment, routine: Routine) -> None:
+    """Raise 0A000 if a routine that is about to get its name would take over, or make ambiguous, a stored call.
+
+    Casts fix most stored calls (`pin_overloads`), but not those of polymorphic, variadic or extension functions or with
+    omitted arguments. Whoever may create a function in the schema could otherwise have other roles run it.
+    """
+    catalog, word = environment.draft.catalog, f".{quote_identifier(routine.name)}("
+    names = [catalog.objects[routine.schema].name, routine.name]
+    if not functions_named(catalog, (), names):
+        return
+    routine = replace(routine, oid=FIRST_TEMPORARY_OID - 1)  # A renamed routine keeps its old name as well.
+    trial = catalog.replace({routine.oid: routine}, next(own_versions))
+
+    def check(holder: CatalogObject, tree: ast.Node) -> bool:
+        if any(isinstance(node, ast.FunctionCall) and node.names == names for node in walk(tree)):
+            binding = _new_binding(environment, STORED_PATH, holder if isinstance(holder, Routine) else None, trial)
+            binding.view_depth = 1  # Stored names need no USAGE on their schemas.
+            error = _bind_stored(binding, holder, tree)
+            if routine.oid in binding.functions or (error is not None and error.sqlstate == "42725"):
+                raise unsupported(
+                    f'an overload that changes which function {routine.name} is called by "{holder.name}"',
+                    hint=f'Use another name, or drop "{holder.name}" first and create it again afterward.',
+                )
+        return False
+
+    def checked(holder: CatalogObject, parse: Callable[[str], ast.Node], text: str) -> str:
+        if word in text:
+            check(holder, parse(text))
+        return text
+
+    for item in catalog.objects.values():
+        expression, query = partial(checked, item, parse_expression), partial(checked, item, parse_view)
+        with_texts(item, expression, query, partial(check, item))
 
 
 def calls_of(
@@ -55,16 +128,7 @@ def calls_of(
     if not calls or len(catalog.members(Routine, routine.schema, routine.name)) == 1:
         return calls
     binding = _new_binding(environment, STORED_PATH, holder if isinstance(holder, Routine) else None)
-    holder = catalog.table(holder.table) if isinstance(holder, Index) else holder
-    columns = holder.columns if isinstance(holder, Table) else ()
-    columns = (Column(number=1, name="value", type=holder.type),) if isinstance(holder, Domain) else columns
-    with suppress(SqlError):
-        if isinstance(tree, ast.Expression):
-            query, ids = Query(binding), {column.number: binding.new_id() for column in columns}
-            query.namespace.append(row_namespace(query, holder.name, columns, ids))
-            bind(query, tree)
-        elif isinstance(tree, ast.Statement):
-            binder.bind_statement(binding, tree)
+    _bind_stored(binding, holder, tree)
     resolved = binding.spelling.routines if binding.spelling else {}
     return [call for call in calls if resolved.get(call.position, (routine.oid,))[0] == routine.oid]
 

@@ -256,6 +256,7 @@ def store(environment: DdlEnvironment, routine: Routine, *, may_replace: bool) -
         owner = names.current_role_oid(environment)
         acl = initial_acl(draft.catalog, "f", owner, routine.schema)
         routine = replace(routine, oid=draft.new_oid(routine.schema), owner=owner, acl=acl)
+        routine_calls.require_no_capture(environment, routine)
     elif not may_replace:
         raise SqlError("42723", f'function "{routine.name}" already exists with same argument types')
     else:
@@ -345,6 +346,7 @@ def alter_routine(environment: DdlEnvironment, node: ast.AlterRoutine) -> str:
         if _with_signature(environment, moved) is not None:
             shown = shown_signature(environment, [moved.name], moved.signature)
             raise SqlError("42723", f'function {shown} already exists in schema "{target.name}"')
+        routine_calls.require_no_capture(environment, moved)
         routine_calls.routine_moved(environment, routine, [target.name, moved.name])
         draft.put(replace(draft.catalog.objects[routine.oid], schema=moved.schema, name=moved.name))
         draft.rely_on(target.oid)

@@ -10,6 +10,7 @@ from __future__ import annotations
 from typing import Any
 
 from frontend.errors import SqlError, unsupported
+from frontend.evaluation.large_values import check_value_size
 from frontend.sql.executor.values import OMITTED
 
 Subscripts = tuple[Any, ...]
@@ -109,6 +110,7 @@ def _extend(result: list[Any], place: int) -> None:
         raise _lower_bound()
     if place >= ELEMENTS_MAX:
         raise SqlError("54000", f"array size exceeds the maximum allowed ({ELEMENTS_MAX})")
+    check_value_size(8 * (place + 1 - len(result)))
     result.extend([None] * (place + 1 - len(result)))
 
 

@@ -40,7 +40,6 @@ _RESERVED = frozenset({
     "all", "begin", "by", "case", "declare", "else", "end", "execute", "for", "foreach", "from", "if", "in", "into",
     "loop", "not", "null", "or", "strict", "then", "to", "using", "when", "while",
 })  # fmt: skip
-_CASE_OPERAND = "case operand"
 _SELECT = "SELECT "
 _OPENING, _CLOSING = frozenset("(["), frozenset(")]")
 SQLSTATE = re.compile(r"[0-9A-Z]{5}")
@@ -542,7 +541,7 @@ class _Parser(TokenStream):
         with self.scope():
             if self.word != "when":
                 value = self.expression("when")
-                result.operand = self.declare(_CASE_OPERAND, "record"), value
+                result.operand = self.declare(tree.CASE_OPERAND, "record"), value
             while not result.branches or self.word == "when":
                 self.require("when")
                 start, end = self.skip_to(("then",))
@@ -550,7 +549,7 @@ class _Parser(TokenStream):
                 if result.operand is None:
                     condition = self.sql(text, start, _SELECT)
                 else:
-                    condition = self.sql(f"({text})", start - 1, f'{_SELECT}"{_CASE_OPERAND}".f1 IN ')
+                    condition = self.sql(f"({text})", start - 1, f'{_SELECT}"{tree.CASE_OPERAND}".f1 IN ')
                 self.advance()
                 result.branches.append((condition, self.statements("when", "else", "end")))
             if self.take("else"):

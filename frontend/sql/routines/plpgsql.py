@@ -119,6 +119,8 @@ def _variable_columns(
                     error.context = f'compilation of PL/pgSQL function "{routine.name}" near line {variable.line}'
                 raise
         column = types.variable(variable.name, type_oid, typmod)
+        if variable.name == tree.CASE_OPERAND:  # Its field inherits the call's collation like a variable.
+            column = replace(column, collation=types.collation)
         if variable.collation is not None:
             if not types.binding.types.fact(type_oid).collation:
                 raise SqlError("42804", f"collations are not supported by type {types.binding.types.name(type_oid)}")

@@ -37,13 +37,28 @@ UPDATE command SET text = 'RESET ROLE'; REFRESH MATERIALIZED VIEW obeyed;
 -- A function cannot change a table that the calling statement is filling.
 UPDATE command SET text = 'ALTER TABLE made ADD PRIMARY KEY (obey)'; CREATE TABLE made AS SELECT obey();
 UPDATE command SET text = 'REFRESH MATERIALIZED VIEW obeyed'; REFRESH MATERIALIZED VIEW obeyed;
-UPDATE command SET text = 'CREATE TABLE other ()'; CREATE TABLE made AS SELECT obey();
--- diverges: both refuse, in different words
-UPDATE command SET text = 'REINDEX TABLE parent'; INSERT INTO parent VALUES (obey());
-SELECT count(*) FROM parent;
+UPDATE command SET text = 'CREATE TABLE other ()'; CREATE TABLE made AS SELECT obey(); CREATE INDEX ON made (obey);
+-- diverges: the INSERT would write to the old index
+UPDATE command SET text = 'REINDEX TABLE made'; INSERT INTO made VALUES (obey());
+DROP TABLE made;
 -- diverges: both refuse, in different words
 UPDATE command SET text = 'DROP TABLE t'; ALTER TABLE t ADD y int DEFAULT obey();
 SELECT count(*) FROM t;
+
+-- A new overload cannot take over the calls in stored text.
+CREATE FUNCTION same(anyelement) RETURNS boolean IMMUTABLE LANGUAGE sql AS 'SELECT true';
+CREATE VIEW calls AS SELECT same(1); CREATE TABLE guarded (a date CHECK (same(a)), b text);
+CREATE TRIGGER guard AFTER INSERT ON guarded FOR EACH ROW WHEN (same(new.b)) EXECUTE FUNCTION nothing();
+-- connection coder
+CREATE FUNCTION same(uuid) RETURNS boolean RETURN false; CREATE FUNCTION alike(date) RETURNS boolean RETURN false;
+-- diverges: PostgreSQL stores the OID of the function
+CREATE FUNCTION same(int) RETURNS boolean RETURN false;
+-- diverges: the same
+CREATE FUNCTION same(text) RETURNS boolean RETURN false;
+-- diverges: the same
+ALTER FUNCTION alike RENAME TO same;
+-- connection one
+INSERT INTO guarded VALUES ('2020-01-01'); TABLE calls;
 
 -- connection user as code_user
 CREATE TRIGGER spy AFTER UPDATE ON parts FOR EACH ROW EXECUTE FUNCTION nothing();
@@ -53,7 +68,7 @@ CREATE OR REPLACE FUNCTION replaced() RETURNS text SECURITY DEFINER RETURN 'publ
 GRANT EXECUTE ON FUNCTION replaced TO code_user;
 -- connection user
 -- diverges: the snapshot has the old definition, which was never granted
-SELECT replaced() = 'public' OR true;
+SELECT length(replaced());
 ROLLBACK;
 -- connection one
 -- diverges: the setting would let this session make plans for read-only sessions

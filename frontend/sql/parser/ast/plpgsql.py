@@ -35,6 +35,10 @@ class Variable:
     is_assigned: bool = False
 
 
+CASE_OPERAND = "case operand"
+"""The name of the record variable whose only field is the operand of a CASE statement."""
+
+
 class Namespace(NamedTuple):
     """The names in scope, as a list from the innermost outward. An entry without a variable begins a block or loop."""
 
