@@ -28,7 +28,6 @@ from frontend.sql.ddl import (
     drops,
     extended_statistics,
     extensions,
-    indexes,
     materialized_views,
     owned,
     policies,
@@ -50,6 +49,7 @@ from frontend.sql.ddl import (
     vacuum_analyze,
     views,
 )
+from frontend.sql.ddl.create_index import create_index
 from frontend.sql.ddl.draft import CatalogDraft
 from frontend.sql.ddl.environment import Batch, DdlEnvironment, QueryRun, Steps
 from frontend.sql.dsql import checks
@@ -133,7 +133,7 @@ def _rename(environment: DdlEnvironment, node: ast.Rename) -> Steps:
 
 _HANDLERS: dict[type[ast.Statement], Callable[[DdlEnvironment, Any], Steps]] = {
     ast.CreateTable: tables.create_table,
-    ast.CreateIndex: indexes.create_index,
+    ast.CreateIndex: create_index,
     ast.CreateView: views.create_view,
     ast.CreateMaterializedView: materialized_views.create_materialized_view,
     ast.RefreshMaterializedView: materialized_views.refresh_materialized_view,

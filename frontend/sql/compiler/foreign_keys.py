@@ -25,11 +25,11 @@ from msgspec.structs import replace
 
 from frontend.errors import SqlError
 from frontend.evaluation.safepoints import STATEMENT_METHODS
-from frontend.sql.compiler.partition_bounds import bounds_of
 from frontend.sql.compiler.triggers import NO_ACTION, Event, EventQueue, Firing, Triggers
 from frontend.sql.executor import dml_errors, key_ranges, key_types
 from frontend.sql.executor.foreign_key_context import action_context
 from frontend.sql.executor.prefetching import BATCH_ITEMS, prefetch_keys, prefetch_ranges
+from frontend.sql.partition_bounds import bounds_of
 from frontend.sql.plan import logical
 from frontend.sql.plan.required_privileges import check_functions
 from frontend.sql.plan.value_identity import identity

@@ -10,7 +10,7 @@ from frontend.builtin.keywords import quote_identifier
 from frontend.errors import SqlError
 from frontend.sql.compiler.codegen import Binding, Function, Module
 from frontend.sql.compiler.expressions import Expressions
-from frontend.sql.compiler.partition_bounds import bounds_of
+from frontend.sql.partition_bounds import bounds_of
 from frontend.sql.plan import logical
 from frontend.types.registry import type_by_oid
 from storage.catalog.objects import Table

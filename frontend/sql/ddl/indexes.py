@@ -1,4 +1,4 @@
-"""CREATE INDEX and ALTER INDEX: index catalog records, and index entries for existing rows.
+"""Index catalog records, ALTER INDEX, and index entries for existing rows.
 
 An index is built in one transaction, in time slices. The table's key range is added to the transaction's checked reads,
 so a concurrent write to the table causes a conflict, never a missing entry, and the build does not have to wait. With
@@ -7,7 +7,7 @@ CONCURRENTLY or ASYNC, the transaction creates only the catalog record and a bac
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, cast
+from typing import TYPE_CHECKING
 
 import msgspec
 
@@ -21,9 +21,9 @@ from frontend.sql.binder.operations import make_operator
 from frontend.sql.binder.statement import StatementBinding
 from frontend.sql.binder.stored_expressions import STORED_PATH
 from frontend.sql.binder.types import Types
-from frontend.sql.ddl import expressions, index_jobs, inherited, names, partition_keys, table_rewrite, vector_indexes
+from frontend.sql.ddl import expressions, index_jobs, names, table_rewrite, vector_indexes
 from frontend.sql.ddl.columns import resolve_collation
-from frontend.sql.ddl.options import INDEX_OPTIONS, checked_options
+from frontend.sql.executor.key_types import has_same_equality
 from frontend.sql.parser import ast
 from frontend.sql.plan import logical
 from frontend.sql.system_catalog import registry
@@ -37,79 +37,39 @@ from frontend.sql.system_catalog.relations import (
 from frontend.types import oids
 from frontend.types.casts import is_binary_coercible
 from frontend.types.collations import collation_names, key_locale
-from storage.catalog.objects import Index, IndexMethod, IndexStructure, KeyPart, Locale, Table, is_temporary
+from storage.catalog.objects import Index, IndexMethod, IndexStructure, KeyPart, Locale, Table
 from storage.catalog.type_oids import LTREE, form_of
 from storage.encoding import keys
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Sequence
 
-    from frontend.sql.ddl.environment import DdlEnvironment, Steps, Work
+    from frontend.sql.ddl.environment import DdlEnvironment, Work
 
 KEY_COLUMNS_MAX = 32
 _SEARCH_TYPES = (oids.TSVECTOR, oids.TSQUERY)
 
 
-def create_index(environment: DdlEnvironment, node: ast.CreateIndex) -> Steps:
-    """Execute CREATE [UNIQUE] INDEX."""
-    if not node.asynchronous and environment.context.get_setting("disable_sync_create_index") == "on":
-        raise SqlError("0A000", "unsupported mode. please use CREATE INDEX ASYNC.")  # Aurora DSQL's text
-    found = names.require_relation(environment, node.relation)
-    names.require_owner(environment, found)
-    if not isinstance(found, Table):
-        raise SqlError(
-            "42809",
-            f'cannot create index on relation "{found.name}"',
-            detail=f"This operation is not supported for {names.kind_name(found)}s."
-            if names.kind_name(found) != "index"
-            else "This operation is not supported for indexes.",
-        )
-    names.require_no_pending(environment, found, "CREATE INDEX")
-    if found.partition_key is not None and (node.concurrently or node.asynchronous):
-        raise SqlError("0A000", f'cannot create index on partitioned table "{found.name}" concurrently')
-    if node.tablespace not in (None, "pg_default"):
-        raise SqlError("42704", f'tablespace "{node.tablespace}" does not exist')
-    if node.method in VECTOR_METHODS and "vector" not in environment.draft.catalog.extensions:
-        raise SqlError("42704", f'access method "{node.method}" does not exist')
-    check_method(node.method, unique=node.unique)
-    method = cast(IndexMethod, node.method or "btree")
-    check_features(method, node.elements, node.including)
-    schema = names.schema_of(environment, found)
-    environment.context.principal.require_schema(schema, "C")
-    if node.name is not None and environment.draft.catalog.relation(schema.oid, node.name) is not None:
-        if not node.if_not_exists:
-            raise names.duplicate_relation(node.name)
-        environment.context.notice("42P07", f'relation "{node.name}" already exists, skipping')
-        return "CREATE INDEX"
-    # A job starts after COMMIT, which a rollback-only session never reaches.
-    is_job = (node.concurrently or node.asynchronous) and not (
-        is_temporary(found.oid) or environment.context.is_rollback_only
-    )
-    index = index_record(
-        environment,
-        found,
-        node.elements,
-        name=node.name,
-        label="idx",
-        including=node.including,
-        unique=node.unique,
-        nulls_not_distinct=not node.nulls_distinct,
-        predicate=node.where,
-        options=checked_options(node.options, INDEX_OPTIONS[method]),
-        method=method,
-    )
-    is_job = is_job and not index_calls_routine(environment.draft.catalog, index)
-    if is_job or (node.only and found.partitions):
-        index = msgspec.structs.replace(index, valid=False)
-    table = attach(environment, found, index)
-    if is_job:
-        command = "CREATE INDEX CONCURRENTLY" if node.concurrently else "CREATE INDEX ASYNC"
-        index_jobs.submit(environment, table, index, command)
-    else:
-        yield from table_rewrite.build_index(environment, table, index)
-    if not node.only:
-        yield from inherited.to_partitions(environment, table.oid, index)
-    return "CREATE INDEX"
+def check_unique_index(table: Table, index: Index) -> None:
+    """Raise 0A000 unless equal keys of the index lie in one partition, which can then enforce uniqueness alone."""
+    if table.partition_key is None or not index.unique:
+        return
+    kind = "PRIMARY KEY" if index.primary else "UNIQUE"
+    for part in table.partition_key.parts:
+        if part.expression is not None:
+            raise SqlError(
+                "0A000",
+                f"unsupported {kind} constraint with partition key definition",
+                detail=f"{kind} constraints cannot be used when partition keys include expressions.",
+            )
+        if not any(each.number == part.number and has_same_equality(each.locale, part.locale) for each in index.key):
+            column = table.columns[part.number - 1].name
+            raise SqlError(
+                "0A000",
+                "unique constraint on partitioned table must include all partitioning columns",
+                detail=f'{kind} constraint on table "{table.name}" lacks column "{column}" which is part of the '
+                "partition key.",
+            )
 
 
 def rebuild_index(environment: DdlEnvironment, oid: int, *, concurrently: bool) -> Work:
@@ -183,7 +143,7 @@ def check_exclusion(environment: DdlEnvironment, index: Index) -> None:
 
 def attach(environment: DdlEnvironment, table: Table, index: Index) -> Table:
     """Add the index to the table, write both catalog records in this transaction, and return the updated table."""
-    partition_keys.check_unique_index(table, index)
+    check_unique_index(table, index)
     changed = msgspec.structs.replace(
         table, indexes=(*table.indexes, index.oid), next_index_id=max(table.next_index_id, index.index_id + 1)
     )

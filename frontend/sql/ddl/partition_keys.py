@@ -9,15 +9,14 @@ from msgspec.structs import replace
 
 from frontend.errors import SqlError, unsupported
 from frontend.sql.binder.types import Types
-from frontend.sql.compiler.partition_bounds import bounds_of
 from frontend.sql.ddl import expressions, indexes, names
 from frontend.sql.ddl.columns import SYSTEM_COLUMN_NAMES
-from frontend.sql.executor.key_types import has_same_equality
 from frontend.sql.functions.partition_hashing import HASHES
 from frontend.sql.parser import ast
+from frontend.sql.partition_bounds import bounds_of
 from frontend.sql.system_catalog.partitions import STRATEGIES, values_text
 from frontend.types.collators import collator_of
-from storage.catalog.objects import MAXVALUE, MINVALUE, Column, Index, KeyPart, Partition, PartitionKey, Table
+from storage.catalog.objects import MAXVALUE, MINVALUE, Column, KeyPart, Partition, PartitionKey, Table
 from storage.catalog.type_oids import form_of
 from storage.encoding.rows import encode_value
 
@@ -89,28 +88,6 @@ def key_columns(environment: DdlEnvironment, table: Table) -> set[int]:
     """Return the attribute numbers that the table's partition key reads, if it has one."""
     parts = () if table.partition_key is None else table.partition_key.parts
     return {number for part in parts for number in part_columns(environment, table, part)}
-
-
-def check_unique_index(table: Table, index: Index) -> None:
-    """Raise 0A000 unless equal keys of the index lie in one partition, which can then enforce uniqueness alone."""
-    if table.partition_key is None or not index.unique:
-        return
-    kind = "PRIMARY KEY" if index.primary else "UNIQUE"
-    for part in table.partition_key.parts:
-        if part.expression is not None:
-            raise SqlError(
-                "0A000",
-                f"unsupported {kind} constraint with partition key definition",
-                detail=f"{kind} constraints cannot be used when partition keys include expressions.",
-            )
-        if not any(each.number == part.number and has_same_equality(each.locale, part.locale) for each in index.key):
-            column = table.columns[part.number - 1].name
-            raise SqlError(
-                "0A000",
-                "unique constraint on partitioned table must include all partitioning columns",
-                detail=f'{kind} constraint on table "{table.name}" lacks column "{column}" which is part of the '
-                "partition key.",
-            )
 
 
 # ── bounds ──────────────────────────────────────────────────────────────────────────────────────────────────────────

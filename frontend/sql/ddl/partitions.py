@@ -13,12 +13,12 @@ from msgspec.structs import replace
 from frontend.access.privileges import may_reveal_values
 from frontend.errors import SqlError
 from frontend.sql.compiler.foreign_keys import parent_finder
-from frontend.sql.compiler.partition_bounds import bounds_of
 from frontend.sql.compiler.row_writer import value_text
 from frontend.sql.ddl import inherited, names, partition_keys, table_rewrite, triggers
 from frontend.sql.ddl.columns import DefinedColumn, define_column
 from frontend.sql.executor.key_types import in_parent_types
 from frontend.sql.parser import ast
+from frontend.sql.partition_bounds import bounds_of
 from storage.catalog.objects import Column, Index, MaterializedView, PartitionKey, Table, is_temporary
 from storage.catalog.partitions import column_numbers, leaves, references_to, subtree
 

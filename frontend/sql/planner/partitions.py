@@ -14,8 +14,8 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any, NamedTuple
 
-from frontend.sql.compiler.partition_bounds import Restriction, bounds_of
 from frontend.sql.executor.values import flattened
+from frontend.sql.partition_bounds import Restriction, bounds_of
 from frontend.sql.plan import logical, walk
 from frontend.sql.planner.access_paths import filtered, has_subquery, stripped
 from frontend.sql.planner.leakproof import is_leakproof
