@@ -57,6 +57,8 @@ from storage.catalog.objects import (
     Routine,
     Sequence,
     Table,
+    TextSearchConfiguration,
+    TextSearchDictionary,
     UserType,
     View,
 )
@@ -494,10 +496,11 @@ def pg_describe_object(context: Context, class_oid: int, oid: int, part: int) ->
         return describe_entry(context, oid)
     if class_oid in _PARTS:
         return next((text for found, text in _PARTS[class_oid](context) if found == oid), None)
-    for kind in text_search.KIND_NAMES:
-        made = text_search.by_oid(context.catalog, kind, oid)  # type: ignore[type-var]
-        if made is not None and class_of(made) == class_oid:
-            return f"{made.kind_name} {text_search.written_name(context, made)}"
+    searched = text_search.by_oid(context.catalog, TextSearchConfiguration, oid) or text_search.by_oid(
+        context.catalog, TextSearchDictionary, oid
+    )
+    if searched is not None and class_of(searched) == class_oid:
+        return f"{searched.kind_name} {text_search.written_name(context, searched)}"
     item = context.catalog.objects.get(oid)
     if item is None:
         system = object_names.relation_to_text(oid, context) if class_oid == CLASS_OID else None
