@@ -16,10 +16,6 @@ from frontend.sql.parser import ast
 from storage.catalog.objects import IndexMethod, Table, is_temporary
 
 if TYPE_CHECKING:
-    pass
-
-
-if TYPE_CHECKING:
     from frontend.sql.ddl.environment import DdlEnvironment, Steps
 
 
