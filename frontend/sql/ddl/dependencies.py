@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
-from functools import cached_property, lru_cache
+from functools import cached_property, lru_cache, partial
 from typing import TYPE_CHECKING
 
 import msgspec
@@ -138,7 +138,7 @@ class Removal:
                     self._chosen[part] = None
                     waiting.append(part)
                 self._silent.add(part)
-            for dependent in sorted(self._dependents(cause), key=_oldest_first):
+            for dependent in sorted(self._dependents(cause), key=partial(self._place, cause)):
                 if dependent not in self._chosen and not self._covered(dependent):
                     self._chosen[dependent] = None
                     self._causes[dependent] = cause
@@ -539,12 +539,19 @@ class Removal:
         column = f"column {quote_identifier(relation.columns[item.part - 1].name)} of {whole}"
         return f"default value for {column}" if item.kind == "default" else column
 
+    def _row_type_used(self, cause: DropTarget, item: DropTarget) -> int:
+        """Return the OID of the row type if `item` is a routine that needs only that of the relation `cause`, or 0."""
+        user, used = self.catalog.objects.get(item.oid), self.catalog.objects.get(cause.oid)
+        is_routine = isinstance(user, Routine) and cause.kind == "relation" and cause.oid not in user.depends_on
+        return used.type if is_routine and isinstance(used, Table | View) else 0
+
+    def _place(self, cause: DropTarget, item: DropTarget) -> int:
+        return self._row_type_used(cause, item) or _oldest_first(item)
+
     def _describe_cause(self, item: DropTarget) -> str:
-        cause, user = self._causes[item], self.catalog.objects[item.oid]
-        used = self.catalog.objects[cause.oid] if cause.kind == "relation" else None
-        if isinstance(user, Routine) and isinstance(used, Table | View) and used.oid not in user.depends_on:
-            return f"type {Types(self.catalog).written(used.type, self.environment.context.search_path)}"
-        return self.describe(cause)
+        if oid := self._row_type_used(self._causes[item], item):
+            return f"type {Types(self.catalog).written(oid, self.environment.context.search_path)}"
+        return self.describe(self._causes[item])
 
     def _refusal(self, others: list[DropTarget]) -> SqlError:
         lines = [f"{self.describe(item)} depends on {self._describe_cause(item)}" for item in others]
