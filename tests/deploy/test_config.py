@@ -49,6 +49,7 @@ WRONG_VALUES = {
     "node_id": "x",
     "region": 7,
     "profile": "mysql",
+    "locale": 7,
     "commit_failure_share": 1.5,
     "roles": ["cook"],
     "without_tables": "yes",

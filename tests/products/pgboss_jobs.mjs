@@ -25,13 +25,13 @@ for (const boss of bosses) {
 }
 const numbers = [...Array(JOBS).keys()];
 await Promise.all(numbers.map((n) => bosses[n % 3].send("reports", { n }, { priority: n % 4 })));
-const failing = await second.send("mail", { to: "nobody" });
+const failing = await second.send("mail", { to: "unknown" });
 const sent = await Promise.all(bosses.map((boss) => boss.send("short", {})));
 assert.equal(sent.filter(Boolean).length, 1, "a short queue holds one job");
 
 for (let round = 0; round < 600 && (done.length < JOBS || !dead.length); round++) await sleep(200);
 assert.deepEqual(done.toSorted((a, b) => a - b), numbers, "each job runs once");
-assert.deepEqual(dead, ["nobody"]);
+assert.deepEqual(dead, ["unknown"]);
 const job = await first.getJobById("mail", failing);
 assert.deepEqual([job.state, job.retryCount], ["failed", 1]);
 

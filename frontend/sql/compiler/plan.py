@@ -81,7 +81,7 @@ def compile_plan(
     """
     inline = ENABLED.inline_plans and not instrument and can_run_inline(statement.plan)
     if statement.calls_routines and inline:
-        # An inline plan computes all rows of these nodes at once, but a routine must see the writes of earlier rows.
+        # An inline plan computes all rows of these nodes together, but a routine must see the writes of earlier rows.
         eager = logical.Values | logical.With | logical.SetOperation
         is_simple = not any(isinstance(item, eager) for item in walk.walk(statement.plan))
         inline = is_simple and not is_remote and statement.command != "SELECT"
