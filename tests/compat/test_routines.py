@@ -202,6 +202,15 @@ def test_new_dependency_conflicts_with_drop(boreal: Server, session: Connection,
             dropping.execute("COMMIT")
 
 
+def test_caller_cannot_suspend_the_triggers_of_a_definer(boreal: Server, session: Connection) -> None:
+    session.execute(
+        "CREATE TRIGGER g BEFORE UPDATE ON t FOR EACH ROW EXECUTE FUNCTION suppress_redundant_updates_trigger()"
+    )
+    session.execute("ALTER FUNCTION put SECURITY DEFINER; GRANT USAGE ON SCHEMA coded TO PUBLIC")
+    with connect(boreal.dsn) as caller, pytest.raises(errors.InsufficientPrivilege, match="suspend the triggers"):
+        caller.execute("SET SESSION AUTHORIZATION pg_monitor; SET CONSTRAINTS ALL DEFERRED NO ACTION; SELECT put(1)")
+
+
 def test_limits_of_a_body(session: Connection) -> None:
     with pytest.raises(errors.StatementTooComplex):
         session.execute(f"DO '{'BEGIN ' * 3000}{'END;' * 3000}'")

@@ -16,6 +16,7 @@ from collections.abc import Callable, Sequence
 from functools import cached_property
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from frontend.access.memberships import can_set_role
 from frontend.errors import SqlError
 from frontend.evaluation.trigger_data import BUILTIN_TRIGGERS, Operation, Row, TriggerData
 from frontend.sql.compiler.codegen import Binding, Function, Module
@@ -231,7 +232,7 @@ class Triggers:
         """
         triggers = self
         if state.constraints_deferred and NO_ACTION in state.constraints_deferred and self.relation is self.table:
-            if not self.is_empty and not state.context.principal.owns(self.table):
+            if not self.is_empty and not _may_suspend(state.context, self.table):
                 raise SqlError(
                     "42501",
                     f'permission denied to suspend the triggers of table "{self.table.name}"',
@@ -251,6 +252,11 @@ class Triggers:
 
             return PartitionFiring(target, triggers, state, queue, changes)
         return Firing(triggers, state, queue, changes)
+
+
+def _may_suspend(context: Context, table: Table) -> bool:
+    """Check whether the client could disable the table's triggers. SECURITY DEFINER does not give it that right."""
+    return context.principal.owns(table) and can_set_role(context.authority, context.session_role_oid, context.role_oid)
 
 
 class Firing:

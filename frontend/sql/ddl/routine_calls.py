@@ -87,7 +87,7 @@ def require_no_capture(environment: DdlEnvironment, routine: Routine) -> None:
     """Raise 0A000 if a routine that is about to get its name would take over, or make ambiguous, a stored call.
 
     Casts fix most stored calls (`pin_overloads`), but not those of polymorphic, variadic or extension functions or with
-    omitted arguments. Whoever may create a function in the schema could otherwise have other roles run it.
+    omitted arguments. A role that may create a function in the schema could otherwise have other roles run it.
     """
     catalog, word = environment.draft.catalog, f".{quote_identifier(routine.name)}("
     names = [catalog.objects[routine.schema].name, routine.name]

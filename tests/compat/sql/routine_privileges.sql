@@ -1,4 +1,4 @@
--- The code of a table's owner must not run with the privileges of whoever maintains the table.
+-- The code of a table's owner must not run with the privileges of the role that maintains the table.
 CREATE ROLE coder LOGIN; CREATE ROLE code_user LOGIN; GRANT ALL ON SCHEMA routine_privileges TO coder;
 GRANT USAGE ON SCHEMA routine_privileges TO code_user;
 CREATE TABLE parent (id int PRIMARY KEY); INSERT INTO parent VALUES (1), (2); GRANT REFERENCES ON parent TO coder;
