@@ -441,8 +441,10 @@ class RaftLog(Journal):  # type: ignore[misc]  # pysyncobj carries no types
         """
         dropped = False
         while len(self._segments) > 1:
-            oldest, successor = self._segments[0], self._segments[1]
-            if oldest.next_index > index or successor.first_index > self.durable_index or not successor.offsets:
+            oldest = self._segments[0]
+            # A truncation may have left the segments in between empty.
+            successor = next((each for each in self._segments[1:] if each.offsets), None)
+            if oldest.next_index > index or successor is None or successor.first_index > self.durable_index:
                 break
             self._remove(oldest)
             del self._segments[0], self._firsts[0]
@@ -627,8 +629,7 @@ class RaftLog(Journal):  # type: ignore[misc]  # pysyncobj carries no types
         if not self._segments:
             self._create_segment(sequences[-1] + 1 if sequences else 1, 1, 0)
         self._visible = self.durable_index = self.last_index
-        if self._segments[0].offsets:
-            self._first = self._segments[0].first_index
+        self._first = next((segment.first_index for segment in self._segments if segment.offsets), self._first)
         self._tail_first = self.last_index + 1
         self._firsts = [segment.first_index for segment in self._segments]
         if self.last_index >= self._first:

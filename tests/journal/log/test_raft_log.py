@@ -132,6 +132,30 @@ def test_compaction_drops_whole_segments_and_keeps_the_rest() -> None:
     assert again[-1][1] == 100
 
 
+def test_compaction_passes_segments_that_a_truncation_left_empty() -> None:
+    disk = SimulatedDisk()
+    log = opened(disk)
+    for index in range(1, 101):
+        log.add(b"x" * 100, index, 1)
+    log.add(b"new", 10, 2)
+    log.fsync()
+    log.compact(10)
+    assert contents(log) == [(b"new", 10, 2)]
+    assert len([name for name in disk.names(DIRECTORY) if name.endswith(".log")]) == 1
+    assert contents(opened(disk)) == [(b"new", 10, 2)]
+
+
+def test_a_crash_during_compaction_may_leave_an_empty_segment_first() -> None:
+    disk = SimulatedDisk()
+    log = opened(disk)
+    for index in range(1, 101):
+        log.add(b"x" * 100, index, 1)
+    log.add(b"new", 10, 2)
+    log.close()
+    disk.remove(SEGMENT)
+    assert contents(opened(disk)) == [(b"new", 10, 2)]
+
+
 def test_a_hole_in_the_sequence_is_refused() -> None:
     log = opened(SimulatedDisk())
     log.add(b"1", 1, 1)
