@@ -20,7 +20,6 @@ def dropped_column(column: Column) -> Column:
         name=f"........pg.dropped.{column.number}........",
         type=column.type,
         typmod=column.typmod,
-        missing=column.missing,
         dropped=True,
         fields=column.fields,
     )

@@ -2,7 +2,7 @@
 
 ANALYZE samples a table's rows and stores the result as a row of the planner's statistics relation
 (`frontend.sql.planner.statistics`). VACUUM does nothing, because the storage view's garbage queue removes old row
-versions. VACUUM ANALYZE is the same as ANALYZE.
+versions. VACUUM FULL rewrites only the tables that have dropped columns, whose values would otherwise stay in the rows.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 
 from frontend.errors import SqlError
 from frontend.settings.settings import kilobytes
-from frontend.sql.ddl import names
+from frontend.sql.ddl import names, table_rewrite
 from frontend.sql.ddl.sampler import REMOTE_SAMPLE_ROWS, Sampler
 from frontend.sql.ddl.utility_options import boolean_option
 from frontend.sql.planner.statistics import record
@@ -30,12 +30,29 @@ CHUNK_ROWS = 512
 def vacuum(environment: DdlEnvironment, node: ast.Vacuum) -> Steps:
     """Execute VACUUM [ANALYZE] or ANALYZE."""
     tag = "ANALYZE" if node.analyze_only else "VACUUM"
-    analyze = _checked_options(node)
-    tables = _targets(environment, node, tag)
-    if analyze:
-        for table in tables:
-            yield from _analyze(environment, table)
+    flags = _checked_options(node)
+    for named in _targets(environment, node, tag):
+        if flags.get("full") and any(column.dropped for column in named.columns):
+            yield from _clear_dropped_columns(environment, environment.draft.catalog.table(named.oid))
+        if node.analyze_only or flags["analyze"]:
+            yield from _analyze(environment, environment.draft.catalog.table(named.oid))
     return tag
+
+
+def _clear_dropped_columns(environment: DdlEnvironment, table: Table) -> Work:
+    if not environment.context.principal.owns(table):  # the rewrite evaluates the owner's expressions
+        _skip(environment, table.name, "VACUUM")
+        return
+    if environment.transaction.read_only:
+        raise SqlError("25006", "cannot execute VACUUM FULL in a read-only transaction")
+    after = table_rewrite.in_new_storage(environment, table)
+    environment.draft.put(after)
+    is_kept = [not column.dropped for column in table.columns]
+
+    def clear(row: table_rewrite.Row) -> table_rewrite.Row:
+        return [value if keeps else None for value, keeps in zip(row, is_kept, strict=False)]
+
+    yield from table_rewrite.rewrite_rows(environment, table, after, clear)
 
 
 _FLAGS = {"verbose": False, "skip_locked": False}
@@ -47,8 +64,8 @@ _WORKERS_MAX = 1024
 _BUFFERS_KB_MIN, _BUFFERS_KB_MAX = 128, 16 << 20
 
 
-def _checked_options(node: ast.Vacuum) -> bool:
-    """Validate the options as PostgreSQL does, and return whether to analyze. No other option has effect."""
+def _checked_options(node: ast.Vacuum) -> dict[str, bool]:
+    """Validate the options as PostgreSQL does, and return the flags. Only ANALYZE and FULL have an effect."""
     known = _FLAGS if node.analyze_only else _FLAGS | _VACUUM_FLAGS
     flags = dict(known)
     workers, buffers = 0, None
@@ -68,10 +85,9 @@ def _checked_options(node: ast.Vacuum) -> bool:
             workers = _workers(value)
         else:
             raise SqlError("42601", f'unrecognized {"ANALYZE" if node.analyze_only else "VACUUM"} option "{name}"')
-    if node.analyze_only:
-        return True
-    _refuse_combinations(node, flags, workers, buffers)
-    return flags["analyze"]
+    if not node.analyze_only:
+        _refuse_combinations(node, flags, workers, buffers)
+    return flags
 
 
 def _workers(value: object) -> int:
