@@ -10,6 +10,8 @@ from frontend.errors import SqlError
 from frontend.gateway.plan_cache import text_bytes
 from frontend.session.state.client import Client, clients_of
 from frontend.session.state.clock import postgres_now
+from frontend.session.state.listen import WAITING_BYTES_MAX
+from frontend.sql.executor.state import size_of
 from storage.local.write_spill import in_memory
 
 if TYPE_CHECKING:
@@ -32,7 +34,7 @@ def end_largest(gateway: Gateway, excess_bytes: int, worker_bytes: Mapping[int, 
         worker_bytes: The private memory of each forked worker, by process ID.
     """
     in_workers = {worker.tasks: worker_bytes.get(worker.pid, 0) for worker in gateway.workers.running}
-    clients = [client for client in clients_of(gateway) if not client.tasks.uninterruptible]
+    clients = [client for client in clients_of(gateway) if not _is_committing(client)]
     holders = [(_held_bytes(client), False, client) for client in clients]
     holders += [(in_workers[client.tasks], True, client) for client in clients if client.tasks in in_workers]
     holders = sorted((each for each in holders if each[0] >= VICTIM_BYTES_MIN), key=lambda each: -each[0])
@@ -60,10 +62,16 @@ def end_largest(gateway: Gateway, excess_bytes: int, worker_bytes: Mapping[int, 
     return count
 
 
+def _is_committing(client: Client) -> bool:
+    transaction = client.block.transaction  # COMMIT and short statements usually run without a task
+    return client.tasks.uninterruptible or (transaction is not None and transaction.proposed)
+
+
 def _held_bytes(client: Client) -> int:
-    """Estimate the memory of a session's buffered writes, cursors and prepared statements."""
-    size = client.portals.held_bytes
-    size += sum(portal.state.kept_bytes for portal in client.portals.by_name.values() if portal.state is not None)
+    """Estimate the memory of a session's buffered writes, portals, prepared statements and queued notifications."""
+    size = client.portals.held_bytes + round(client.inbox.used * WAITING_BYTES_MAX)
+    for portal in client.portals.by_name.values():
+        size += sum(map(size_of, portal.parameters)) + (portal.state.kept_bytes if portal.state is not None else 0)
     size += sum(text_bytes(statement.sql) for statement in client.statements.by_name.values())
     if (transaction := client.block.transaction) is not None:
         size += min(transaction.bytes, client.gateway.transaction_bytes_max)

@@ -14,14 +14,19 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
 from pathlib import Path
+from typing import Any
 
 import psycopg
 import pytest
 
 from deploy.config import Config, ConfigError
 from deploy.node.memory import MEMORY_BYTES_MIN, SHARES, host_memory_bytes, with_memory_shares
+from frontend.gateway.node_state import Gateway
 from frontend.gateway.plan_cache import BoundedCache
+from frontend.session.protocol.memory_pressure import end_largest
+from tests.deploy.data.test_retention import connect, running
 from tests.server import Server
+from tests.soak import soak
 
 MIB = 1 << 20
 
@@ -120,3 +125,31 @@ def test_the_largest_open_transactions_are_ended(server: Server) -> None:
         assert small.execute("SELECT id FROM t").fetchall() == [(-1,)]
     with urllib.request.urlopen(f"http://127.0.0.1:{server.http_port}/status") as response:
         assert b"exceeded memory_bytes" in response.read()
+
+
+def test_a_session_that_has_sent_commit_is_left_alone(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    propose = Gateway.propose
+
+    def propose_under_pressure(gateway: Gateway, *arguments: Any) -> None:
+        propose(gateway, *arguments)
+        assert end_largest(gateway, 1 << 40, {}) == 0
+
+    with running(tmp_path) as node, connect(node) as client:
+        # A COMMIT whose text has been parsed before runs without a task.
+        for statement in ("BEGIN", "CREATE TABLE t (body bytea)", "COMMIT", "BEGIN"):
+            client.execute(statement)
+        client.execute("INSERT INTO t VALUES (%b)", (bytes(2 * MIB),))
+        monkeypatch.setattr(Gateway, "propose", propose_under_pressure)
+        client.execute("COMMIT")
+        assert client.execute("SELECT count(*) FROM t").fetchone() == (1,)
+
+
+@soak
+def test_a_session_whose_portals_hold_parameters_is_ended(server: Server) -> None:
+    with server.connect() as hog, pytest.raises(psycopg.OperationalError):
+        hog.execute("BEGIN")
+        for number in range(30):
+            hog.execute(f"DECLARE c{number} CURSOR FOR SELECT length(%b::bytea)".encode(), (bytes(10 * MIB),))
+        while True:
+            hog.execute("SELECT pg_sleep(0.1)")
+    wait_until_within_limit(server)
