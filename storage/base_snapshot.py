@@ -137,14 +137,16 @@ async def share(base: Path, view: StorageView) -> None:
 
 def remove_unfinished(base: Path) -> None:
     """Delete what an interrupted `rebuild` or `share` has left."""
-    for name in ("base.links", "base.new"):
+    for name in ("base.links", "base.new", "base.replaced"):
         shutil.rmtree(base.with_name(name), ignore_errors=True)
 
 
 def _replace(base: Path, copy: Path) -> None:
-    shutil.rmtree(base, ignore_errors=True)
+    if base.exists():  # a crash must not leave half of it
+        base.rename(base.with_name("base.replaced"))
     copy.rename(base)
     fsync_directory(base.parent)
+    remove_unfinished(base)
 
 
 async def link_files(view: StorageView, path: Path) -> None:

@@ -9,8 +9,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from journal.event import Event
-from storage.catalog.databases import Catalogs
-from storage.catalog.objects import FIRST_USER_STORAGE_ID, Index
+from storage.catalog.objects import FIRST_USER_STORAGE_ID
 from storage.encoding import keys
 from storage.encoding.bounds import ALL_KEYS, Bounds
 from storage.encoding.messages import ERASED_PREFIXES, ERASURE_KEY
@@ -18,7 +17,7 @@ from storage.encoding.versions import DIRECT_LOAD_SUFFIX, SENTINEL, damage, inve
 from storage.mvcc import version_archive
 from storage.mvcc.logical_sizes import SIZES_PREFIX, finish
 from storage.mvcc.row_counts import record_key
-from storage.view import StorageView
+from storage.view import StorageView, owned_prefixes
 
 _FIRST_USER_STORAGE = struct.pack(">I", FIRST_USER_STORAGE_ID)
 _MAXIMUM = 0xFFFFFFFFFFFFFFFF
@@ -90,7 +89,7 @@ def differing_versions(view: StorageView, replayed: StorageView, *, limit: int =
     """
     differences: list[Difference] = []
     snapshot = min(view.frontier.commit_ts, replayed.frontier.commit_ts)
-    owned = _owned_prefixes(replayed.load_catalogs(snapshot))
+    owned = owned_prefixes(replayed.load_catalogs(snapshot))
     shared = Bounds(max(view.bounds.low, replayed.bounds.low), min(view.bounds.high, replayed.bounds.high))
     erased_us = max(int.from_bytes(each.store.get(ERASURE_KEY, each.snapshot) or b"") for each in (view, replayed))
     for key, ours, theirs in _merged(contents(view, snapshot, shared), contents(replayed, snapshot, shared)):
@@ -120,21 +119,11 @@ def miscounts(view: StorageView, scanned: StorageView) -> list[Difference]:
         if noted != found:
             differences.append(Difference(record_key(table.storage), str(noted).encode(), str(found).encode()))
     sizes = finish(view.measure_sizes())
-    for prefix in sorted(_owned_prefixes(scanned.catalogs)):
+    for prefix in sorted(owned_prefixes(scanned.catalogs)):
         noted, found = sizes.get(prefix, 0), _count_bytes(scanned, prefix)
         if noted != found:
             differences.append(Difference(SIZES_PREFIX + prefix, str(noted).encode(), str(found).encode()))
     return differences
-
-
-def _owned_prefixes(catalogs: Catalogs) -> set[bytes]:
-    """Return the key prefixes of all tables and indexes."""
-    owned = set()
-    for table in catalogs.tables():
-        indexes = [catalogs.find(oid) for oid in table.indexes]
-        index_ids = [0, *[index.index_id for index in indexes if isinstance(index, Index)]]
-        owned.update([keys.prefix(table.storage, index_id) for index_id in index_ids])
-    return owned
 
 
 def _count_bytes(view: StorageView, prefix: bytes) -> int:

@@ -43,15 +43,21 @@ async def erase_view(
     Raises:
         NodeFatal: The storage view is damaged or cannot be written.
     """
+    undecided, has_searched = view.layers.uncommitted(), False
     while not view.is_closed:
-        if oldest_snapshot() + 1 < before_us:
+        if undecided & view.layers.uncommitted():  # it may have copied old rows, and lost its gateway
+            yield "a large transaction to end"
+        elif oldest_snapshot() + 1 < before_us:
             yield "a transaction or cursor that reads an older snapshot (see pg_stat_activity)"
         elif view.layers.bound(before_us) < before_us:
             yield "the rows of a large transaction to be stored"
         elif view.collect(before_us, COLLECT_KEYS):
             await asyncio.sleep(PAUSE_SECONDS)
-        else:
+        elif has_searched:
             break
+        else:
+            view.drop_unowned(before_us)
+            has_searched = True
     steps = view.delete_quotations(before_us)
     while not view.is_closed and next(steps, steps) is None:  # noqa: ASYNC110 - a pause between slices
         await asyncio.sleep(PAUSE_SECONDS)

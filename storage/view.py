@@ -29,9 +29,11 @@ Hot path: applying a single-row event. Guarded by tests/storage/bench_storage.py
 from __future__ import annotations
 
 import asyncio
+import itertools
 import shutil
 import struct
 import threading
+from collections import ChainMap
 from collections.abc import Callable, Generator, Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -57,7 +59,14 @@ from storage.cache.column_pages import ReadAhead
 from storage.catalog.catalog import Catalog
 from storage.catalog.databases import Catalogs, CurrentCatalog, first_catalogs
 from storage.catalog.history import CatalogHistory
-from storage.catalog.objects import CATALOG_STORAGE_ID, CatalogObject, Index, Table, decode_object
+from storage.catalog.objects import (
+    CATALOG_STORAGE_ID,
+    FIRST_USER_STORAGE_ID,
+    CatalogObject,
+    Index,
+    Table,
+    decode_object,
+)
 from storage.disk_room import DiskRoom
 from storage.encoding import keys
 from storage.encoding.bounds import ALL_KEYS, NO_KEYS, Bounds
@@ -67,11 +76,12 @@ from storage.encoding.versions import (
     damage,
     failure,
     inverted,
+    key_of,
     timestamp_of,
     write_batch,
 )
 from storage.mvcc import version_archive
-from storage.mvcc.garbage import HORIZON_KEY, GarbageCollector, dropped_record
+from storage.mvcc.garbage import HORIZON_KEY, GarbageCollector, dropped_record, with_queue
 from storage.mvcc.logical_sizes import Sizes, VersionBytes, database_bytes
 from storage.mvcc.row_counts import COUNTS_PREFIX, RowCount, RowCounts, RowWrites
 from storage.mvcc.staged_writes import QUEUE_PREFIX, SUPERSEDING, StagedWrites
@@ -284,7 +294,7 @@ class StorageView:
 
     def _create_partial(self, bounds: Bounds, seed: Seed) -> None:
         batch = WriteBatch(raw_mode=True)
-        for stored, value in seed.versions:
+        for stored, value in with_queue(seed.versions, itertools.count()):
             batch.put(stored, value)
         batch.put(BOUNDS_KEY, _encode(bounds))
         batch.put(HORIZON_KEY, _U64.pack(seed.horizon))
@@ -536,15 +546,19 @@ class StorageView:
                 self._change_catalog()  # earlier changes take effect now, this event's with its last part
         self._changing_catalog = event.more
         changed = self._changed_objects
+        # The objects as they were before this event, if they differ from `catalogs`. A large event's do not.
+        earlier: ChainMap[int, CatalogObject | None] = ChainMap({}, changed)
         for oid, after in changed_objects(event):
             before = changed[oid] if oid in changed else self.catalogs.find(oid)
+            earlier.maps[0].setdefault(oid, before)
             changed[oid] = after
             self._changed_version = event.commit_ts
             if isinstance(before, Table) and (not isinstance(after, Table) or after.storage != before.storage):
                 self._waiting_records.append(dropped_record(struct.pack(">I", before.storage), event.commit_ts))
                 self._row_counts.dropped(before.storage, self.catalogs.database_of(oid) or 0)
             elif isinstance(before, Index) and (not isinstance(after, Index) or after.index_id != before.index_id):
-                table = self.catalogs.find(before.table)
+                is_pending = not event.part and before.table in earlier
+                table = earlier[before.table] if is_pending else self.catalogs.find(before.table)
                 if isinstance(table, Table):
                     place = keys.prefix(table.storage, before.index_id)
                     self._waiting_records.append(dropped_record(place, event.commit_ts))
@@ -687,6 +701,24 @@ class StorageView:
         if done:
             self.store.release()
         return done
+
+    def drop_unowned(self, before_us: int) -> None:
+        """Queue for `collect` the rows and index entries from before a timestamp (µs) that belong to no relation.
+
+        The catalog never names a table or index that one transaction both fills and drops, truncates or rewrites. All
+        large transactions from before the timestamp must have been moved.
+        """
+        snapshot = min(max(before_us - 1, self.horizon), self.snapshot)
+        owned = owned_prefixes(self.load_catalogs(snapshot))
+        batch, iterator = WriteBatch(raw_mode=True), self.written_database().iter()
+        iterator.seek(keys.prefix(FIRST_USER_STORAGE_ID, 0))
+        while (stored := key_of(iterator, self._database)) != SENTINEL:
+            place = stored[: keys.PREFIX_LENGTH]
+            commit_ts = timestamp_of(stored) or self.store.direct_loads.get(place, before_us)  # or it is uncommitted
+            if place not in owned and commit_ts < before_us and not self._is_known(place):
+                batch.put(*dropped_record(place, commit_ts))
+            iterator.seek(keys.successor(place))
+        write_batch(self._database, batch)
 
     def delete_quotations(self, before_us: int, keys_max: int = 1000) -> Iterator[None]:
         """Delete the statistics, messages and notifications from before a timestamp, yielding between batches."""
@@ -877,6 +909,16 @@ class StorageView:
             except Exception as error:  # an earlier error of a background thread
                 if not str(error).startswith("Shutdown in progress"):
                     raise failure(self.path, error) from error
+
+
+def owned_prefixes(catalogs: Catalogs) -> set[bytes]:
+    """Return the key prefixes of all tables and indexes."""
+    owned = set()
+    for table in catalogs.tables():
+        indexes = [catalogs.find(oid) for oid in table.indexes]
+        index_ids = [0, *[index.index_id for index in indexes if isinstance(index, Index)]]
+        owned.update([keys.prefix(table.storage, index_id) for index_id in index_ids])
+    return owned
 
 
 class _UpToDate:

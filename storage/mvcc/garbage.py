@@ -14,13 +14,14 @@ horizon reads exactly what was committed at that time; a request for an older sn
 from __future__ import annotations
 
 import struct
-from collections.abc import Generator, Iterator
+from collections.abc import Generator, Iterable, Iterator
 from typing import Any
 
+import msgspec
 from rocksdict import WriteBatch
 
 from storage.encoding import keys
-from storage.encoding.versions import ARCHIVE_PREFIX, damage, inverted, timestamp_of, write_batch
+from storage.encoding.versions import ARCHIVE_PREFIX, VERSION_LENGTH, damage, inverted, timestamp_of, write_batch
 from storage.mvcc import version_archive
 from storage.mvcc.logical_sizes import Sizes, VersionBytes
 from storage.mvcc.row_counts import RowCounts, record_key
@@ -42,6 +43,19 @@ def dropped_record(prefix: bytes, commit_ts: int) -> tuple[bytes, bytes]:
     """Build the (key, value) that queues the key prefix of a storage id (4 bytes) or of an index for deletion."""
     queue = DROPPED_PREFIX if len(prefix) < keys.PREFIX_LENGTH else DROPPED_INDEXES_PREFIX
     return queue + _U64.pack(commit_ts) + prefix, prefix
+
+
+def with_queue(versions: Iterable[tuple[bytes, bytes]], numbers: Iterator[int]) -> Iterator[tuple[bytes, bytes]]:
+    """Yield the versions, and a record of the garbage queue for each that is a tombstone or supersedes another."""
+    newer, is_queued = b"", False
+    for stored, value in versions:
+        key = stored[:-VERSION_LENGTH]
+        superseding = [newer] if key == newer[:-VERSION_LENGTH] and not is_queued else []
+        newer, is_queued = stored, not value
+        for each in [*superseding, stored] if is_queued else superseding:
+            record = QUEUE_PREFIX + timestamp_of(each).to_bytes(8) + next(numbers).to_bytes(8)
+            yield record, msgspec.msgpack.encode([key])
+        yield stored, value
 
 
 class GarbageCollector:

@@ -238,6 +238,10 @@ class StagedWrites:
         """Check whether `stage` has stored uncommitted writes for any transaction."""
         return bool(self._staged)
 
+    def uncommitted(self) -> set[int]:
+        """Return the ids of the transactions for which `stage` has stored uncommitted writes."""
+        return set(self._staged)
+
     def tally(self, txid: int) -> Counter[bytes]:
         """Return the counts of the row writes passed to `stage`, keyed by storage id (4 bytes) + kind (1 byte)."""
         return self._staged[txid].tally

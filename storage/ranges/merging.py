@@ -22,9 +22,8 @@ from journal.errors import CorruptData
 from journal.event import Event
 from storage.comparison import apply_all, contents
 from storage.encoding.bounds import Bounds
-from storage.encoding.versions import VERSION_LENGTH, timestamp_of, write_batch
-from storage.mvcc.garbage import DROPPED_INDEXES_PREFIX, DROPPED_PREFIX, HORIZON_KEY
-from storage.mvcc.staged_writes import QUEUE_PREFIX
+from storage.encoding.versions import write_batch
+from storage.mvcc.garbage import DROPPED_INDEXES_PREFIX, DROPPED_PREFIX, HORIZON_KEY, with_queue
 from storage.ranges.range_map import END_KEY, range_name
 from storage.view import META_KEY, Frontier, StorageView
 
@@ -57,7 +56,7 @@ def merge_ranges(path: Path, sources: Iterable[Source], events: Callable[[int, i
             if bounds.low != covered or not view.bounds.covers(bounds) or view.frontier.position < oldest.position:
                 raise CorruptData(f"the copy of range {range_name(bounds.low)} does not fit the others")
             newest, horizon, covered = max(newest, view.frontier.position), max(horizon, view.horizon), bounds.high
-            _write(merged, chain(_with_queue(contents(view, oldest.commit_ts, bounds), numbers), _dropped(view)))
+            _write(merged, chain(with_queue(contents(view, oldest.commit_ts, bounds), numbers), _dropped(view)))
         if oldest is None or covered < END_KEY:
             raise CorruptData(f"the range {range_name(covered)} is missing")
         _write(merged, iter([(META_KEY, msgspec.msgpack.encode(oldest)), (HORIZON_KEY, horizon.to_bytes(8))]))
@@ -74,19 +73,6 @@ def _write(view: StorageView, records: Iterator[tuple[bytes, bytes]]) -> None:
         for key, value in some:
             batch.put(key, value)
         write_batch(view.written_database(), batch)
-
-
-def _with_queue(versions: Iterable[tuple[bytes, bytes]], numbers: Iterator[int]) -> Iterator[tuple[bytes, bytes]]:
-    """Yield the versions, and a record of the garbage queue for each that is a tombstone or supersedes another."""
-    newer, is_queued = b"", False
-    for stored, value in versions:
-        key = stored[:-VERSION_LENGTH]
-        superseding = [newer] if key == newer[:-VERSION_LENGTH] and not is_queued else []
-        newer, is_queued = stored, not value
-        for each in [*superseding, stored] if is_queued else superseding:
-            record = QUEUE_PREFIX + timestamp_of(each).to_bytes(8) + next(numbers).to_bytes(8)
-            yield record, msgspec.msgpack.encode([key])
-        yield stored, value
 
 
 def _dropped(view: StorageView) -> Iterator[tuple[bytes, bytes]]:

@@ -371,3 +371,19 @@ def test_entries_of_a_dropped_index_are_collected(tmp_path: Path) -> None:
     assert view.store.get(KEYS[0], 40) == b"row"
     assert view.horizon == 40
     view.close()
+
+
+@pytest.mark.parametrize("table_first", [False, True])
+def test_an_index_is_collected_if_one_batch_creates_its_table_and_drops_it(tmp_path: Path, table_first: bool) -> None:
+    index = Index(oid=20001, name="i", schema=PUBLIC_OID, table=20000, index_id=3, key=(KeyPart(number=1),))
+    record = CATALOG_PREFIX + index.oid.to_bytes(4, "big")
+    created, dropped = catalog_event(1, table_record()), catalog_event(2, table_record())
+    created.writes += [(record, encode_object(index), 0), (KEYS[0], b"row", 0), (keys.prefix(1000, 3), b"entry", 0)]
+    dropped.writes.insert(table_first, (record, b"", 0))
+    created.catalog_changes = dropped.catalog_changes = [20000, 20001]
+    view = StorageView(tmp_path / "view")
+    view.apply([created, dropped])
+    while view.collect(21):
+        pass
+    assert [value for stored, value in contents(view) if stored >= PREFIX] == [b"row"]
+    view.close()

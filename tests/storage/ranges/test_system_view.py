@@ -99,6 +99,18 @@ def test_the_view_has_the_catalogs_history_and_refuses_what_it_cannot_know(membe
     assert not view.path.exists()
 
 
+def test_the_history_that_was_fetched_is_collected(member: Member, tmp_path: Path) -> None:
+    view = SystemView(tmp_path / "system", member.fetch())
+    while view.collect(30):
+        pass
+    assert view.store.get(STATISTICS, 20) == b"old"
+    while view.collect(31):
+        pass
+    assert (view.horizon, view.store.get(STATISTICS, 30)) == (30, b"new")
+    assert b"old" not in list(view.written_database().values())
+    view.close()
+
+
 def test_the_fetch_waits_for_staged_system_keys(member: Member, tmp_path: Path) -> None:
     member.view.stage(21, [(SLOTS + b"staged", b"4", UPDATE), (row_key(1001, 1), b"row", 0)])
     member.view.publish(event(21, [], part=1))
