@@ -20,7 +20,7 @@ import msgspec
 from frontend.stream.webhooks import failures_of
 from journal.durable_files import replace_file
 from journal.event import Write, WriteKind
-from storage.catalog.objects import Table
+from storage.catalog.objects import CompositeType, Table
 from storage.encoding import keys
 from storage.encoding.messages import ERASURE_KEY, PRESENCE_STORAGE_ID
 from storage.mvcc.index_jobs import all_jobs
@@ -39,12 +39,14 @@ class Report(msgspec.Struct, frozen=True):
         finished_us: When it finished that. It is 0 on a gateway, whose files get into no backup.
         doing: The step that it is at, or "" if it has nothing to do.
         backup: The target to which its directory was last backed up.
+        origin: Tells the node's directory from earlier ones with its name, whose reports the journal may still have.
     """
 
     erased_us: int = 0
     finished_us: int = 0
     doing: str = ""
     backup: str = ""
+    origin: str = ""
 
 
 def requested_us(view: StorageView) -> int:
@@ -95,7 +97,13 @@ def remarks(view: StorageView, before_us: int) -> Iterator[str]:
             if isinstance(table, Table) and any(column.dropped for column in table.columns):
                 yield (
                     f"Table {catalog.database.name}.{catalog.objects[table.schema].name}.{table.name} has a dropped "
-                    "column, whose values remain unless ALTER COLUMN … TYPE … USING has rewritten the table since."
+                    "column, whose values remain unless VACUUM FULL has rewritten the table since."
+                )
+        for item in catalog.types:
+            if isinstance(item, CompositeType) and any(attribute.dropped for attribute in item.attributes):
+                yield (
+                    f"Type {catalog.database.name}.{catalog.objects[item.schema].name}.{item.name} has a dropped "
+                    "attribute, whose values remain in the rows that were stored before."
                 )
     for name in sorted({failure.webhook for failure in failures_of(view)}):
         yield f"Webhook {name} has undelivered messages in sys.webhook_failures, which quote rows."

@@ -48,6 +48,7 @@ RETRY_SECONDS = 60.0
 OVERDUE_SHARE = 0.1
 OVERDUE_US_MIN = 60_000_000
 """The log is cut when its oldest event exceeds the age limit by this share, and by at least this time."""
+SKEW_US_MAX = 60_000_000
 BASE_IN_USE = "a backup, `boreal verify` or another member, which is reading the base snapshot"
 LOOP_SHARE = 0.15
 """Fraction of the event loop's time that may be spent applying events to the base snapshot."""
@@ -184,9 +185,26 @@ class Retention:
         self._oldest = (0, 0)
         self._retry_at = 0.0
         self._sealed = (0, 0)  # the Raft segment before which all are to be deleted, and the position at that time
+        self._started_us = replica.clock.present_us - self._monotonic_us()
+        self._offset_us = replica.frontier.commit_ts - self._monotonic_us()
 
-    def _now_us(self) -> int:
-        return self._replica.clock.present_us
+    def _monotonic_us(self) -> int:
+        return int(self._replica.environment.clock.monotonic() * 1e6)
+
+    def now_us(self) -> int:
+        """Return the time by which history expires: the clock's, without steps forward that no commit has confirmed.
+
+        The clock's time at startup counts once a majority of the voters has about the same.
+        """
+        replica, monotonic_us = self._replica, self._monotonic_us()
+        self._offset_us = max(self._offset_us, replica.frontier.commit_ts - monotonic_us)
+        if self._offset_us < self._started_us:
+            voters = replica.membership.configuration.voters
+            offsets = [replica.reads.clock_watch.offset(name) for name in voters]
+            agreeing = sum([each is not None and abs(each.offset_us) < SKEW_US_MAX for each in offsets])
+            if replica.membership.is_alone or 2 * (agreeing + (replica.name in voters)) > len(voters):
+                self._offset_us = self._started_us
+        return min(replica.clock.present_us, monotonic_us + self._offset_us)
 
     @property
     def kept(self) -> RetainedEvents:
@@ -223,7 +241,7 @@ class Retention:
     async def _cut_overdue(self) -> None:
         """Enforce the age limit on events whose segment fills too slowly."""
         age_us = max(self._limits.age_us, self._keeper.kept_us)
-        before_us = self._now_us() - age_us
+        before_us = self.now_us() - age_us
         try:
             if self._limits.age_us and self._has_before(before_us - max(OVERDUE_SHARE * age_us, OVERDUE_US_MIN)):
                 self._held_by = await self._cut(before_us)
@@ -251,7 +269,7 @@ class Retention:
             if cut is None:
                 return ""
             point = cut.point
-            if self._keeper.removable_through < point.commit_ts < self._now_us() - self._keeper.kept_us:
+            if self._keeper.removable_through < point.commit_ts < self.now_us() - self._keeper.kept_us:
                 await replica.commit_nothing()
             if self._view is not None and any(hold.position for hold in storage_holds(self._view)):
                 for _ in range(point.position + DURABLE_EVENTS_MIN - replica.frontier.position):
@@ -277,7 +295,7 @@ class Retention:
         replica, (sequence, position) = self._replica, self._sealed
         if replica.log.first_sequence < sequence:
             # The log always keeps an entry, and the fragments of abandoned transactions expire by the journal's time.
-            is_stale = replica.frontier.commit_ts < self._now_us() - self._keeper.kept_us
+            is_stale = replica.frontier.commit_ts < self.now_us() - self._keeper.kept_us
             if is_stale or replica.frontier.position == position:
                 await replica.commit_nothing()
             await self._keeper.compact_now()
@@ -302,6 +320,9 @@ class Retention:
                 continue
             try:
                 async with self._base_lock:
+                    # Rewriting shared files would make a second copy of the tables, for which there is no room.
+                    if self.recovery is not None and await self.recovery.renew_shared():
+                        return
                     try:
                         with closing(open_base(self._path, self._view.bounds)) as base:
                             if erased_us(base) < before_us:
@@ -363,7 +384,7 @@ class Retention:
 
     def _choose(self) -> tuple[RetentionPoint | None, str]:
         log = self._log
-        return choose(self._limits, self._now_us(), log.first_lsn, log.written_lsn, log.beginnings(), self._holds())
+        return choose(self._limits, self.now_us(), log.first_lsn, log.written_lsn, log.beginnings(), self._holds())
 
     def _holds(self) -> list[RetentionHold]:
         log = self._log
@@ -389,7 +410,7 @@ class Retention:
         try:
             horizon = 0
             if self._view_retention_us:
-                horizon = min(beginning.commit_ts + 1, self._now_us() - self._view_retention_us)
+                horizon = min(beginning.commit_ts + 1, self.now_us() - self._view_retention_us)
             if base.frontier.position < self._log.first_position - 1:
                 raise CorruptData(
                     f"{self._path} is at position {base.frontier.position}; the journal begins at "

@@ -77,6 +77,16 @@ class SpaceRecovery:
             await self._share()
         return position <= self._shared_position
 
+    async def renew_shared(self) -> bool:
+        """Share the base snapshot anew if it is shared, or if the disk is tight.
+
+        Return whether that was done. The lock and the errors are those of `covers`.
+        """
+        self._disk.measure()
+        if self._is_shared or self._disk.is_tight:
+            await self._share()
+        return self._is_shared
+
     async def _share(self) -> None:
         if not self._is_shared:
             logger.warning("disk space is short, so the base snapshot will share the files of the storage view")

@@ -1,6 +1,6 @@
 """A node's part in an erasure (`deploy.data.erasure`), and the admin request that starts one.
 
-    storage views ─▶ statistics ─▶ event log, Raft log ─▶ base snapshot ─▶ no other copies ─▶ recorded as finished
+    event log, Raft log ─▶ storage views ─▶ statistics ─▶ base snapshot ─▶ no other copies ─▶ recorded as finished
 
 Each step can be repeated, so a node that was killed starts again from the first. A step waits for whatever still needs
 the history, and the node's report names that. A witness has no storage view from which to read the request, so the
@@ -51,6 +51,10 @@ POLL_SECONDS = 1.0
 _FILE_WITH_ROWS = re.compile(r"\d+\.sst|(events|raft)-\d+\.log")
 _OWN_NAMES = (BASE_NAME, "journal", "transactions")
 """Directories that are not copies. Spilled writes belong to open transactions, which are newer than what is erased."""
+_COPY_SUFFIXES = (ASIDE_NAME, "encrypting", "upload")
+"""What `boreal hosts` and an interrupted `boreal key encrypt` append to the name of a data directory."""
+_ARRIVAL = "the transactions up to that time to arrive"
+_SLOTS = "replication slots or webhooks that have not confirmed older changes"
 
 logger = logging.getLogger(__name__)
 
@@ -113,7 +117,8 @@ class Eraser:
     async def _report(self, doing: str) -> None:
         """Store this node's report if it has changed. Without a quorum, the next call does so."""
         name, backup = self._journal.name, read_record(self._directory)
-        report = msgspec.structs.replace(self._finished, doing=doing, backup=backup.target if backup else "")
+        target, origin = backup.target if backup else "", _origin(self._journal, name)
+        report = msgspec.structs.replace(self._finished, doing=doing, backup=target, origin=origin)
         if report != self._known.reports.get(name):
             with suppress(ConnectionError):
                 verdict = await self._journal.commit([report_write(name, report)])
@@ -122,6 +127,9 @@ class Eraser:
                     self._known = self._known._replace(position=verdict.position, reports={name: report})
 
     async def _erase(self, before_us: int) -> None:
+        if self._member is not None and self._finished.erased_us < before_us:
+            # This comes first because it ends the abandoned large transactions, whose rows are in the storage views.
+            await self._step("erasing the journal", self._erase_events(self._member, before_us), before_us)
         while pending := [view for view in self._views() if erased_us(view) < before_us]:
             title = f"erasing the tables ({len(pending)} to do)" if len(pending) > 1 else "erasing the tables"
             await self._step(title, self._erase_view(pending[0], before_us), before_us)
@@ -129,9 +137,7 @@ class Eraser:
             if self._sql is not None:
                 self._sql.erase(before_us)
             if self._member is not None:
-                retention = self._member.retention
-                await self._step("erasing the journal", retention.erase_events(before_us), before_us)
-                await self._step("erasing the base snapshot", retention.erase_base(before_us), before_us)
+                await self._step("erasing the base snapshot", self._member.retention.erase_base(before_us), before_us)
             await self._step("checking for other copies", self._await_copies(), before_us)
             if any(erased_us(view) < before_us for view in self._views()):
                 return  # a copy has become a replica
@@ -154,11 +160,19 @@ class Eraser:
         own = self._journal.view
         return [] if own is None else [*(self._journal.range_views or ()), own]
 
+    async def _erase_events(self, member: Member, before_us: int) -> Step:
+        while member.replica.frontier.commit_ts < before_us:  # a witness is told of the request while it catches up
+            yield _ARRIVAL
+        while member.view is not None and await member.needed_us() < before_us:
+            yield _SLOTS
+        async for holder in member.retention.erase_events(before_us):
+            yield holder
+
     async def _erase_view(self, view: StorageView, before_us: int) -> Step:
         while not view.is_closed and view.snapshot < before_us:
-            yield "the transactions up to that time to arrive"
+            yield _ARRIVAL
         while await self._journal.needed_us() < before_us:
-            yield "replication slots or webhooks that have not confirmed older changes"
+            yield _SLOTS
         try:
             async for holder in erase_view(view, before_us, self._journal.oldest_snapshot):
                 yield holder
@@ -177,9 +191,28 @@ class Eraser:
 
 
 def _directories_with_rows(directory: Path) -> list[Path]:
-    """Search a data directory, and the one next to it in which `boreal hosts` sets former data aside."""
-    walked = [*os.walk(directory), *os.walk(f"{directory.absolute()}.{ASIDE_NAME}")]
-    return sorted(Path(path) for path, _, names in walked if any(map(_FILE_WITH_ROWS.fullmatch, names)))
+    """Search a data directory, and add the places where other commands leave copies of one.
+
+    Those are not searched, because they may belong to root or be encrypted with a key that is not loaded.
+    """
+    found = [Path(path) for path, _, names in os.walk(directory) if any(map(_FILE_WITH_ROWS.fullmatch, names))]
+    places = [Path(f"{each}.{name}") for each in (directory.absolute(), directory.resolve()) for name in _COPY_SUFFIXES]
+    return [*filter(_may_have_files, [directory / ASIDE_NAME, *places]), *sorted(found)]
+
+
+def _may_have_files(directory: Path) -> bool:
+    try:
+        return any(directory.iterdir())
+    except PermissionError:
+        return True
+    except (FileNotFoundError, NotADirectoryError):
+        return False
+
+
+def _origin(journal: JournalPart, name: str) -> str:
+    """Return a text that changes when a node's directory is restored from a backup, or a member's is replaced."""
+    members = journal.replica.membership.configuration.members if isinstance(journal, Member) else ()
+    return " ".join([journal.config.peer_cluster, *[str(each.added) for each in members if each.name == name]])
 
 
 async def request_erasure(member: Member, order: ErasureOrder) -> ErasureStatus:
@@ -212,6 +245,10 @@ async def request_erasure(member: Member, order: ErasureOrder) -> ErasureStatus:
     nodes = []
     for name in dict.fromkeys([*names, *reports]):
         report = reports.get(name, Report())
+        if name in names and report.origin != _origin(member, name):
+            report = Report()  # it is about another directory
+        elif name == member.name:  # a restored single node has the same origin
+            report = msgspec.structs.replace(report, erased_us=load_finished(member.context.directory).erased_us)
         if report.erased_us >= before_us and not report.doing:
             nodes.append(NodeErasure(name, "finished"))
         elif name not in names:

@@ -208,7 +208,7 @@ class Member(JournalPart):
 
     async def horizon(self) -> int:
         """Invalidate the slots that lag too far. Return the commit timestamp (µs) from which to keep history, or 0."""
-        slots, now_us, retention_us = self.slot_retention, self.replica.clock.present_us, self.context.retention_us
+        slots, now_us, retention_us = self.slot_retention, self.retention.now_us(), self.context.retention_us
         if slots is None or not retention_us:
             return 0
         slots.invalidate_lagging(now_us)

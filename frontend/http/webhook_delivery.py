@@ -64,6 +64,8 @@ SILENT_BYTES_MAX = 16 << 20
 
 Writing the slot after every unrelated transaction would never end, because that write is itself a transaction.
 """
+SILENT_SECONDS_MAX = 3600.0
+"""The time after which it advances past an unrelated transaction, so that retention goes on with few writes too."""
 ERROR_CHARACTERS_MAX = 200
 
 
@@ -139,6 +141,7 @@ class WebhookSender:
         self._is_in_charge = is_in_charge
         self._reached = self._confirmed = slot.confirmed_lsn
         self._has_delivered = False
+        self._silent_until = math.inf
         self._confirm_due = self._resend_due = 0.0
         self._done_before = 0  # no event before this journal position needs any more work
         self._retry_at = 0.0
@@ -186,6 +189,8 @@ class WebhookSender:
                 if lines:
                     await self._deliver(message_identifier(self._slot.name, self._reached), lines)
                 self._has_delivered |= any(part.is_erasure for part in parts)  # so that the slot moves
+                if self._silent_until == math.inf and not all(part.is_silent for part in parts):
+                    self._silent_until = asyncio.get_running_loop().time() + SILENT_SECONDS_MAX
                 await self._confirm()
                 if await self._resend() and not self._has_delivered:
                     self._done_before = follower.position
@@ -273,15 +278,16 @@ class WebhookSender:
     async def _confirm(self) -> None:
         """Persist the receiver's progress in the slot, at most every `PROGRESS_SECONDS`.
 
-        If nothing was delivered since the last write, wait until the slot is `SILENT_BYTES_MAX` behind.
+        If nothing was delivered since the last write, wait until the slot is `SILENT_BYTES_MAX` or
+        `SILENT_SECONDS_MAX` behind.
         """
         now = asyncio.get_running_loop().time()
         is_silent = not self._has_delivered and self._reached - self._confirmed < SILENT_BYTES_MAX
-        if self._reached == self._confirmed or is_silent or now < self._confirm_due:
+        if self._reached == self._confirmed or (is_silent and now < self._silent_until) or now < self._confirm_due:
             return
         self._confirm_due = now + PROGRESS_SECONDS
         if await self._change(0, ""):
-            self._has_delivered = False
+            self._has_delivered, self._silent_until = False, math.inf
 
     async def _note(self, attempts: int, error: str) -> None:
         """Record the attempt count and the last error for sys.webhooks, without advancing the slot."""

@@ -15,8 +15,9 @@ import secrets
 import shutil
 import subprocess
 import sys
+import time
 from collections import defaultdict
-from contextlib import closing, suppress
+from contextlib import ExitStack, closing, suppress
 from pathlib import Path
 from random import Random
 from typing import Any
@@ -28,6 +29,7 @@ from click.testing import CliRunner, Result
 from deploy.admin.api import borrow_checkpoint
 from deploy.cli.main import main
 from deploy.data.verify import verify_directory
+from deploy.monitoring.status import fetch_status
 from loadtest.target import foreign_environment
 from tests.cluster.test_moving_consumer import lines, value_of, wait_until
 from tests.cluster.test_slots import following
@@ -54,6 +56,10 @@ INSERT INTO large SELECT g, '{large}' || repeat('x', 10000) FROM generate_series
 BEGIN; SET LOCAL boreal.metadata = '{{"who": "{metadata}"}}'; INSERT INTO large VALUES (0); COMMIT
 SELECT pg_logical_emit_message(true, 'p', '{message}')
 COMMENT ON TABLE person IS '{comment}'
+CREATE TABLE staging AS SELECT '{staged}'::text AS v; DROP TABLE staging
+CREATE TABLE staging AS SELECT '{loaded}' || repeat('x', 10000) FROM generate_series(1, 300); DROP TABLE staging
+CREATE INDEX brief ON person (more); DROP INDEX brief
+CREATE TABLE vacuumed AS SELECT 1 AS id, '{vacuumed}'::text AS v; ALTER TABLE vacuumed ADD w text DEFAULT '{default}'
 """
 DELETIONS = """
 DELETE FROM person WHERE name <> 'ann'
@@ -62,6 +68,8 @@ DROP TABLE zz_dropped
 TRUNCATE truncated
 ALTER TABLE narrowed DROP COLUMN v
 ALTER TABLE narrowed ALTER COLUMN id TYPE int USING id
+ALTER TABLE vacuumed DROP COLUMN v, DROP COLUMN w
+VACUUM FULL vacuumed
 DELETE FROM large
 COMMENT ON TABLE person IS NULL
 """
@@ -94,8 +102,9 @@ def boreal(*arguments: object) -> Result:
     return CliRunner().invoke(main, list(map(str, arguments)), catch_exceptions=False)
 
 
-def run(*arguments: object) -> None:
-    subprocess.run([sys.executable, "-m", "deploy.cli", *map(str, arguments)], check=True, env=foreign_environment())
+def run(*arguments: object, **variables: str) -> None:
+    command = [sys.executable, "-m", "deploy.cli", *map(str, arguments)]
+    subprocess.run(command, check=True, env=foreign_environment() | variables)
 
 
 def erase(node: Server, *options: object) -> dict[str, Any]:
@@ -149,7 +158,7 @@ def test_three_members_of_which_one_is_down_and_one_is_killed(tmp_path: Path) ->
         report = erase(n1)
         assert report["finished"]
         assert "still holds" in report["backups"][str(target)]
-        assert "postgres.public.narrowed has a dropped column" in report["remarks"][0]
+        assert any("postgres.public.narrowed has a dropped column" in each for each in report["remarks"])
         assert "expired" in erase(n1, "--expire-backups")["backups"][str(target)]
         assert erase(n1)["backups"] == {str(target): "holds no erased values"}
         for directory in (n1.data, n2.data, n3.data, target):
@@ -196,14 +205,14 @@ def test_one_node_keeps_later_history_and_waits_for_what_needs_the_older() -> No
         reader.execute("SELECT sys.create_webhook('up_to_date', 'http://127.0.0.1:9/', 'quiet')")
         reader.execute("BEGIN ISOLATION LEVEL REPEATABLE READ; TABLE t")
         markers.run(node, "UPDATE t SET v = '{later}'")
-        time = value_of(node, "SELECT clock_timestamp()").isoformat()
+        before = value_of(node, "SELECT clock_timestamp()").isoformat()
         markers.run(node, "UPDATE t SET v = 'new'")
         assert markers.found_in(node.data).keys() == {"old", "later"}
 
         def waits_for(holder: str) -> bool:
             return any(holder in state for state in states(node).values())
 
-        wait_until(lambda: erase(node, "--before", time, "--timeout", 0)["slots"] == ["idle"])
+        wait_until(lambda: erase(node, "--before", before, "--timeout", 0)["slots"] == ["idle"])
         wait_until(lambda: waits_for("replication slots"))
         wait_until(lambda: not erase(node, "--expire-slots", "--timeout", 1)["slots"])
         assert value_of(node, "SELECT wal_status FROM pg_replication_slots WHERE slot_name = 'idle'") == "lost"
@@ -212,13 +221,15 @@ def test_one_node_keeps_later_history_and_waits_for_what_needs_the_older() -> No
         with borrow_checkpoint(node.data) as path:
             reader.execute("COMMIT")
             wait_until(lambda: waits_for(path.name + " to be deleted"))
-            shutil.copytree(node.data / "journal", aside := node.directory / "data.old" / "1" / "journal")
-        wait_until(lambda: waits_for(str(aside)))
+            # Without its key, an encrypted directory shows only scrambled names.
+            (aside := node.directory / "data.old" / "1").mkdir(parents=True)
+            (aside / secrets.token_urlsafe()).touch()
+        wait_until(lambda: waits_for("data.old to be deleted"))
         shutil.rmtree(aside)
         assert erase(node)["finished"]
 
         assert markers.found_in(node.data).keys() == {"later"}
-        assert value_of(node, f"SELECT v FROM t AS OF SYSTEM TIME '{time}'") == markers["later"]
+        assert value_of(node, f"SELECT v FROM t AS OF SYSTEM TIME '{before}'") == markers["later"]
         changes = reader.execute("SELECT before ->> 'v', after ->> 'v' FROM sys.journal").fetchall()
         assert changes == [(markers["later"], "new")]
 
@@ -252,7 +263,7 @@ def test_kill_at_random_times_under_load() -> None:
     with Server(**SETTINGS) as node:
         for _ in range(4):
             markers = Markers()
-            markers.run(node, "DROP TABLE IF EXISTS person, truncated, narrowed, large" + HISTORY)
+            markers.run(node, "DROP TABLE IF EXISTS person, truncated, narrowed, vacuumed, large" + HISTORY)
             markers.run(
                 node, "CREATE TABLE IF NOT EXISTS bulk AS SELECT md5(g::text) FROM generate_series(1, 300000) g"
             )
@@ -295,3 +306,68 @@ def test_witness_storage_nodes_and_gateway(tmp_path: Path) -> None:
         assert markers.found_in(s1.data)
         assert value_of(gateway, "SELECT more FROM person") == markers["kept"]
         run("verify", "--cluster", "--data", n1.data, "--backup", target)
+
+
+@soak
+def test_a_shared_base_snapshot_stays_shared(tmp_path: Path) -> None:
+    markers = Markers()
+    reserve_bytes = shutil.disk_usage(tmp_path).free * 3 // 4  # the disk is tight, but not full
+    with Server(tmp_path, disk_reserve_bytes=str(reserve_bytes), **SETTINGS) as node:
+        markers.run(node, "CREATE TABLE t AS SELECT '{old}' AS v\nUPDATE t SET v = '{kept}'")
+        assert erase(node, "--before", "now")["finished"]
+        assert markers.found_in(node.data).keys() == {"kept"}
+        assert any(path.stat().st_nlink > 1 for path in (node.data / "base").glob("*.sst"))
+        node.stop()
+        assert node.verify()["ok"]
+
+
+@soak
+def test_a_new_witness_does_not_finish_before_it_has_caught_up(tmp_path: Path) -> None:
+    cluster = ScaleOut(tmp_path, members=3, storage_nodes=0, gateways=0, member_roles=FULL, leader_preferred="n1")
+    for node in cluster.nodes:
+        node.settings["members"] += "/witness"
+    n1, n2, witness = cluster.members
+    (faults := tmp_path / "faults").write_text('{"cut": ["n3"]}')
+    n1.settings["faults_file"], witness.settings["roles"] = str(faults), "journal"
+    with ExitStack() as stack:
+        stack.callback(cluster.stop)
+        start_together([n1, n2])
+        Markers().run(n1, HISTORY)
+        erase(n1, "--before", "now", "--timeout", 0)
+        wait_until(lambda: fetch_status(f"http://127.0.0.1:{n1.http_port}").leader)
+        witness.launch()
+        wait_until(lambda: "listening after" in witness.log.read_text())
+        time.sleep(4)  # the witness hears of the request from n2, but has no events
+        faults.with_suffix(".new").write_text("{}")
+        faults.with_suffix(".new").replace(faults)
+        wait_until(lambda: "recent transactions" in states(n1)["n3"] or states(n1)["n3"] == "finished")
+        assert states(n1)["n3"] != "finished"
+
+
+@soak
+def test_reports_from_a_backup_do_not_count(tmp_path: Path) -> None:
+    markers, target = Markers(), tmp_path / "backup"
+    shape: dict[str, Any] = {"members": 3, "storage_nodes": 0, "gateways": 0, "member_roles": FULL, **SETTINGS}
+    with ScaleOut(tmp_path / "old", **shape) as old:
+        n1 = old.members[0]
+        markers.run(n1, "CREATE TABLE t AS SELECT '{old}' AS v\nDELETE FROM t")
+        # The slot keeps the journal until the backup has the request, so that the backup has no gap.
+        markers.run(n1, "SELECT pg_create_logical_replication_slot('s', 'pgoutput')")
+        erase(n1, "--before", "now", "--timeout", 0)
+        wait_until(lambda: all("slots" in state for state in states(n1).values()))
+        run("backup", target, "--data", n1.data)
+        assert erase(n1, "--expire-slots")["finished"]
+        run("backup", target, "--data", n1.data)
+    new = ScaleOut(tmp_path / "new", generation="2", **shape)
+    for node in new.members:
+        settings = {f"BOREAL_{name.upper()}": value for name, value in node.settings.items()}
+        run("restore", target, "--data", node.data, **settings)
+    n1, n2, n3 = new.members
+    assert markers.found_in(n3.data)
+    with ExitStack() as stack:
+        stack.callback(new.stop)
+        start_together([n1, n2])
+        assert states(n1)["n3"] == "silent"
+        n3.start()
+        assert erase(n1)["finished"]
+        assert not any(markers.found_in(node.data) for node in new.members)

@@ -31,7 +31,9 @@ from deploy.data.verify import verify_directory
 from deploy.data.view_consumer import mark_damaged
 from deploy.monitoring.status import NodeStatus, fetch_status
 from deploy.node.server import Node
+from frontend.http import webhook_delivery
 from journal.log.event_segments import RetentionPoint
+from journal.runtime.host import SystemClock
 from storage import maintenance
 
 ROWS = 40
@@ -252,3 +254,35 @@ def test_age_goes_by_the_clock_on_a_quiet_node(tmp_path: Path, monkeypatch: pyte
             client.execute(f"select * from t as of system time '{inserted_at}'".encode())
         assert client.execute("table t").fetchall() == [("kept",)]
     assert verify_directory(tmp_path).ok
+
+
+def test_a_clock_that_jumps_ahead_removes_nothing(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(retention, "CHECK_SECONDS", 0.05)
+    monkeypatch.setattr(maintenance, "COLLECT_SECONDS", 0.05)
+    with running(tmp_path, retention_hours=24, journal_retention_hours=24) as node, connect(node) as client:
+        client.execute("create table t as select 'old' as v")
+        inserted_at = client.execute("select clock_timestamp()::text").fetchall()[0][0]
+        client.execute("update t set v = 'new'")
+        before = status(node)
+        with monkeypatch.context() as jump:
+            jump.setattr(SystemClock, "wall_us", lambda _: time.time_ns() // 1000 + 365 * 86_400_000_000)
+            time.sleep(1)
+        after = status(node)
+        assert (after.journal_begins, after.journal_position) == (before.journal_begins, before.journal_position)
+        assert client.execute(f"select * from t as of system time '{inserted_at}'".encode()).fetchall() == [("old",)]
+
+
+def test_a_webhook_with_nothing_to_deliver_does_not_hold_events(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(retention, "OVERDUE_US_MIN", 0)
+    monkeypatch.setattr(retention, "CHECK_SECONDS", 0.2)
+    monkeypatch.setattr(webhook_delivery, "SILENT_SECONDS_MAX", 1.0)
+    with running(tmp_path) as node, connect(node) as client:
+        client.execute("create table quiet (i int primary key)")
+        client.execute("select sys.create_webhook('w', 'http://127.0.0.1:9/', 'quiet')")
+        client.execute("create table other as select 1")
+        position, deadline = status(node).journal_position, time.monotonic() + 120
+        while 0 < status(node).journal_begins <= position:
+            assert time.monotonic() < deadline, status(node)
+            time.sleep(0.1)
