@@ -246,9 +246,9 @@ class _TableUndo:
         self._key = [places[number] for number in table.key_columns]
         types = [columns[place].type for place in self._key]
         self._key_casts = ["" if oid in _UNCAST else f"::{format_type_of(plain, oid, -1)}" for oid in types]
-        self._unique: set[int] = set()  # the places of the columns on which a unique index may depend
+        self._unique: set[int] = set()  # the places of the columns on which a unique or exclusion index may depend
         for index in catalog.indexes_of(table):
-            if index.unique and not index.holds_rows:
+            if (index.unique or index.operators) and not index.holds_rows:
                 numbers = [part.number for part in index.key]
                 is_plain = all(numbers) and index.predicate is None
                 self._unique.update([places[number] for number in numbers] if is_plain else places.values())

@@ -169,6 +169,13 @@ def test_a_refusal_aborts_the_transaction(strict: Connection) -> None:
     assert strict.execute("COMMIT").statusmessage == "ROLLBACK"
 
 
+def test_statements_of_functions_are_checked(strict: Connection) -> None:
+    strict.execute("CREATE FUNCTION hides() RETURNS void LANGUAGE sql AS 'DO $$ BEGIN END $$'")
+    with pytest.raises(psycopg.errors.FeatureNotSupported, match="DO with language plpgsql"):
+        strict.execute("SELECT hides()")
+    strict.execute("DROP FUNCTION hides")
+
+
 def test_long_statements_are_checked(strict: Connection) -> None:
     values = ", ".join(f"({number}, 1)" for number in range(1000))
     for sql in (

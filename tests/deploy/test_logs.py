@@ -98,6 +98,7 @@ def test_the_audit_log() -> None:
                 connection.execute("drop table t", prepare=True)
             with pytest.raises(psycopg.errors.UndefinedTable):
                 connection.execute("select * from nowhere")
+            connection.execute(caught := "do 'begin delete from t; exception when others then end'")
         who: dict[str, str] = {"role": "postgres", "database": "postgres"}
         done, refused = {"level": "info", "event": "definition"} | who, {"level": "warning", "event": "refused"} | who
         assert events(server)[before:] == [
@@ -108,6 +109,8 @@ def test_the_audit_log() -> None:
             done | {"statement": "do $$ begin create table u (id int); end $$"},
             refused | {"acting_as": "app", "reason": "permission denied for table t", "statement": "select * from t"},
             refused | {"acting_as": "app", "reason": "must be owner of table t", "statement": "drop table t"},
+            refused | {"acting_as": "app", "reason": "permission denied for table t", "statement": caught},
+            done | {"acting_as": "app", "statement": caught},
         ]
         before = len(events(server))
         server.connect(user="app", password="sesame", dbname="postgres").close()

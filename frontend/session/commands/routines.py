@@ -28,10 +28,12 @@ from frontend.evaluation.routines import CallSite
 from frontend.evaluation.safepoints import ROUTINE_STEPS
 from frontend.gateway.plan_cache import NO_ARGUMENTS, Arguments, PlannedStatement
 from frontend.offload.tasks import TICK, WRITABLE, Interrupted, Signal, read_error
+from frontend.session.commands.audit import note_error
 from frontend.session.state.clock import postgres_now
 from frontend.session.state.prepared import PreparedStatement
 from frontend.session.state.retry import conflict_behind, is_region_conflict
 from frontend.session.state.transaction_block import INTERNAL_SAVEPOINT
+from frontend.sql.dsql.checks import check_syntax
 from frontend.sql.executor.spilling import count_of, spill_rows
 from frontend.sql.executor.state import ExecutionState
 from frontend.sql.parser import ast
@@ -455,6 +457,8 @@ class SessionRoutines:
             name = text.split(maxsplit=1)[0].upper()
             raise SqlError("0A000", f"{name} is not allowed in a non-volatile function")
         if isinstance(node, ast.Do):
+            if client.gateway.profile.is_strict:
+                check_syntax(node)
             self._do(node)
             return Result([], 0, None)
         prepared = client.statements.by_name
@@ -546,6 +550,8 @@ class SessionRoutines:
             for _ in block.prepare_rollback_to(INTERNAL_SAVEPOINT):
                 self.tick()
             self._client.portals.rolled_back_to(block.rollback_to(INTERNAL_SAVEPOINT))
+        if is_ours:
+            note_error(self._client, error)  # A handler must not hide a denial from the audit log.
         return chosen, error
 
     def _failed_wait(self, conflict: LockConflict) -> SqlError:

@@ -50,6 +50,7 @@ class _Accumulator:
 def compile_body(context: Context, routine: Routine, types: CallTypes, scope: int) -> Body:
     """Compile an aggregate into a function that returns a new accumulator."""
     binding, support, options = types.binding, dict(routine.support), dict(routine.options)
+    check_functions(context, {support[name] for name in ("sfunc", "finalfunc") if name in support}, routine.owner)
     given = [column.type for column in types.parameters]
     state_type = concrete_type(binding, routine.signature, given, dict(routine.state_types)["stype"])
     columns = [
@@ -66,7 +67,6 @@ def compile_body(context: Context, routine: Routine, types: CallTypes, scope: in
     step = compiled("sfunc", columns)
     extra = given if "finalfunc_extra" in options else ()
     final = compiled("finalfunc", columns[:1], extra) if "finalfunc" in support else None
-    check_functions(context, {support[name] for name in ("sfunc", "finalfunc") if name in support}, routine.owner)
     is_strict = function_by_oid(context.catalog, support["sfunc"]).is_strict
     initial = binding.literal(state_type, options["initcond"]) if "initcond" in options else None
     return lambda session, context, arguments: _Accumulator(context, step, final, is_strict, initial)

@@ -435,3 +435,11 @@ def test_the_command(node: Server, db: Connection) -> None:
     result = CliRunner().invoke(undo_command, [*arguments, "--yes"])
     assert result.exit_code == 1
     assert "public.account (id)=(2)" in result.output + str(result.exception)
+
+
+def test_rows_that_exchanged_excluded_values(db: Connection) -> None:
+    db.execute("create table slot (id int primary key, at int4range, exclude using gist (at with &&))")
+    db.execute("insert into slot values (1, '[1,3)'), (2, '[3,5)')")
+    before, move = contents(db), "update slot set at = '{}' where id = {}".format
+    undo(db, commit(db, move("empty", 1), move("[1,2)", 2), move("[3,4)", 1)))
+    assert contents(db) == before
