@@ -407,6 +407,11 @@ class Transaction(Reader):
             if (view := each()) is not None:
                 view.keep(keys)
 
+    def _count_rewrite(self, key: bytes, change: int) -> None:
+        for each in self._views:
+            if (view := each()) is not None:
+                view.count_rewrite(key, change)
+
     def _note_removed(self, key: bytes) -> None:
         """Record that a key has left the buffer or was overwritten on disk, so that older views can still scan it."""
         if self._ordered is not None:
@@ -543,6 +548,8 @@ class Transaction(Reader):
             if is_spilled and before is not None:
                 self._keep_replaced(before)
         self._keep((key,))
+        if is_spilled:
+            self._count_rewrite(key, 1)
         composed = kind if before is None else _COMPOSED.get((before[1], kind), kind)
         memory = in_memory(writes)
         was_there = key in memory
@@ -884,8 +891,8 @@ class Transaction(Reader):
     def rollback_to(self, mark: int, batch_size: int = NEWEST) -> bool:
         """Undo the writes and row locks made since `mark`, newest first. Return True if all were undone.
 
-        Open views need no update: a view that outlives the rollback was opened before the mark, and has saved these
-        keys.
+        Open views need not save anything: a view that outlives the rollback was opened before the mark, and has saved
+        these keys.
 
         Args:
             batch_size: The approximate maximum number of writes and locks to undo in this call.
@@ -908,6 +915,8 @@ class Transaction(Reader):
                 target.pop(key, None)
             else:
                 target[key] = before
+                if type(target) is SpilledWrites:
+                    self._count_rewrite(key, -1)
             if not which:
                 self._note_removed(key)  # Also correct for a restored key, because scans check the buffer itself.
         self._notified = None

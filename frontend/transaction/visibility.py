@@ -156,7 +156,7 @@ class StatementView(Reader):
         transaction: The underlying transaction, which records serializable reads so that there is one read set.
     """
 
-    __slots__ = ("__weakref__", "_buffer", "_replaced", "_spilled_count", "transaction")
+    __slots__ = ("__weakref__", "_buffer", "_replaced", "_rewrites", "_spilled_count", "transaction")
 
     def __init__(self, transaction: Source) -> None:
         self.transaction = transaction
@@ -167,6 +167,7 @@ class StatementView(Reader):
         writes = transaction.writes
         self._buffer: Mapping[bytes, Write] | None = writes or None  # The live buffer, which keeps changing
         self._replaced: dict[bytes, Write | None] = {}  # Visible values of keys written since the view opened
+        self._rewrites: dict[bytes, int] | None = None  # See `count_rewrite`.
         self._spilled_count = writes.next_number if type(writes) is SpilledWrites else 0
 
     @property
@@ -180,6 +181,16 @@ class StatementView(Reader):
             if key not in replaced:
                 replaced[key] = self.written(key)
 
+    def count_rewrite(self, key: bytes, change: int) -> None:
+        """Record that a write in a spilled buffer has been replaced (`change` is 1) or restored by a rollback (-1).
+
+        A write in memory is recognized by its identity. One on disk has none, and may be replaced by an equal one.
+        """
+        if self._rewrites is None:
+            self._rewrites = {}
+        if (count := self._rewrites.pop(key, 0) + change) > 0:  # A rollback also undoes writes from before the spill.
+            self._rewrites[key] = count
+
     def is_changed(self, key: bytes) -> bool:
         """Check whether the transaction has written `key` since the view was opened."""
         if key in self._replaced:
@@ -187,14 +198,11 @@ class StatementView(Reader):
         return key in self.transaction.writes and self.written(key) is None
 
     def is_outdated(self, key: bytes) -> bool:
-        """Check whether `key` has a newer write than the view sees. Unlike `is_changed`, ignore undone writes.
-
-        A spilled write that is replaced by an identical one is not noticed.
-        """
+        """Check whether `key` has a newer write than the view sees. Unlike `is_changed`, ignore undone writes."""
         writes = self.transaction.writes
         now = writes.get(key)
         seen = self.written(key)
-        return now is not seen and (now != seen or key in in_memory(writes))
+        return now is not seen and (now != seen or key in in_memory(writes) or key in (self._rewrites or ()))
 
     def written(self, key: bytes) -> Write | None:
         buffer = self._buffer

@@ -165,7 +165,7 @@ class TemporaryFile:
         self._process = os.getpid()
 
     def __del__(self) -> None:
-        if self._parts:
+        if getattr(self, "_parts", None):  # Preemption can interrupt `__init__`.
             self._files._closed(self.size)
 
 

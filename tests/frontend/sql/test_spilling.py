@@ -234,6 +234,10 @@ def chance_numbers(count: int) -> list[int]:
 # ── limits and failures ─────────────────────────────────────────────────────────────────────────────────────────────
 
 
+def test_a_file_whose_construction_was_preempted_can_be_finalized() -> None:
+    TemporaryFile.__new__(TemporaryFile).__del__()
+
+
 def test_temp_file_limit() -> None:
     files = TemporaryFiles()
     files.bytes_max = 100 << 10

@@ -47,6 +47,12 @@ select min(id), max(id) from t
 update t set v = 8 where id between 100 and 200
 create index on t (body) where id > 1000
 select count(*) from t where body = 'small'
+create function rewrite(k int, undo bool) returns int language plpgsql as $$ begin update t set v = v where id = k; \
+assert not undo; return 9; exception when assert_failure then return 10; end $$
+update t set v = rewrite(id, true) where id = 2500 returning v
+savepoint c
+update t set v = rewrite(id, false) where id = 2500 returning v
+rollback to c
 commit
 select count(*), sum(v), sum(length(body)), md5(string_agg(id || body, '' order by id)) from t
 select count(*) from t where v = 8

@@ -119,6 +119,23 @@ def test_random_histories_of_large_transactions(
         transaction.writes.close()
 
 
+@pytest.mark.parametrize("memory_bytes_max", [0, 1000])
+def test_an_identical_write_outdates_a_view_until_it_is_undone(
+    store: VersionedStore, directory: Path, memory_bytes_max: int
+) -> None:
+    transaction = large(store, directory, memory_bytes_max)
+    transaction.put(b"k02", b"same", UPDATE)
+    view = transaction.view()
+    marks = []
+    for _ in range(2):
+        marks.append(transaction.mark())
+        transaction.put(b"k02", b"same", UPDATE)
+    for mark in reversed(marks):
+        assert view.is_outdated(b"k02")
+        transaction.rollback_to(mark)
+    assert not view.is_outdated(b"k02")
+
+
 @pytest.mark.parametrize("in_a_copy", [False, True])
 def test_rollback_removes_rows_inserted_and_deleted_since_the_savepoint(
     store: VersionedStore, directory: Path, in_a_copy: bool
