@@ -81,17 +81,27 @@ def _is_written(pipe: Pipeline, node: Any, key: str) -> str:
     return f"({key} in {own})" if own else "False"
 
 
-def _require_current(pipe: Pipeline, key: str, action: str) -> None:
-    """Emit code that raises 27000 if a nested statement has changed the row, whose old values are then stale."""
+def _require_current(pipe: Pipeline, key: str, action: str, first: str = "pass") -> None:
+    """Emit code that raises 27000 if a nested statement has changed the row, whose old values are then stale.
+
+    Args:
+        first: The source of a check whose error takes precedence.
+    """
     if pipe.plans.calls_routines:
         error = pipe.module.bind(dml_errors.changed_by_routine, "changed_by_routine")
-        pipe.function.line(f"if {pipe.reader()}.is_outdated({key}): raise {error}({action!r})")
+        pipe.function.line(f"if {pipe.reader()}.is_outdated({key}): {first}; raise {error}({action!r})")
 
 
-def _before_write(pipe: Pipeline, node: Any, key: str, action: str) -> None:
-    """Emit what a statement that calls routines does immediately before it changes the row under `key`."""
-    _require_current(pipe, key, action)
-    if pipe.plans.calls_routines and (own := _own_rows(pipe, node)):
+def _before_write(pipe: Pipeline, node: Any, key: str, new: str, action: str) -> None:
+    """Emit what a statement that calls routines does immediately before it changes a row. A delete has `new` "None"."""
+    if not pipe.plans.calls_routines:
+        return
+    if new == "None":
+        _require_current(pipe, key, action)
+    else:  # PostgreSQL checks the new row's constraints before it looks at the old row.
+        check = pipe.module.bind(row_writer(node.target).check_outdated_update, "check_outdated_update")
+        _require_current(pipe, key, action, f"{check}({key}, {new}, {pipe.function.need('context')})")
+    if own := _own_rows(pipe, node):
         pipe.function.line(f"{own}.add({key})")
 
 
@@ -455,7 +465,7 @@ def _insert_on_conflict(
                     update = module.bind(writer.updater(updating.changed), "update")
                     if node.target.keys:
                         function.line(f"{module.bind(writer, 'writer')}.require_same_leaf(key, {new}, context)")
-                    _before_write(pipe, node, "key", "updated")
+                    _before_write(pipe, node, "key", new, "updated")
                     function.line(f"new_key = {update}(transaction, key, {old}, {new}, context)")
                     function.line(f"{written} = {new}")
                     if conflict_links:
@@ -516,7 +526,7 @@ def produce_update(pipe: Pipeline, node: logical.Update, scope: Scope, needed: N
 
     def write(inner: Scope) -> None:
         _check_policies(pipe, node.target, node.target.policies, scope, new, node.target.row_ids)
-        _before_write(pipe, node, key, "updated")
+        _before_write(pipe, node, key, new, "updated")
         stored = f"{update}({transaction}, {key}, {old}, {new}, {context})"
         if links:
             function.line(f"{_queue(pipe)}.append(({links}, {stored}, {old}, {new}))")
@@ -576,7 +586,7 @@ def produce_delete(pipe: Pipeline, node: logical.Delete, scope: Scope, needed: N
 
     def each(inner: Scope) -> None:
         with _unless_written(pipe, node, inner, key, old), triggers.before_row(key, old, "None"):
-            _before_write(pipe, node, key, "deleted")
+            _before_write(pipe, node, key, "None", "deleted")
             function.line(f"{delete}({transaction}, {key}, {old}, {context})")
             if links:
                 function.line(f"{_queue(pipe)}.append(({links}, {key}, {old}, None))")
@@ -776,7 +786,7 @@ class _MergeActions:
             queued = f"new_key, {old}, {new}"
         with triggers.before_row(key, old, new):
             _check_policies(pipe, self.target, action.policies, self.scope, new, ids)
-            _before_write(pipe, self.node, key, "updated or deleted")
+            _before_write(pipe, self.node, key, new, "updated or deleted")
             function.line(stored)
             links = _links(pipe, self.target, self.writer, changed, key)
             if links:

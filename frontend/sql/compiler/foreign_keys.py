@@ -982,7 +982,7 @@ class _ActionTriggers:
         describe: Callable[[], str],
     ) -> None:
         self._describe = describe
-        self._state, self._queue = state, queue
+        self._state, self._queue, self._child = state, queue, child
         self.changed = frozenset(columns or ())
         self._triggers = (
             child.triggers(None if columns is None else self.changed) if child.target.has_triggers else None
@@ -1013,6 +1013,8 @@ class _ActionTriggers:
                 return None
             new = new and result
         if self._view.is_outdated(key):
+            if new is not None:
+                self._child.writer.check_outdated_update(key, new, self._state.context)
             raise dml_errors.changed_by_routine("deleted" if new is None else "updated")
         return new or old
 

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, cast
 from frontend.errors import SqlError
 from frontend.sql.compiler.partition_routing import bound_test, router
 from frontend.sql.compiler.row_writer import Row, RowWriter, row_writer
+from frontend.sql.executor.dml_errors import changed_by_routine
 from frontend.sql.plan import logical
 from storage.catalog.objects import Table
 from storage.catalog.partitions import column_numbers, row_converter
@@ -169,11 +170,20 @@ class PartitionWriter(RowWriter):
 
         return update
 
+    def _stays(self, key: bytes, row: Row, context: Context) -> bool:
+        with suppress(SqlError):  # no partition accepts the row
+            return self.leaf_for(row, context) is self.leaf_at(key)
+        return False
+
+    def check_outdated_update(self, key: bytes, new: Row, context: Context) -> None:
+        if not self._stays(key, new, context):  # A row that moves is deleted first.
+            raise changed_by_routine("deleted")
+        self.prepare(new, context)
+
     def require_same_leaf(self, key: bytes, row: Row, context: Context) -> None:
         """Raise 0A000 if ON CONFLICT DO UPDATE would move the row with this key to another partition."""
-        with suppress(SqlError):  # no partition accepts the row
-            if self.leaf_for(row, context) is self.leaf_at(key):
-                return
+        if self._stays(key, row, context):
+            return
         raise SqlError(
             "0A000",
             "invalid ON UPDATE specification",

@@ -240,6 +240,10 @@ class RowWriter:
         everything = frozenset([column.number for column in self.table.columns if not column.dropped])
         return self.updater(everything)(transaction, key, old, new, context)
 
+    def check_outdated_update(self, key: bytes, new: Row, context: Context) -> None:
+        """Raise the error, if any, that an update meets before it finds that a routine has changed the row."""
+        self.prepare(new, context)
+
     def conflict_finder(self, arbiters: tuple[int, ...]) -> Callable[..., bytes | None]:
         """Return a function that finds the existing row that a new row conflicts with, for ON CONFLICT.
 

@@ -22,6 +22,22 @@ BEGIN READ ONLY;
 SELECT total(1);
 SELECT bump(1);
 ROLLBACK;
+-- A new row's NOT NULL and CHECK violations precede the error for a row that a function has changed.
+CREATE TABLE checked (id int PRIMARY KEY, v int NOT NULL CHECK (v <> 13)) PARTITION BY LIST (id);
+CREATE TABLE checked_1 PARTITION OF checked FOR VALUES IN (1);
+CREATE TABLE checked_2 PARTITION OF checked FOR VALUES IN (2);
+INSERT INTO checked VALUES (1, 0);
+CREATE FUNCTION touched(x int) RETURNS int LANGUAGE sql AS $$ UPDATE checked SET v = 1; SELECT x $$;
+UPDATE checked_1 SET v = touched(13);
+UPDATE checked_1 SET v = touched(NULL);
+UPDATE checked_1 SET v = touched(12);
+UPDATE checked SET v = touched(13);
+UPDATE checked SET id = 2, v = touched(13);
+INSERT INTO checked_1 VALUES (1, 0) ON CONFLICT (id) DO UPDATE SET v = touched(13);
+MERGE INTO checked_1 USING (SELECT 1 AS n) s ON id = n WHEN MATCHED THEN UPDATE SET v = touched(13);
+DROP FUNCTION touched;
+DROP TABLE checked;
+
 -- arguments
 CREATE FUNCTION args(a int, b text DEFAULT 'x', VARIADIC c numeric[] DEFAULT '{}') RETURNS text LANGUAGE sql
   AS $$ SELECT a || b || $3::text $$;
