@@ -186,6 +186,33 @@ def is_deferred(constraint: Constraint, overrides: dict[int | None, bool] | None
     return constraint.initially_deferred
 
 
+class _Rounds:
+    """Walks a queue, and puts what it defers ahead of what the statements in its triggers defer.
+
+    PostgreSQL sets aside all deferred events of a statement before it fires the first of the others. Events that
+    referential actions add meanwhile form the next round.
+    """
+
+    def __init__(self, queue: list[Work], deferred: list[Any]) -> None:
+        self._queue, self._deferred = queue, deferred
+        self._own: list[Any] = []
+
+    def defer(self, check: PendingCheck | Event) -> None:
+        """Save a check or event of the queue itself for COMMIT."""
+        self._deferred.append(check)
+        self._own.append(check)
+
+    def __iter__(self) -> Iterator[Work]:
+        done = 0
+        while items := self._queue[done:]:
+            done, start = len(self._queue), len(self._deferred)
+            yield from items
+            if self._own:
+                own = set(map(id, self._own))
+                self._deferred[start:] = sorted(self._deferred[start:], key=lambda check: id(check) not in own)
+                self._own.clear()
+
+
 def finish_statement(state: ExecutionState, queue: list[Work]) -> Yields:
     """Run the referential actions and checks for the queued rows, and save deferred checks for COMMIT.
 
@@ -196,13 +223,18 @@ def finish_statement(state: ExecutionState, queue: list[Work]) -> Yields:
     transaction, context = state.transaction, state.context
     acted_on: dict[int, ChildTable] = {}
     is_as_written = False
+    items: Iterable[Work] = queue
+    defer: Callable[[Any], None] = state.deferred.append
     if type(queue) is not EventQueue:  # No routine has run.
         is_as_written = len(queue) == 1 and queue[0][2] is None  # type: ignore[index]  # one inserted row
     elif queue.is_shared:
         return
+    else:
+        items = rounds = _Rounds(queue, state.deferred)
+        defer = rounds.defer
     parents = None if is_as_written else LockedParentCache()
     prefetched = 0 if transaction.store.is_remote else DEPTH_MAX
-    for place, work in enumerate(queue, 1):  # Actions append to the queue.
+    for place, work in enumerate(items, 1):  # Actions append to the queue.
         if place > DEPTH_MAX:
             raise SqlError("54001", "foreign-key actions affect too many rows in one statement")
         if not isinstance(work, Event) and (routed := work[0].routed) is not None:
@@ -219,7 +251,7 @@ def finish_statement(state: ExecutionState, queue: list[Work]) -> Yields:
             if constraint and constraint.deferrable and is_deferred(constraint, state.constraints_deferred):
                 if context.is_restricted:
                     raise restricted("fire deferred trigger")
-                state.deferred.append(work)
+                defer(work)
             else:
                 work.fire(state)
                 parents = LockedParentCache()
@@ -241,7 +273,7 @@ def finish_statement(state: ExecutionState, queue: list[Work]) -> Yields:
                     continue
                 check = PendingCheck(links.table, constraint, key, values, True, action == "r")
                 if action == "a" and is_deferred(constraint, state.constraints_deferred):
-                    state.deferred.append(check)
+                    defer(check)
                 else:
                     yield from _check_parent_side(transaction, context, check)
         if new is not None:
@@ -255,7 +287,7 @@ def finish_statement(state: ExecutionState, queue: list[Work]) -> Yields:
                     continue
                 check = PendingCheck(links.table, constraint, key, values, False)
                 if is_deferred(constraint, state.constraints_deferred):
-                    state.deferred.append(check)
+                    defer(check)
                 elif constraint.kind != "f":
                     _check_index(transaction, context, check)
                 elif parents is None:

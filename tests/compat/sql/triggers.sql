@@ -137,6 +137,13 @@ ROLLBACK;
 SELECT conname, contype, condeferred, pg_get_constraintdef(c.oid), pg_get_triggerdef(t.oid, true) FROM pg_constraint c
     JOIN pg_trigger t ON tgconstraint = c.oid WHERE conrelid = 'c'::regclass AND NOT tgisinternal;
 
+-- A statement's deferred events precede those of the statements in its AFTER triggers.
+CREATE TABLE ordered (id int);
+CREATE TRIGGER a AFTER INSERT ON ordered FOR EACH ROW EXECUTE FUNCTION run('INSERT INTO ordered VALUES (0)');
+CREATE CONSTRAINT TRIGGER b AFTER INSERT ON ordered INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION tell();
+INSERT INTO ordered VALUES (1), (2);
+DROP TABLE ordered;
+
 -- INSTEAD OF
 CREATE VIEW totals AS SELECT p, count(*) AS n FROM c GROUP BY p;
 CREATE VIEW over_totals AS SELECT n AS amount, p FROM totals WHERE p > 21;
