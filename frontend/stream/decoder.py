@@ -19,7 +19,7 @@ A large event is read twice. The first pass only surveys its contents.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
 from itertools import chain
 from typing import Any
@@ -28,11 +28,13 @@ import msgspec
 
 from frontend.stream.changes import Change, Definition, Message, Operation, Part, TableName
 from frontend.stream.relations import KeyOnly, Relations, StreamedRelation
+from frontend.types.collators import collator_of, equality_key
 from journal.event import Event, Write, WriteKind
 from journal.log.event_log import LocatedEvent
 from journal.value_chunks import ChunkAssembler
 from storage.before_images import HistoryRemoved, Upcoming, before_images_of, old_versions
 from storage.catalog.databases import Catalogs
+from storage.catalog.objects import KeyPart
 from storage.encoding import keys
 from storage.encoding.messages import (
     ERASURE_KEY,
@@ -357,6 +359,7 @@ class Decoder:
             return False  # changes older than the retention horizon are never applied
         if relation.has_unique_expression or survey.is_large:
             return True
+        key_functions = [*map(_key_function, relation.unique_parts)]
         held: dict[Any, bytes] = {}
         taken: list[tuple[Any, bytes]] = []
         for key, value, kind in chain.from_iterable(read()):
@@ -369,11 +372,10 @@ class Decoder:
                     return False
                 raise
             after = relation.decode(value)
-            for place, numbers in enumerate(relation.unique):
+            for place, key_of in enumerate(key_functions):
                 if before is not None:
-                    old = relation.decode(before)
-                    held[place, _comparable([old[number - 1] for number in numbers])] = key
-                taken.append(((place, _comparable([after[number - 1] for number in numbers])), key))
+                    held[place, key_of(relation.decode(before))] = key
+                taken.append(((place, key_of(after)), key))
         return any(held.get(values, key) != key for values, key in taken)
 
 
@@ -521,6 +523,12 @@ def _following(part: Part, *, more: bool) -> Part:
     return msgspec.structs.replace(
         part, number=part.number + 1, more=more, changes=[], definitions=[], messages=[], encoded={}, parts={}
     )
+
+
+def _key_function(parts: Sequence[KeyPart]) -> Callable[[list[Any]], Any]:
+    """Return a function of a row whose results are equal if rows conflict in a unique key, as 'a' and 'A' may."""
+    columns = [(part.number - 1, equality_key(part.type, collator_of(part.locale)) or _comparable) for part in parts]
+    return lambda row: tuple([None if row[place] is None else key(row[place]) for place, key in columns])
 
 
 def _comparable(value: Any) -> Any:

@@ -34,13 +34,6 @@ def _types_of(table: Table, catalog: Catalog) -> dict[int, StreamedType]:
     return found
 
 
-def _is_plain(index: Index) -> bool:
-    """Check whether two rows conflict in an index only if its columns have equal values in them."""
-    locales = [part.locale for part in index.key if part.locale is not None]
-    is_exact = all(locale.is_deterministic and not locale.folding for locale in locales)
-    return is_exact and not index.operators and all(part.number for part in index.key)
-
-
 def _ancestor_names(table: Table, catalog: Catalog) -> list[tuple[str, str]]:
     return [(catalog.objects[each.schema].name, each.name) for each in ancestors(catalog, table)]
 
@@ -61,8 +54,8 @@ class StreamedRelation:
         is_full: True if the identity is the whole row: with REPLICA IDENTITY FULL, or if there is no usable key. Every
             update and delete therefore has an identity.
         unique: Attribute numbers of each unique key on plain columns, except the key that the rows are stored under.
-        has_unique_expression: True if the table also has keys in which unequal column values can conflict: unique
-            indexes on expressions or with nondeterministic collations, and exclusion constraints.
+        unique_parts: The parts of those keys.
+        has_unique_expression: True if the table also has unique indexes on expressions, or exclusion constraints.
         moves_silently: True if any update, not only a `KEY_UPDATE`, may change a unique key. This applies to unique
             keys that no foreign key can reference.
         decode: Decodes a stored row to its values.
@@ -72,7 +65,7 @@ class StreamedRelation:
 
     __slots__ = (
         "ancestors", "columns", "database", "decode", "encoders", "has_unique_expression", "identity", "is_full",
-        "key_prefix", "moves_silently", "oid", "prefix", "schema", "table", "types", "unique",
+        "key_prefix", "moves_silently", "oid", "prefix", "schema", "table", "types", "unique", "unique_parts",
     )  # fmt: skip
 
     def __init__(self, table: Table, catalog: Catalog) -> None:
@@ -90,7 +83,9 @@ class StreamedRelation:
         self.is_full = not identity
         self.identity = identity or tuple([column.number for column in self.columns])
         secondary = [index for index in indexes if (index.unique or index.operators) and not index.holds_rows]
-        self.unique = tuple([tuple([part.number for part in index.key]) for index in secondary if _is_plain(index)])
+        plain = [index.key for index in secondary if not index.operators and all(part.number for part in index.key)]
+        self.unique_parts = tuple(plain)
+        self.unique = tuple([tuple([part.number for part in key]) for key in plain])
         self.has_unique_expression = len(self.unique) < len(secondary)
         self.moves_silently = self.has_unique_expression or any(
             index.predicate is not None or not index.immediate for index in secondary

@@ -91,7 +91,7 @@ def require_no_capture(environment: DdlEnvironment, routine: Routine) -> None:
     """
     catalog, word = environment.draft.catalog, f".{quote_identifier(routine.name)}("
     names = [catalog.objects[routine.schema].name, routine.name]
-    if not functions_named(catalog, (), names):
+    if not (functions_named(catalog, (), names) or catalog.type(routine.schema, routine.name)):  # as a constructor
         return
     routine = replace(routine, oid=FIRST_TEMPORARY_OID - 1)  # A renamed routine keeps its old name as well.
     trial = catalog.replace({routine.oid: routine}, next(own_versions))

@@ -57,6 +57,9 @@ CREATE FUNCTION same(int) RETURNS boolean RETURN false;
 CREATE FUNCTION same(text) RETURNS boolean RETURN false;
 -- diverges: the same
 ALTER FUNCTION alike RENAME TO same;
+CREATE TYPE span AS RANGE (SUBTYPE = int8); CREATE VIEW spans AS SELECT span(1, 2);
+-- diverges: the same
+CREATE FUNCTION span(int, int) RETURNS span RETURN NULL::span;
 -- connection one
 INSERT INTO guarded VALUES ('2020-01-01'); TABLE calls;
 

@@ -77,6 +77,8 @@ class Model:
                     value = [change.after[number - 1] for number in numbers]
                     if None not in value:
                         assert value not in [[row[number - 1] for number in numbers] for row in rows]
+                if relation.name in ("g", "h"):  # a caseless unique key, and an exclusion constraint
+                    assert str(change.after[1]).lower() not in [str(row[1]).lower() for row in rows]
                 rows.append(change.after)
         if not part.more:
             for oid in self.dropped:
@@ -165,6 +167,12 @@ delete from c where k = 3
 create table d as select g from generate_series(1, 5) g
 begin; insert into d values (6); drop table d; commit
 create schema s; alter table b set schema s
+create collation caseless (provider = icu, locale = 'und-u-ks-level2', deterministic = false)
+create table g (id int primary key, name text collate caseless unique); insert into g values (1, 'a'), (2, 'b')
+update g set name = null where id = 2; update g set name = 'B' where id = 1; update g set name = 'A' where id = 2
+create table h (id int primary key, n int, exclude (n with =)); insert into h values (1, 1), (2, 2)
+update h set n = null where id = 2; update h set n = 2 where id = 1; update h set n = 1 where id = 2
+drop table g, h
 create table f (id int primary key, t text)
 insert into f select g, repeat(chr(96 + g), 700000 * g) from generate_series(1, 3) g
 update f set t = t || 'x' where id = 2
