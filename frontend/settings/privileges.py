@@ -50,7 +50,7 @@ def require_examinable(principal: Principal, name: str) -> None:
 def is_for_superusers(name: str) -> bool:
     """Check whether only superusers may set the parameter."""
     fact = postgresql_setting_row(name.lower())
-    return name.lower() in (READ_ONLY_SESSION, TOKENS_VALID_FROM, TRACK_STATEMENTS) or (
+    return name.lower() in (READ_ONLY_SESSION, TOKENS_VALID_FROM, TRACK_STATEMENTS, "plpgsql.variable_conflict") or (
         fact is not None and fact["context"] in ("superuser", "superuser-backend")
     )
 

@@ -101,13 +101,15 @@ def bind(
         context: Used to parse literals, whose values may depend on settings (DateStyle, TimeZone).
         lifted: Whether the statement's Parameter nodes stand for literals that were extracted for plan caching.
         stored: Whether the statement comes from the catalog. Such a statement was checked when it was created, so its
-            names require no schema privileges.
+            names require no schema privileges and ignore the search path.
         variables: For a statement in a routine's body, its variables, which replace `parameter_types`.
 
     Raises:
         SqlError: The errors of PostgreSQL's parse analysis, or 0A000 for a feature that Boreal does not support.
     """
-    binding = StatementBinding(catalog, search_path, system, context, parameter_types, lifted, variables)
+    binding = StatementBinding(
+        catalog, () if stored else search_path, system, context, parameter_types, lifted, variables
+    )
     binding.view_depth = int(stored)
     return bind_statement(binding, statement)
 

@@ -103,7 +103,7 @@ def find_relation(
             return virtual, schema
         record = binding.catalog.schema(schema)
         if record is not None:
-            if node.schema is not None and not binding.view_depth:
+            if node.schema is not None and not binding.is_in_stored_text:
                 binding.context.principal.require_schema(record, "U")
             relation = binding.catalog.relation(record.oid, node.name)
             if relation is not None:

@@ -305,7 +305,7 @@ def visible_functions(binding: StatementBinding, names: Sequence[str], position:
         schema = binding.catalog.schema(names[-2])
         if schema is None:
             raise SqlError("3F000", f'schema "{names[-2]}" does not exist', position=position or None)
-        if not binding.view_depth:
+        if not binding.is_in_stored_text:
             binding.context.principal.require_schema(schema, "U")
     return functions_named(binding.catalog, binding.search_path, names)
 

@@ -126,6 +126,8 @@ class Variables(NamedTuple):
         shapes: The current fields of record variables, by parameter number.
         conflict: What a name means that is also a column: "error", "use_variable" or "use_column".
         relation, transition_tables: In a trigger function, the OID of the relation and the names of those tables.
+        is_stored: The statement is part of an SQL-standard body. Its names were resolved when that was created, so
+            they depend neither on the search path nor on privileges for schemas.
     """
 
     columns: Sequence[logical.Column]
@@ -134,6 +136,7 @@ class Variables(NamedTuple):
     conflict: str = "use_column"
     relation: int = 0
     transition_tables: tuple[str, ...] = ()
+    is_stored: bool = False
 
 
 class LiteralContext:
@@ -220,6 +223,13 @@ class StatementBinding:
         if variables is not None:
             self.parameters = [column.type for column in variables.columns]
             self.shapes.update({-number: fields for number, fields in variables.shapes.items()})
+            if variables.is_stored:
+                self.search_path = ("pg_catalog",)
+
+    @property
+    def is_in_stored_text(self) -> bool:
+        """Check whether names come from the catalog, and so need no USAGE on their schemas."""
+        return bool(self.view_depth) or (self.variables is not None and self.variables.is_stored)
 
     def use_function(self, proc: Proc) -> None:
         """Record that the statement calls a function."""

@@ -123,6 +123,7 @@ class Layout(NamedTuple):
     conflict: str = "use_column"
     relation: int = 0
     transition_tables: tuple[str, ...] = ()
+    is_stored: bool = False
 
 
 def record_fields(value: tuple[Any, ...]) -> tuple[logical.Column, ...]:
@@ -182,7 +183,13 @@ class Site:
             if column.type == oids.RECORD and value is not None
         }
         return binder.Variables(
-            columns, self._references, shapes, layout.conflict, layout.relation, layout.transition_tables
+            columns,
+            self._references,
+            shapes,
+            layout.conflict,
+            layout.relation,
+            layout.transition_tables,
+            layout.is_stored,
         )
 
     def new_query(self, context: Context, variables: binder.Variables) -> binder.Query:

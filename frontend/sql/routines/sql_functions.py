@@ -52,7 +52,7 @@ def _namespace(label: str, inputs: Sequence[logical.Column]) -> tuple[list[Varia
     return variables, namespace
 
 
-def queries_of(routine: Routine, types: CallTypes, scope: int) -> list[sites.Query]:
+def queries_of(routine: Routine, types: CallTypes, scope: int, *, is_stored: bool = False) -> list[sites.Query]:
     """Return the statements of a body. Each is passed the values of all input parameters."""
     inputs = [column for column, each in zip(types.parameters, routine.parameters, strict=True) if each.mode in "ibv"]
     variables, namespace = _namespace(routine.name, inputs)
@@ -60,7 +60,7 @@ def queries_of(routine: Routine, types: CallTypes, scope: int) -> list[sites.Que
     rows_max = 0 if types.result == oids.VOID else ALL if routine.returns_set else 1
     return [
         sites.Query(
-            sites.Layout(inputs, scope),
+            sites.Layout(inputs, scope, is_stored=is_stored),
             Sql(statement, routine.body, namespace),
             rows_max if place == len(statements) else 0,
             variables,
@@ -146,7 +146,7 @@ class _SqlFunction:
     """The compiled body of an SQL function or procedure."""
 
     def __init__(self, routine: Routine, types: CallTypes, scope: int) -> None:
-        self._queries = queries_of(routine, types, scope)
+        self._queries = queries_of(routine, types, scope, is_stored=routine.is_standard_body)
         self._name, self._returns_set, self._result = routine.name, routine.returns_set, types.result
         self._takes_any = types.result == oids.RECORD and types.fields is None
         finish = partial(result_of, routine.kind, types.result, types.fields)

@@ -63,7 +63,20 @@ CREATE FUNCTION span(int, int) RETURNS span RETURN NULL::span;
 -- connection one
 INSERT INTO guarded VALUES ('2020-01-01'); TABLE calls;
 
+-- Nor can the search path, and such calls need no USAGE on their schemas.
+CREATE SCHEMA hidden_code; CREATE TABLE hidden_code.words AS SELECT 'A'::varchar AS word; GRANT ALL ON hidden_code.words TO PUBLIC;
+CREATE FUNCTION standard(v varchar) RETURNS text SECURITY DEFINER RETURN lower(v) || (SELECT count(*) > 0 FROM pg_am);
+CREATE FUNCTION atomic() RETURNS text BEGIN ATOMIC UPDATE hidden_code.words SET word = word RETURNING lower(word); END;
+CREATE MATERIALIZED VIEW lowered AS SELECT lower(word) FROM hidden_code.words;
+CREATE FUNCTION lower(varchar) RETURNS text RETURN 'captured';
+REFRESH MATERIALIZED VIEW lowered;
+TABLE lowered;
 -- connection user as code_user
+CREATE TEMPORARY TABLE pg_am ();
+SELECT standard('A'), atomic();
+DROP TABLE pg_am;
+-- diverges: PostgreSQL refuses only after it has loaded PL/pgSQL
+SET plpgsql.variable_conflict = use_column;
 CREATE TRIGGER spy AFTER UPDATE ON parts FOR EACH ROW EXECUTE FUNCTION nothing();
 BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT count(*) > 0 FROM pg_class;
 -- connection coder
@@ -76,4 +89,4 @@ ROLLBACK;
 -- connection one
 -- diverges: the setting would let this session make plans for read-only sessions
 CREATE FUNCTION disguised() RETURNS int SET boreal.read_only_session = on RETURN 1;
-SET client_min_messages = warning; DROP OWNED BY coder, code_user CASCADE; DROP ROLE coder, code_user;
+SET client_min_messages = warning; DROP SCHEMA hidden_code CASCADE; DROP OWNED BY coder, code_user CASCADE; DROP ROLE coder, code_user;
