@@ -114,6 +114,9 @@ def manifest_of(files: list[BaseFile]) -> Manifest:
 class BackupWriter:
     """Writes the backup of one data directory.
 
+    Attributes:
+        kms_keys: For an encrypted directory, the KMS keys that protected the target when it was last listed.
+
     Raises:
         BackupError: The target contains other data, or the directory has no journal.
     """
@@ -258,6 +261,7 @@ class BackupWriter:
     def _refresh_listing(self) -> None:
         items = [item for folder in (EVENTS, BASES, RANGES) for item in self._target.items(folder)]
         self._agree_on_recipients(items)
+        self.kms_keys = self._target.kms_keys() if kms_key_of(self._directory) else ()
         self._listing = read_listing(items)
         self._listed_at = time.monotonic()
         self._tidy()

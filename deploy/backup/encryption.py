@@ -168,6 +168,10 @@ class EncryptingTarget:
         self.put(f"{KEYS}/{identity.to_public()}.json", [kms.wrap(uri, str(identity).encode())])
         return str(identity.to_public())
 
+    def kms_keys(self) -> tuple[str, ...]:
+        """Return the URIs of the KMS keys that wrap the stored keys, without asking the KMS."""
+        return tuple(sorted({kms.decode(self.read(item.name)).uri for item in self.items(KEYS)}))
+
     def with_kms_keys(self) -> EncryptingTarget:
         """Return a target that can also decrypt with the stored keys. Raise EncryptionError if the KMS refuses."""
         secrets = [kms.unwrap(self.read(item.name)).decode() for item in self.items(KEYS)]

@@ -28,14 +28,16 @@ class BackupRecord(msgspec.Struct, frozen=True):
     """Status of the last backup.
 
     Attributes:
-        target: Address of the backup target.
+        target: Address of the backup target. A directory's path is absolute.
         at: When the target was last up to date with the journal, in seconds since the Unix epoch.
         again_seconds: Expected interval until the next backup.
+        kms_keys: The KMS keys that protect the target, if the node is encrypted.
     """
 
     target: str
     at: float
     again_seconds: float
+    kms_keys: tuple[str, ...] = ()
 
     def is_overdue(self, now: float) -> bool:
         """Check whether the next backup is late by more than 10% of its interval plus 10 minutes."""
@@ -50,11 +52,28 @@ def without_secrets(address: str) -> str:
     return parts._replace(netloc=parts.netloc.rpartition("@")[2], query="", fragment="").geturl()
 
 
-def write_record(directory: Path, address: str, again_seconds: float) -> None:
+def key_warning(target: str, kms_keys: tuple[str, ...], node_key: str) -> str:
+    """Return a warning if a backup needs another KMS key than the node's, or ""."""
+    if not node_key or not (others := [uri for uri in kms_keys if uri != node_key]):
+        return ""
+    return (
+        f"The backup in {target} is protected by {', '.join(others)}, which is not this node's KMS key, and cannot be "
+        f"read without that key. While it still works, run `boreal key rotate-backup {target} --kms-key {node_key}`. "
+        "If it is gone, start a new backup target."
+    )
+
+
+def recorded_address(address: str) -> str:
+    """Return a target's address without secrets, and independent of the working directory."""
+    return without_secrets(address) if "://" in address else str(Path(address).absolute())
+
+
+def write_record(directory: Path, address: str, again_seconds: float, kms_keys: tuple[str, ...] = ()) -> None:
     """Atomically record that the target is up to date now. Raise OSError if the file cannot be written."""
+    record = BackupRecord(recorded_address(address), time.time(), again_seconds, kms_keys)
     temporary = directory / f"{FILE}.{os.getpid()}"
     try:
-        temporary.write_bytes(msgspec.json.encode(BackupRecord(without_secrets(address), time.time(), again_seconds)))
+        temporary.write_bytes(msgspec.json.encode(record))
         temporary.chmod(0o644)  # the node must be able to read the file even if root wrote it
         temporary.replace(directory / FILE)
     finally:

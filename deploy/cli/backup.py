@@ -17,8 +17,8 @@ import click
 
 from deploy import logs
 from deploy.admin.api import keep_awake
-from deploy.backup.status_file import DAY_SECONDS, WRITTEN_SECONDS_MIN, write_record
-from deploy.cli.errors import NumberRange, exit_on_sigterm, explain
+from deploy.backup.status_file import DAY_SECONDS, WRITTEN_SECONDS_MIN, key_warning, recorded_address, write_record
+from deploy.cli.errors import CommandError, NumberRange, exit_on_sigterm, explain
 
 if TYPE_CHECKING:
     from deploy.backup.create import BackupWriter
@@ -146,6 +146,7 @@ def take(
     from deploy.keys.directory import unlock_for_command
 
     logs.configure()
+    _refuse_local_cluster(Path(data_directory))
     with exit_on_sigterm(), keep_awake(Path(data_directory)):  # --follow only reads files, so it lets a cluster sleep
         unlock_for_command(Path(data_directory))
         taker = BackupWriter(open_backup(address, recipients), Path(data_directory))
@@ -153,7 +154,8 @@ def take(
         if wants_base or taker.base_is_due:
             _take_base(taker, taker.advance)
             count += taker.advance_to_now()
-    _record_backup(taker, Path(data_directory), address, seconds if follow else DAY_SECONDS)
+    record = _recorder(taker, Path(data_directory), address, seconds if follow else DAY_SECONDS)
+    record()
     newest = taker.newest
     if newest is None:
         click.echo("the journal holds no events yet")
@@ -162,17 +164,40 @@ def take(
     if not taker.is_restorable:
         logger.error("the newest events cannot be restored until a base snapshot has been taken")
     if follow:
-        _follow(taker, seconds, lambda: _record_backup(taker, Path(data_directory), address, seconds))
+        _follow(taker, seconds, record)
 
 
-def _record_backup(taker: BackupWriter, directory: Path, address: str, again_seconds: float) -> None:
-    """Record the backup in the node's status file. A failure is only logged, because the backup itself is valid."""
-    if not taker.is_restorable:
-        return  # it lacks a base snapshot, so the node must report it as overdue
-    try:
-        write_record(directory, address, again_seconds)
-    except OSError as error:
-        logger.warning("could not record the backup in the node's data directory: %s", explain(error))
+def _refuse_local_cluster(directory: Path) -> None:
+    if (directory / "cluster.json").exists() and not (directory / "data").is_dir():  # `boreal serve` has both
+        from deploy.sandbox.local_cluster import LocalCluster
+
+        cluster = LocalCluster.open(directory)
+        name = next(each.name for each in cluster.nodes if each.is_member and not each.witness)
+        raise CommandError(
+            f"{directory} holds a local cluster", f"Name the directory of one member: --data {cluster.data(name)}"
+        )
+
+
+def _recorder(taker: BackupWriter, directory: Path, address: str, again_seconds: float) -> Callable[[], None]:
+    """Return a function that records the backup in the node's status file, and warns once of each other KMS key."""
+    from deploy.keys.directory import kms_key_of
+
+    warned = ""
+
+    def record() -> None:
+        nonlocal warned
+        warning = key_warning(recorded_address(address), taker.kms_keys, kms_key_of(directory))
+        if warning not in ("", warned):
+            logger.warning("%s", warning)
+        warned = warning
+        if not taker.is_restorable:
+            return  # it lacks a base snapshot, so the node must report it as overdue
+        try:
+            write_record(directory, address, again_seconds, taker.kms_keys)
+        except OSError as error:  # the backup itself is valid
+            logger.warning("could not record the backup in the node's data directory: %s", explain(error))
+
+    return record
 
 
 def _take_base(taker: BackupWriter, between: Callable[[], object] = lambda: None) -> None:
@@ -240,7 +265,7 @@ def list_backup(address: str, as_json: bool) -> None:
     from deploy.backup.listing import exact_time
     from deploy.backup.prune import encryption_state, read_backup, spans
 
-    listing = read_backup(open_backup(address))
+    listing = read_backup(target := open_backup(address))
     found = spans(listing)
     byte_count = sum([segment.byte_count for segment in listing.segments] + [base.byte_count for base in listing.bases])
     if as_json:
@@ -263,6 +288,8 @@ def list_backup(address: str, as_json: bool) -> None:
         click.echo(f"{kind} at {exact_time(base.commit_ts)} (position {base.position}), {base.byte_count} bytes")
     click.echo(f"{len(listing.segments)} journal segments, {byte_count} bytes in total")
     _show_encryption(listing)
+    for uri in target.kms_keys():
+        click.echo(f"a restore needs the KMS key {uri}")
 
 
 def _show_encryption(listing: Listing) -> None:

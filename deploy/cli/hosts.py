@@ -156,6 +156,8 @@ def _run_rollout(inventory: Path, package: Path | None, yes: bool, *, upgrade: b
         if rollout.begins_again:
             click.echo("note: this begins an EMPTY database; `boreal hosts restore` brings back the former one")
         if changes and not yes:
+            if not lost:
+                rollout.require_members()
             click.confirm("Continue?", abort=True)
         if lost:
             rollout.remove_lost_member(lost)

@@ -6,6 +6,7 @@ from pathlib import Path
 
 import click
 
+from deploy.backup.status_file import read_record
 from deploy.cli.backup import open_backup
 from deploy.cli.errors import CommandError
 
@@ -50,8 +51,16 @@ def rotate(data: Path, kms_key: str) -> None:
     """
     from deploy.keys.directory import kms_key_of, rewrap
 
+    former = kms_key_of(data)
     rewrap(data, kms_key)
-    click.echo(f"{data} is protected by {kms_key_of(data)}")
+    uri, backup = kms_key_of(data), read_record(data)
+    click.echo(f"{data} is protected by {uri}")
+    if uri != former:
+        click.echo("Change the node's kms_key to this key before its next start.")
+    click.echo(
+        "Before you retire the former key or version, rotate the other nodes, and each backup that it protects: "
+        f"boreal key rotate-backup {backup.target if backup else 'TARGET'} --kms-key {uri}"
+    )
 
 
 @key.command("rotate-backup")

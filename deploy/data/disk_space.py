@@ -32,6 +32,16 @@ CHECK_SECONDS = 1.0
 SAMPLE_SECONDS = 5.0
 TREND_SECONDS = 3600.0
 """The time until the disk is full is extrapolated from this period."""
+TREND_SECONDS_MIN = 300.0
+"""A shorter period shows mostly the files that a starting node allocates."""
+DISK_FREE_MIN = 0.15
+DISK_ROOM_BYTES_MIN = 10 << 30
+"""With this much room, a small share of a large disk is no reason for a warning."""
+
+
+def is_low(room_bytes: int, total_bytes: int) -> bool:
+    """Check whether so little is left beyond a disk's reserve that the operator is warned."""
+    return room_bytes < min(DISK_FREE_MIN * total_bytes, DISK_ROOM_BYTES_MIN)
 
 
 class DiskSpace:
@@ -60,7 +70,7 @@ class DiskSpace:
         self.room_bytes = self.total_bytes
         self.unwritten_bytes: Callable[[], int] = int
         self.data_bytes: Callable[[], int] = int
-        self.measure()
+        self.measure(is_starting=True)
 
     def fitted(self, size_bytes: int) -> int:
         """Limit the size of a file that is written or allocated as a whole to 1/64 of the file system."""
@@ -76,7 +86,7 @@ class DiskSpace:
         """Check whether the room is so small that freeing space must not take any."""
         return self.room_bytes < self.reserve_bytes // 2
 
-    def measure(self) -> int:
+    def measure(self, *, is_starting: bool = False) -> int:
         """Update and return `room_bytes`. Delete the ballast file if little else is free."""
         try:
             self.total_bytes, _, free = shutil.disk_usage(self._directory)
@@ -92,7 +102,8 @@ class DiskSpace:
         room = self.free_bytes - self.unwritten_bytes() - self.reserve_bytes
         was_full = self.is_full
         # A node that was full needs some room to be ready again, or it would alternate with every file that it deletes.
-        self.room_bytes = min(room, 0) if was_full and room < self.reserve_bytes // 8 else room
+        # One that is starting may have been full when it stopped.
+        self.room_bytes = min(room, 0) if (was_full or is_starting) and room < self.reserve_bytes // 8 else room
         if self.is_full and not was_full:
             logger.error(
                 "the disk is full: %d MB are free, and %d MB are reserved; see docs/guides/disk-space.md",
@@ -110,9 +121,14 @@ class DiskSpace:
 
     @property
     def seconds_until_full(self) -> float | None:
-        """Return when the room will be used up at the recent rate, or None if it is not shrinking."""
+        """Return when the room will be used up at the recent rate, or None if it is not shrinking.
+
+        Unless the room is low, it is also None until the trend covers `TREND_SECONDS_MIN`.
+        """
         if self.is_full:
             return 0.0
+        if self.trend_seconds < TREND_SECONDS_MIN and not is_low(self.room_bytes, self.total_bytes):
+            return None
         used_bytes = self._samples[0][1] - self._samples[-1][1] if self._samples else 0
         return max(self.room_bytes, 0) * self.trend_seconds / used_bytes if used_bytes > 0 else None
 

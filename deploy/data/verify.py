@@ -10,8 +10,9 @@
    start writes them, so they are left out of the comparison.
 4. Indexes, constraints and row counts are checked against the rows (`frontend.sql.ddl.integrity`).
 
-A member without tables has only system keys to compare, and skips step 4. A storage node has no journal, so each of its
-ranges is only read through, and its counts are checked. `deploy.backup.verify_cluster` compares the ranges' rows.
+A witness has neither a storage view nor a base snapshot, and skips steps 3 and 4. A member without tables has only
+system keys to compare, and skips step 4. A storage node has no journal, so each of its ranges is only read through, and
+its counts are checked. `deploy.backup.verify_cluster` compares the ranges' rows.
 """
 
 from __future__ import annotations
@@ -51,6 +52,7 @@ class Report:
         differences: Up to ten differences between the storage view and the replay.
         integrity: Violations of indexes, constraints and row counts.
         has_tables: False on a member without tables.
+        has_view: False on a witness.
     """
 
     begins: int
@@ -61,6 +63,7 @@ class Report:
     differences: list[Difference] = field(default_factory=list)
     integrity: Integrity = field(default_factory=Integrity)
     has_tables: bool = True
+    has_view: bool = True
 
     @property
     def ok(self) -> bool:
@@ -89,6 +92,8 @@ class Report:
             f"journal: {count} events{since}, hash chain intact, ends in {self.hash[:16]}…",
             f"view: at position {self.frontier}" + ("" if self.differences else f", equal to {replay} of the journal"),
         ]
+        if not self.has_view:
+            return f"{lines[0]}\nview: none, and no base snapshot, as on a witness; only the journal was checked"
         lines += [f"view differs from the journal at key {difference.key.hex()}" for difference in self.differences]
         if not self.has_tables:
             return "\n".join([*lines, "tables: none on this member; `boreal verify --cluster` checks the ranges"])
@@ -223,6 +228,9 @@ def _verify(directory: Path) -> Report:
         pass
     # Opening the Raft log reads and checks every record.
     RaftLog(real_environment().disk, str(directory / "journal" / "raft"), segment_bytes=0).abandon()
+    if _has_only_journal(directory, log):
+        with closing(log):
+            return Report(log.first_position, log.position, 0, 0, log.hash.hex(), has_tables=False, has_view=False)
     view = StorageView(directory / "view", bounds=NO_KEYS)
     with tempfile.TemporaryDirectory(prefix="boreal-verify-", dir=directory) as temporary:
         fresh = Path(temporary) / "view"
@@ -253,6 +261,16 @@ def _verify(directory: Path) -> Report:
     view.close()
     log.close()
     return report
+
+
+def _has_only_journal(directory: Path, log: EventLog) -> bool:
+    if (directory / BASE_NAME).exists():
+        return False
+    if not (directory / "view").exists():
+        return True
+    with closing(StorageView(directory / "view", bounds=NO_KEYS)) as view:
+        # The `boreal verify` of earlier releases left an empty storage view on a witness.
+        return view.frontier.position == 0 and log.first_position > 1
 
 
 def _between(log: EventLog, after: int, last: int) -> Iterator[Event]:

@@ -48,6 +48,7 @@ Answer = TypeVar("Answer")
 _UPLOAD = f"{DATA_DIRECTORY}.upload"
 """Where a host keeps its copy of a backup directory from the operator's machine, until it has been restored."""
 _AS_NODE = "setpriv --reuid=boreal --regid=boreal --init-groups"
+_NO_SURVIVOR = ("no member has survived with its data", "Run `boreal hosts restore INVENTORY TARGET`.")
 
 
 class Request(msgspec.Struct, frozen=True):
@@ -150,11 +151,15 @@ class Rebuild(Rollout):
     def run(self, request: Request, confirm: Callable[[], object]) -> None:
         """Rebuild the cluster. `confirm` is called before the first change of data, and raises to prevent it."""
         earlier, release = self._earlier, self._release
+        if not (earlier and earlier.request == request and (self._is_founded or self._can_repeat(earlier))):
+            earlier = None
+        if not (earlier or request.target or self._survivors(self._nodes.inventory.members)):
+            raise Refused(*_NO_SURVIVOR)
         self._unpack_on([name for name, facts in self.facts.items() if release not in facts.releases])
         extends = ""
         with ExitStack() as undo:
             undo.callback(self._remove_uploads)
-            if earlier and earlier.request == request and (self._is_founded or self._can_repeat(earlier)):
+            if earlier:
                 decision = earlier
                 self._say(f"continuing the earlier run, which began generation {decision.generation}")
             elif request.target:
@@ -220,7 +225,7 @@ class Rebuild(Rollout):
         found = self._survey(inventory.members, "survey", Survivor, undo)
         ranked = sorted([name for name in found if found[name].position], key=lambda name: found[name][:2])[::-1]
         if not ranked:
-            raise Refused("no member has survived with its data", "Run `boreal hosts restore INVENTORY TARGET`.")
+            raise Refused(*_NO_SURVIVOR)
         best, newest = ranked[0], found[ranked[0]]
         voters = newest.voters or self._old.members
         if 2 * len(intact := [name for name in voters if name in found]) > len(voters):

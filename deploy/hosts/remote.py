@@ -21,6 +21,8 @@ from journal.errors import BorealError
 COMMAND_SECONDS_MAX = 600.0
 CONNECT_SECONDS_MAX = 10
 _PROBE = Path(__file__).with_name("probe.py")
+_SSH_FAILED = 255
+"""The exit status of ssh when it has failed itself."""
 
 
 class RemoteError(BorealError):
@@ -80,7 +82,15 @@ class Remote:
             raise RemoteError(f"{self.name}: {error}") from error
         if done.returncode:
             said = (done.stderr or done.stdout).decode(errors="replace").strip()
-            raise RemoteError(f"{self.name}: {said or f'{script.splitlines()[0]}: exit status {done.returncode}'}")
+            failure = RemoteError(f"{self.name}: {said or f'{script.splitlines()[0]}: exit status {done.returncode}'}")
+            if "Host key verification failed" in said:
+                failure.next_step = f"Run `ssh {self._destination}` once, and check and accept the host's key."
+            elif done.returncode == _SSH_FAILED:
+                failure.next_step = (
+                    f"Check that `ssh {self._destination} sudo true` works without a password. Choose the user, port "
+                    "and key in ~/.ssh/config, or with the host's `ssh` in the inventory (docs/guides/deploy.md)."
+                )
+            raise failure
         return done.stdout.decode(errors="replace")
 
     def probe(self, order: Mapping[str, Any]) -> bytes:

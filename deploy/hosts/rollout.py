@@ -242,6 +242,15 @@ class Rollout:
 
     # ── changes ────────────────────────────────────────────────────────────────────────────────────────────────────
 
+    @property
+    def _is_new(self) -> bool:
+        return not any(facts.has_data for facts in self.facts.values())
+
+    def require_members(self) -> None:
+        """Raise NoMajority or RolloutError if an existing cluster lacks a majority, or a member has lost its data."""
+        for name in () if self._is_new else self._lost_members():
+            raise RolloutError(f"{name} is a member but has lost its data: run `boreal hosts replace INVENTORY {name}`")
+
     def apply_plans(self, plans: list[Plan]) -> None:
         """Apply the plans.
 
@@ -251,13 +260,11 @@ class Rollout:
         """
         backups = [plan for plan in plans if plan.backup]
         inventory = self._nodes.inventory
-        is_new = not any(facts.has_data for facts in self.facts.values())
-        for name in () if is_new else self._lost_members():
-            raise RolloutError(f"{name} is a member but has lost its data: run `boreal hosts replace INVENTORY {name}`")
+        self.require_members()
         self._unpack_on([plan.name for plan in plans if plan.unpacks])
         plans = [plan for plan in plans if not plan.is_empty]
         members = [plan for plan in plans if plan.name in inventory.members]
-        if is_new:
+        if self._is_new:
             self._start_together(members)  # none is ready until a quorum is running
         else:
             self._change_each(plan for plan in members if not plan.drops_tables)
@@ -528,7 +535,7 @@ class Rollout:
     @property
     def begins_again(self) -> bool:
         """Check whether the inventory has been deployed before, and no host has any of its data."""
-        return not self.lacks_password and not any(facts.has_data for facts in self.facts.values())
+        return not self.lacks_password and self._is_new
 
     @property
     def lacks_backup(self) -> bool:

@@ -28,6 +28,11 @@ _AWS_REFUSALS = (
     *("AccessDeniedException", "DisabledException", "IncorrectKeyException", "InvalidCiphertextException"),
     *("InvalidKeyUsageException", "KMSInvalidStateException", "NotFoundException"),
 )
+_SERVICE_HINT = "Enable the key, and check this process's credentials for the KMS and its address."
+_FILE_HINT = (
+    "Check the file's path, and that this user can read it. Existing data needs the very file that it was encrypted "
+    "with. Only for new data, make a key with `head -c 32 /dev/urandom > FILE`."
+)
 
 
 class EncryptionError(BorealError):
@@ -46,7 +51,7 @@ class KeyInaccessible(EncryptionError):
     def __init__(self, uri: str, reason: object, *, is_refusal: bool) -> None:
         super().__init__(
             f"the KMS key {uri} {'was refused' if is_refusal else 'could not be reached'}: {reason}",
-            "Enable the key, and check this process's credentials for the KMS and its address.",
+            _FILE_HINT if uri.startswith("file:") else _SERVICE_HINT,
         )
         self.is_refusal = is_refusal
 
@@ -62,7 +67,9 @@ def _library(name: str, extra: str) -> Any:
     try:
         return importlib.import_module(name)
     except ImportError as error:
-        raise EncryptionError(f"this KMS key needs the package {name}", f"Install boreal-db[{extra}].") from error
+        extras = f"'.[backup,{extra}]'"
+        hint = f"In Boreal's source directory, run `pipx install --force {extras}` or `pip install {extras}`."
+        raise EncryptionError(f"this KMS key needs the package {name}", hint) from error
 
 
 @functools.cache

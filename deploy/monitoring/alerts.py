@@ -9,13 +9,12 @@ from __future__ import annotations
 import json
 from typing import NamedTuple
 
+from deploy.data.disk_space import DISK_FREE_MIN, DISK_ROOM_BYTES_MIN
 from deploy.monitoring.diagnostics import (
     CERTIFICATE_DAYS_MIN,
     DAY_SECONDS,
-    DISK_FREE_MIN,
     DISK_FULL_SECONDS_MIN,
     DISK_MS_MAX,
-    DISK_ROOM_BYTES_MIN,
     DISK_TREND_SECONDS_MIN,
     ENTRIES_BEHIND_MAX,
 )

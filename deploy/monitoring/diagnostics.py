@@ -10,8 +10,10 @@ import time
 from collections.abc import Iterator, Mapping
 from typing import TYPE_CHECKING
 
+from deploy.backup.status_file import BackupRecord, key_warning
+from deploy.data.disk_space import DISK_FREE_MIN, is_low
+
 if TYPE_CHECKING:
-    from deploy.backup.status_file import BackupRecord
     from deploy.monitoring.status import ClusterStatus, MemberStatus, NodeStatus
     from storage.ranges.reports import Overview
 
@@ -21,9 +23,6 @@ ENTRIES_BEHIND_MAX = 5000
 CLOCK_OFFSET_MS_MAX = 100
 CERTIFICATE_DAYS_MIN = 30
 REFUSED_PER_MINUTE_MAX = 60
-DISK_FREE_MIN = 0.15
-DISK_ROOM_BYTES_MIN = 10 << 30
-"""With this much room, a small share of a large disk is no reason for a warning."""
 DISK_FULL_SECONDS_MIN = 6 * 3600
 DISK_TREND_SECONDS_MIN = 1800
 """A shorter trend may be only one bulk load."""
@@ -71,6 +70,8 @@ def problems_of(
             "`boreal backup` is still running. If backups now run on another node, remove backup.json from the data "
             "directory."
         )
+    if backup is not None and (warning := key_warning(backup.target, backup.kms_keys, status.kms_key)):
+        yield f"{warning} This warning ends with the next backup after that."
     for setting, ends_at in certificates.items():
         days = (ends_at - time.time()) / DAY_SECONDS
         if days <= 0:
@@ -97,11 +98,13 @@ def _of_space(status: NodeStatus) -> Iterator[str]:
     if status.writes_refused:
         yield f"Writes are refused, because too little disk space is left. {_FREE_SPACE}"
     if room == 0 and status.disk_total_bytes:
-        yield f"The disk is full: the last {status.disk_free_bytes >> 20} MB are kept in reserve. {_FREE_SPACE}"
+        yield (
+            f"The disk is full: {status.disk_free_bytes >> 20} MB are free, {(status.disk_reserve_bytes or 0) >> 20} "
+            f"MB are reserved, and the node needs some room beyond that. {_FREE_SPACE}"
+        )
     elif room is not None:
         is_soon = seconds is not None and seconds < DISK_FULL_SECONDS_MIN
-        is_low = room < min(DISK_FREE_MIN * status.disk_total_bytes, DISK_ROOM_BYTES_MIN)
-        if is_low or (is_soon and status.disk_trend_seconds >= DISK_TREND_SECONDS_MIN):
+        if is_low(room, status.disk_total_bytes) or (is_soon and status.disk_trend_seconds >= DISK_TREND_SECONDS_MIN):
             when = "" if seconds is None else f", which last {duration_text(seconds)} at the recent rate"
             yield f"The disk is filling up: {room >> 20} MB are left{when}. {_FREE_SPACE}"
     for member in status.cluster.members if status.cluster is not None else ():

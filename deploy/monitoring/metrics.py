@@ -285,7 +285,8 @@ METRICS: tuple[Metric, ...] = (
     Metric(
         "boreal_disk_until_full_seconds",
         "gauge",
-        "Time until the disk is full, at the rate of the last hour. +Inf if the free space is not shrinking.",
+        "Time until the disk is full, at the rate of the last hour. +Inf if the free space is not shrinking, and in "
+        "a node's first five minutes unless the space is low.",
         lambda node: math.inf if (seconds := node.disk.seconds_until_full) is None else seconds,
     ),
     Metric(

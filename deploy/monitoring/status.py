@@ -95,11 +95,13 @@ class NodeStatus(msgspec.Struct, kw_only=True, omit_defaults=True):
         waiting_for: What the node is waiting for before it can be ready.
         disk_ms: Recent fsync latency of the Raft log.
         disk_free_bytes, disk_total_bytes: Space on the file system of the data directory. Both are 0 if unknown.
-        disk_room_bytes: The free space beyond the reserve. None if unknown.
-        disk_full_in_seconds: When that will be used up, at the rate of the last `disk_trend_seconds`. None if never.
+        disk_room_bytes: The free space beyond the reserve of `disk_reserve_bytes`. None if unknown.
+        disk_full_in_seconds: When that will be used up, at the rate of the last `disk_trend_seconds`. None if never,
+            or if that period is still too short.
         refused_per_minute: Transactions that failed in the last minute because of write conflicts on `refused_for`.
         refused_for: The table with the most conflicts.
         backup_at: When this node's backup was last up to date.
+        kms_key: The KMS key that protects the data directory. Empty if it is not encrypted.
         kind: What the roles make the node (`Config.kind`). Releases without storage nodes leave it empty.
         member, leader_name: For a gateway or a storage node, the member that it is connected to, and the leader.
         ranges_unreadable: The number of ranges of which a gateway reaches no serving replica.
@@ -133,12 +135,14 @@ class NodeStatus(msgspec.Struct, kw_only=True, omit_defaults=True):
     disk_ms: float = 0.0
     disk_free_bytes: int = 0
     disk_total_bytes: int = 0
+    disk_reserve_bytes: int | None = None
     disk_room_bytes: int | None = None
     disk_full_in_seconds: int | None = None
     disk_trend_seconds: int = 0
     refused_per_minute: int = 0
     refused_for: str = ""
     backup_at: str = ""
+    kms_key: str = ""
     kind: str = ""
     member: str = ""
     leader_name: str = ""
@@ -253,6 +257,7 @@ _LABELS = {
     "refused_per_minute": "write conflicts per minute",
     "refused_for": "table with most conflicts",
     "backup_at": "last backup",
+    "kms_key": "encrypted with key",
     "member": "connected to member",
     "replicas": "range replicas",
     "lease_ms": "leader lease ms",

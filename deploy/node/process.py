@@ -55,6 +55,15 @@ def unlock_data(config: Config) -> None:
         raise ConfigError(f"kms_key: must be set, because {directory} is encrypted with {kms_key_of(directory)}")
 
 
+def kms_key_in_use(config: Config) -> str:
+    """Return the KMS key that protects the node's directory, or "". After a rotation it differs from the setting."""
+    if not config.kms_key:
+        return ""
+    from deploy.keys.directory import kms_key_of
+
+    return kms_key_of(Path(config.data_directory))
+
+
 def encryption_problems(config: Config) -> list[str]:
     """Return the warnings about the encryption of the node that this process runs."""
     if not config.kms_key:

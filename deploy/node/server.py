@@ -67,7 +67,7 @@ from deploy.node.exit_status import EXIT_AGAIN, EXIT_VIEW, exit_status
 from deploy.node.journal_part import JournalPart
 from deploy.node.member import Member
 from deploy.node.memory import with_memory_shares
-from deploy.node.process import encryption_problems
+from deploy.node.process import encryption_problems, kms_key_in_use
 from deploy.sandbox.faults import Faults, FaultyNetwork, SkewedClock
 from deploy.sandbox.faulty_disk import FaultyDisk, FaultySynchronizer
 from frontend.access.memberships import LoggedIn
@@ -408,9 +408,10 @@ class Node:
             uptime_seconds=round(time.monotonic() - self._began, 3),
             resident_bytes=resident_bytes(),
             backup_at=utc_text(round(backup.at * 1e6)) if backup is not None else "",
+            kms_key=kms_key_in_use(config),
         )
         disk = self.disk
-        status.disk_room_bytes = max(disk.measure(), 0)
+        status.disk_room_bytes, status.disk_reserve_bytes = max(disk.measure(), 0), disk.reserve_bytes
         status.disk_total_bytes, status.disk_free_bytes = disk.total_bytes, disk.free_bytes
         if (seconds := disk.seconds_until_full) is not None:
             status.disk_full_in_seconds, status.disk_trend_seconds = round(seconds), round(disk.trend_seconds)

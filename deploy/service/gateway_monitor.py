@@ -20,7 +20,7 @@ from deploy.config import Config
 from deploy.monitoring.host_metrics import HOST_METRICS
 from deploy.monitoring.status import NodeStatus
 from deploy.node.file_limits import descriptor_limit, http_connections_max
-from deploy.node.process import encryption_problems
+from deploy.node.process import encryption_problems, kms_key_in_use
 from deploy.service.gateway_pool import BUSY_SHARES, GatewayPool
 from frontend.http.app import HttpServer
 from frontend.http.auth import Login
@@ -104,6 +104,7 @@ class GatewayMonitor(Collector):
             transactions_open=sum(each.transactions_open for each in reports),
             uptime_seconds=round(time.monotonic() - self._began, 3),
             resident_bytes=sum(each.resident_bytes for each in reports),
+            kms_key=kms_key_in_use(self._config),
             gateways=len(pool.gateways),
             gateway_load=round(pool.load, 2),
             problems=list(dict.fromkeys(problem for each in reports for problem in each.problems)),

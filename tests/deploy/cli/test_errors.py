@@ -74,6 +74,7 @@ drain --data missing | no node is running | --data
 drain --data text | not a directory | Name a directory
 member lead --data missing | no node is running | `boreal start`
 member remove n1 --data junk | not in the expected format | `boreal status`
+backup target --data cluster | holds a local cluster | cluster/n1/data
 status --data cluster | is not running | `boreal cluster start`
 storage drain s1 --data cluster | is not running | `boreal cluster start`
 cluster start --data cluster --gateways 2 --set cache_bytes=5 | --gateways is 0, not 2; cache_bytes is | cluster join

@@ -90,3 +90,19 @@ async def share_and_copy(usage: SimpleNamespace, tmp_path: Path) -> None:
         tending.cancel()
     with contextlib.closing(open_base(base)) as copied:
         assert copied.frontier.position == 1
+
+
+def test_a_starting_node_needs_the_margin(usage: SimpleNamespace, tmp_path: Path) -> None:
+    usage.total, usage.free = 128 * MB, 33 * MB
+    disk = DiskSpace(tmp_path, None)
+    assert disk.measure() == 0
+    usage.free = 37 * MB
+    assert disk.measure() == DiskSpace(tmp_path, None).room_bytes == 5 * MB
+
+
+@pytest.mark.parametrize(("free_gb", "seconds", "is_shown"), [(15, 9, False), (15, 300, True), (5, 9, True)])
+def test_short_trend(usage: SimpleNamespace, tmp_path: Path, free_gb: int, seconds: int, is_shown: bool) -> None:
+    usage.free = free_gb * GB
+    disk = DiskSpace(tmp_path, None)
+    disk._samples.extend([(0, disk.room_bytes + MB), (seconds, disk.room_bytes)])
+    assert (disk.seconds_until_full is not None) == is_shown

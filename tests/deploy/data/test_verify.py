@@ -19,10 +19,12 @@ import pytest
 from deploy.data.verify import verify_directory
 from frontend.sql.ddl import integrity
 from frontend.sql.ddl.integrity import check_integrity
+from journal.errors import CorruptData
 from journal.event import NO_PROVENANCE, Event, Write, WriteKind
 from loadtest.target import foreign_environment
 from storage.catalog.objects import Table
 from storage.encoding import keys
+from storage.encoding.bounds import NO_KEYS
 from storage.encoding.rows import row_encoder, table_decoder
 from storage.view import StorageView
 from tests.deploy.kept import DIRECTORY, SMALL
@@ -75,6 +77,25 @@ def test_the_documented_repair_works(old: Server) -> None:
         assert other.execute("SELECT id FROM half WHERE name = 'y'").fetchall() == [(4,)]
     report = verify_directory(old.data)
     assert report.ok, report.to_text()
+
+
+def test_a_witness_needs_no_base_snapshot(tmp_path: Path) -> None:
+    with Server(tmp_path / "node", conflict_window_seconds="1") as node, node.connect() as connection:
+        connection.execute("CREATE TABLE t (id int)")
+        erase = [sys.executable, "-m", "deploy.cli", "history", "erase", "-y", "--before", "now", "--data", node.data]
+        subprocess.run(erase, check=True, cwd=ROOT, env=foreign_environment())
+        connection.execute("INSERT INTO t VALUES (1)")
+    full = verify_directory(node.data)
+    shutil.rmtree(node.data / "base")
+    with pytest.raises(CorruptData, match="and the journal begins at"):
+        verify_directory(node.data)
+    shutil.rmtree(node.data / "view")
+    report = verify_directory(node.data)
+    assert (report.ok, report.begins, report.hash) == (True, full.begins, full.hash)
+    assert "only the journal was checked" in report.to_text()
+    assert not (node.data / "view").exists()
+    StorageView(node.data / "view", bounds=NO_KEYS).close()  # as earlier releases did
+    assert verify_directory(node.data) == report
 
 
 HEALTHY = """

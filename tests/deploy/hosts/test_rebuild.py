@@ -14,13 +14,15 @@ from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
+from click.testing import CliRunner
 
+from deploy.cli.main import main
 from deploy.config import ConfigError
 from deploy.hosts import rollout
 from deploy.hosts.inventory import KMS_FILE, with_generation
 from deploy.hosts.nodes import Nodes
-from deploy.hosts.rebuild import Rebuild, Refused, can_go_on
-from deploy.hosts.remote import Remote
+from deploy.hosts.rebuild import Rebuild, Refused, Request, can_go_on
+from deploy.hosts.remote import Remote, RemoteError
 from deploy.hosts.steps import End, RangeCopy, Step, run_step
 from journal.log.raft_log import RaftLog
 from journal.runtime.survivor import Survivor
@@ -93,6 +95,41 @@ def test_source_of_a_recovery(
     assert bool(decision.source) == bool(decision.at)
     is_witness_lost = "n3" in found and found["n3"].first == 7
     assert ("LATER TRANSACTIONS OF n3 ARE LOST" in " ".join(decision.sentences)) == is_witness_lost
+
+
+def test_recovery_without_a_survivor_installs_nothing(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    shop = inventory(tmp_path, SHOP)
+    rebuild = Rebuild(Nodes(shop, tmp_path), tmp_path / "shop.toml", Path, print, "")
+    rebuild.facts = dict.fromkeys(shop.hosts, BARE)
+    monkeypatch.setattr(Rebuild, "_release", "new")
+    monkeypatch.setattr(rebuild, "_unpack_on", lambda _: pytest.fail("it installs"))
+    with pytest.raises(Refused, match="no member has survived"):
+        rebuild.run(Request(), print)
+
+
+def test_deploy_without_a_majority_asks_nothing(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    shop = inventory(tmp_path, SHOP)
+
+    def inspect(self: rollout.Rollout, *, upgrade: bool) -> dict[str, object]:
+        self.facts = dict.fromkeys(shop.hosts, BARE) | {"n1": running(shop, "n1")}
+        return {}
+
+    monkeypatch.setattr(rollout.Rollout, "inspect_hosts", inspect)
+    monkeypatch.setattr(Nodes, "statuses", lambda *_: {})
+    monkeypatch.setattr(Nodes, "close", lambda _: None)
+    monkeypatch.setattr("deploy.hosts.nodes.LEADER_SECONDS_MAX", -1)
+    done = CliRunner().invoke(main, ["hosts", "deploy", str(tmp_path / "shop.toml")], input="y\n")
+    assert "no node has a majority" in done.output
+    assert "Continue?" not in done.output
+
+
+@pytest.mark.parametrize(("said", "hint"), [("Host key verification failed.", "accept"), ("denied", ".ssh/config")])
+def test_hint_for_ssh_needs_no_ssh(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, said: str, hint: str) -> None:
+    monkeypatch.setattr(subprocess, "run", lambda *_, **__: subprocess.CompletedProcess("", 255, b"", said.encode()))
+    with pytest.raises(RemoteError) as failure:
+        Remote("n1", "admin@host", tmp_path).run("true")
+    assert hint in failure.value.next_step
+    assert "hosts logs" not in failure.value.next_step
 
 
 def test_storage_nodes_must_have_every_range(tmp_path: Path) -> None:

@@ -123,8 +123,10 @@ def test_life_of_a_key(
 
         uri, retire_old = kms.rotate()
         boreal("key", "rotate", "--data", node.data, "--kms-key", uri)
+        assert (f"--kms-key {uri}" in _problems(node)) == (uri != node.settings["kms_key"])
         boreal("key", "rotate-backup", backup, "--kms-key", uri)
         retire_old()
+        boreal("backup", backup, "--data", node.data)
         node.settings["kms_key"] = uri
 
         with kms.silent():

@@ -5,14 +5,21 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
+from click.testing import CliRunner
 
+from deploy import logs
 from deploy.backup.encryption import EncryptingTarget
+from deploy.backup.status_file import read_record
 from deploy.backup.target import DirectoryTarget
+from deploy.cli.main import main
 from deploy.config import ConfigError, load
-from deploy.keys import fscrypt, kms
+from deploy.keys import directory, fscrypt, kms
 from deploy.keys.kms import KeyInaccessible
 from deploy.keys.watch import KeyWatch
+from deploy.monitoring.diagnostics import problems_of
 from tests.deploy.keys.places import key_file
+from tests.deploy.monitoring.test_diagnostics import healthy
+from tests.server import Server
 
 
 @pytest.mark.parametrize("uri", ["shop", "file:relative", "vault:shop", "arn:aws:kms:eu-west-1:111122223333:alias/a"])
@@ -26,8 +33,9 @@ def test_wrong_key_file_is_a_refusal(tmp_path: Path, content: bytes, message: st
     wrapped = kms.wrap(key_file(tmp_path / "key"), b"data key")
     assert kms.unwrap(wrapped) == b"data key"
     (tmp_path / "key").write_bytes(content)
-    with pytest.raises(KeyInaccessible, match=f"was refused: .*{message}"):
+    with pytest.raises(KeyInaccessible, match=f"was refused: .*{message}") as refusal:
         kms.unwrap(wrapped)
+    assert "the file's path" in refusal.value.next_step
 
 
 def test_silence_has_a_grace_period_and_a_refusal_has_none(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -59,3 +67,35 @@ def test_backup_is_readable_only_with_its_present_kms_key(tmp_path: Path) -> Non
     (tmp_path / "new").unlink()
     with pytest.raises(KeyInaccessible):
         target.with_kms_keys()
+
+
+def test_backup_that_a_rotation_left_out(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    """The directory is plain, and only the commands take it for encrypted."""
+    old, new, target = key_file(tmp_path / "old"), key_file(tmp_path / "new"), tmp_path / "backup"
+    wrapped = [kms.wrap(old, b"data key")]
+    monkeypatch.setattr(fscrypt, "read_wrapped_key", lambda _: wrapped[-1])
+    monkeypatch.setattr(fscrypt, "write_wrapped_key", lambda _, key: wrapped.append(key))
+    monkeypatch.setattr(directory, "forbid_core_dumps", lambda: None)
+    monkeypatch.setattr(logs, "configure", lambda: None)
+    advice, status = f"boreal key rotate-backup {target} --kms-key {new}", healthy()
+
+    def boreal(*words: object) -> str:
+        caplog.clear()
+        done = CliRunner().invoke(main, [str(word) for word in words])
+        assert done.exit_code == 0, done.output
+        return done.output + caplog.text
+
+    def problems() -> str:
+        status.kms_key = directory.kms_key_of(node.data)
+        return " ".join(problems_of(status, {}, read_record(node.data)))
+
+    with Server(tmp_path) as node:
+        assert "rotate" not in boreal("backup", target, "--data", node.data) + problems()
+        assert advice in boreal("key", "rotate", "--data", node.data, "--kms-key", new)
+        assert advice in problems()
+        assert advice in boreal("backup", target, "--data", node.data)
+        assert old in boreal("backup", "list", target)
+        boreal(*advice.split()[1:])
+        assert "rotate" not in boreal("backup", target, "--data", node.data) + problems()

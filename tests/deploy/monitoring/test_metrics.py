@@ -188,3 +188,11 @@ def test_a_witness_shows_members_and_no_clients() -> None:
     assert found["process_resident_memory_bytes", ()] > 0
     assert ("boreal_sessions", ()) not in found
     assert (found["boreal_disk_room_bytes", ()], found["boreal_disk_until_full_seconds", ()]) == (0, float("inf"))
+
+
+def test_a_directory_is_recorded_by_its_absolute_path(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    write_record(tmp_path, "backups/shop", 5)
+    record = read_record(tmp_path)
+    assert record is not None
+    assert record.target == str(tmp_path / "backups/shop")

@@ -188,7 +188,7 @@ function Charts({ samples, atMs }) {
 }
 
 function fullIn(seconds) {
-  if (seconds === undefined) return "not at the recent rate";
+  if (seconds === undefined) return "not expected";
   return seconds ? `in ${duration(seconds * 1000)}` : "now";
 }
 
