@@ -23,6 +23,7 @@ from pathlib import Path
 import psycopg
 import pytest
 
+from deploy.data import space_recovery
 from deploy.monitoring.status import NodeStatus, fetch_status
 from loadtest.target import free_port
 from tests.server import Server, start_together
@@ -84,6 +85,9 @@ def metric(node: Server, name: str) -> float:
 def wait_for(condition: Callable[[], object], *nodes: Server) -> None:
     deadline = time.monotonic() + SECONDS_MAX
     while not condition():
+        for node in nodes:
+            assert node.process is not None
+            assert node.process.poll() is None, node.log.read_text()
         assert time.monotonic() < deadline, [(status_of(node), node.log.read_text()) for node in nodes]
         time.sleep(0.2)
 
@@ -95,6 +99,13 @@ def table_bytes(node: Server) -> int:
         with contextlib.suppress(FileNotFoundError):
             sizes[path.stat().st_ino] = path.stat().st_size
     return sum(sizes.values())
+
+
+def wait_until_compacted(nodes: list[Server]) -> None:
+    """Wait until no table file has changed for longer than the nodes take to begin a compaction."""
+    before = None
+    while before != (before := [(table_bytes(node), sorted(node.data.glob("view/*.sst"))) for node in nodes]):
+        time.sleep(1.5 * space_recovery.CHECK_SECONDS)
 
 
 def fill_from_outside(node: Server) -> Path:
@@ -137,7 +148,7 @@ class Load:
         while True:  # a compaction takes space and frees it again, so the first refusal may not last
             with ThreadPoolExecutor(len(nodes)) as pool:
                 list(pool.map(write, nodes))
-            time.sleep(2)
+            wait_until_compacted(nodes)
             left = [metric(watched, f"boreal_disk_{name}") for name in ("room_bytes", "until_full_seconds")]
             statuses = [status_of(node) for node in nodes]
             if all(each.writes_refused for each in statuses) and (len(set(nodes)) > 1 or left == [0, 0]):
@@ -169,6 +180,7 @@ def follow_the_guide(nodes: list[Server], load: Load) -> None:
     oldest = {node.port: status_of(node).journal_begins for node in nodes}
     for node in nodes:
         assert node.stop() == 0
+        node.module = "tests.cluster.quick_retention"
         node.settings.update({name: str(value) for name, value in tomllib.loads(documented("toml")).items()})
         restart(node)
     kept_bytes = 2 * ROW_BYTES * len(load.acknowledged)

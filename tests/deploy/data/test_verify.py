@@ -88,7 +88,7 @@ def test_a_witness_needs_no_base_snapshot(tmp_path: Path) -> None:
     full = verify_directory(node.data)
     shutil.rmtree(node.data / "base")
     with pytest.raises(CorruptData, match="and the journal begins at"):
-        verify_directory(node.data)
+        verify_directory(shutil.copytree(node.data, tmp_path / "damaged"))
     shutil.rmtree(node.data / "view")
     report = verify_directory(node.data)
     assert (report.ok, report.begins, report.hash) == (True, full.begins, full.hash)
