@@ -145,8 +145,8 @@ def take(
     from deploy.backup.listing import exact_time
     from deploy.keys.directory import unlock_for_command
 
-    logs.configure()
     _refuse_local_cluster(Path(data_directory))
+    logs.configure()
     with exit_on_sigterm(), keep_awake(Path(data_directory)):  # --follow only reads files, so it lets a cluster sleep
         unlock_for_command(Path(data_directory))
         taker = BackupWriter(open_backup(address, recipients), Path(data_directory))
