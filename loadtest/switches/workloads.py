@@ -153,6 +153,13 @@ _COPY = _copy_items("COPY of 10,000 rows into a table with a primary key", 10_00
 _INSERT = Workload("INSERT with 1,000 rows of literals", _insert_values, _ITEMS.format(""))
 _INDEX = script("CREATE INDEX on 30,000 rows", "CREATE INDEX made ON review (created_at)", "DROP INDEX made")
 _POINT_READ = "SELECT * FROM customer_order WHERE id = {order}"
+_PARTITIONS = (
+    "CREATE TABLE visit (id bigint, product_id int) PARTITION BY HASH (product_id); "
+    + "".join(f"CREATE TABLE v{n} PARTITION OF visit FOR VALUES WITH (MODULUS 20, REMAINDER {n}); " for n in range(20))
+    + "INSERT INTO visit SELECT i, i % 5000 FROM generate_series(1, 20000) i"
+)
+_ONE_PARTITION = "SELECT id FROM visit WHERE product_id = {product}"
+
 _REVIEWS = "CREATE TABLE copied (id bigint NOT NULL, rating int, body text)"
 _FILL = "INSERT INTO copied SELECT id, rating, body FROM review"
 
@@ -217,6 +224,7 @@ WORKLOADS: dict[str, Workload] = {
         "newest rows of a UNION ALL", "SELECT id FROM review UNION ALL SELECT id FROM article ORDER BY 1 DESC LIMIT 20"
     ),
     # Access paths
+    "partition_pruning": sql("visits of one product, in 20 partitions", _ONE_PARTITION, _PARTITIONS),
     "primary_key_scans": sql("one order by its key", _POINT_READ),
     "index_scans": APPLICATIONS["average rating of a product"],
     "list_scans": APPLICATIONS["include, one statement for each table"],
@@ -228,6 +236,12 @@ WORKLOADS: dict[str, Workload] = {
     ),
     "implied_predicates": sql("range within a partial index", "SELECT id FROM article WHERE score > 995"),
     "inverted_index_scans": sql("articles with a tag", "SELECT id FROM article WHERE tags @> ARRAY[{category}::int]"),
+    "skipped_rechecks": sql(
+        "text search through an expression index",
+        "SELECT id FROM note WHERE to_tsvector('english', body) @@ to_tsquery('english', 'n' || {category})",
+        "CREATE TABLE note AS SELECT i AS id, repeat('the quick brown fox ', 10) || 'n' || i % 100 AS body "
+        "FROM generate_series(1, 3000) i; CREATE INDEX ON note USING gin (to_tsvector('english', body))",
+    ),
     "or_scans": APPLICATIONS["or: either of two conditions"],
     "ordered_scans": APPLICATIONS["findMany, newest"],
     "incremental_sort": sql(
@@ -370,8 +384,8 @@ SHARED_NODES = (
     "write_only_buffers clustered_keys",
     "deduplicated_semi_joins implied_conditions early_stop join_search bulk_inserts",
     "parameterized_subplans row_hints unique_joins",
-    "primary_key_scans hash_joins",
-    "index_scans constant_folding",
+    "primary_key_scans hash_joins partition_pruning",
+    "index_scans constant_folding skipped_rechecks",
     "ordered_scans invariant_hoisting",
     "join_reordering literal_lifting recent_writes",
     "range_cache column_pages",

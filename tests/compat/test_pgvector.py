@@ -120,3 +120,15 @@ def test_indexed_search_is_exact_and_survives_a_dump(boreal: Server, session: Co
     subprocess.run(restore, input="\n".join(lines), capture_output=True, text=True, check=True)
     assert dump("vectors_restored") == lines
     session.execute("DROP DATABASE vectors_restored WITH (FORCE)")
+
+
+def test_aggregates_on_disk(session: Connection) -> None:
+    query = (
+        "SELECT i % 3000, sum(ARRAY[i, 1]::vector)::text, avg(ARRAY[i, 1]::vector)::text "
+        "FROM generate_series(0, 5999) i GROUP BY 1 ORDER BY 1"
+    )
+    with session.transaction():
+        session.execute("SET LOCAL work_mem = '64kB'")
+        assert session.execute(query).fetchall() == [
+            (n, f"[{2 * n + 3000},2]", f"[{n + 1500},1]") for n in range(3000)
+        ]

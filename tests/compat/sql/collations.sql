@@ -56,7 +56,7 @@ COMMENT ON COLLATION mine IS 'hello';
 ALTER COLLATION mine RENAME TO yours;
 ALTER COLLATION yours REFRESH VERSION;
 ALTER COLLATION yours OWNER TO CURRENT_USER;
-SELECT collname, collprovider, collencoding, collcollate, collctype, collversion, obj_description(oid, 'pg_collation'), pg_collation_is_visible(oid), oid::regcollation
+SELECT collname, collprovider, collencoding, collcollate, collctype, collversion, obj_description(oid, 'pg_collation'), pg_collation_is_visible(oid), oid::regcollation::text
     FROM pg_collation WHERE collnamespace = 'collations'::regnamespace;
 INSERT INTO uses(b) VALUES ('é');
 SELECT * FROM using_view;

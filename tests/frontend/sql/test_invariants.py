@@ -34,8 +34,10 @@ def test_every_field_that_can_hold_a_node_is_traversed() -> None:
         for field in dataclasses.fields(kind)
         if names.intersection(re.findall(r"\w+", str(field.type))) and field.name not in walk.child_fields(kind)
     }
-    describing = {(physical.AccessPath, "conditions"), (physical.ColumnCondition, "condition")}
-    assert skipped == {(logical.Constant, "value"), *describing}
+    describing: set[tuple[type, str]] = {(physical.AccessPath, "conditions"), (physical.ColumnCondition, "condition")}
+    describing.add((logical.Append, "sorted_by"))
+    compiled_separately = logical.WriteTarget, "triggers"
+    assert skipped == {(logical.Constant, "value"), compiled_separately, *describing}
 
 
 def test_a_subquery_in_an_index_key_is_found() -> None:

@@ -170,6 +170,7 @@ def test_every_aggregate_on_disk(engine: Engine) -> None:
     known = {signature.partition("(")[0].removeprefix("citext.") for signature in AGGREGATE_TABLE}
     of_one_kind = {"var_samp", "stddev_samp", "stddev_pop", "covar_pop"}
     of_one_kind |= {name for name in known if name.startswith("regr_") or name.endswith(("_strict", "_unique"))}
+    known -= {"vector.sum", "vector.avg"}  # They need their extension: see tests/compat/test_pgvector.py.
     assert known - of_one_kind <= {text.partition("(")[0] for text in AGGREGATES}
     rows = f"(select i * 37 % 199 n, i * 37 % 199 / 7.0::float8 x, i % 83 g from generate_series(1, {ROWS}) i) s"
     for start in range(0, len(AGGREGATES), 9):
