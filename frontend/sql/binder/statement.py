@@ -142,11 +142,17 @@ class Variables(NamedTuple):
 class LiteralContext:
     """The context for parsing literals. Records whether any depends on the current time, as 'now' and 'today' do."""
 
-    __slots__ = ("_context", "is_time_dependent")
+    __slots__ = ("_context", "binding_path", "is_time_dependent")
 
     def __init__(self, context: Context) -> None:
         self._context = context
         self.is_time_dependent = False
+        self.binding_path: Sequence[str] = ()
+
+    @property
+    def search_path(self) -> Sequence[str]:
+        """Return the path for names in literals. In stored text, the session's schemas cannot hide pg_catalog."""
+        return tuple(dict.fromkeys([*self.binding_path, *self._context.search_path]))
 
     @property
     def transaction_timestamp(self) -> int:
@@ -241,6 +247,7 @@ class StatementBinding:
 
     def literal(self, type_oid: int, text: str, typmod: int = -1) -> Any:
         """Parse a literal as the given type. Raise the type's input errors."""
+        self.literal_context.binding_path = self.search_path
         return self.types.input(type_oid, text, typmod, cast("Context", self.literal_context))
 
     def new_id(self) -> int:

@@ -71,6 +71,9 @@ CREATE MATERIALIZED VIEW lowered AS SELECT lower(word) FROM hidden_code.words;
 CREATE FUNCTION lower(varchar) RETURNS text RETURN 'captured';
 REFRESH MATERIALIZED VIEW lowered;
 TABLE lowered;
+CREATE TABLE searched (s text, v tsvector GENERATED ALWAYS AS (to_tsvector('english', s)) STORED);
+CREATE TEXT SEARCH CONFIGURATION english (COPY = simple); SET search_path = routine_privileges, pg_catalog;
+INSERT INTO searched VALUES ('cats') RETURNING v;
 -- connection user as code_user
 CREATE TEMPORARY TABLE pg_am ();
 SELECT standard('A'), atomic();
