@@ -46,7 +46,7 @@ HTTP_CONNECTIONS_MAX = 256
 HTTP_SESSIONS_MAX = 256
 
 INSTRUCTIONS = """\
-These tools work on one Boreal database. Boreal speaks PostgreSQL 16's SQL, without triggers or user-defined functions.
+These tools work on one Boreal database. Boreal speaks PostgreSQL 16's SQL, including PL/pgSQL and triggers.
 Each call is a new session, so settings and transactions do not carry over. Cost is given in DPUs, Aurora DSQL's unit.
 To design a schema: describe, translate, review_schema with `ddl`, try_change.
 To make a query fast: top_statements, explain, suggest_indexes, try_change.

@@ -16,7 +16,8 @@ from typing import Any
 import psycopg
 import pytest
 
-from tests.oracle import client
+from tests.compat.test_pg_dump import run
+from tests.oracle import Oracle, client
 from tests.server import Server
 
 Connection = psycopg.Connection[Any]
@@ -120,3 +121,27 @@ def test_indexed_search_is_exact_and_survives_a_dump(boreal: Server, session: Co
     subprocess.run(restore, input="\n".join(lines), capture_output=True, text=True, check=True)
     assert dump("vectors_restored") == lines
     session.execute("DROP DATABASE vectors_restored WITH (FORCE)")
+
+
+def test_a_dump_with_extension_operators_loads_into_postgresql(boreal: Server, oracle: Oracle) -> None:
+    for server in (boreal, oracle):
+        run("psql", server, "--command=CREATE DATABASE operators")
+    script = """
+        CREATE EXTENSION vector;
+        CREATE DOMAIN short AS vector CHECK (VALUE <-> '[0,0]' < 9);
+        CREATE TABLE item (id int, v vector(2) CHECK (v <> '[0,0]'),
+            far float8 GENERATED ALWAYS AS (v <-> '[0,0]') STORED);
+        CREATE INDEX ON item ((v <#> '[1,1]')) WHERE v IN ('[1,1]', '[2,2]');
+        CREATE VIEW near AS SELECT id + 1 AS id, v + v AS v FROM item ORDER BY v <=> '[1,2]';
+        CREATE VIEW nearer AS SELECT id FROM near WHERE v = ANY (SELECT v - v FROM item);
+        CREATE POLICY few ON item USING (v < '[5,5]');
+        CREATE TRIGGER moved BEFORE UPDATE ON item FOR EACH ROW WHEN (OLD.v <> NEW.v)
+            EXECUTE FUNCTION suppress_redundant_updates_trigger();
+    """
+    options = ("--quiet", "--set=ON_ERROR_STOP=1")
+    run("psql", boreal, *options, script=f"\\connect operators\n{script}")
+    dumped = run("pg_dump", boreal, f"--dbname={boreal.dsn} dbname=operators")
+    assert "OPERATOR(public.<=>)" in dumped
+    run("psql", oracle, *options, script=f"\\connect operators\n{dumped}")
+    for server in (boreal, oracle):
+        run("psql", server, "--command=DROP DATABASE operators WITH (FORCE)")

@@ -5,10 +5,12 @@ Single-session behavior is compared with PostgreSQL in sql/triggers.sql, and at 
 
 from __future__ import annotations
 
+import json
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
+from urllib.request import urlopen
 
 import psycopg
 import pytest
@@ -16,6 +18,7 @@ from psycopg import errors
 
 from tests.compat.test_pg_dump import run
 from tests.server import Server
+from tests.soak import needs_full_node
 
 Connection = psycopg.Connection[Any]
 
@@ -121,6 +124,46 @@ def test_a_database_copy_has_its_own_triggers_and_rewrites_fire_none(node: Serve
     with node.connect(dbname="copied") as copied:
         copied.execute("ALTER TABLE item ALTER parent TYPE bigint; INSERT INTO item VALUES (2)")
         assert copied.execute(STATE).fetchall() == [(2, 2, 2)]
+
+
+def test_a_database_copy_renumbers_references_to_its_objects(node: Server) -> None:
+    with node.connect() as admin:
+        admin.execute("CREATE DATABASE referring")
+        with node.connect(dbname="referring") as original:
+            original.execute("""
+                CREATE TEXT SEARCH CONFIGURATION own (COPY = english);
+                CREATE TABLE page (id int PRIMARY KEY, language regconfig, body text, sources regclass[]);
+                CREATE INDEX ON page USING gin (to_tsvector(language, body));
+                INSERT INTO page VALUES (1, 'own', 'ships', '{page,NULL,pg_class}'), (2, NULL, NULL, NULL)""")
+        admin.execute("CREATE DATABASE renumbered TEMPLATE referring")
+        with node.connect(dbname="renumbered") as copied:
+            query = "SELECT language::text, sources::text FROM page WHERE to_tsvector(language, body) @@ 'ship'"
+            assert copied.execute(query).fetchall() == [("own", "{page,NULL,pg_class}")]
+            copied.execute("CREATE INDEX ON page (language)")
+        with pytest.raises(errors.FeatureNotSupported, match=r"page\.language"):
+            admin.execute("CREATE DATABASE refused TEMPLATE renumbered")
+
+
+@needs_full_node
+def test_routines_and_triggers_are_streamed_as_the_net_changes_of_one_transaction(node: Server) -> None:
+    with node.connect() as admin:
+        admin.execute("CREATE DATABASE streamed")
+    with node.connect(dbname="streamed") as db:
+        db.execute(f"""{SCHEMA}
+            CREATE PROCEDURE fill() LANGUAGE plpgsql AS $$ BEGIN
+                INSERT INTO item VALUES (1); INSERT INTO item VALUES (2);
+                UPDATE item SET parent = 1; DELETE FROM item WHERE id = 2;
+                BEGIN INSERT INTO item VALUES (3); RAISE 'undone'; EXCEPTION WHEN raise_exception THEN END;
+            END $$""")
+        db.execute("CALL fill()")
+    url = f"http://127.0.0.1:{node.http_port}/v1/stream?from=beginning&heartbeat=0.1&database=streamed"
+    with urlopen(url, timeout=60) as lines:
+        events = (event.get("changes", ()) for event in map(json.loads, lines))
+        changes = next(each for each in events if any(change["table"].endswith("item") for change in each))
+    assert sorted([(change["op"], *change["after"].values()) for change in changes]) == [
+        ("insert", 1, 1, 2),
+        ("update", 1, 2),
+    ]
 
 
 def test_an_undo_reverses_what_triggers_wrote_and_fires_none(node: Server, db: Connection) -> None:

@@ -174,6 +174,7 @@ class Histories(Queries):
             (1, lambda: [self._merge(table)]),
             (1.5, lambda: [self._writing_cte(table)]),
             (4, self._repeat),
+            (1.5, lambda: self._routine(table)),
             (4 * self._is_owner, lambda: self._ddl(table)),
             (1.5 if self._is_owner else 3, lambda: [Step(f"set role {ROLE}" if self._is_owner else "reset role")]),
             (2 * (not in_block), self._begin),
@@ -559,6 +560,24 @@ class Histories(Queries):
             Step(f"create function {name}() returns trigger language plpgsql as $$ begin {body}; end $$"),
             Step(f"create trigger {name} {clauses.format(table)} execute function {name}()"),
         ]
+
+    def _routine(self, table: str) -> list[Step]:
+        """Return a statement that runs in a DO block or, if the role may create one, in a procedure or function."""
+        name, kinds = self.name("f"), self.kinds()
+        write = self.pick(self._update, self._delete, self._insert)(table, "")
+        body = f"begin {write.template}; " + self.pick("end", "raise 'undone'; exception when raise_exception then end")
+        body = f"$body$ {body} $body$"
+        if self._is_owner and self.chance(0.3):
+            query = f"return query select count(*) from ({self.query(self._scope(), kinds)}) as q"
+            header = f"function {name}() returns setof bigint {self.pick('stable', 'volatile')}"
+            return [
+                Step(f"create {header} language plpgsql as $body$ begin {query}; end $body$"),
+                Step(f"select * from {name}()"),
+            ]
+        if not self._is_owner or self.chance(0.3):
+            return [replace(write, template=f"do {body}", prepared=False)]
+        header, call = self.pick((f"procedure {name}()", "call"), (f"function {name}() returns void", "select"))
+        return [Step(f"create {header} language plpgsql as {body}"), replace(write, template=f"{call} {name}()")]
 
     def _create_view(self, table: str) -> list[Step]:
         name, scope = self.name("v"), replace(self._scope(), repeats=10, depth=1)

@@ -131,6 +131,12 @@ WITNESSES = {
     "batched_reads": ("VersionedStore._get_ascending", "select b from c where a = 1"),
     "row_hints": ("row_finder", "select b from c where id = 1"),
     "row_counts": ("StorageView._rows_at", "select count(*) from c"),
+    "in_place_arrays": (
+        "with_element",
+        "create or replace function squares() returns int[] language plpgsql as $$ declare a int[]; b int[]; begin"
+        " for i in 1..4 loop b := a; a[i] := i * i; a[1] := i; end loop; return a || b; end $$",
+        "select squares()",
+    ),
     "plan_variants": ("_Variants._choose", "select id from t where %s::int is null or id = 5"),
     "custom_plans": ("_with_constants", "select count(*) from t x join t y on x.b < y.b where x.id + %s < 0"),
     "partial_catalogs": ("_objects_for", "select attname from pg_attribute where attrelid = 'c'::regclass"),

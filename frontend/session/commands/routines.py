@@ -339,6 +339,13 @@ class SessionRoutines:
         result: Value = yield from self._runner.execute(partial(_as_steps, attempt), is_compound=True)
         return result
 
+    def atomically(self, query: Query, values: Values) -> Result:
+        outer, self._may_commit = self._may_commit, False
+        try:
+            return query.run(self, values)
+        finally:
+            self._may_commit = outer
+
     def end_transaction(self, commits: bool) -> None:
         block = self._block
         if not (self._is_top and self._may_commit):

@@ -572,6 +572,7 @@ def select_field(query: Query, operand: logical.Expression, name: str, position:
     if shape is not None:
         for place, column in enumerate(shape):
             if column.name == name:
+                query.binding.use_field(operand.type, place)
                 return field_at(operand, place, column, position)
     call = _field_as_function(query, operand, name, position)
     if call is not None:

@@ -13,8 +13,8 @@ from frontend.sql.binder.collations import inherit
 from frontend.sql.binder.column_names import label
 from frontend.sql.binder.expressions import bind
 from frontend.sql.binder.from_items import rename
-from frontend.sql.binder.scopes import NamespaceItem, PlanSource, ScopeColumn, Source
-from frontend.sql.binder.statement import Query, reference
+from frontend.sql.binder.scopes import FunctionSource, NamespaceItem, ScopeColumn, Source
+from frontend.sql.binder.statement import Query
 from frontend.sql.parser import ast
 from frontend.sql.plan import logical
 from frontend.types import oids
@@ -63,8 +63,11 @@ def bind_function_item(query: Query, item: ast.FunctionItem) -> tuple[Source, li
     ):
         query.binding.shapes[columns[0].id] = calls[0].columns
     plan = logical.FunctionScan(columns=columns, calls=tuple(calls), ordinality=item.ordinality, alias=alias)
-    source = PlanSource(query, alias, plan)
-    scope = [ScopeColumn(column.name, column.type, column.typmod, expression=reference(column)) for column in columns]
+    source = FunctionSource(query, alias, plan)
+    source.fields = [(call.type, at) for call, shape in zip(calls, shapes, strict=True) for at in range(len(shape))]
+    scope = [ScopeColumn(each.name, each.type, each.typmod, source, number) for number, each in enumerate(columns, 1)]
+    for column in scope[: len(item.alias.columns) if item.alias else 0]:
+        column.value()  # Dropping one of these columns would shift the aliases.
     scalar_item = is_scalar and len(calls) == 1 and not item.ordinality
     names = NamespaceItem(alias, rename(scope, item.alias, item.position), source, scalar=scalar_item)
     return source, [names]

@@ -94,6 +94,7 @@ def resolve_operator(
             else "No operator matches the given name and argument type. You might need to add an explicit type cast."
         )
         raise SqlError("42883", f"operator does not exist: {signature}", hint=hint, position=position or None)
+    binding.use_operator(result.operator, position)
     return result
 
 

@@ -288,6 +288,22 @@ class PlanSource(Source):
         return self._with_presence(self.plan)
 
 
+class FunctionSource(PlanSource):
+    """Functions in FROM.
+
+    Attributes:
+        fields: For each column, the result type of its function and its 0-based index in that result.
+    """
+
+    fields: Sequence[tuple[int, int]] = ()
+
+    def use(self, attribute: int) -> logical.Column:
+        """Return the output column with this number, and record that it is read."""
+        if attribute <= len(self.fields):
+            self.query.binding.use_field(*self.fields[attribute - 1])
+        return self.plan.columns[attribute - 1]
+
+
 class RowSource(Source):
     """A single table row with fixed column ids. It replaces FROM in stored expressions, RETURNING and ON CONFLICT.
 
@@ -355,7 +371,7 @@ class ScopeColumn:
         name: str,
         type_oid: int,
         typmod: int,
-        source: TableSource | VirtualSource | None = None,
+        source: TableSource | VirtualSource | FunctionSource | None = None,
         attribute: int = 0,
         expression: logical.Expression | None = None,
         privileges: RequiredPrivileges | None = None,
@@ -587,7 +603,9 @@ def whole_row(query: Query, item: NamespaceItem, position: int) -> logical.Expre
         return item.columns[0].reference(position)
     source = item.source or item.join
     named = set(source.named) if isinstance(source, TableSource) else set()
+    fields = set(query.binding.row_fields)
     columns = [column.reference(position) for column in item.columns]
+    query.binding.row_fields = fields  # The whole row depends on none of its columns.
     row_type = oids.RECORD
     names = tuple([column.name for column in item.columns])
     if isinstance(source, TableSource):

@@ -32,6 +32,7 @@ from storage.catalog.objects import is_temporary
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
+    from frontend.builtin.procs import Operator
     from frontend.evaluation.context import Context
     from frontend.sql.binder.scopes import NamespaceItem, Source
     from storage.catalog.catalog import Catalog
@@ -166,6 +167,8 @@ class StatementBinding:
         functions: The pg_proc OIDs of all functions that the statement calls.
         grouped_keys: OIDs of the primary keys that the statement groups by in order to reference ungrouped columns.
             Keys used inside views are excluded.
+        row_fields: (relation OID, attribute number) of the columns that the statement reads from values of a relation's
+            row type, such as function results. Those read inside views are excluded.
         row_security: Whether policies and view restrictions apply. False when a definition is only being inspected.
         securing: OIDs of the tables whose policies are being bound.
         shapes: The fields of anonymous records, by column id or negated parameter number.
@@ -212,6 +215,7 @@ class StatementBinding:
         self._privileges: list[tuple[RequiredPrivileges, CommonTableEntry | None]] = []
         self.functions: set[int] = set()
         self.grouped_keys: set[int] = set()
+        self.row_fields: set[tuple[int, int]] = set()
         self.row_security = True
         self.securing: list[int] = []
         self.spelling: ResolvedShorthand | None = None
@@ -220,6 +224,16 @@ class StatementBinding:
         if variables is not None:
             self.parameters = [column.type for column in variables.columns]
             self.shapes.update({-number: fields for number, fields in variables.shapes.items()})
+
+    def use_operator(self, operator: Operator, position: int) -> None:
+        """Report the operator that was resolved at a text position. Only a subclass records it."""
+
+    def use_field(self, row_type: int, place: int) -> None:
+        """Record that the statement reads a field, given by its 0-based index, of a value of this type."""
+        relation = None if self.view_depth else self.types.row_relation(self.types.base(row_type)[0])
+        if relation is not None:
+            numbers = [column.number for column in relation.columns if not column.dropped]
+            self.row_fields.add((relation.oid, numbers[place]))
 
     def use_function(self, proc: Proc) -> None:
         """Record that the statement calls a function."""

@@ -119,6 +119,8 @@ def expand_row(query: Query, node: ast.FieldSelection) -> list[tuple[str, logica
             f"type {types.name(operand.type)} is not composite",
             position=node.position or operand.position or None,
         )
+    for place in range(len(shape)):
+        query.binding.use_field(operand.type, place)
     return [(column.name, field_at(operand, place, column, node.position)) for place, column in enumerate(shape)]
 
 

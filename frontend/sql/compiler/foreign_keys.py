@@ -251,7 +251,9 @@ def finish_statement(state: ExecutionState, queue: list[Work]) -> Yields:
                     continue
                 check = PendingCheck(links.table, constraint, key, values, False)
                 if is_deferred(constraint, state.constraints_deferred):
-                    state.deferred.append(check)
+                    # As in PostgreSQL, an update to NULL leaves nothing pending that would block ALTER TABLE.
+                    if old is None or constraint.kind != "f" or any(value is not None for value in values):
+                        state.deferred.append(check)
                 elif constraint.kind != "f":
                     _check_index(transaction, context, check)
                 elif parents is None:

@@ -289,7 +289,8 @@ def bind_view(environment: DdlEnvironment, query: ast.Select) -> BoundView:
         and attribute > 0
         and attribute in source.named
         and source.table.oid in relations
-    }
+    } | binding.row_fields
+    environment.draft.rely_on(*[oid for oid, _ in binding.row_fields if oid in catalog.objects])
     columns = tuple(
         logical.Column(
             id=column.id,

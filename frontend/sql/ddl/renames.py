@@ -30,6 +30,7 @@ from frontend.sql.deparse.stored_text import (
     parse_view,
     view_following_columns,
     view_with_relation_renamed,
+    walk,
 )
 from frontend.sql.parser import ast
 from frontend.sql.system_catalog import registry
@@ -194,7 +195,16 @@ def _rename_column(environment: DdlEnvironment, node: ast.Rename) -> str:
 
 
 def _rename_own_column(environment: DdlEnvironment, found: Table | View, column: Column, new_name: str) -> None:
-    refuse_if_used(environment, "renaming a column of a relation", lambda routine: found.oid in routine.depends_on)
+    use = found.oid, column.number
+    refuse_if_used(
+        environment,
+        "renaming a column of a relation",
+        lambda each: found.oid in each.depends_on or use in each.column_uses,
+    )
+    for view in environment.draft.catalog.objects.values():
+        if isinstance(view, AnyView) and use in view.column_uses and _reads_field(environment, view, found, column):
+            hint = f"Drop view {view.name} first, and create it again afterward."
+            raise unsupported("renaming a column that a view reads from a value of its row type", hint=hint)
     policies.column_renamed(environment, found.oid, column.number, new_name)
     if isinstance(found, Table):
         found = triggers.with_column_renamed(environment.draft.catalog.table(found.oid), column.name, new_name)
@@ -208,6 +218,19 @@ def _rename_own_column(environment: DdlEnvironment, found: Table | View, column:
         changes[found.oid] = msgspec.structs.replace(found, columns=tuple(columns))
     draft.apply(changes)
     update_dependent_views(environment, found, tuple(columns))
+
+
+def _reads_field(environment: DdlEnvironment, view: AnyView, relation: Table | View, column: Column) -> bool:
+    """Check whether a view that uses a column may read it from a row value, where no alias can keep its old name."""
+    catalog, nodes = environment.draft.catalog, list(walk(parse_view(view.query)))
+    returning = {
+        each.name for each in catalog.all_members(Routine) if each.type in (relation.type, relation.array_type)
+    }
+    return relation.oid not in view.depends_on or any(
+        (isinstance(node, ast.FieldSelection) and node.name == column.name)
+        or (isinstance(node, ast.FunctionCall) and node.names[-1] in returning)
+        for node in nodes
+    )
 
 
 def update_dependent_views(environment: DdlEnvironment, before: Table | View, columns: tuple[Column, ...]) -> None:

@@ -115,7 +115,7 @@ def with_qualified_body(environment: DdlEnvironment, routine: Routine) -> Routin
         used |= {
             oid for kind, oid in binding.spelling.literals.values() if kind == oids.REGCLASS and oid in catalog.objects
         }
-        columns |= {
+        columns |= binding.row_fields | {
             (source.table.oid, number)
             for source, number in binding.provenance.values()
             if isinstance(source, TableSource)

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 from frontend.access.privileges import not_owner
-from frontend.builtin.lookup import functions_named
+from frontend.builtin.lookup import functions_named, written_name
 from frontend.errors import SqlError, unsupported
 from frontend.sql.binder.types import Types
 from frontend.sql.ddl import names
@@ -32,7 +32,7 @@ def find_function(environment: DdlEnvironment, kind: str, signature: ast.Functio
     """Return the built-in or user-defined routine with this signature.
 
     Raises:
-        SqlError: 42883 if there is none; 42725 if a name without arguments is ambiguous; 42809 if it is not a `kind`.
+        SqlError: 42883 if there is none; 42725 if it is ambiguous; 42809 if it is not a `kind`.
     """
     catalog, path, name = environment.draft.catalog, environment.context.search_path, ".".join(signature.names)
     if len(signature.names) > 1 and signature.names[-2] not in registry.SYSTEM_SCHEMAS:
@@ -52,7 +52,12 @@ def find_function(environment: DdlEnvironment, kind: str, signature: ast.Functio
         error.position = None
         raise
     found = [proc for proc in procs if proc.argument_types == wanted]
-    found += [proc for proc in procs if proc.kind == "p" and proc.all_argument_types == wanted and kind != "function"]
+    if kind in ("procedure", "routine") and not signature.has_modes:  # The list may include the OUT arguments.
+        whole = [proc for proc in procs if (proc.all_argument_types or proc.argument_types) == wanted]
+        whole = [proc for proc in whole if written_name(catalog, proc) == written_name(catalog, whole[0])]
+        found = found[:1] + whole
+        if len({proc.oid for proc in found}) > 1:
+            raise SqlError("42725", f'{kind} name "{name}" is not unique')
     shown = (
         f"{name}(*)" if kind == "aggregate" and not wanted else shown_signature(environment, signature.names, wanted)
     )

@@ -2,20 +2,26 @@
 
 All databases allocate OIDs and storage ids from the same series, so a copy consists of the same records with new
 numbers. Names do not change, so neither does the SQL text stored in the catalog. Rows are copied in their stored form,
-because apart from the storage id prefix nothing in a key or value identifies the table. The copy reflects the template
-at the transaction's snapshot; a concurrent change to the template on another node is ordered after the copy.
+because apart from the storage id prefix nothing in a key or value identifies the table. Only values of regclass and
+similar types are renumbered. The copy reflects the template at the transaction's snapshot; a concurrent change to the
+template on another node is ordered after the copy.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+import re
+from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
+from frontend.builtin.keywords import quote_identifier
+from frontend.errors import unsupported
+from frontend.sql.binder.types import Types
 from frontend.sql.ddl.sequence_allocator import state_row
 from frontend.sql.planner.statistics import statistics_key
 from frontend.transaction.transaction import ENTRY_PUT, INSERT
+from frontend.types import oids
 from storage.catalog import type_oids
 from storage.catalog.catalog import Catalog
 from storage.catalog.objects import (
@@ -31,6 +37,7 @@ from storage.catalog.objects import (
     Table,
 )
 from storage.encoding import keys
+from storage.encoding.rows import row_encoder, table_decoder
 
 if TYPE_CHECKING:
     from frontend.sql.ddl.draft import CatalogDraft
@@ -50,6 +57,11 @@ OID_FIELDS: Final = frozenset(
 
 Role OIDs are not included, because roles are shared by all databases.
 """
+
+_REFERENCES = {oids.REGCLASS, oids.REGTYPE, oids.REGPROC, oids.REGPROCEDURE, oids.REGNAMESPACE, oids.REGCOLLATION}
+_REFERENCES |= {oids.REGCONFIG, oids.REGDICTIONARY}
+
+Renumberer = Callable[[bytes], bytes]
 
 _YIELD: Batch = []
 
@@ -85,7 +97,7 @@ def copy_database(environment: DdlEnvironment, source: Catalog, made: Database) 
     draft.for_database(Catalog(shared, 0, made.oid)).put(*copies)
     for item, copy in zip(items, copies, strict=True):
         if isinstance(item, Table) and isinstance(copy, Table):
-            yield from _copy_rows(environment, item, copy)
+            yield from _copy_rows(environment, item, copy, _row_renumberer(source, item, numbers))
         elif isinstance(item, Sequence) and isinstance(copy, Sequence):
             key, value = state_row(copy, *environment.context.system.sequence_position(item))
             environment.transaction.put(key, value, INSERT)
@@ -134,7 +146,48 @@ def _renumbered(value: Any, numbers: dict[int, int], *, is_oid: bool = False) ->
     return numbers.get(value, value) if is_oid else value
 
 
-def _copy_rows(environment: DdlEnvironment, source: Table, copy: Table) -> Work:
+def _row_renumberer(catalog: Catalog, table: Table, numbers: dict[int, int]) -> Renumberer | None:
+    """Return a function that renumbers the `_REFERENCES` in a stored row, or None if the table has no such columns.
+
+    The function raises 0A000 for a value that is part of a key, because index entries are copied as they are.
+    """
+    types = Types(catalog)
+
+    def is_reference(oid: int) -> bool:
+        oid = types.base(oid)[0]
+        return oid in _REFERENCES or bool(types.element(oid) and is_reference(types.element(oid)))
+
+    columns = [column for column in table.columns if not column.dropped and is_reference(column.type)]
+    if not columns:
+        return None
+    decode, encode = table_decoder(table.columns), row_encoder(table.columns)
+    parts = [(table, part) for index in catalog.indexes_of(table) for part in index.key if part.type != oids.TSVECTOR]
+    ancestor = table
+    while ancestor.parent:
+        ancestor = catalog.table(ancestor.parent)
+        parts += [(ancestor, part) for part in (ancestor.partition_key.parts if ancestor.partition_key else ())]
+    keyed = {word for _, part in parts for word in re.findall(r'"[^"]*"|[\w$]+', part.expression or "")}
+    keyed |= {quote_identifier(each.columns[part.number - 1].name) for each, part in parts if not part.expression}
+
+    def renumbered(value: Any) -> Any:
+        return [renumbered(each) for each in value] if isinstance(value, list) else numbers.get(value, value)
+
+    def renumber(stored: bytes) -> bytes:
+        row = decode(stored)
+        for column in columns:
+            value = renumbered(row[column.number - 1])
+            if value != row[column.number - 1] and quote_identifier(column.name) in keyed:
+                raise unsupported(
+                    f'copying a template whose key column "{table.name}.{column.name}" refers to its objects by OID',
+                    hint="Copy the database with pg_dump instead.",
+                )
+            row[column.number - 1] = value
+        return encode(row)
+
+    return renumber
+
+
+def _copy_rows(environment: DdlEnvironment, source: Table, copy: Table, renumber: Renumberer | None) -> Work:
     """Copy a table's rows, index entries and planner statistics."""
     transaction = environment.transaction
     low, high = keys.prefix(source.storage, 0), keys.prefix(source.storage + 1, 0)
@@ -142,7 +195,10 @@ def _copy_rows(environment: DdlEnvironment, source: Table, copy: Table) -> Work:
     scan = transaction.scan(low, high)
     while not scan.done:
         for key, value in scan.fetch(CHUNK_ROWS):
-            transaction.put(storage + key[4:], value, INSERT if key.startswith(rows) else ENTRY_PUT)
+            if key.startswith(rows):
+                transaction.put(storage + key[4:], value if renumber is None else renumber(value), INSERT)
+            else:
+                transaction.put(storage + key[4:], value, ENTRY_PUT)
         yield _YIELD
     _copy_row(environment, statistics_key(source), statistics_key(copy))
 

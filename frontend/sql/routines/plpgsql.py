@@ -39,6 +39,7 @@ from frontend.sql.system_catalog.members import member_name
 from frontend.types import oids
 from frontend.types.collations import require_collation
 from frontend.types.user_types import checked_in_domain
+from storage.optimizations import ENABLED
 
 if TYPE_CHECKING:
     from frontend.evaluation.context import Context
@@ -303,7 +304,7 @@ class _Compiler:
         """Emit `array[i] := value` so that it does not copy the array each time. Return False for any other form."""
         column, types, index = self.layout.columns[variable.number], self.types.binding.types, subscripts[0]
         element = types.element(column.type) if types.base(column.type)[0] == column.type else 0
-        if not element or len(subscripts) > 1 or index.slice or index.upper is None:
+        if not element or len(subscripts) > 1 or index.slice or index.upper is None or not ENABLED.in_place_arrays:
             return False
         number = self.typed(replace(sql, statement=ast.Select(targets=[ast.Target(index.upper)])), oids.INT4)
         value = self.value(sql, lambda query, value: conversions.assigned(query, value, element, column.typmod))

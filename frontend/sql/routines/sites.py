@@ -83,6 +83,9 @@ class Session(Protocol):
     def call_procedure(self, arguments: Record) -> Result:
         """Run a procedure, given the value of `ast.ProcedureArguments`. Its output parameters are the only row."""
 
+    def atomically(self, query: Query, values: Values) -> Result:
+        """Run a statement that may not end the transaction, even if it is a CALL or DO."""
+
     def end_transaction(self, commits: bool) -> None:
         """Run COMMIT or ROLLBACK, and begin a new transaction. Raise 2D000 where that is not allowed."""
 

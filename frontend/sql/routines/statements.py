@@ -266,7 +266,7 @@ class Dynamic:
         for query in self.queries(session, text, arguments):
             if isinstance(query.node, ast.Transaction):
                 raise SqlError("0A000", "EXECUTE of transaction commands is not implemented")
-            result = query.run(session, values)
+            result = query.run(session, values) if query.is_planned else session.atomically(query, values)
         return result
 
     def open(

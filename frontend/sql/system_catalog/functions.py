@@ -122,7 +122,7 @@ def pg_get_expr(context: Context, text: str, relation: int, pretty: bool = False
         return partitions.bound_definition(context, int(text.removeprefix(BOUND_PREFIX).removesuffix("}")))
     if text.startswith("({QUERY"):
         raise SqlError("22023", "input is a query, not an expression")
-    shown = object_ddl.expression_text(context, text)
+    shown = object_ddl.expression_text(context, text, context.catalog.objects.get(relation))
     return object_ddl.pretty(shown) if pretty else shown
 
 

@@ -16,6 +16,7 @@ from frontend.builtin.keywords import quote_identifier, quote_literal
 from frontend.builtin.lookup import functions_named
 from frontend.sql.deparse.stored_text import parsed_expression, walk
 from frontend.sql.parser.ast import FunctionCall
+from frontend.sql.system_catalog.operator_schemas import qualify_operators, with_qualified_operators
 from frontend.sql.text_search import objects as text_search
 from frontend.types.collations import written_collation
 from storage.catalog.catalog import Catalog
@@ -105,12 +106,18 @@ def type_text(context: Context, oid: int, typmod: int | None = None) -> str:
     return Types(context.catalog).written(oid, context.search_path, typmod)
 
 
-def expression_text(context: Context, text: str) -> str:
+def expression_text(context: Context, text: str, holder: object = None) -> str:
     """Return a stored expression without the schema qualifiers that the search path makes unnecessary.
 
     This applies to types, regclass constants and functions.
+
+    Args:
+        holder: The relation or domain that the expression belongs to. If given, extension operators get the schemas
+            that the search path makes necessary.
     """
     catalog = context.catalog
+    if catalog.extensions and isinstance(holder, Table | View | Domain):
+        text = with_qualified_operators(context, text, holder)
     if "." in text and (
         catalog.extensions or catalog.has_members(Routine) or any(isinstance(item, UserRange) for item in catalog.types)
     ):
@@ -181,7 +188,7 @@ def constraint_definition(
 ) -> str:
     """Return a constraint's definition, as pg_get_constraintdef does. `readable` selects pretty-printing."""
     if constraint.kind == "c":
-        condition = expression_text(context, constraint.expression or "")
+        condition = expression_text(context, constraint.expression or "", table)
         condition = (
             condition
             if condition.endswith(")") and isinstance(parsed_expression(condition), FunctionCall)
@@ -244,7 +251,7 @@ def _exclusion_definition(context: Context, table: Table, index: Index, *, reada
     if index.options:
         text += f" WITH ({_options(index.options)})"
     if index.predicate is not None:
-        condition = expression_text(context, index.predicate)
+        condition = expression_text(context, index.predicate, table)
         condition = condition if _stands_alone(condition) else parenthesised(condition)
         text += f" WHERE ({pretty(condition) if readable else condition})"
     return text
@@ -319,7 +326,7 @@ def index_column_definition(context: Context, index: Index, position: int, *, re
 def _key_text(context: Context, table: Table, part: KeyPart, *, readable: bool = False) -> str:
     if part.expression is None:
         return quote_identifier(table.columns[part.number - 1].name)
-    text = expression_text(context, part.expression)
+    text = expression_text(context, part.expression, table)
     if readable:
         text = pretty(text)
     return text if _FUNCTION_CALL.match(text) and not text.startswith("(") else f"({text})"
@@ -377,7 +384,7 @@ def index_definition(context: Context, index: Index, *, qualified: bool = True) 
     if index.options:
         text += f" WITH ({_options(index.options)})"
     if index.predicate is not None:
-        condition = expression_text(context, index.predicate)
+        condition = expression_text(context, index.predicate, table)
         if not _stands_alone(condition):
             condition = parenthesised(condition)
         text += f" WHERE {condition if qualified else pretty(condition)}"
@@ -394,6 +401,7 @@ def view_definition(context: Context, view: AnyView, *, readable: bool = False) 
     from frontend.sql.parser.ast import TableItem
 
     query = parse_view(view.query)
+    qualify_operators(context, query)
     catalog = context.catalog
     tables: dict[int, list[str]] = {}
     for node in walk(query):

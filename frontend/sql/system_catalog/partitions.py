@@ -120,7 +120,7 @@ class _Conditions:
         self._names = [
             object_ddl.column_list(table.columns, [part.number])
             if part.expression is None
-            else object_ddl.expression_text(context, part.expression)
+            else object_ddl.expression_text(context, part.expression, table)
             for part in self._key.parts
         ]
 

@@ -64,7 +64,7 @@ def pg_get_triggerdef(context: Context, oid: int, pretty: bool = False) -> str |
         words += ["REFERENCING", *[f"{side} TABLE AS {quote_identifier(name)}" for side, name in tables if name]]
     words.append("FOR EACH ROW" if trigger.per_row else "FOR EACH STATEMENT")
     if trigger.condition is not None:
-        condition = object_ddl.expression_text(context, trigger.condition)
+        condition = object_ddl.expression_text(context, trigger.condition, relation)
         words.append(f"WHEN ({object_ddl.pretty(condition) if pretty else condition})")
     return " ".join([*words, _action(context, trigger)])
 

@@ -113,10 +113,12 @@ class FunctionSignature(Node):
     """A function name with argument types.
 
     `arguments` is None if no list was written, and [] for an aggregate's `(*)`. It omits OUT arguments.
+    `has_modes` is True if any argument is marked as IN, OUT, INOUT or VARIADIC.
     """
 
     names: list[str]
     arguments: list[TypeName] | None = None
+    has_modes: bool = False
 
 
 class UnsupportedStatement(Statement):

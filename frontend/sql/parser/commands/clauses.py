@@ -209,6 +209,7 @@ def parse_function_signature(parser: Parser, *, aggregate: bool = False) -> ast.
         parser.advance()
     elif aggregate or parser.type != ")":
         while True:
+            result.has_modes |= parser.type in _MODES or parser.ahead() in _MODES
             parameter = parse_parameter(parser)
             if parameter.mode != "o":
                 result.arguments.append(parameter.type)

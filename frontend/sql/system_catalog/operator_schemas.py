@@ -1,0 +1,85 @@
+"""Adds the schemas of extension operators to stored SQL text that is being printed.
+
+Stored text has no such schemas, because Boreal finds these operators under any search path. PostgreSQL does not, and
+pg_dump's scripts run with an empty one. Only binding the text tells which operators it uses.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any
+
+from frontend.builtin.installed_extensions import schema_of
+from frontend.errors import SqlError
+from frontend.sql.binder.expressions import bind
+from frontend.sql.binder.queries import bind_query
+from frontend.sql.binder.statement import Query, StatementBinding
+from frontend.sql.binder.stored_expressions import STORED_PATH, row_namespace
+from frontend.sql.deparse.statements import deparse_expression
+from frontend.sql.deparse.stored_text import walk
+from frontend.sql.parser import ast
+from frontend.sql.parser.statements import parse_expression
+from frontend.sql.system_catalog import registry
+from frontend.types import oids
+from storage.catalog.objects import Column, Domain, Table, View
+
+if TYPE_CHECKING:
+    from frontend.builtin.procs import Operator
+    from frontend.evaluation.context import Context
+
+
+class _Inspection(StatementBinding):
+    """A binding that records the schema of each operator outside the search path, by its text position."""
+
+    def __init__(self, context: Context) -> None:
+        super().__init__(context.catalog, STORED_PATH, registry, context)
+        self.row_security, self.view_depth = False, 1  # Stored names need no USAGE on their schemas.
+        self.schemas: dict[int, str] = {}
+
+    def use_operator(self, operator: Operator, position: int) -> None:
+        if self.view_depth == 1 and operator.name != operator.symbol:
+            schema = schema_of(self.catalog, operator.name)
+            if schema != "pg_catalog" and schema not in self.context.search_path:
+                self.schemas[position] = schema
+
+    def literal(self, type_oid: int, text: str, typmod: int = -1) -> Any:
+        # Reading a value of a user-defined type could run the check of a domain, with the privileges of the reader.
+        is_skipped = type_oid >= oids.FIRST_USER_OID or type_oid == oids.REGCLASS
+        return None if is_skipped else super().literal(type_oid, text, typmod)
+
+
+def _has_hidden_extensions(context: Context) -> bool:
+    catalog = context.catalog
+    return any(schema_of(catalog, name) not in context.search_path for name in catalog.extensions)
+
+
+def qualify_operators(context: Context, tree: ast.Node, holder: Table | View | Domain | None = None) -> bool:
+    """Qualify the operators of a stored query, or of an expression of `holder`, in place. Return whether any was."""
+    if not _has_hidden_extensions(context):
+        return False
+    binding = _Inspection(context)
+    with suppress(SqlError):  # A definition that can no longer be bound must still be printed.
+        if isinstance(tree, ast.Select):
+            bind_query(binding, tree, None)
+        elif isinstance(tree, ast.Expression):
+            query = Query(binding)
+            if holder is not None:
+                value = Column(number=1, name="value", type=holder.type)
+                columns = (value,) if isinstance(holder, Domain) else holder.columns
+                used = {node.names[0] for node in walk(tree) if isinstance(node, ast.ColumnReference) and node.names}
+                is_trigger = used <= {"old", "new"} - {column.name for column in columns}
+                for name in sorted(used) if is_trigger else [holder.name]:
+                    ids = {column.number: binding.new_id() for column in columns}
+                    query.namespace.append(row_namespace(query, name, columns, ids))
+            bind(query, tree)
+    for node in walk(tree) if binding.schemas else ():
+        if isinstance(node, ast.Operator | ast.Quantified) and node.position in binding.schemas:
+            node.schema = binding.schemas[node.position]
+    return bool(binding.schemas)
+
+
+def with_qualified_operators(context: Context, text: str, holder: Table | View | Domain) -> str:
+    """Return a stored expression of `holder` with the schemas of the operators that the search path does not find."""
+    if _has_hidden_extensions(context) and qualify_operators(context, tree := parse_expression(text), holder):
+        return deparse_expression(tree)
+    return text
