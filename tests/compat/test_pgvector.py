@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import math
 import random
+import re
 import struct
 import subprocess
 from collections.abc import Iterator
@@ -17,7 +18,7 @@ import psycopg
 import pytest
 
 from tests.compat.test_pg_dump import run
-from tests.oracle import Oracle, client
+from tests.oracle import client
 from tests.server import Server
 
 Connection = psycopg.Connection[Any]
@@ -123,9 +124,9 @@ def test_indexed_search_is_exact_and_survives_a_dump(boreal: Server, session: Co
     session.execute("DROP DATABASE vectors_restored WITH (FORCE)")
 
 
-def test_a_dump_with_extension_operators_loads_into_postgresql(boreal: Server, oracle: Oracle) -> None:
-    for server in (boreal, oracle):
-        run("psql", server, "--command=CREATE DATABASE operators")
+def test_a_dump_qualifies_the_operators_of_extensions(boreal: Server) -> None:
+    """PostgreSQL would not find them otherwise, because a dump empties the search path."""
+    run("psql", boreal, "--command=CREATE DATABASE operators")
     script = """
         CREATE EXTENSION vector;
         CREATE DOMAIN short AS vector CHECK (VALUE <-> '[0,0]' < 9);
@@ -141,7 +142,9 @@ def test_a_dump_with_extension_operators_loads_into_postgresql(boreal: Server, o
     options = ("--quiet", "--set=ON_ERROR_STOP=1")
     run("psql", boreal, *options, script=f"\\connect operators\n{script}")
     dumped = run("pg_dump", boreal, f"--dbname={boreal.dsn} dbname=operators")
-    assert "OPERATOR(public.<=>)" in dumped
-    run("psql", oracle, *options, script=f"\\connect operators\n{dumped}")
-    for server in (boreal, oracle):
-        run("psql", server, "--command=DROP DATABASE operators WITH (FORCE)")
+    qualified = sorted(re.findall(r"OPERATOR\(public\.(.*?)\)", dumped))
+    assert qualified == ["+", "-", "<", "<#>", "<->", "<->", "<=>", "<>", "<>", "=", "="], dumped
+    run("psql", boreal, "--command=DROP DATABASE operators WITH (FORCE)", "--command=CREATE DATABASE operators")
+    run("psql", boreal, *options, script=f"\\connect operators\n{dumped}")
+    run("psql", boreal, *options, script="\\connect operators\nALTER SCHEMA public RENAME TO moved; TABLE moved.nearer")
+    run("psql", boreal, "--command=DROP DATABASE operators WITH (FORCE)")

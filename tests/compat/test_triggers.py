@@ -18,7 +18,6 @@ from psycopg import errors
 
 from tests.compat.test_pg_dump import run
 from tests.server import Server
-from tests.soak import needs_full_node
 
 Connection = psycopg.Connection[Any]
 
@@ -144,7 +143,6 @@ def test_a_database_copy_renumbers_references_to_its_objects(node: Server) -> No
             admin.execute("CREATE DATABASE refused TEMPLATE renumbered")
 
 
-@needs_full_node
 def test_routines_and_triggers_are_streamed_as_the_net_changes_of_one_transaction(node: Server) -> None:
     with node.connect() as admin:
         admin.execute("CREATE DATABASE streamed")

@@ -379,6 +379,7 @@ def _rename_schema(environment: DdlEnvironment, node: ast.Rename) -> None:
             collations.collation_moved(environment, [schema.name, collation.name], [node.new_name, collation.name])
     for name in {routine.name for routine in draft.catalog.all_members(Routine) if routine.schema == schema.oid}:
         user_types.edit_stored_texts(environment, name, partial(_call_moved, [schema.name, name], node.new_name))
+    user_types.edit_stored_texts(environment, "OPERATOR(", partial(_operator_moved, schema.name, node.new_name))
     for made in list(draft.catalog.types):
         if made.schema == schema.oid:
             user_types.type_moved(environment, [schema.name, made.name], [node.new_name, made.name])
@@ -403,6 +404,13 @@ def _rename_schema(environment: DdlEnvironment, node: ast.Rename) -> None:
 def _call_moved(old: list[str], schema: str, node: ast.Node) -> bool:
     if isinstance(node, ast.FunctionCall) and node.names == old:
         node.names = [schema, old[1]]
+        return True
+    return False
+
+
+def _operator_moved(old: str, new: str, node: ast.Node) -> bool:
+    if isinstance(node, ast.Operator | ast.Quantified) and node.schema == old:
+        node.schema = new
         return True
     return False
 
