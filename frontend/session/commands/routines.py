@@ -28,13 +28,16 @@ from frontend.evaluation.routines import CallSite
 from frontend.evaluation.safepoints import ROUTINE_STEPS
 from frontend.gateway.plan_cache import NO_ARGUMENTS, Arguments, PlannedStatement
 from frontend.offload.tasks import TICK, WRITABLE, Interrupted, Signal, read_error
+from frontend.session.commands.audit import note_error
 from frontend.session.state.clock import postgres_now
 from frontend.session.state.prepared import PreparedStatement
 from frontend.session.state.retry import conflict_behind, is_region_conflict
 from frontend.session.state.transaction_block import INTERNAL_SAVEPOINT
+from frontend.sql.dsql.checks import check_syntax
 from frontend.sql.executor.spilling import count_of, spill_rows
 from frontend.sql.executor.state import ExecutionState
 from frontend.sql.parser import ast
+from frontend.sql.plan.required_privileges import may_act_as_definer
 from frontend.sql.routines.results import ALL, Result
 from frontend.sql.routines.stack import add_stack
 from frontend.transaction.locks import LockConflict, MustRetry, WritesTooMuch
@@ -244,8 +247,7 @@ class SessionRoutines:
         stack.callback(setattr, self, "_may_commit", self._may_commit)
         self._may_commit = False
         if routine.is_security_definer:
-            principal = context.principal
-            if context.reads_history and not (principal.reads_all_history or principal.owns(routine)):
+            if not may_act_as_definer(context.principal, routine, context.catalog, context.reads_history):
                 raise SqlError("42501", f"permission denied for function {routine.name} at a past snapshot")
             stack.enter_context(context.acting_as(routine.owner))
         stack.enter_context(context.overridden(routine.settings))
@@ -462,6 +464,8 @@ class SessionRoutines:
             name = text.split(maxsplit=1)[0].upper()
             raise SqlError("0A000", f"{name} is not allowed in a non-volatile function")
         if isinstance(node, ast.Do):
+            if client.gateway.profile.is_strict:
+                check_syntax(node)
             self._do(node)
             return Result([], 0, None)
         prepared = client.statements.by_name
@@ -553,6 +557,8 @@ class SessionRoutines:
             for _ in block.prepare_rollback_to(INTERNAL_SAVEPOINT):
                 self.tick()
             self._client.portals.rolled_back_to(block.rollback_to(INTERNAL_SAVEPOINT))
+        if is_ours:
+            note_error(self._client, error)  # A handler must not hide a denial from the audit log.
         return chosen, error
 
     def _failed_wait(self, conflict: LockConflict) -> SqlError:

@@ -15,7 +15,7 @@ from frontend.access.acl import owned_by
 from frontend.access.privileges import Principal
 from frontend.builtin.lookup import variadic_element
 from frontend.errors import SqlError, unsupported
-from frontend.settings.settings import IDENTITY, definitions, parse_boolean
+from frontend.settings.settings import IDENTITY, READ_ONLY_SESSION, TOKENS_VALID_FROM, definitions, parse_boolean
 from frontend.sql.binder.types import POLYMORPHIC, Types
 from frontend.sql.ddl import expressions, names, routine_calls
 from frontend.sql.ddl.columns import require_usage
@@ -132,7 +132,7 @@ def _with_clauses(
             settings.clear()
             continue
         lowered = clause.name.lower()
-        if lowered in IDENTITY or lowered.startswith("transaction_"):
+        if lowered in (*IDENTITY, READ_ONLY_SESSION, TOKENS_VALID_FROM) or lowered.startswith("transaction_"):
             raise unsupported(f"SET {lowered} in the definition of a routine")
         text = written_value(clause) if isinstance(clause, ast.Set) else None
         text = context.get_setting(lowered) if isinstance(clause, ast.SetFromCurrent) else text
@@ -256,6 +256,7 @@ def store(environment: DdlEnvironment, routine: Routine, *, may_replace: bool) -
         owner = names.current_role_oid(environment)
         acl = initial_acl(draft.catalog, "f", owner, routine.schema)
         routine = replace(routine, oid=draft.new_oid(routine.schema), owner=owner, acl=acl)
+        routine_calls.require_no_capture(environment, routine)
     elif not may_replace:
         raise SqlError("42723", f'function "{routine.name}" already exists with same argument types')
     else:
@@ -345,6 +346,7 @@ def alter_routine(environment: DdlEnvironment, node: ast.AlterRoutine) -> str:
         if _with_signature(environment, moved) is not None:
             shown = shown_signature(environment, [moved.name], moved.signature)
             raise SqlError("42723", f'function {shown} already exists in schema "{target.name}"')
+        routine_calls.require_no_capture(environment, moved)
         routine_calls.routine_moved(environment, routine, [target.name, moved.name])
         draft.put(replace(draft.catalog.objects[routine.oid], schema=moved.schema, name=moved.name))
         draft.rely_on(target.oid)

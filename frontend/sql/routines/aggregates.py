@@ -11,6 +11,7 @@ from frontend.sql.binder.operations import call
 from frontend.sql.binder.resolution import Candidate
 from frontend.sql.compiler.row_writer import expression_function
 from frontend.sql.plan import logical
+from frontend.sql.plan.required_privileges import check_functions
 
 if TYPE_CHECKING:
     from frontend.evaluation.context import Context
@@ -49,6 +50,7 @@ class _Accumulator:
 def compile_body(context: Context, routine: Routine, types: CallTypes, scope: int) -> Body:
     """Compile an aggregate into a function that returns a new accumulator."""
     binding, support, options = types.binding, dict(routine.support), dict(routine.options)
+    check_functions(context, {support[name] for name in ("sfunc", "finalfunc") if name in support}, routine.owner)
     given = [column.type for column in types.parameters]
     state_type = concrete_type(binding, routine.signature, given, dict(routine.state_types)["stype"])
     columns = [
