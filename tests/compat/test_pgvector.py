@@ -148,3 +148,13 @@ def test_a_dump_qualifies_the_operators_of_extensions(boreal: Server) -> None:
     run("psql", boreal, *options, script=f"\\connect operators\n{dumped}")
     run("psql", boreal, *options, script="\\connect operators\nALTER SCHEMA public RENAME TO moved; TABLE moved.nearer")
     run("psql", boreal, "--command=DROP DATABASE operators WITH (FORCE)")
+
+
+def test_aggregates_on_disk(session: Connection) -> None:
+    query = (
+        "SELECT i % 3000, sum(ARRAY[i, 1]::vector)::text, avg(ARRAY[i, 1]::vector)::text "
+        "FROM generate_series(0, 5999) i GROUP BY 1 ORDER BY 1"
+    )
+    with session.transaction():
+        session.execute("SET LOCAL work_mem = '64kB'")
+        assert session.execute(query).fetchall() == [(n, f"[{2 * n + 3000},2]", f"[{n + 1500},1]") for n in range(3000)]
