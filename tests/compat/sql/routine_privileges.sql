@@ -1,7 +1,5 @@
 -- The code of a table's owner must not run with the privileges of the role that maintains the table.
-CREATE ROLE coder LOGIN;
-CREATE ROLE code_user LOGIN;
-GRANT ALL ON SCHEMA routine_privileges TO coder;
+CREATE ROLE coder LOGIN; CREATE ROLE code_user LOGIN; GRANT ALL ON SCHEMA routine_privileges TO coder;
 GRANT USAGE ON SCHEMA routine_privileges TO code_user;
 CREATE TABLE parent (id int PRIMARY KEY); INSERT INTO parent VALUES (1), (2); GRANT REFERENCES ON parent TO coder;
 -- connection coder as coder
