@@ -308,6 +308,10 @@ WORKLOADS: dict[str, Workload] = {
     "numeric_cache": sql(
         "sums of quantities and discounts", "SELECT sum(l_quantity), sum(l_discount) FROM tpch.lineitem"
     ),
+    "in_place_arrays": sql(
+        "PL/pgSQL fills an array of 5,000 elements",
+        "DO $$ DECLARE a int[]; BEGIN FOR i IN 1..5000 LOOP a[i] := i; END LOOP; END $$",
+    ),
     "spilling": sql("sort of 150,000 rows", "SELECT * FROM customer_order ORDER BY total OFFSET 149990")._replace(
         measure="peak memory"
     ),
@@ -385,7 +389,7 @@ SHARED_NODES = (
     "deduplicated_semi_joins implied_conditions early_stop join_search bulk_inserts",
     "parameterized_subplans row_hints unique_joins",
     "primary_key_scans hash_joins partition_pruning",
-    "index_scans constant_folding skipped_rechecks",
+    "index_scans constant_folding skipped_rechecks in_place_arrays",
     "ordered_scans invariant_hoisting",
     "join_reordering literal_lifting recent_writes",
     "range_cache column_pages",
