@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import math
 import random
+import re
 import struct
 import subprocess
 from collections.abc import Iterator
@@ -16,6 +17,7 @@ from typing import Any
 import psycopg
 import pytest
 
+from tests.compat.test_pg_dump import run
 from tests.oracle import client
 from tests.server import Server
 
@@ -120,3 +122,39 @@ def test_indexed_search_is_exact_and_survives_a_dump(boreal: Server, session: Co
     subprocess.run(restore, input="\n".join(lines), capture_output=True, text=True, check=True)
     assert dump("vectors_restored") == lines
     session.execute("DROP DATABASE vectors_restored WITH (FORCE)")
+
+
+def test_a_dump_qualifies_the_operators_of_extensions(boreal: Server) -> None:
+    """PostgreSQL would not find them otherwise, because a dump empties the search path."""
+    run("psql", boreal, "--command=CREATE DATABASE operators")
+    script = """
+        CREATE EXTENSION vector;
+        CREATE DOMAIN short AS vector CHECK (VALUE <-> '[0,0]' < 9);
+        CREATE TABLE item (id int, v vector(2) CHECK (v <> '[0,0]'),
+            far float8 GENERATED ALWAYS AS (v <-> '[0,0]') STORED);
+        CREATE INDEX ON item ((v <#> '[1,1]')) WHERE v IN ('[1,1]', '[2,2]');
+        CREATE VIEW near AS SELECT id + 1 AS id, v + v AS v FROM item ORDER BY v <=> '[1,2]';
+        CREATE VIEW nearer AS SELECT id FROM near WHERE v = ANY (SELECT v - v FROM item);
+        CREATE POLICY few ON item USING (v < '[5,5]');
+        CREATE TRIGGER moved BEFORE UPDATE ON item FOR EACH ROW WHEN (OLD.v <> NEW.v)
+            EXECUTE FUNCTION suppress_redundant_updates_trigger();
+    """
+    options = ("--quiet", "--set=ON_ERROR_STOP=1")
+    run("psql", boreal, *options, script=f"\\connect operators\n{script}")
+    dumped = run("pg_dump", boreal, f"--dbname={boreal.dsn} dbname=operators")
+    qualified = sorted(re.findall(r"OPERATOR\(public\.(.*?)\)", dumped))
+    assert qualified == ["+", "-", "<", "<#>", "<->", "<->", "<=>", "<>", "<>", "=", "="], dumped
+    run("psql", boreal, "--command=DROP DATABASE operators WITH (FORCE)", "--command=CREATE DATABASE operators")
+    run("psql", boreal, *options, script=f"\\connect operators\n{dumped}")
+    run("psql", boreal, *options, script="\\connect operators\nALTER SCHEMA public RENAME TO moved; TABLE moved.nearer")
+    run("psql", boreal, "--command=DROP DATABASE operators WITH (FORCE)")
+
+
+def test_aggregates_on_disk(session: Connection) -> None:
+    query = (
+        "SELECT i % 3000, sum(ARRAY[i, 1]::vector)::text, avg(ARRAY[i, 1]::vector)::text "
+        "FROM generate_series(0, 5999) i GROUP BY 1 ORDER BY 1"
+    )
+    with session.transaction():
+        session.execute("SET LOCAL work_mem = '64kB'")
+        assert session.execute(query).fetchall() == [(n, f"[{2 * n + 3000},2]", f"[{n + 1500},1]") for n in range(3000)]

@@ -94,6 +94,7 @@ def resolve_operator(
             else "No operator matches the given name and argument type. You might need to add an explicit type cast."
         )
         raise SqlError("42883", f"operator does not exist: {signature}", hint=hint, position=position or None)
+    binding.use_operator(result.operator, position)
     return result
 
 
@@ -305,7 +306,7 @@ def visible_functions(binding: StatementBinding, names: Sequence[str], position:
         schema = binding.catalog.schema(names[-2])
         if schema is None:
             raise SqlError("3F000", f'schema "{names[-2]}" does not exist', position=position or None)
-        if not binding.view_depth:
+        if not binding.is_in_stored_text:
             binding.context.principal.require_schema(schema, "U")
     return functions_named(binding.catalog, binding.search_path, names)
 

@@ -32,6 +32,7 @@ from storage.catalog.objects import is_temporary
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
+    from frontend.builtin.procs import Operator
     from frontend.evaluation.context import Context
     from frontend.sql.binder.scopes import NamespaceItem, Source
     from storage.catalog.catalog import Catalog
@@ -126,6 +127,8 @@ class Variables(NamedTuple):
         shapes: The current fields of record variables, by parameter number.
         conflict: What a name means that is also a column: "error", "use_variable" or "use_column".
         relation, transition_tables: In a trigger function, the OID of the relation and the names of those tables.
+        is_stored: The statement is part of an SQL-standard body. Its names were resolved when that was created, so
+            they depend neither on the search path nor on privileges for schemas.
     """
 
     columns: Sequence[logical.Column]
@@ -134,16 +137,23 @@ class Variables(NamedTuple):
     conflict: str = "use_column"
     relation: int = 0
     transition_tables: tuple[str, ...] = ()
+    is_stored: bool = False
 
 
 class LiteralContext:
     """The context for parsing literals. Records whether any depends on the current time, as 'now' and 'today' do."""
 
-    __slots__ = ("_context", "is_time_dependent")
+    __slots__ = ("_context", "binding_path", "is_time_dependent")
 
     def __init__(self, context: Context) -> None:
         self._context = context
         self.is_time_dependent = False
+        self.binding_path: Sequence[str] = ()
+
+    @property
+    def search_path(self) -> Sequence[str]:
+        """Return the path for names in literals. In stored text, the session's schemas cannot hide pg_catalog."""
+        return tuple(dict.fromkeys([*self.binding_path, *self._context.search_path]))
 
     @property
     def transaction_timestamp(self) -> int:
@@ -166,6 +176,8 @@ class StatementBinding:
         functions: The pg_proc OIDs of all functions that the statement calls.
         grouped_keys: OIDs of the primary keys that the statement groups by in order to reference ungrouped columns.
             Keys used inside views are excluded.
+        row_fields: (relation OID, attribute number) of the columns that the statement reads from values of a relation's
+            row type, such as function results. Those read inside views are excluded.
         row_security: Whether policies and view restrictions apply. False when a definition is only being inspected.
         securing: OIDs of the tables whose policies are being bound.
         shapes: The fields of anonymous records, by column id or negated parameter number.
@@ -212,6 +224,7 @@ class StatementBinding:
         self._privileges: list[tuple[RequiredPrivileges, CommonTableEntry | None]] = []
         self.functions: set[int] = set()
         self.grouped_keys: set[int] = set()
+        self.row_fields: set[tuple[int, int]] = set()
         self.row_security = True
         self.securing: list[int] = []
         self.spelling: ResolvedShorthand | None = None
@@ -220,6 +233,23 @@ class StatementBinding:
         if variables is not None:
             self.parameters = [column.type for column in variables.columns]
             self.shapes.update({-number: fields for number, fields in variables.shapes.items()})
+            if variables.is_stored:
+                self.search_path = ("pg_catalog",)
+
+    @property
+    def is_in_stored_text(self) -> bool:
+        """Check whether names come from the catalog, and so need no USAGE on their schemas."""
+        return bool(self.view_depth) or (self.variables is not None and self.variables.is_stored)
+
+    def use_operator(self, operator: Operator, position: int) -> None:
+        """Report the operator that was resolved at a text position. Only a subclass records it."""
+
+    def use_field(self, row_type: int, place: int) -> None:
+        """Record that the statement reads a field, given by its 0-based index, of a value of this type."""
+        relation = None if self.view_depth else self.types.row_relation(self.types.base(row_type)[0])
+        if relation is not None:
+            numbers = [column.number for column in relation.columns if not column.dropped]
+            self.row_fields.add((relation.oid, numbers[place]))
 
     def use_function(self, proc: Proc) -> None:
         """Record that the statement calls a function."""
@@ -231,6 +261,7 @@ class StatementBinding:
 
     def literal(self, type_oid: int, text: str, typmod: int = -1) -> Any:
         """Parse a literal as the given type. Raise the type's input errors."""
+        self.literal_context.binding_path = self.search_path
         return self.types.input(type_oid, text, typmod, cast("Context", self.literal_context))
 
     def new_id(self) -> int:

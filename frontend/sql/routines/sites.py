@@ -83,6 +83,9 @@ class Session(Protocol):
     def call_procedure(self, arguments: Record) -> Result:
         """Run a procedure, given the value of `ast.ProcedureArguments`. Its output parameters are the only row."""
 
+    def atomically(self, query: Query, values: Values) -> Result:
+        """Run a statement that may not end the transaction, even if it is a CALL or DO."""
+
     def end_transaction(self, commits: bool) -> None:
         """Run COMMIT or ROLLBACK, and begin a new transaction. Raise 2D000 where that is not allowed."""
 
@@ -123,6 +126,7 @@ class Layout(NamedTuple):
     conflict: str = "use_column"
     relation: int = 0
     transition_tables: tuple[str, ...] = ()
+    is_stored: bool = False
 
 
 def record_fields(value: tuple[Any, ...]) -> tuple[logical.Column, ...]:
@@ -182,7 +186,13 @@ class Site:
             if column.type == oids.RECORD and value is not None
         }
         return binder.Variables(
-            columns, self._references, shapes, layout.conflict, layout.relation, layout.transition_tables
+            columns,
+            self._references,
+            shapes,
+            layout.conflict,
+            layout.relation,
+            layout.transition_tables,
+            layout.is_stored,
         )
 
     def new_query(self, context: Context, variables: binder.Variables) -> binder.Query:

@@ -21,7 +21,6 @@ from frontend.sql.system_catalog import registry
 from frontend.sql.system_catalog.collations import collation_columns
 from frontend.sql.system_catalog.object_ddl import (
     expression_text,
-    not_null_name,
     parenthesised,
     schema_name,
     view_definition,
@@ -30,6 +29,7 @@ from frontend.sql.system_catalog.privileges import PRIVILEGES_BY_CODE
 from frontend.sql.system_catalog.registry import Objects, Row, VirtualRelation, rows_by_object, rows_of
 from frontend.sql.system_catalog.updatability import writable_columns
 from frontend.sql.system_catalog.views import owner_name
+from frontend.sql.system_catalog.visibility import not_null_name
 from frontend.types.pg_type import pg_type_rows
 from frontend.types.registry import format_type, type_by_oid
 from storage.catalog.catalog import Catalog

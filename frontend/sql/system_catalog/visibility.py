@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
-from storage.catalog.objects import BOOTSTRAP_ROLE_OID, Schema, Sequence, Table, View
+from storage.catalog.objects import BOOTSTRAP_ROLE_OID, Column, Schema, Sequence, Table, View
 
 if TYPE_CHECKING:
     from frontend.access.privileges import Principal
@@ -148,9 +148,12 @@ def _constraints(letters: frozenset[str]) -> Rule:
     return rule
 
 
-def _constraint_names(table: Table) -> list[str]:
-    from frontend.sql.system_catalog.object_ddl import not_null_name
+def not_null_name(table: Table, column: Column) -> str:
+    """Return the name that PostgreSQL 16 generates for a NOT NULL constraint."""
+    return f"{table.schema}_{table.oid}_{column.number}_not_null"
 
+
+def _constraint_names(table: Table) -> list[str]:
     names = [constraint.name for constraint in table.constraints]
     return names + [not_null_name(table, column) for column in table.columns if column.not_null and not column.dropped]
 
