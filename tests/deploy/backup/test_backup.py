@@ -27,7 +27,7 @@ from hypothesis import strategies as st
 from deploy.backup import create
 from deploy.backup.create import MERGED_MIN, BackupWriter, mergeable
 from deploy.backup.encryption import EncryptingTarget, make_key, read_identities
-from deploy.backup.journal_reader import JournalReader, RecordBoundary
+from deploy.backup.journal_reader import JournalReader, RecordBoundary, Removed
 from deploy.backup.listing import EVENTS, MARK, Segment, exact_time
 from deploy.backup.planning import RestorePoint, parse_restore_point
 from deploy.backup.prune import expire, read_backup, spans, verify
@@ -534,3 +534,20 @@ def test_a_real_object_store(tmp_path: Path) -> None:
         server.start()
         with server.connect() as connection:
             assert connection.execute("SELECT count(*) FROM item").fetchone() == (50,)
+
+
+def test_segments_whose_events_were_removed_stay_unmerged(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A continuous backup remembers where its segments begin, also after retention has removed those events."""
+
+    def removed(reader: JournalReader, place: RecordBoundary, through: int | None = None) -> Written:
+        if through is None:
+            return next_segment(reader, place)
+        raise Removed("the journal no longer retains these events")
+
+    with Server(tmp_path / "node") as server, server.connect() as connection:
+        writer = BackupWriter(opened(tmp_path / "backup"), server.data)
+        monkeypatch.setattr(create, "next_segment", removed)
+        for number in range(2 * MERGED_MIN):
+            connection.execute(f"CREATE TABLE t{number} ()")
+            writer.advance_to_now()
+    assert mergeable(read_backup(opened(tmp_path / "backup")).segments)
