@@ -476,11 +476,8 @@ EFFECTIVE: tuple[Definition, ...] = (
         "The login role's budget on each node, beyond which its statements are delayed; 0 is no limit. The role's "
         "administrators set it with ALTER ROLE."
     )),
-    Definition(
-        "default_text_search_config", "pg_catalog.english", _string,
-        "The configuration of the text search functions that are not given one.",
-    ),
     Definition("bytea_output", "hex", _choice, "Text form of bytea.", values=("escape", "hex")),
+    Definition("check_function_bodies", "on", _boolean, "Whether CREATE FUNCTION checks a quoted body."),
     Definition(
         "client_connection_check_interval", "500ms", _integer,
         "How long a client's statements keep running after it disconnects; 0 lets them finish.", unit="ms",
@@ -495,6 +492,10 @@ EFFECTIVE: tuple[Definition, ...] = (
         "deadlock_timeout", "1s", _integer,
         "Longer lock waits are logged if log_lock_waits is on. Deadlocks are detected immediately.", unit="ms",
         minimum=1,
+    ),
+    Definition(
+        "default_text_search_config", "pg_catalog.english", _string,
+        "The configuration of the text search functions that are not given one.",
     ),
     Definition(
         "default_transaction_isolation", "read committed", _choice, "Isolation of new transactions.",
@@ -602,7 +603,6 @@ _WITHOUT_EFFECT: tuple[Definition, ...] = (
         "temp_buffers", "8MB", _integer,
         "Temporary tables are kept entirely in memory, limited by the node setting temporary_bytes_max.", unit="8kB",
     ),
-    Definition("check_function_bodies", "on", _boolean, "Whether CREATE FUNCTION checks a quoted body."),
     Definition("default_table_access_method", "heap", _choice, "There is one access method.", values=("heap",)),
     Definition("default_tablespace", "", _choice, "There are no tablespaces.", values=("", "pg_default")),
     Definition("default_transaction_deferrable", "off", _boolean, "No transaction waits for a safe snapshot."),

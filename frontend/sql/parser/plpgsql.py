@@ -174,14 +174,16 @@ class _Parser(TokenStream):
 
     # ── variables ──────────────────────────────────────────────────────────────────────────────────────────────────
 
-    def declare(self, name: str, type_name: str | None = None) -> Variable:
-        """Add a variable to the current scope."""
-        variable = Variable(len(self.variables), name, self.line)
-        if type_name is not None:
-            variable.type = ast.TypeName(["pg_catalog", type_name])
+    def add(self, variable: Variable) -> Variable:
+        """Number a variable and add it to the current scope."""
+        variable.number = len(self.variables)
         self.variables.append(variable)
-        self.namespace = Namespace(self.namespace, name, variable)
+        self.namespace = Namespace(self.namespace, variable.name, variable)
         return variable
+
+    def declare(self, name: str, type_name: str | None = None) -> Variable:
+        """Add a variable that the body does not declare itself, such as a parameter or a loop's counter."""
+        return self.add(Variable(0, name, self.line, ast.TypeName(["pg_catalog", type_name]) if type_name else None))
 
     @contextmanager
     def scope(self, label: str = "") -> Iterator[None]:
@@ -228,12 +230,6 @@ class _Parser(TokenStream):
                 raise SqlError("22004", message, position=position)
         self.require(";")
         return self.add(made)
-
-    def add(self, variable: Variable) -> Variable:
-        variable.number = len(self.variables)
-        self.variables.append(variable)
-        self.namespace = Namespace(self.namespace, variable.name, variable)
-        return variable
 
     def declared_type(self, variable: Variable, ends: Sequence[str]) -> None:
         first = self.index

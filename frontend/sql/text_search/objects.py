@@ -18,7 +18,7 @@ from frontend.evaluation.context import Context, is_plain
 from storage.catalog.catalog import Catalog
 from storage.catalog.objects import PG_CATALOG_OID, TextSearchConfiguration, TextSearchDictionary, TextSearchObject
 
-Kind = TypeVar("Kind", TextSearchConfiguration, TextSearchDictionary)
+Kind = TypeVar("Kind", bound=TextSearchObject)
 
 PARSER_OID = 3722
 UNACCENT_OID = 15792
@@ -176,7 +176,7 @@ def require(context: Context, kind: type[Kind], names: Sequence[str]) -> Kind:
 
 def is_visible(context: Context, item: TextSearchObject) -> bool:
     """Check whether the object's unqualified name finds it."""
-    return find(context, type(item), [item.name]) == item  # type: ignore[type-var]
+    return find(context, type(item), [item.name]) == item
 
 
 def qualified_name(catalog: Catalog, item: TextSearchObject) -> str:

@@ -191,5 +191,5 @@ class JoinItem(FromItem):
 
 
 def collation_of(node: Node) -> list[str]:
-    """Return the node's own list of the names in its COLLATE clause, or [] if it is not a part of a query with one."""
+    """Return the qualified name in a node's COLLATE clause, or [] if it has none. The list is not a copy."""
     return node.names if isinstance(node, Collate) else node.collation if isinstance(node, RecordColumn) else []
