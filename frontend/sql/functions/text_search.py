@@ -26,7 +26,8 @@ from frontend.types.tsquery import Operation, tree_of, value_of
 from frontend.types.tsvector import POSITION_MAX, WEIGHT_LETTERS, encode_occurrences, entries, from_entries, occurrences
 from storage.catalog.objects import TextSearchConfiguration, TextSearchDictionary
 
-_JSON_TOKEN = r'("(?>(?:[^"\\]|\\.)*)")(\s*+:)?|[^\s,]?[\w.+-]*+'
+_JSON_TOKEN = r'("(?>(?:[^"\\]|\\.)*)")(\s*+:)?|[\w.+-]++'
+"""Matches a string (group 1; it is a key if group 2 matches too), a number or a keyword in valid JSON."""
 
 
 @scalar("get_current_ts_config()", context=True)

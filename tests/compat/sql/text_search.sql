@@ -14,6 +14,7 @@ select count(distinct words), (array_agg(words order by words))[1], count(*) fil
 select * from unnest('a:1A,3 b'::tsvector);
 select * from ts_debug('english', 'The <b>well-known</b> me@example.com/x 1.5e3');
 select to_tsvector('{"a": "the cats", "b": ["sail", 1, true]}'::jsonb), json_to_tsvector('{"key": 1.50, "x": false}', '["key", "numeric", "boolean"]');
+select jsonb_to_tsvector('simple', '[true, [false], [-1, 2e3]]', '"all"'), json_to_tsvector('simple', '[true,[-1.5E+3],null,{"a" :false}]', '"all"');
 select ts_headline('{"a": "the cats", "cat": [1, "cat"]}'::json, 'cat'), ts_headline('{"a": "the cats", "cat": [1, "cat"]}'::jsonb, 'cat', 'StartSel=[, StopSel=]');
 select to_tsvector('simple', repeat('x', 3000) || ' y'), length(to_tsvector('simple', repeat('a b ', 9000) || 'c')::text);
 select ts_lexize('german_stem', 'Katzen'), ts_lexize('russian_stem', 'книгами'), ts_lexize('english_stem', 'The');
