@@ -10,7 +10,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
-from functools import cache, lru_cache
+from functools import cache
 from importlib.resources import files
 from typing import Literal
 
@@ -23,8 +23,6 @@ from frontend.sql.parser.ast.plpgsql import Namespace, Sql, Target, Variable
 from frontend.sql.parser.lexer import tokenize
 from frontend.sql.parser.statements import parse, parse_expression, parse_type
 from frontend.sql.parser.token_stream import LABELS, TokenStream
-
-BODIES_KEPT_MAX = 1000
 
 _LEVELS = ("debug", "log", "info", "notice", "warning", "exception")
 _RAISE_OPTIONS = ("errcode", "message", "detail", "hint", "column", "constraint", "datatype", "table", "schema")
@@ -175,7 +173,7 @@ class _Parser(TokenStream):
     # ── variables ──────────────────────────────────────────────────────────────────────────────────────────────────
 
     def add(self, variable: Variable) -> Variable:
-        """Number a variable and add it to the current scope."""
+        """Add a variable to the current scope, and give it its number."""
         variable.number = len(self.variables)
         self.variables.append(variable)
         self.namespace = Namespace(self.namespace, variable.name, variable)
@@ -741,7 +739,7 @@ class _Parser(TokenStream):
         return tree.Close(self.cursor_variable())
 
     def end_transaction(self, word: str) -> tree.EndTransaction:
-        if self.take("and"):  # A routine cannot set transaction modes, so there are none to carry over.
+        if self.take("and"):  # Even with AND CHAIN, the next transaction has the session's default modes.
             self.take("no")
             self.require("chain")
         return tree.EndTransaction()
@@ -770,9 +768,8 @@ _STATEMENTS = {
 """The productions of the statements that begin with a keyword, which has been consumed and is passed to them."""
 
 
-@lru_cache(BODIES_KEPT_MAX)
 def parse_body(text: str, signature: tree.Signature) -> tree.Body:
-    """Parse the body of a routine or DO block. The tree is cached and shared; do not modify it.
+    """Parse the body of a routine or DO block.
 
     Raises:
         SqlError: 42601 for a syntax error in the body or its SQL; 42704 for an unknown exception condition; 42804 for
