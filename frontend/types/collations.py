@@ -1,8 +1,13 @@
 """The collations of a database: the built-in ones, those of CREATE COLLATION, and the database's default.
 
-A collation is a named `Locale`. The built-in ones are those that PostgreSQL imports from ICU and from an operating
-system with all locales installed. Their OIDs are stored in catalog records and follow from their positions in
-`builtin/locale_names.json`, so only append to its lists.
+A collation is a named `Locale`. The built-in ones stand for those that PostgreSQL imports from ICU and from the
+operating system. `builtin/locale_names.json` has their names:
+
+    icu     "und", and the language tag of each of `icu.Locale.getAvailableLocales()` in ICU 77.1
+    libc    those of these locales that have the form ll_CC, and 12 more names of glibc, such as zh_CN
+
+The OIDs are stored in catalog records and follow from the positions in these lists. For a new version of ICU, append
+its new locales; never remove or reorder a name.
 """
 
 from __future__ import annotations
@@ -145,7 +150,7 @@ def key_locale(catalog: Catalog, oid: int, type_oid: int) -> Locale | None:
 def check_locale_name(name: str) -> bool:
     """Check whether `name` is C, POSIX, C.UTF-8, or a UTF-8 locale of an operating system such as de_DE.UTF-8."""
     name = normalized_name(name)
-    return name in ("C", "C.utf8", "en_US") or name in _locale_names()["libc"]
+    return name in ("C", "C.utf8", "en_US") or name in _locale_names()["libc"]  # The default does not load the file.
 
 
 def normalized_name(name: str) -> str:

@@ -50,7 +50,7 @@ def _require_free_name(environment: DdlEnvironment, item: TextSearchObject, sqls
     if is_temporary(item.schema):
         raise unsupported(f"a temporary {item.kind_name}")
     schema = environment.draft.catalog.objects[item.schema].name
-    if objects.in_schema(environment.draft.catalog, type(item), item.schema, item.name):  # type: ignore[type-var]
+    if objects.in_schema(environment.draft.catalog, type(item), item.schema, item.name):
         raise SqlError(sqlstate, f'{item.kind_name} "{item.name}" already exists in schema "{schema}"')
     environment.draft.rely_on(item.schema)
 

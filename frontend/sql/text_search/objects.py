@@ -23,7 +23,10 @@ Kind = TypeVar("Kind", bound=TextSearchObject)
 PARSER_OID = 3722
 UNACCENT_OID = 15792
 TEMPLATES = {"simple": 3727, "synonym": 3730, "ispell": 3733, "thesaurus": 3742, "snowball": 12347, "unaccent": 15793}
-KIND_NAMES = {TextSearchConfiguration: "text search configuration", TextSearchDictionary: "text search dictionary"}
+KIND_NAMES: dict[type, str] = {
+    TextSearchConfiguration: "text search configuration",
+    TextSearchDictionary: "text search dictionary",
+}
 
 LANGUAGES = (
     "arabic", "armenian", "basque", "catalan", "danish", "dutch", "english", "finnish", "french", "german", "greek",
