@@ -103,6 +103,12 @@ class Line:
         return self.reference.wall / self.boreal.wall if self.reference else 0.0
 
 
+def print_heading(measured: str = "Boreal", reference: str = "PostgreSQL") -> None:
+    """Print the heading of a table of `Line`s, with the names of the two servers."""
+    print(f"{'':53} {measured:>19} {reference:>19} {'ratio':>15}")
+    print(f"{'':53} {'CPU':>9} {'wall':>9} {'CPU':>9} {'wall':>9} {'CPU':>7} {'wall':>7}")
+
+
 def measure_rounds(query: Query, sides: list[Side], rounds: int) -> list[list[Times]]:
     """Measure a query on the servers alternately, and return each server's times in ms, one per round.
 
@@ -148,8 +154,7 @@ def main() -> None:
             f"a shop with {arguments.orders} orders", fill, arguments.directory, boreal_alone=arguments.boreal_alone
         )
     ) as targets:
-        print(f"{'':53} {targets[0].name:>19} {arguments.against or 'PostgreSQL':>19} {'ratio':>15}")
-        print(f"{'':53} {'CPU':>9} {'wall':>9} {'CPU':>9} {'wall':>9} {'CPU':>7} {'wall':>7}")
+        print_heading(targets[0].name, arguments.against or "PostgreSQL")
         sides = [Side(target) for target in targets]
         lines = []
         for query in queries:

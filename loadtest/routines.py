@@ -1,8 +1,8 @@
-"""Benchmarks functions, procedures and triggers on PostgreSQL and Boreal.
+"""Benchmarks PL/pgSQL and SQL functions on PostgreSQL and Boreal.
 
     python -m loadtest.routines
 
-The table is that of `loadtest.applications`.
+The output has the columns of `loadtest.applications`.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from __future__ import annotations
 import argparse
 
 from loadtest.application_queries import Query
-from loadtest.applications import Connection, Line, Side, measure_rounds
+from loadtest.applications import Connection, Line, Side, measure_rounds, print_heading
 from loadtest.cpu_time import lowest
 from loadtest.datasets import loaded_servers
 
@@ -82,12 +82,11 @@ def load(connection: Connection) -> None:
 
 def main() -> None:
     """Run the benchmark from the command line."""
-    parser = argparse.ArgumentParser(description="routines and triggers on PostgreSQL and Boreal side by side")
+    parser = argparse.ArgumentParser(description="functions on PostgreSQL and Boreal side by side")
     parser.add_argument("--rounds", type=int, default=3, help="rounds per query; the lowest time is reported")
     arguments = parser.parse_args()
     with loaded_servers("routines", load, None) as targets:
-        print(f"{'':53} {'Boreal':>19} {'PostgreSQL':>19} {'ratio':>15}")
-        print(f"{'':53} {'CPU':>9} {'wall':>9} {'CPU':>9} {'wall':>9} {'CPU':>7} {'wall':>7}")
+        print_heading()
         sides = [Side(target) for target in targets]
         for name, text in QUERIES.items():
             measured = measure_rounds(Query("routines", name, text, ()), sides, arguments.rounds)

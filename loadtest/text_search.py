@@ -4,7 +4,7 @@
     python -m loadtest.text_search --directory DIR   keep the data in DIR and reuse it in the next run
 
 A document has a title of 6 words and a body of 40, drawn from 20,000 words with Zipf's distribution. `word(n)` is the
-nth most frequent: 10 is in a third of the bodies, 100 in 4% and 1,000 in 0.4%. The table is that of
+nth most frequent: 10 is in a third of the bodies, 100 in 4% and 1,000 in 0.4%. The output has the columns of
 `loadtest.applications`.
 """
 
@@ -18,7 +18,7 @@ from itertools import accumulate
 from pathlib import Path
 
 from loadtest.application_queries import Query
-from loadtest.applications import Connection, Line, Side, measure_rounds
+from loadtest.applications import Connection, Line, Side, measure_rounds, print_heading
 from loadtest.cpu_time import lowest
 from loadtest.datasets import loaded_servers
 
@@ -86,8 +86,7 @@ def main() -> None:
     arguments = parser.parse_args()
     fill = partial(load, count=arguments.documents)
     with loaded_servers(f"{arguments.documents} documents", fill, arguments.directory) as targets:
-        print(f"{'':53} {'Boreal':>19} {'PostgreSQL':>19} {'ratio':>15}")
-        print(f"{'':53} {'CPU':>9} {'wall':>9} {'CPU':>9} {'wall':>9} {'CPU':>7} {'wall':>7}")
+        print_heading()
         sides, lines = [Side(target) for target in targets], []
         for query in queries():
             lines.append(Line(query.mapper, query.name, *map(lowest, measure_rounds(query, sides, arguments.rounds))))
