@@ -171,7 +171,7 @@ def test_three_members_of_which_one_is_down_and_one_is_killed(tmp_path: Path) ->
         people = "SELECT string_agg(concat_ws(' ', name, note, more), ',' ORDER BY name) FROM person"
         for node in cluster.members:
             assert value_of(node, people) == expected
-            with closing(lines(node, "from=beginning")) as stream:  # type: ignore[type-var]
+            with closing(lines(node, "from=beginning")) as stream:
                 changes = (change for line in stream for change in line.get("changes", ()))
                 assert next(each for each in changes if each["table"] != "public.probe")["after"]["name"] == "bob"
         run("backup", target, "--data", n1.data)

@@ -184,11 +184,15 @@ def follow_the_guide(nodes: list[Server], load: Load) -> None:
         node.settings.update({name: str(value) for name, value in tomllib.loads(documented("toml")).items()})
         restart(node)
     kept_bytes = 2 * ROW_BYTES * len(load.acknowledged)
-    for node in nodes:
-        wait_for(lambda node=node: status_of(node).journal_begins != oldest[node.port], node)  # type: ignore[misc]
-        wait_for(lambda node=node: status_of(node).ready and status_of(node).journal_bytes < 8 << 20, node)  # type: ignore[misc]
+
+    def wait_until_freed(node: Server) -> None:
+        wait_for(lambda: status_of(node).journal_begins != oldest[node.port], node)
+        wait_for(lambda: status_of(node).ready and status_of(node).journal_bytes < 8 << 20, node)
         # With the dropped table, or with a second copy of the other, the files would be at least half as large again.
-        wait_for(lambda node=node: table_bytes(node) < 1.3 * kept_bytes, node)  # type: ignore[misc]
+        wait_for(lambda: table_bytes(node) < 1.3 * kept_bytes, node)
+
+    for node in nodes:
+        wait_until_freed(node)
     with nodes[0].connect() as connection:
         connection.execute("CREATE TABLE old_events (id int PRIMARY KEY, payload bytea)")
     for node in nodes:

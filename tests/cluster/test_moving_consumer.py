@@ -14,7 +14,7 @@ import random
 import threading
 import time
 import urllib.request
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Generator, Iterator
 from contextlib import closing
 from itertools import count
 from typing import Any
@@ -41,7 +41,7 @@ def cluster() -> Iterator[ScaleOut]:
         yield started
 
 
-def lines(gateway: Server, query: str) -> Iterator[Line]:
+def lines(gateway: Server, query: str) -> Generator[Line, None, None]:
     url = f"http://127.0.0.1:{gateway.http_port}/v1/stream?heartbeat=0.2&{query}"
     with urllib.request.urlopen(url, timeout=SECONDS_MAX) as response:
         yield from map(json.loads, response)
@@ -81,7 +81,7 @@ class Copy:
     def follow(self, gateway: Server, is_enough: Callable[[int], object]) -> None:
         """Take lines until `is_enough` accepts their number."""
         watch = stopwatch()
-        with closing(lines(gateway, f"tables=moved&{self.start}")) as stream:  # type: ignore[type-var]
+        with closing(lines(gateway, f"tables=moved&{self.start}")) as stream:
             for number, line in enumerate(stream):
                 self.take(line)
                 assert watch() < SECONDS_MAX

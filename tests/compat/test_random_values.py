@@ -177,7 +177,7 @@ GENERATORS: dict[str, Callable[[Random], Case]] = {
 
 def _result(connection: Connection, case: Case) -> object:
     try:
-        return connection.execute(f"SELECT ({case[0]})::text", case[1]).fetchall()  # type: ignore[arg-type]
+        return connection.execute(f"SELECT ({case[0]})::text", case[1]).fetchall()
     except psycopg.Error as error:
         return error.sqlstate
 

@@ -42,6 +42,7 @@ def test_check(tmp_path: Path, key: str, facts: dict[str, object], text: str | N
 def test_plain_host_is_encrypted_once(tmp_path: Path) -> None:
     before, after = (_inventory(tmp_path, key).files("n3", tmp_path) for key in ("", KEY))
     assert after.keys() - before.keys() == set(KMS_UNITS)
+    assert all({"MemorySwapMax=0", "LimitCORE=0"} <= set(after[path].splitlines()) for path in KMS_UNITS)
     running = replace(BARE, is_active=True, has_data=True, release="r", releases=["r"], files=before)
     assert plan.make("n3", replace(running, encryption="plain"), "r", before, {}).is_empty
     first = plan.make("n3", replace(running, encryption="plain"), "r", after, {})

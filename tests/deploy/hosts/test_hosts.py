@@ -25,7 +25,7 @@ from deploy.hosts.inventory import (
     read,
     state_directory,
 )
-from deploy.hosts.nodes import IDLE, NO_BACKUP, Nodes, backup_state, problems
+from deploy.hosts.nodes import IDLE, NO_BACKUP, Nodes, backup_state, disk_text, problems
 from deploy.hosts.package import Package
 from deploy.hosts.plan import Effect
 from deploy.hosts.remote import Remote
@@ -282,6 +282,15 @@ def test_problems_of_all_hosts_are_merged() -> None:
         "n1, n2: n3 cannot be reached from here.",
         "n3: not responding: No route to host",
     ]
+
+
+@pytest.mark.parametrize(
+    ("seconds", "text"), [(None, "2.0 GB"), (10_800, "2.0 GB, full in 3 hours"), (0, "2.0 GB, full")]
+)
+def test_status_shows_the_time_until_the_disk_is_full(seconds: int | None, text: str) -> None:
+    node = status()
+    node.disk_free_bytes, node.disk_full_in_seconds = 2 << 30, seconds
+    assert disk_text(node) == text
 
 
 def test_certificates(file: Path) -> None:

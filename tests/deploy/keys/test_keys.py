@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 from click.testing import CliRunner
@@ -15,7 +16,7 @@ from deploy.cli.main import main
 from deploy.config import ConfigError, load
 from deploy.keys import directory, fscrypt, kms
 from deploy.keys.kms import KeyInaccessible
-from deploy.keys.watch import KeyWatch
+from deploy.keys.watch import KeyWatch, key_problems
 from deploy.monitoring.diagnostics import problems_of
 from tests.deploy.keys.places import key_file
 from tests.deploy.monitoring.test_diagnostics import healthy
@@ -53,6 +54,21 @@ def test_silence_has_a_grace_period_and_a_refusal_has_none(tmp_path: Path, monke
     file.rmdir()
     saved.rename(file)
     assert (watch.check(160), watch.warning) == ("", "")
+
+
+@pytest.mark.parametrize(
+    ("device", "swap_max", "warns"),
+    [("", "max", False), ("/dev/zram0", "max", False), ("/dev/sda2", "0", False), ("/dev/sda2", "max", True)],
+)
+def test_warning_about_swap(monkeypatch: pytest.MonkeyPatch, device: str, swap_max: str, warns: bool) -> None:
+    files = {
+        "/proc/swaps": f"Filename Type Size Used Priority\n{device}",
+        "/proc/self/cgroup": "0::/system.slice/boreal.service",
+        "/sys/fs/cgroup/system.slice/boreal.service/memory.swap.max": swap_max,
+    }
+    monkeypatch.setattr("deploy.keys.watch._text", files.__getitem__)
+    monkeypatch.setattr("deploy.keys.watch._watches", [SimpleNamespace(warning="")])
+    assert ["MemorySwapMax=0" in each for each in key_problems()] == [True] * warns
 
 
 def test_backup_is_readable_only_with_its_present_kms_key(tmp_path: Path) -> None:

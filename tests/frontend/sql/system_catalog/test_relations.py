@@ -72,6 +72,7 @@ BUILT_IN = {
         "aggfnoid::oid, aggkind, aggnumdirectargs, aggtransfn::oid, aggfinalfn::oid, aggcombinefn::oid, aggsortop, "
         "aggtranstype, agginitval"
     ),
+    "pg_collation": "*",
     "pg_range": "rngtypid, rngsubtype, rngmultitypid, rngcollation, rngsubopc, rngcanonical::oid, rngsubdiff::oid",
     "pg_tablespace": "*",
 }
@@ -84,6 +85,8 @@ def test_built_in_rows(both: Pair, relation: str) -> None:
     if relation == "pg_proc":
         later = ", ".join([str(proc.oid) for proc in procs.newer_procs()])
         where = f"pronamespace = 11 and proname not like 'plpgsql%' and oid not in ({later})"
+    if relation == "pg_collation":  # The others depend on the machine's locales and on ICU, which the oracle lacks.
+        where = "collname in ('default', 'C', 'POSIX', 'ucs_basic')"
     sql = f"select {BUILT_IN[relation]} from {relation} where {where} order by {key}::oid"
     actual, expected = both.session.execute(sql), rows(both.connection, sql)
     assert len(actual) == len(expected)
