@@ -111,6 +111,8 @@ class Switches:
             MATCH SIMPLE, and equal values have equal keys.
         bulk_unique_checks: one scan shows that a batch's keys are not stored. The snapshot has no key from the smallest
             of them to the end of the index; the write buffer is still checked for each key.
+        exclusion_neighbors: an exclusion constraint compares a new row only with its two neighbors in the index. At
+            most one operator is not `=`, and that one is `<>`, or `&&` on a range.
         narrow_updates: UPDATE skips constraints and indexes. They are immutable and use no assigned column; the
             constraints are validated.
         write_only_buffers: COPY and index builds pack their writes eagerly. The transaction ends with the statement,
@@ -222,6 +224,7 @@ class Switches:
     bulk_inserts: bool = True
     bulk_foreign_keys: bool = True
     bulk_unique_checks: bool = True
+    exclusion_neighbors: bool = True
     narrow_updates: bool = True
     write_only_buffers: bool = True
     clustered_keys: bool = True

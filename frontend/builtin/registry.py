@@ -156,7 +156,10 @@ class SetReturningImplementation:
     blocking: bool = False
 
 
-_WITH_COLLATOR: dict[str, Any] = {}
+class _CollatedSignature(str):
+    """A signature that carries its implementation, which is therefore freed with the last plan that uses it."""
+
+    implementation: object
 
 
 class _Implementations(dict[str, Implementation]):
@@ -166,13 +169,13 @@ class _Implementations(dict[str, Implementation]):
         self._kind = kind
 
     def __missing__(self, signature: str) -> Implementation:
-        found = _WITH_COLLATOR.get(signature)
+        found = signature.implementation if isinstance(signature, _CollatedSignature) else None
         if not isinstance(found, self._kind):
             raise KeyError(signature)
         return found
 
-    def get(self, signature: str) -> Implementation | None:  # type: ignore[override]
-        """Return the implementation with this signature, or None."""
+    def get(self, signature: str) -> Implementation | None:  # type: ignore[override]  # takes no default
+        """Return the implementation with this signature, or None. `dict.get` would not call `__missing__`."""
         try:
             return self[signature]
         except KeyError:
@@ -191,15 +194,14 @@ COLLATED: dict[str, Callable[[Any, int], Any]] = {}
 def collated_signature(signature: str, collator: object, type_oid: int) -> str:
     """Return the signature under which a function in `COLLATED` is implemented for a collator and argument type.
 
-    The implementation is registered on first use, so everything that looks up a call by its signature finds it. If the
-    collator makes no difference, the result is `signature` itself.
+    A lookup in `SCALARS`, `AGGREGATES` or `SET_RETURNING` needs the returned object itself, not an equal string. If the
+    collator makes no difference, the result is `signature`.
     """
-    collated = f"{signature} for {type_oid} with {collator!r}"
-    if collated not in _WITH_COLLATOR:
-        implementation = COLLATED[signature](collator, type_oid)
-        if implementation is None:
-            return signature
-        _WITH_COLLATOR[collated] = implementation
+    implementation = COLLATED[signature](collator, type_oid)
+    if implementation is None:
+        return signature
+    collated = _CollatedSignature(f"{signature} for {type_oid} with {collator!r}")
+    collated.implementation = implementation
     return collated
 
 

@@ -269,7 +269,7 @@ class Gateway:
         workers: The pool of forked workers for long or expensive statements. None: never offload.
         facts: Parameters determined by the node's settings, keyed by lowercase name and formatted as by SHOW.
         stream: The journal tail that serves change streams. None: change streams are unavailable.
-        plan_bytes_max: Limit on the estimated memory of cached syntax trees and plans.
+        plan_bytes_max: Limit on the estimated memory of cached syntax trees and plans, and again of compiled routines.
         cluster: The cluster name, from which the system identifier is derived.
         is_alone: Whether no other node shares this journal, or will before this node restarts.
         profile: The initial parameter values of sessions, and whether DSQL's rules apply.
@@ -333,7 +333,8 @@ class Gateway:
         self.plans: BoundedCache[Any, LiftedPlan] = BoundedCache(PLANS_MAX, plan_bytes_max * 2 // 5)
         self.prepared_plans: BoundedCache[Any, PlannedStatement] = BoundedCache(PLANS_MAX, plan_bytes_max * 2 // 5)
         self.parsed: BoundedCache[str, list[Parsed]] = BoundedCache(PLANS_MAX, plan_bytes_max // 5)
-        self.bodies: BoundedCache[Any, Any] = BoundedCache(PLANS_MAX)  # Compiled routines, and their call sites
+        # Compiled routines, and their call sites
+        self.bodies: BoundedCache[Any, Any] = BoundedCache(PLANS_MAX, plan_bytes_max)
         self.identifiers = IdentifierAllocator(node_id)
         self.statistics = Statistics(view, self.temporary, statistics_directory)
         self.sequences = SequenceAllocator(self, monotonic)

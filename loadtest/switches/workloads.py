@@ -319,6 +319,12 @@ WORKLOADS: dict[str, Workload] = {
     "bulk_inserts": _COPY,
     "bulk_foreign_keys": _copy_items("COPY of 10,000 rows with a foreign key", 10_000, "REFERENCES product"),
     "bulk_unique_checks": _COPY,
+    "exclusion_neighbors": sql(
+        "change of one of 500 bookings of a room",
+        "UPDATE booking SET during = int4range(lower(during), lower(during) + 1 + {order} % 9) WHERE id = {category}",
+        "CREATE TABLE booking (id int PRIMARY KEY, during int4range, EXCLUDE USING gist (during WITH &&)); "
+        "INSERT INTO booking SELECT i, int4range(10 * i, 10 * i + 5) FROM generate_series(1, 500) i",
+    ),
     "narrow_updates": sql(
         "counter in 20 rows with a jsonb column under a GIN index",
         "UPDATE profile SET visits = visits + 1 WHERE id BETWEEN 1 AND 20",
@@ -385,7 +391,7 @@ SHARED_NODES = (
     "or_side_conditions compound_bounds or_scans ordered_groups hashed_exists precompiled_patterns "
     "subquery_memoization bulk_unique_checks tombstone_skip",
     "subquery_joins outer_join_reduction limit_pushdown list_scans top_n_sort transitive_equalities "
-    "write_only_buffers clustered_keys",
+    "write_only_buffers clustered_keys exclusion_neighbors",
     "deduplicated_semi_joins implied_conditions early_stop join_search bulk_inserts",
     "parameterized_subplans row_hints unique_joins",
     "primary_key_scans hash_joins partition_pruning",

@@ -119,6 +119,13 @@ WITNESSES = {
         "insert into c select i, 1, 1 from generate_series(2001, 2010) i",
     ),
     "bulk_unique_checks": ("not Transaction.find", "insert into c select i from generate_series(2001, 2010) i"),
+    "exclusion_neighbors": (
+        "Exclusion._neighbor",
+        "drop table if exists booking",
+        "create table booking (id int, during int4range, exclude using gist (during with &&))",
+        "insert into booking select i, int4range(i * 37 % 211, i * 37 % 211 + i % 9) from generate_series(1, 150) i"
+        " on conflict do nothing returning id",
+    ),
     "narrow_updates": ("not old_suffix = key", "update c set b = 0 where id = 1"),
     "write_only_buffers": ("WriteOnlyBuffer.add", "create index on c (b)"),
     "clustered_keys": ("not row_finder", "truncate c", "select b from c where id = 1"),

@@ -26,7 +26,7 @@ from typing import TYPE_CHECKING, Any, NoReturn, TypeVar, cast
 from frontend.errors import SqlError, unsupported
 from frontend.evaluation.routines import CallSite
 from frontend.evaluation.safepoints import ROUTINE_STEPS
-from frontend.gateway.plan_cache import NO_ARGUMENTS, Arguments, PlannedStatement
+from frontend.gateway.plan_cache import NO_ARGUMENTS, Arguments, PlannedStatement, text_bytes
 from frontend.offload.tasks import TICK, WRITABLE, Interrupted, Signal, read_error
 from frontend.session.commands.audit import note_error
 from frontend.session.state.clock import postgres_now
@@ -233,7 +233,7 @@ class SessionRoutines:
         if found is None:
             found = self._compile(routine, site)
             if ENABLED.plan_cache:
-                self._bodies.put(key, found)
+                self._bodies.put(key, found, text_bytes(routine.body))
         return found
 
     def _compile(self, routine: Routine, site: CallSite) -> Body:

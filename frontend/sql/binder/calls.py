@@ -42,8 +42,9 @@ def bind_call(query: Query, node: ast.FunctionCall) -> logical.Expression:
     if isinstance(bound, logical.SetReturningCall):
         check_set_returning(query, node.position)
         return place_set_returning(query, bound, node.names[-1])
-    if isinstance(bound, logical.Call) and node.names[-1] in ("array_lower", "array_upper", "array_position"):
-        return shifted(query, bound, -1) or bound if is_trigger_arguments(query.binding, bound.arguments[0]) else bound
+    is_subscript = node.names[-1] in ("array_lower", "array_upper", "array_position")
+    if is_subscript and isinstance(bound, logical.Call) and is_trigger_arguments(query.binding, bound.arguments[0]):
+        return shifted(query, bound, -1) or bound  # TG_ARGV starts at 0.
     return bound
 
 

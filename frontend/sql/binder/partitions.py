@@ -36,7 +36,9 @@ def bind_keys(
         query.namespace.append(item)
         values = dict(zip(own, [column.value() for column in item.columns], strict=True))
         for number in ids.keys() & own.keys():
-            renamed[own[number]] = replace(values[number], id=ids[number])  # type: ignore[call-arg]
+            column = values[number]
+            assert isinstance(column, logical.ColumnRef)
+            renamed[own[number]] = replace(column, id=ids[number])
         for each in partitioned:
             assert each.partition_key is not None
             numbers = column_numbers(each, table)

@@ -266,13 +266,10 @@ def produce_insert(pipe: Pipeline, node: logical.Insert, scope: Scope, needed: N
     links = (
         module.bind(foreign_keys.AffectedConstraints(node.target, writer, None), "links") if has_later_checks else ""
     )
-    used = references(node.values)
     row = module.fresh("row")
     # PostgreSQL evaluates all of VALUES before writing the first row, so an error there precedes a constraint
-    # violation.
-    is_row_by_row = pipe.plans.calls_routines  # A routine sees the rows that have been written so far.
-    gathers = isinstance(node.source, logical.Values) and node.source.repeated and not is_row_by_row
-    rows = module.fresh("rows")
+    # violation. A routine, however, sees the rows that have been written so far.
+    gathers = isinstance(node.source, logical.Values) and node.source.repeated and not pipe.plans.calls_routines
     conflict = node.on_conflict
     conflict_links = ""
     updates = conflict is not None and conflict.assignments is not None
@@ -313,14 +310,7 @@ def produce_insert(pipe: Pipeline, node: logical.Insert, scope: Scope, needed: N
         if node.columns:
             _returned(pipe, node, {**scope, node.xmax_id: Binding("0", False)}, row, consume)
 
-    many = (
-        conflict is None
-        and not node.columns
-        and function.kind != "plain"
-        and ENABLED.bulk_inserts
-        and writer.stores_batches
-    )
-    many = many and not is_row_by_row and not node.target.view_checks
+    many = _may_store_batches(pipe, node)
     # Bulk checks assume that the new rows remain, but foreign key actions of another modification could delete them.
     gatherer = (
         bulk_foreign_keys.referenced_keys_factory(node.target)
@@ -334,15 +324,42 @@ def produce_insert(pipe: Pipeline, node: logical.Insert, scope: Scope, needed: N
     if is_ahead and len(writer.checked_keys()) > (1 if isinstance(node.source, logical.OneRow) else 0):
         new_rows = _new_rows(pipe, writer, expressions, lambda ahead, inner: built(inner, ahead), with_rows=updates)
     if many and (gatherer is not None or not has_later_checks):
-        _insert_in_batches(pipe, node, scope, used, built, gathers, gatherer)
-    elif new_rows is not None and not gathers:
+        _insert_in_batches(pipe, node, scope, references(node.values), built, gathers, gatherer)
+    else:
+        _insert_row_by_row(pipe, node, scope, row, built, store, gathers, new_rows)
+    if updates:
+        updating.end()
+    triggers.end()
+    if _count(pipe, node):
+        function.line("state.processed = processed")
 
-        def store_built(_: Scope, made: str) -> None:
-            function.line(f"{row} = {made}")
-            store(scope)
 
-        pipe.produce_prefetching(node.source, scope, used, new_rows, store_built)
-    elif gathers:
+def _may_store_batches(pipe: Pipeline, node: logical.Insert) -> bool:
+    """Check whether nothing needs the rows of an INSERT one at a time."""
+    needs_single_rows = node.on_conflict or node.columns or node.target.view_checks or pipe.plans.calls_routines
+    is_possible = pipe.function.kind != "plain" and row_writer(node.target).stores_batches
+    return ENABLED.bulk_inserts and is_possible and not needs_single_rows
+
+
+def _insert_row_by_row(
+    pipe: Pipeline,
+    node: logical.Insert,
+    scope: Scope,
+    row: str,
+    built: Callable[[Scope], str],
+    store: Consume,
+    gathers: bool,
+    new_rows: Derived | None,
+) -> None:
+    """Emit a loop that assigns each new row to the variable `row` and runs the code of `store`.
+
+    Args:
+        gathers: Build all rows before the first is stored.
+        new_rows: Prefetches the keys that the rows will be checked against.
+    """
+    function, used = pipe.function, references(node.values)
+    if gathers:
+        rows = pipe.module.fresh("rows")
         function.line(f"{rows} = []")
         with function.spill_when_large(rows, f"{rows}[-1]", pipe.spilled(spilling.spill_rows, rows)):
             pipe.produce(node.source, scope, used, lambda inner: function.line(f"{rows}.append({built(inner)})"))
@@ -350,6 +367,13 @@ def produce_insert(pipe: Pipeline, node: logical.Insert, scope: Scope, needed: N
             rows = pipe.prefetching(rows, new_rows.prefetch("batch"))
         with function.loop(row, rows):
             store(scope)
+    elif new_rows is not None:
+
+        def store_built(_: Scope, made: str) -> None:
+            function.line(f"{row} = {made}")
+            store(scope)
+
+        pipe.produce_prefetching(node.source, scope, used, new_rows, store_built)
     else:
 
         def each(inner: Scope) -> None:
@@ -357,11 +381,6 @@ def produce_insert(pipe: Pipeline, node: logical.Insert, scope: Scope, needed: N
             store(inner)
 
         pipe.produce(node.source, scope, used, each)
-    if updates:
-        updating.end()
-    triggers.end()
-    if _count(pipe, node):
-        function.line("state.processed = processed")
 
 
 def _insert_in_batches(

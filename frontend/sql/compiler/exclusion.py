@@ -28,10 +28,12 @@ from frontend.types.registry import type_by_oid
 from storage.catalog.type_oids import form_of
 from storage.encoding.keys import PREFIX_LENGTH, KeyColumn, column_encoder, prefix, successor
 from storage.encoding.rows import table_decoder
+from storage.optimizations import ENABLED
 
 if TYPE_CHECKING:
     from frontend.evaluation.context import Context
     from frontend.transaction.transaction import Transaction
+    from storage.store import Scan
 
 Row = list[Any]
 Values = tuple[Any, ...]
@@ -54,8 +56,10 @@ class Exclusion:
         self._encoders = [(place, column_encoder(columns[place])) for place in self._index.entry_order]
         self._equal_count = self._index.operators.count("=")
         others = [(name, key.type) for name, key in zip(self._index.operators, bound.keys, strict=True) if name != "="]
-        self._needs_only_neighbors = len(others) < 2 and all(
-            name == "<>" or (name == "&&" and form_of(kind) in RANGE_TYPES) for name, kind in others
+        self._needs_only_neighbors = (
+            ENABLED.exclusion_neighbors
+            and len(others) < 2
+            and all(name == "<>" or (name == "&&" and form_of(kind) in RANGE_TYPES) for name, kind in others)
         )
         self._key_of, self._conflict = _compiled(target, bound)
 
@@ -79,9 +83,9 @@ class Exclusion:
         if locks:
             transaction.lock(group, EXCLUSIVE)
         own = self._entries_at + b"".join(encoded) + key[PREFIX_LENGTH:]
+        candidates = self._neighbor if self._needs_only_neighbors else self._row_keys
         for low, high, reverse in ((group, own, True), (own, successor(group), False)):
-            others = (other for other in self._row_keys(transaction, low, high, reverse) if other != key)
-            for other in islice(others, 1 if self._needs_only_neighbors else None):
+            for other in candidates(transaction.scan(low, high, reverse=reverse), key):
                 stored = transaction.get(other)  # None only in the damaged tables that `boreal verify` reads
                 theirs = None if stored is None else self._key_of(self._decode(stored), context)
                 if theirs is not None and self._conflict(values, theirs, context):
@@ -89,11 +93,15 @@ class Exclusion:
                     return other
         return None
 
-    def _row_keys(self, transaction: Transaction, low: bytes, high: bytes, reverse: bool) -> Iterator[bytes]:
-        scan = transaction.scan(low, high, reverse=reverse)
+    def _neighbor(self, scan: Scan, key: bytes) -> Iterator[bytes]:
+        return islice(self._row_keys(scan, key, chunk_entries=2), 1)
+
+    def _row_keys(self, scan: Scan, key: bytes, chunk_entries: int = CHUNK_ENTRIES) -> Iterator[bytes]:
+        """Yield the row keys of the scanned index entries, except `key`."""
         while not scan.done:
-            for _, suffix in scan.fetch(2 if self._needs_only_neighbors else CHUNK_ENTRIES):
-                yield self._rows_at + suffix
+            for _, suffix in scan.fetch(chunk_entries):
+                if (other := self._rows_at + suffix) != key:
+                    yield other
 
     def check(self, transaction: Transaction, row: Row, context: Context, key: bytes = b"") -> None:
         """Raise 23P01 if another row conflicts with `row`. See `find`."""

@@ -114,7 +114,7 @@ def create_aggregate(environment: DdlEnvironment, node: ast.CreateAggregate) -> 
         type=results[0],
         language="internal",
         volatility="i",
-        parallel=parallel_safety(_text(options.get("parallel", "unsafe"))),  # type: ignore[arg-type]
+        parallel=parallel_safety(_text(options.get("parallel", "unsafe"))),
         cost=1.0,
         support=tuple(support.items()),
         state_types=tuple(states.items()),

@@ -18,7 +18,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
 from sys import getrefcount
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Literal
 
 from frontend.errors import SqlError
 from frontend.sql.binder.statement import Query
@@ -63,20 +63,16 @@ def parsed_body(routine: Routine) -> tree.Body:
     special = tuple(TRIGGER_VARIABLES) if routine.type == oids.TRIGGER else ()
     if routine.type in POLYMORPHIC and not routine.outputs:
         special = ("$0",)
-    signature = tree.Signature(
-        routine.name,
-        tuple([parameter.name for parameter in routine.parameters]),
-        special,
-        "procedure"
-        if routine.kind == "p" and routine.oid
-        else "outputs"
-        if routine.outputs
-        else "void"
-        if routine.type == oids.VOID
-        else "value",
-        routine.returns_set,
-    )
-    return parse_body(routine.body, signature)
+    names = tuple([parameter.name for parameter in routine.parameters])
+    return parse_body(routine.body, tree.Signature(routine.name, names, special, _result(routine), routine.returns_set))
+
+
+def _result(routine: Routine) -> Literal["value", "outputs", "void", "procedure"]:
+    if routine.kind == "p" and routine.oid:  # A DO block has no OID.
+        return "procedure"
+    if routine.outputs:
+        return "outputs"
+    return "void" if routine.type == oids.VOID else "value"
 
 
 def validate(context: Context, routine: Routine, types: CallTypes) -> None:
@@ -533,9 +529,9 @@ class _Compiler:
         if into is None:
             return
         if needs_one:
-            prints = self.body.prints_parameters
+            prints: bool | str | None = self.body.prints_parameters  # or the code that reads the setting
             if prints is None:
-                prints = self.call(statements.is_on, "context", "'plpgsql.print_strict_params'", False)  # type: ignore[assignment]
+                prints = self.call(statements.is_on, "context", "'plpgsql.print_strict_params'", False)
             detail = f"{self.call(statements.shown_parameters, 'context', parameters)} if {prints} else None"
             self.line(
                 f"if count != 1: {self.call(statements.require_one_row, result, into.strict, not statement, detail)}"

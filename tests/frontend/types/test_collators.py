@@ -7,11 +7,15 @@ inside one of them, and random texts, must have a key that starts with the key p
 from __future__ import annotations
 
 import ctypes
+import gc
+import weakref
 from pathlib import Path
 from random import Random
 
 import pytest
 
+from frontend.builtin.registry import COLLATION_KEY, SCALARS, collated_signature
+from frontend.sql.functions import collated  # noqa: F401  # registers the implementations
 from frontend.types import oids
 from frontend.types.character_types import icu
 from frontend.types.collations import PINNED_ICU_VERSION
@@ -21,6 +25,16 @@ from storage.encoding.keys import KeyColumn, key_encoder, prefix, row_key_values
 
 LOCALES = ["en-US", "cs", "da", "hu", "ja", "th", "uk", "fr-CA", "en-u-kn", "en-u-ka-shifted", "en-u-kk-kr-cyrl"]
 ALPHABET = "acChsSzlL·09 _-éåиИйαเกر中あアー😀\u0301\u0306\u030a\u0323\u0f71\u0f72\u200d\x01\ufffe\uffff"
+
+
+def test_collated_implementation_is_freed_with_its_signature() -> None:
+    """Statements can combine collations in row values without limit, so no table may keep their implementations."""
+    signature = collated_signature(COLLATION_KEY, Collator(Locale(icu="en-US")), oids.TEXT)
+    key = weakref.ref(SCALARS[signature].call)
+    assert key() is not None
+    del signature
+    gc.collect()
+    assert key() is None
 
 
 def contractions(tag: str) -> list[str]:
