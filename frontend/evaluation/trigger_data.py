@@ -19,6 +19,7 @@ class TriggerData(NamedTuple):
 
     Attributes:
         schema: The name of the relation's schema.
+        updated: The attribute numbers of the columns that an UPDATE sets.
         transition_tables: (name, rows) for each table of the REFERENCING clause.
     """
 
@@ -29,6 +30,7 @@ class TriggerData(NamedTuple):
     relation: Table | View
     schema: str
     arguments: tuple[str, ...]
+    updated: frozenset[int] = frozenset()
     transition_tables: tuple[tuple[str, Sequence[Row]], ...] = ()
 
 

@@ -32,7 +32,7 @@ from frontend.session.commands.audit import note_error
 from frontend.session.state.clock import postgres_now
 from frontend.session.state.prepared import PreparedStatement
 from frontend.session.state.retry import conflict_behind, is_region_conflict
-from frontend.session.state.transaction_block import INTERNAL_SAVEPOINT
+from frontend.session.state.transaction_block import INTERNAL_SAVEPOINT, MODES
 from frontend.sql.dsql.checks import check_syntax
 from frontend.sql.executor.spilling import count_of, spill_rows
 from frontend.sql.executor.state import ExecutionState
@@ -348,12 +348,13 @@ class SessionRoutines:
         finally:
             self._may_commit = outer
 
-    def end_transaction(self, commits: bool) -> None:
+    def end_transaction(self, commits: bool, chains: bool) -> None:
         block = self._block
         if not (self._is_top and self._may_commit):
             raise SqlError("2D000", "invalid transaction termination")
         if len(block.savepoints) > 1:
             raise SqlError("2D000", f"cannot {'commit' if commits else 'roll back'} while a subtransaction is active")
+        modes = [(name, self._client.settings.show(name)[1]) for name in MODES] if chains else []
         block.end_compound()
         self._is_top = False
         try:
@@ -361,6 +362,7 @@ class SessionRoutines:
                 self.tasks.run_here(self._runner.commit())
             else:
                 block.rollback()
+            block.set_modes(modes)
         finally:
             self._is_top = True
             block.restorers.clear()

@@ -425,7 +425,7 @@ class SessionContext:
         if lowered in MODES:
             value = block.set_mode(lowered, value)
             is_local = True  # a mode is reset at transaction end, however it was set
-        elif lowered.startswith("default_transaction_") and block.in_block:
+        elif lowered.startswith("default_transaction_") and (block.in_block or block.compounds):
             block.pin_modes()
         elif lowered == "default_text_search_config" and value is not None:
             value = configuration_setting(self, value)

@@ -557,15 +557,20 @@ class TransactionBlock:
         self.is_used = True
         self.has_ended = False
         self.status = "T"
-        settings = self._settings
         try:
-            for name, value in modes:
-                if settings.get(name) != value:
-                    settings.set(name, self.set_mode(name, value), local=True, in_transaction=True)
+            if modes:
+                self.set_modes(modes)
         except SqlError:
             self.status = "I"  # the block has not begun
             raise
         self.context.begin_transaction()
+
+    def set_modes(self, modes: list[tuple[str, str]]) -> None:
+        """Apply (parameter, value) pairs to the transaction that is about to begin. Raises like `set_mode`."""
+        settings = self._settings
+        for name, value in modes:
+            if settings.get(name) != value:
+                settings.set(name, self.set_mode(name, value), local=True, in_transaction=True)
 
     def set_default_modes(self) -> None:
         """Recompute `default_modes` after a default_transaction_* setting has changed."""

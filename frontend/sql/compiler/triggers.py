@@ -183,8 +183,9 @@ class Triggers:
             if operation != "UPDATE" or not trigger.columns or updated.intersection(trigger.columns):
                 level: Any = "ROW" if trigger.per_row else "STATEMENT"
                 data = TriggerData(
-                    trigger.name, trigger.timing, level, operation, self.relation, target.schema, trigger.arguments
-                )
+                    trigger.name, trigger.timing, level, operation, self.relation, target.schema, trigger.arguments,
+                    updated,
+                )  # fmt: skip
                 self._list_for(trigger).append(_Compiled(trigger, data, _compile_condition(bound)))
         of_leaves = [each.trigger for leaf in target.leaves for each in leaf.triggers if each.trigger.enabled in modes]
         self.is_empty = not (own or of_leaves)

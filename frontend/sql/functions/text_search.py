@@ -141,7 +141,10 @@ def _update_trigger(context: Context, data: TriggerData, old: Row | None, new: R
         raise SqlError("22023", f'text search configuration name "{name}" must be schema-qualified')
     else:
         configuration = objects.require(context, TextSearchConfiguration, split_name(name)).oid
-    texts = [new[place(source, "", oids.TEXT, "a character")] for source in sources]
+    places = [place(source, "", oids.TEXT, "a character") for source in sources]
+    if old is not None and not any(each + 1 in data.updated for each in places):
+        return result
+    texts = [new[each] for each in places]
     result[target_place] = analysis.to_tsvector(context, configuration, filter(None, texts), is_continuous=True)
     return result
 

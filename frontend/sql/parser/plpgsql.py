@@ -739,10 +739,11 @@ class _Parser(TokenStream):
         return tree.Close(self.cursor_variable())
 
     def end_transaction(self, word: str) -> tree.EndTransaction:
-        if self.take("and"):  # Even with AND CHAIN, the next transaction has the session's default modes.
-            self.take("no")
+        chains = False
+        if self.take("and"):
+            chains = not self.take("no")
             self.require("chain")
-        return tree.EndTransaction()
+        return tree.EndTransaction(chains)
 
 
 _STATEMENTS = {

@@ -609,7 +609,7 @@ class _Compiler:
         self.line(self.call(statements.close, "session", self.name(node.variable), self.cursor_name(node.variable)))
 
     def end_transaction(self, node: tree.EndTransaction) -> None:
-        self.line(f"session.end_transaction({node.kind == 'COMMIT'})")
+        self.line(f"session.end_transaction({node.kind == 'COMMIT'}, {node.chains})")
 
 
 def _returned_row(query: Query, value: logical.Expression) -> logical.Expression:

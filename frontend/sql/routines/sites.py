@@ -86,7 +86,7 @@ class Session(Protocol):
     def atomically(self, query: Query, values: Values) -> Result:
         """Run a statement that may not end the transaction, even if it is a CALL or DO."""
 
-    def end_transaction(self, commits: bool) -> None:
+    def end_transaction(self, commits: bool, chains: bool) -> None:
         """Run COMMIT or ROLLBACK, and begin a new transaction. Raise 2D000 where that is not allowed."""
 
     def begin_block(self) -> int:

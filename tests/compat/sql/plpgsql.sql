@@ -95,6 +95,12 @@ DO $$ BEGIN ASSERT 1 > 2, 'no'; EXCEPTION WHEN OTHERS THEN NULL; END $$;
 DO $$ BEGIN RAISE SQLSTATE '0A000'; EXCEPTION WHEN OTHERS THEN RAISE WARNING '%', SQLERRM; END $$;
 DO $$ BEGIN EXECUTE 'SELECT nothing'; END $$;
 DO $$ BEGIN BEGIN COMMIT; EXCEPTION WHEN division_by_zero THEN NULL; END; END $$;
+DO $$ BEGIN SET TRANSACTION READ ONLY; COMMIT AND CHAIN; ROLLBACK AND CHAIN; DELETE FROM t WHERE false; END $$;
+DO $$ BEGIN SET TRANSACTION READ ONLY; COMMIT AND CHAIN; COMMIT AND NO CHAIN; DELETE FROM t WHERE false; END $$;
+DO $$ BEGIN SET TRANSACTION READ ONLY; COMMIT AND CHAIN; END $$;
+SHOW transaction_read_only;
+DO $$ BEGIN SET default_transaction_isolation = serializable; COMMIT AND CHAIN; ASSERT current_setting('transaction_isolation') <> 'serializable'; COMMIT; ASSERT current_setting('transaction_isolation') = 'serializable'; END $$;
+RESET default_transaction_isolation;
 -- DDL, and statements whose tables do not exist yet
 CREATE FUNCTION scratch() RETURNS bigint LANGUAGE plpgsql AS $$
 DECLARE n bigint; k int := 1;

@@ -24,6 +24,8 @@ create trigger fixed before insert or update on posts for each row execute funct
 create trigger chosen before insert or update on posts for each row execute function tsvector_update_trigger_column(chosen, language, title, body);
 insert into posts values ('Cats of the', 'Häuser', 'german'), (null, 'Ships', 'simple') returning fixed, chosen;
 update posts set body = 'dogs' returning fixed, chosen;
+update posts set fixed = 'x', language = 'english' returning fixed, chosen;
+update posts set title = title returning fixed, chosen;
 update posts set language = null;
 create domain searched as tsvector check (length(value) > 0);
 select 'a:1'::searched @@ 'a', array['b', 'a:2']::tsvector[];

@@ -254,7 +254,9 @@ class Close(Statement):
 
 @dataclass(eq=False, slots=True)
 class EndTransaction(Statement):
-    """COMMIT or ROLLBACK."""
+    """COMMIT or ROLLBACK, with AND CHAIN if `chains` is set."""
+
+    chains: bool
 
 
 class Signature(NamedTuple):
