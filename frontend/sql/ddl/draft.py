@@ -397,10 +397,11 @@ class CatalogDraft:
                 continue
             assert not isinstance(item, _IN_DATABASES) or item.database == before.database_oid
             changed[oid] = item
-            transaction.catalog_changes.add(oid)
             if is_temporary(oid):
+                transaction.catalog_changes.add(oid)
                 continue
-            self._store_initial_locale()
+            self._store_initial_locale()  # first, because `hold` skips an object that is listed as changed
+            transaction.catalog_changes.add(oid)
             own = before.temporary_schema
             if own is not None and item is not None and _mentions(item, before, f"{own.name}."):
                 raise unsupported(f'a dependency of permanent object "{item.name}" on a temporary object')
@@ -421,11 +422,19 @@ class CatalogDraft:
             self.catalog = before.replace(changed, next(own_versions))
 
     def _store_initial_locale(self) -> None:
-        """Write the initial databases' records if their locale is still provisional (`first_catalogs`)."""
+        """Write the initial databases' records if their locale is still provisional (`first_catalogs`).
+
+        The locale C needs no records. Its DDL locks `template0` instead, and so conflicts with the first DDL of a node
+        whose setting names another locale.
+        """
         for oid in (TEMPLATE1_OID, TEMPLATE0_OID, DATABASE_OID):
             database = self.catalog.objects.get(oid)
-            if isinstance(database, Database) and not database.version and database.locale != C_LOCALE:
+            if not isinstance(database, Database) or database.version:
+                continue
+            if database.locale != C_LOCALE:
                 self.hold(database)
+            elif oid == TEMPLATE0_OID:
+                self.rely_on(oid)
 
     def _by_record(self, changes: Mapping[int, CatalogObject | None]) -> Mapping[int, CatalogObject | None]:
         """Return `changes` with each change to an extension's type folded into the extension's record."""

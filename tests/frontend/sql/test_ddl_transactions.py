@@ -12,6 +12,7 @@ import pytest
 
 from frontend.errors import SqlError
 from frontend.sql.ddl.draft import STRIDE, IdentifierAllocator
+from frontend.types.collations import initial_locale
 from storage.catalog.catalog import Catalog
 from storage.catalog.objects import Table
 from tests.frontend.sql.ddl_node import Node, TestSession
@@ -283,3 +284,17 @@ def test_catalog_survives_a_restart(tmp_path: Path) -> None:
     again = Node(tmp_path / "view")
     assert again.view.catalogs.first.objects == before
     assert TestSession(again).execute("select * from v") == []
+
+
+@pytest.mark.parametrize("first", ["create table b (k text primary key)", "alter database template0 set work_mem = 64"])
+@pytest.mark.parametrize("winner", ["C", "en_US.UTF-8"])
+def test_first_ddl_conflicts_with_that_of_a_node_with_another_locale(node: Node, winner: str, first: str) -> None:
+    """Otherwise one of them would store keys that are not in the order of the database's locale."""
+    sessions = {"C": TestSession(node), "en_US.UTF-8": TestSession(node)}
+    for (name, session), sql in zip(sessions.items(), ("create table a (k text primary key)", first), strict=True):
+        node.view.assume_locale(initial_locale(name))
+        session.begin()
+        session.execute(sql)
+    sessions.pop(winner).commit()
+    conflict(*sessions.values())
+    assert TestSession(node).execute("select datcollate from pg_database") == [[winner]] * 3
