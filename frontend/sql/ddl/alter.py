@@ -212,8 +212,9 @@ def _drop_constraint(environment: DdlEnvironment, oid: int, action: Action) -> W
     table = environment.draft.catalog.table(oid)
     found = next((item for item in table.constraints if item.name == action.name), None)
     if (trigger := triggers.constraint_trigger(table, action.name or "")) is not None:
-        triggers.put_triggers(environment, table, [each for each in table.triggers if each is not trigger])
-        return
+        owner = f"trigger {trigger.name} on table {table.name}"
+        message = f"cannot drop constraint {action.name} on table {table.name} because {owner} requires it"
+        raise SqlError("2BP01", message, hint=f"You can drop {owner} instead.")
     if found is None:
         if not action.if_exists:
             raise SqlError("42704", f'constraint "{action.name}" of relation "{table.name}" does not exist')
