@@ -6,6 +6,7 @@ only offer faster ways to the same result, so they are checked and kept for the 
 
 from __future__ import annotations
 
+import re
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
@@ -114,7 +115,7 @@ def create_aggregate(environment: DdlEnvironment, node: ast.CreateAggregate) -> 
         type=results[0],
         language="internal",
         volatility="i",
-        parallel=parallel_safety(_text(options.get("parallel", "unsafe"))),  # type: ignore[arg-type]
+        parallel=parallel_safety(_text(options.get("parallel", "unsafe"))),
         cost=1.0,
         support=tuple(support.items()),
         state_types=tuple(states.items()),
@@ -136,6 +137,10 @@ def _require_complete(options: dict[str, ast.TypeName | str | None]) -> None:
     for name in ("finalfunc_modify", "mfinalfunc_modify"):
         if _text(options.get(name, "read_only")) not in ("read_only", "shareable", "read_write"):
             raise SqlError("42601", f'parameter "{name}" must be READ_ONLY, SHAREABLE, or READ_WRITE')
+    for name in ("sspace", "msspace"):
+        text = _text(options.get(name, "0"))
+        if not re.fullmatch(r"[+-]?[0-9]{1,10}", text) or abs(int(text)) >= 2**31:
+            raise SqlError("42601", f"{name} requires an integer value")
 
 
 def _text(value: ast.TypeName | str | None) -> str:

@@ -7,7 +7,7 @@ ATOMIC) is stored with qualified names, like a view, and the objects that it use
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Literal
 
 from msgspec.structs import replace
 
@@ -41,7 +41,7 @@ _FAMILIES = (
 """The polymorphic types that are resolved together. The first two of each can be inferred only from each other."""
 
 _FLAGS = {"strict": "is_strict", "security": "is_security_definer", "leakproof": "is_leakproof"}
-_PARALLEL = {"safe": "s", "restricted": "r", "unsafe": "u"}
+_PARALLEL: dict[str, Literal["s", "r", "u"]] = {"safe": "s", "restricted": "r", "unsafe": "u"}
 
 
 def invalid(message: str, position: int = 0, *, detail: str | None = None, hint: str | None = None) -> SqlError:
@@ -102,11 +102,11 @@ def _options(clauses: ast.RoutineOptions, *, is_procedure: bool) -> dict[str, An
     return found
 
 
-def parallel_safety(value: object) -> str:
+def parallel_safety(value: str) -> Literal["s", "r", "u"]:
     """Return the code of PARALLEL's value in pg_proc. Raise 42601 if it is invalid."""
     if value not in _PARALLEL:
         raise SqlError("42601", 'parameter "parallel" must be SAFE, RESTRICTED, or UNSAFE')
-    return _PARALLEL[str(value)]
+    return _PARALLEL[value]
 
 
 def _with_clauses(

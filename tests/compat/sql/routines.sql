@@ -122,6 +122,8 @@ DROP TABLE log;
 -- aggregates
 CREATE FUNCTION joined(text, int) RETURNS text LANGUAGE sql AS $$ SELECT concat($1, $2) $$;
 CREATE AGGREGATE digits(int) (sfunc = joined, stype = text, initcond = '>', finalfunc = reverse);
+CREATE AGGREGATE greatest_of(int) (sfunc = int4larger, stype = int, sspace = much);
+CREATE AGGREGATE greatest_of(int) (sfunc = int4larger, stype = int, sspace = 2147483648);
 CREATE AGGREGATE greatest_of(int) (sfunc = int4larger, stype = int);
 CREATE AGGREGATE gathered(anycompatible) (sfunc = array_append, stype = anycompatiblearray, initcond = '{}');
 SELECT digits(g ORDER BY g DESC), greatest_of(g) FROM generate_series(1, 3) g;
