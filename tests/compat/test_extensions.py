@@ -298,6 +298,24 @@ def test_password_hashes_and_pgp_messages(session: Connection) -> None:
         session.execute("SELECT pgp_sym_decrypt(pgp_sym_encrypt('a', 'key'), 'other')")
 
 
+def test_stored_text_follows_an_extension_to_another_schema(session: Connection) -> None:
+    ((schema,),) = session.execute("SELECT current_schema::text").fetchall()
+    with session.transaction(force_rollback=True):
+        session.execute(f"CREATE VIEW alike AS SELECT 'word' OPERATOR({schema}.%) 'words'")
+        session.execute("CREATE SCHEMA moved; ALTER EXTENSION pg_trgm SET SCHEMA moved")
+        assert session.execute("TABLE alike").fetchone() == (True,)
+        session.execute("CREATE VIEW score AS SELECT moved.similarity('a', 'a'); ALTER SCHEMA moved RENAME TO renamed")
+        assert session.execute("SELECT * FROM alike, score").fetchone() == (True, 1)
+        for definition in (
+            f"VIEW same AS SELECT 'a'::citext OPERATOR({schema}.=) 'A'",  # hstore and ltree also have an operator =
+            "FUNCTION hashed() RETURNS int RETURN citext_hash('a')",
+        ):
+            with session.transaction(force_rollback=True):
+                session.execute(f"CREATE {definition}")
+                with pytest.raises(psycopg.errors.FeatureNotSupported):
+                    session.execute("ALTER EXTENSION citext SET SCHEMA renamed")
+
+
 def test_extensions_are_per_database() -> None:
     """Extension types have the same OIDs in all databases, yet the databases stay independent.
 

@@ -161,11 +161,7 @@ def _move(environment: DdlEnvironment, before: Collation, after: Collation) -> N
         encoding = "" if after.locale.icu else _ENCODING
         raise SqlError("42710", f'collation "{after.name}"{encoding} already exists in schema "{schema.name}"')
     environment.draft.put(after)
-    collation_moved(environment, [catalog.objects[before.schema].name, before.name], [schema.name, after.name])
-
-
-def collation_moved(environment: DdlEnvironment, old: list[str], new: list[str]) -> None:
-    """Replace a collation's old [schema, name] with the new one in all stored SQL text."""
+    old, new = [catalog.objects[before.schema].name, before.name], [schema.name, after.name]
 
     def change(node: ast.Node) -> bool:
         written = ast.collation_of(node)

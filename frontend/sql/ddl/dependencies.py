@@ -32,6 +32,7 @@ from frontend.sql.ddl.sequences import regclass_literal, regclass_literals
 from frontend.sql.ddl.stored_texts import names_type
 from frontend.sql.deparse.stored_text import parse_view, parsed_expression, walk
 from frontend.sql.parser import ast
+from frontend.sql.parser.statements import parse_standard_body
 from frontend.sql.system_catalog.members import member_name
 from frontend.sql.system_catalog.publications import needed_columns
 from frontend.sql.system_catalog.relations import needs_btree_class, operator_class_name
@@ -746,6 +747,8 @@ def callers(catalog: Catalog) -> dict[tuple[str, str], dict[DropTarget, list[ast
         elif isinstance(item, Routine):
             for text in filter(None, [parameter.default for parameter in item.parameters]):
                 look(DropTarget("member", item.oid), parsed_expression(text))
+            for statement in parse_standard_body(item.body) if item.is_standard_body else ():
+                look(DropTarget("member", item.oid), statement)
         elif isinstance(item, Domain):
             if item.default is not None:
                 look(DropTarget("type", item.oid), parsed_expression(item.default))

@@ -37,7 +37,6 @@ from frontend.sql.system_catalog import registry
 from storage.catalog.objects import (
     AnyView,
     CatalogObject,
-    Collation,
     Column,
     ExtendedStatistics,
     Index,
@@ -374,15 +373,7 @@ def _rename_schema(environment: DdlEnvironment, node: ast.Rename) -> None:
         environment, "renaming the schema of a relation", lambda each: bool(renames.keys() & each.depends_on)
     )
     policies.relations_renamed(environment, renames)
-    for collation in draft.catalog.all_members(Collation):
-        if collation.schema == schema.oid:
-            collations.collation_moved(environment, [schema.name, collation.name], [node.new_name, collation.name])
-    for name in {routine.name for routine in draft.catalog.all_members(Routine) if routine.schema == schema.oid}:
-        user_types.edit_stored_texts(environment, name, partial(_call_moved, [schema.name, name], node.new_name))
-    user_types.edit_stored_texts(environment, "OPERATOR(", partial(_operator_moved, schema.name, node.new_name))
-    for made in list(draft.catalog.types):
-        if made.schema == schema.oid:
-            user_types.type_moved(environment, [schema.name, made.name], [node.new_name, made.name])
+    user_types.edit_stored_texts(environment, ".", partial(_replace_schema, schema.name, node.new_name))
     changes: dict[int, CatalogObject] = {}
     for view in draft.catalog.objects.values():
         if isinstance(view, AnyView):
@@ -401,16 +392,14 @@ def _rename_schema(environment: DdlEnvironment, node: ast.Rename) -> None:
     _replace_literals(environment, dict(zip(literals, renamed, strict=True)))
 
 
-def _call_moved(old: list[str], schema: str, node: ast.Node) -> bool:
-    if isinstance(node, ast.FunctionCall) and node.names == old:
-        node.names = [schema, old[1]]
-        return True
-    return False
-
-
-def _operator_moved(old: str, new: str, node: ast.Node) -> bool:
+def _replace_schema(old: str, new: str, node: ast.Node) -> bool:
+    """Replace the schema in the name of an operator, function, type or collation. Return whether it was `old`."""
     if isinstance(node, ast.Operator | ast.Quantified) and node.schema == old:
         node.schema = new
+        return True
+    parts = node.names if isinstance(node, ast.FunctionCall | ast.TypeName) else ast.collation_of(node)
+    if parts[:-1] == [old]:
+        parts[0] = new
         return True
     return False
 

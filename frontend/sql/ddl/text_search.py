@@ -25,7 +25,7 @@ from frontend.sql.text_search import objects
 from frontend.sql.text_search.dictionaries import lexizer
 from frontend.sql.text_search.objects import TokenType
 from storage.catalog.catalog import Catalog
-from storage.catalog.objects import TextSearchConfiguration, TextSearchDictionary, TextSearchObject, is_temporary
+from storage.catalog.objects import Routine, TextSearchConfiguration, TextSearchDictionary, TextSearchObject, is_temporary
 
 if TYPE_CHECKING:
     from frontend.sql.ddl.environment import DdlEnvironment
@@ -204,6 +204,8 @@ def update_constants(environment: DdlEnvironment, before: Catalog) -> None:
                 return text.replace(old, new)
 
             draft.put(*[with_texts(other, edited, edited) for other in draft.catalog.objects.values()])
+            routines = [each for each in draft.catalog.all_members(Routine) if each.is_standard_body]
+            draft.put(*[replace(each, body=edited(each.body)) for each in routines])
 
 
 def drop(environment: DdlEnvironment, node: ast.Drop) -> None:

@@ -277,12 +277,7 @@ def move(environment: DdlEnvironment, oid: int, schema: Schema) -> None:
 
 def _move(environment: DdlEnvironment, before: UserType, after: UserType) -> None:
     objects = environment.draft.catalog.objects
-    type_moved(environment, [objects[before.schema].name, before.name], [objects[after.schema].name, after.name])
-    environment.draft.put(after)
-
-
-def type_moved(environment: DdlEnvironment, old: list[str], new: list[str]) -> None:
-    """Replace a type's old [schema, name] with the new one in all stored SQL text."""
+    old, new = [objects[before.schema].name, before.name], [objects[after.schema].name, after.name]
 
     def change(node: ast.Node) -> bool:
         if isinstance(node, ast.TypeName | ast.FunctionCall) and node.names == old:
@@ -291,6 +286,7 @@ def type_moved(environment: DdlEnvironment, old: list[str], new: list[str]) -> N
         return False
 
     edit_stored_texts(environment, old[1], change)
+    environment.draft.put(after)
 
 
 def edit_stored_texts(environment: DdlEnvironment, word: str, change: Callable[[ast.Node], bool]) -> None:
