@@ -10,7 +10,7 @@ catalog with one scan.
       ├─ relations     oid → Relation: Table | View | Sequence | Index
       │                (one OID space and one namespace, like pg_class)
       ├─ types         oid → UserType: EnumType | Domain | CompositeType | UserRange | UserMultirange | ExtensionType
-      ├─ members       oid → SchemaMember: Routine, …
+      ├─ members       oid → SchemaMember: Routine | Collation | ExtendedStatistics | TextSearchObject
       ├─ roles         oid → Role
       ├─ publications  oid → Publication
       ├─ extensions    name → Extension

@@ -171,11 +171,10 @@ def _check_applies(found: Relation, action: Action) -> None:
     ):
         return
     label = _ACTION_NAMES.get(action.kind, action.kind.upper())
-    kind = names.kind_name(found)
     raise SqlError(
         "42809",
         f'ALTER action {label} cannot be performed on relation "{found.name}"',
-        detail=f"This operation is not supported for {kind}{'es' if kind == 'index' else 's'}.",
+        detail=names.unsupported_detail(found),
     )
 
 

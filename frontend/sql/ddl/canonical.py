@@ -127,9 +127,8 @@ def normalize_literals(
 ) -> None:
     """Rewrite literals and type names in place so that they do not depend on settings or the current time.
 
-    This covers dates, times, relation names, collations and user-defined types.
-    Literals of a user-defined type and regclass
-    literals get an explicit cast, so that they can be found when an enum label or a sequence is renamed.
+    This covers dates, times, relation names, collations and user-defined types. Literals of a user-defined type and of
+    `_NAMED_TYPES` get an explicit cast, so that they can be found when an enum label or a sequence is renamed.
 
     Args:
         values: (type OID, value) of each literal, by its position in the statement text.

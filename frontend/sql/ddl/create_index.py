@@ -26,13 +26,8 @@ def create_index(environment: DdlEnvironment, node: ast.CreateIndex) -> Steps:
     found = names.require_relation(environment, node.relation)
     names.require_owner(environment, found)
     if not isinstance(found, Table):
-        raise SqlError(
-            "42809",
-            f'cannot create index on relation "{found.name}"',
-            detail=f"This operation is not supported for {names.kind_name(found)}s."
-            if names.kind_name(found) != "index"
-            else "This operation is not supported for indexes.",
-        )
+        detail = names.unsupported_detail(found)
+        raise SqlError("42809", f'cannot create index on relation "{found.name}"', detail=detail)
     names.require_no_pending(environment, found, "CREATE INDEX")
     if found.partition_key is not None and (node.concurrently or node.asynchronous):
         raise SqlError("0A000", f'cannot create index on partitioned table "{found.name}" concurrently')

@@ -33,8 +33,7 @@ def create_statistics(environment: DdlEnvironment, node: ast.CreateStatistics) -
     """Execute CREATE STATISTICS."""
     table = names.require_relation(environment, node.relation)
     if not isinstance(table, Table):
-        kind = names.kind_name(table)
-        detail = f"This operation is not supported for {kind}{'es' if kind == 'index' else 's'}."
+        detail = names.unsupported_detail(table)
         raise SqlError("42809", f'cannot define statistics for relation "{table.name}"', detail=detail)
     names.require_owner(environment, table)
     schema = names.schema_of(environment, table)

@@ -52,6 +52,11 @@ def kind_name(item: Relation) -> str:
     return KIND_NAMES[type(item)]
 
 
+def unsupported_detail(item: Relation) -> str:
+    """Return the detail of an error for an operation that does not apply to the relation's kind."""
+    return f"This operation is not supported for {kind_name(item)}{'es' if isinstance(item, Index) else 's'}."
+
+
 def written(name: ast.RelationName) -> str:
     """Return the name as the user wrote it, for messages."""
     return name.name if name.schema is None else f"{name.schema}.{name.name}"

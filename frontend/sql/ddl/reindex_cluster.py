@@ -1,8 +1,8 @@
 """REINDEX and CLUSTER.
 
 REINDEX INDEX and REINDEX TABLE rebuild indexes from the table's rows, which repairs the index damage that `boreal
-verify` finds. With CONCURRENTLY, only an invalid index is built (index_jobs.py). Indexes do not bloat, so the other
-forms do nothing else than this: every form rewrites the tables whose keys were computed by another version of ICU.
+verify` finds. With CONCURRENTLY, only an invalid index is built (index_jobs.py). Every form also rewrites the tables
+whose keys were computed by another version of ICU. Indexes do not bloat, so the other forms do only that.
 
 Rows can be ordered only by their primary key. CLUSTER on a primary key that was added to a non-empty table moves the
 rows under that key. The index that CLUSTER records for a table is stored and shown in pg_index.
@@ -107,9 +107,9 @@ def _reindex_relation(environment: DdlEnvironment, node: ast.Reindex) -> Work:
     yield from _renew_keys(environment, node, subtree(environment.draft.catalog, table))
     indexes = [found] if isinstance(found, Index) else environment.draft.catalog.indexes_of(found)
     catalog = environment.draft.catalog
-    for table in subtree(catalog, found if isinstance(found, Table) else catalog.table(found.table))[1:]:
+    for partition in subtree(catalog, table)[1:]:
         known = {index.oid for index in indexes}
-        indexes += [index for index in catalog.indexes_of(table) if index.parent in known or isinstance(found, Table)]
+        indexes += [each for each in catalog.indexes_of(partition) if each.parent in known or isinstance(found, Table)]
     for index in [index for index in indexes if catalog.table(index.table).partition_key is None]:
         if index.operators and node.concurrently and isinstance(found, Index):
             raise SqlError("0A000", "concurrent index creation for exclusion constraints is not supported")

@@ -169,14 +169,8 @@ def _rename_column(environment: DdlEnvironment, node: ast.Rename) -> str:
     if found is None:
         return tag
     if not isinstance(found, Table | View):
-        raise SqlError(
-            "42809",
-            f'cannot rename columns of relation "{found.name}"',
-            detail=(
-                "This operation is not supported for "
-                f"{names.kind_name(found)}{'es' if isinstance(found, Index) else 's'}."
-            ),
-        )
+        detail = names.unsupported_detail(found)
+        raise SqlError("42809", f'cannot rename columns of relation "{found.name}"', detail=detail)
     names.require_owner(environment, found)
     old = node.object or ""
     column = names.find_column(found, old)

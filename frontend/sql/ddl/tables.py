@@ -196,8 +196,7 @@ def _like_columns(
         raise SqlError(
             "42809",
             f'relation "{source.name}" is invalid in LIKE clause',
-            detail="This operation is not supported for "
-            + ("sequences." if isinstance(source, Sequence) else "indexes."),
+            detail=names.unsupported_detail(source),
             position=node.position or None,
         )
     environment.context.principal.require_relation(source, "r")

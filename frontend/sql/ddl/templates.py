@@ -36,6 +36,7 @@ from storage.catalog.objects import (
     Sequence,
     Table,
 )
+from storage.catalog.partitions import ancestors
 from storage.encoding import keys
 from storage.encoding.rows import row_encoder, table_decoder
 
@@ -162,9 +163,7 @@ def _row_renumberer(catalog: Catalog, table: Table, numbers: dict[int, int]) -> 
         return None
     decode, encode = table_decoder(table.columns), row_encoder(table.columns)
     parts = [(table, part) for index in catalog.indexes_of(table) for part in index.key if part.type != oids.TSVECTOR]
-    ancestor = table
-    while ancestor.parent:
-        ancestor = catalog.table(ancestor.parent)
+    for ancestor in ancestors(catalog, table):
         parts += [(ancestor, part) for part in (ancestor.partition_key.parts if ancestor.partition_key else ())]
     keyed = {word for _, part in parts for word in re.findall(r'"[^"]*"|[\w$]+', part.expression or "")}
     keyed |= {quote_identifier(each.columns[part.number - 1].name) for each, part in parts if not part.expression}

@@ -101,8 +101,7 @@ def create_trigger(environment: DdlEnvironment, node: ast.CreateTrigger) -> str:
 def _relation(environment: DdlEnvironment, name: ast.RelationName) -> Table | View:
     found = names.require_relation(environment, name)
     if not isinstance(found, Table | View) or isinstance(found, MaterializedView):
-        kind = names.kind_name(found)
-        detail = f"This operation is not supported for {kind}{'es' if kind == 'index' else 's'}."
+        detail = names.unsupported_detail(found)
         raise SqlError("42809", f'relation "{found.name}" cannot have triggers', detail=detail)
     return found
 

@@ -17,6 +17,7 @@ from frontend.sql.system_catalog.relations import (
     COLLATION_OID,
     CONSTRAINT_OID,
     NAMESPACE_OID,
+    PROC_OID,
     PUBLICATION_NAMESPACE_OID,
     PUBLICATION_OID,
     PUBLICATION_REL_OID,
@@ -53,7 +54,6 @@ from storage.catalog.objects import (
 )
 from storage.catalog.type_oids import array_of, is_user_type
 
-_PROC_OID = 1255
 _REGCLASS = re.compile(r"'((?:[^']|'')*)'::regclass")
 
 
@@ -142,7 +142,7 @@ def _pg_depend(context: Context) -> Iterator[Row]:
 def _triggers(relation: Table | View) -> Iterator[Row]:
     for trigger in relation.triggers:
         if trigger.function >= FIRST_USER_OID:
-            yield (TRIGGER_OID, trigger.oid, 0, _PROC_OID, trigger.function, 0, "n")
+            yield (TRIGGER_OID, trigger.oid, 0, PROC_OID, trigger.function, 0, "n")
         for oid in filter(None, (relation.oid, trigger.foreign_table)):
             yield (TRIGGER_OID, trigger.oid, 0, CLASS_OID, oid, 0, "a")
         for number in sorted(trigger.columns_used):
