@@ -474,6 +474,10 @@ class Removal:
                     for policy in other.policies:
                         if names_type(policy.using, *name) or names_type(policy.check, *name):
                             yield DropTarget("policy", other.oid, policy.oid)
+                case Routine(is_standard_body=True) if record.name in other.body:
+                    nodes = walk(parse_standard_body(other.body))
+                    if any(isinstance(node, ast.TypeName) and node.names == [*name] for node in nodes):
+                        yield DropTarget("member", other.oid)
                 case ExtendedStatistics():
                     if any(names_type(text, *name) for text in other.expressions):
                         yield DropTarget("member", other.oid)

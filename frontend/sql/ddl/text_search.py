@@ -25,7 +25,13 @@ from frontend.sql.text_search import objects
 from frontend.sql.text_search.dictionaries import lexizer
 from frontend.sql.text_search.objects import TokenType
 from storage.catalog.catalog import Catalog
-from storage.catalog.objects import Routine, TextSearchConfiguration, TextSearchDictionary, TextSearchObject, is_temporary
+from storage.catalog.objects import (
+    Routine,
+    TextSearchConfiguration,
+    TextSearchDictionary,
+    TextSearchObject,
+    is_temporary,
+)
 
 if TYPE_CHECKING:
     from frontend.sql.ddl.environment import DdlEnvironment

@@ -36,7 +36,7 @@ BEGIN;
 UPDATE child SET parent = NULL;
 ALTER TABLE child ADD x int;
 COMMIT;
--- an SQL-standard body follows a text search configuration, and keeps it and a collation from being dropped
+-- an SQL-standard body follows a text search configuration, and keeps it, a collation and a type from being dropped
 CREATE TEXT SEARCH CONFIGURATION stems (COPY = english);
 CREATE COLLATION bytewise FROM "C";
 CREATE FUNCTION stemmed(words text) RETURNS tsvector RETURN to_tsvector('stems', words COLLATE bytewise);
@@ -44,3 +44,6 @@ ALTER TEXT SEARCH CONFIGURATION stems RENAME TO roots;
 SELECT stemmed('cats');
 DROP TEXT SEARCH CONFIGURATION roots;
 DROP COLLATION bytewise;
+CREATE TYPE season AS ENUM ('spring');
+CREATE FUNCTION first_season() RETURNS text RETURN 'spring'::season::text;
+DROP TYPE season;
