@@ -10,7 +10,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
-from functools import cache, lru_cache
+from functools import cache
 from importlib.resources import files
 from typing import Literal
 
@@ -23,8 +23,6 @@ from frontend.sql.parser.ast.plpgsql import Namespace, Sql, Target, Variable
 from frontend.sql.parser.lexer import tokenize
 from frontend.sql.parser.statements import parse, parse_expression, parse_type
 from frontend.sql.parser.token_stream import LABELS, TokenStream
-
-BODIES_KEPT_MAX = 1000
 
 _LEVELS = ("debug", "log", "info", "notice", "warning", "exception")
 _RAISE_OPTIONS = ("errcode", "message", "detail", "hint", "column", "constraint", "datatype", "table", "schema")
@@ -174,14 +172,16 @@ class _Parser(TokenStream):
 
     # ── variables ──────────────────────────────────────────────────────────────────────────────────────────────────
 
-    def declare(self, name: str, type_name: str | None = None) -> Variable:
-        """Add a variable to the current scope."""
-        variable = Variable(len(self.variables), name, self.line)
-        if type_name is not None:
-            variable.type = ast.TypeName(["pg_catalog", type_name])
+    def add(self, variable: Variable) -> Variable:
+        """Add a variable to the current scope, and give it its number."""
+        variable.number = len(self.variables)
         self.variables.append(variable)
-        self.namespace = Namespace(self.namespace, name, variable)
+        self.namespace = Namespace(self.namespace, variable.name, variable)
         return variable
+
+    def declare(self, name: str, type_name: str | None = None) -> Variable:
+        """Add a variable that the body does not declare itself, such as a parameter or a loop's counter."""
+        return self.add(Variable(0, name, self.line, ast.TypeName(["pg_catalog", type_name]) if type_name else None))
 
     @contextmanager
     def scope(self, label: str = "") -> Iterator[None]:
@@ -228,12 +228,6 @@ class _Parser(TokenStream):
                 raise SqlError("22004", message, position=position)
         self.require(";")
         return self.add(made)
-
-    def add(self, variable: Variable) -> Variable:
-        variable.number = len(self.variables)
-        self.variables.append(variable)
-        self.namespace = Namespace(self.namespace, variable.name, variable)
-        return variable
 
     def declared_type(self, variable: Variable, ends: Sequence[str]) -> None:
         first = self.index
@@ -745,7 +739,7 @@ class _Parser(TokenStream):
         return tree.Close(self.cursor_variable())
 
     def end_transaction(self, word: str) -> tree.EndTransaction:
-        if self.take("and"):  # A routine cannot set transaction modes, so there are none to carry over.
+        if self.take("and"):  # Even with AND CHAIN, the next transaction has the session's default modes.
             self.take("no")
             self.require("chain")
         return tree.EndTransaction()
@@ -774,9 +768,8 @@ _STATEMENTS = {
 """The productions of the statements that begin with a keyword, which has been consumed and is passed to them."""
 
 
-@lru_cache(BODIES_KEPT_MAX)
 def parse_body(text: str, signature: tree.Signature) -> tree.Body:
-    """Parse the body of a routine or DO block. The tree is cached and shared; do not modify it.
+    """Parse the body of a routine or DO block.
 
     Raises:
         SqlError: 42601 for a syntax error in the body or its SQL; 42704 for an unknown exception condition; 42804 for

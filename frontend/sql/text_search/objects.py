@@ -18,12 +18,15 @@ from frontend.evaluation.context import Context, is_plain
 from storage.catalog.catalog import Catalog
 from storage.catalog.objects import PG_CATALOG_OID, TextSearchConfiguration, TextSearchDictionary, TextSearchObject
 
-Kind = TypeVar("Kind", TextSearchConfiguration, TextSearchDictionary)
+Kind = TypeVar("Kind", bound=TextSearchObject)
 
 PARSER_OID = 3722
 UNACCENT_OID = 15792
 TEMPLATES = {"simple": 3727, "synonym": 3730, "ispell": 3733, "thesaurus": 3742, "snowball": 12347, "unaccent": 15793}
-KIND_NAMES = {TextSearchConfiguration: "text search configuration", TextSearchDictionary: "text search dictionary"}
+KIND_NAMES: dict[type, str] = {
+    TextSearchConfiguration: "text search configuration",
+    TextSearchDictionary: "text search dictionary",
+}
 
 LANGUAGES = (
     "arabic", "armenian", "basque", "catalan", "danish", "dutch", "english", "finnish", "french", "german", "greek",
@@ -176,7 +179,7 @@ def require(context: Context, kind: type[Kind], names: Sequence[str]) -> Kind:
 
 def is_visible(context: Context, item: TextSearchObject) -> bool:
     """Check whether the object's unqualified name finds it."""
-    return find(context, type(item), [item.name]) == item  # type: ignore[type-var]
+    return find(context, type(item), [item.name]) == item
 
 
 def qualified_name(catalog: Catalog, item: TextSearchObject) -> str:
