@@ -171,11 +171,10 @@ def _check_applies(found: Relation, action: Action) -> None:
     ):
         return
     label = _ACTION_NAMES.get(action.kind, action.kind.upper())
-    kind = names.kind_name(found)
     raise SqlError(
         "42809",
         f'ALTER action {label} cannot be performed on relation "{found.name}"',
-        detail=f"This operation is not supported for {kind}{'es' if kind == 'index' else 's'}.",
+        detail=names.unsupported_detail(found),
     )
 
 
@@ -212,8 +211,9 @@ def _drop_constraint(environment: DdlEnvironment, oid: int, action: Action) -> W
     table = environment.draft.catalog.table(oid)
     found = next((item for item in table.constraints if item.name == action.name), None)
     if (trigger := triggers.constraint_trigger(table, action.name or "")) is not None:
-        triggers.put_triggers(environment, table, [each for each in table.triggers if each is not trigger])
-        return
+        owner = f"trigger {trigger.name} on table {table.name}"
+        message = f"cannot drop constraint {action.name} on table {table.name} because {owner} requires it"
+        raise SqlError("2BP01", message, hint=f"You can drop {owner} instead.")
     if found is None:
         if not action.if_exists:
             raise SqlError("42704", f'constraint "{action.name}" of relation "{table.name}" does not exist')

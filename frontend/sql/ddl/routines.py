@@ -102,11 +102,11 @@ def _options(clauses: ast.RoutineOptions, *, is_procedure: bool) -> dict[str, An
     return found
 
 
-def parallel_safety(value: object) -> Literal["s", "r", "u"]:
+def parallel_safety(value: str) -> Literal["s", "r", "u"]:
     """Return the code of PARALLEL's value in pg_proc. Raise 42601 if it is invalid."""
     if value not in _PARALLEL:
         raise SqlError("42601", 'parameter "parallel" must be SAFE, RESTRICTED, or UNSAFE')
-    return _PARALLEL[str(value)]
+    return _PARALLEL[value]
 
 
 def _with_clauses(

@@ -77,6 +77,8 @@ def outcomes(oracle: Oracle) -> Iterator[dict[int, tuple[object, object]]]:
         found[place] = (run_on_boreal(session, sql), run_on_oracle(connection, sql))
     yield found
     connection.close()
+    with psycopg.connect(oracle.dsn, autocommit=True) as admin:
+        admin.execute("drop database ddl with (force)")  # Other tests list the databases of the same server.
 
 
 @pytest.mark.parametrize("place", range(len(STATEMENTS)), ids=lambda place: STATEMENTS[place][:60])
