@@ -121,6 +121,13 @@ class Meter:
                 size = len(key) + len(value) if value else 0
                 self.read += size if size > ACCESS_BYTES_MIN else ACCESS_BYTES_MIN
 
+    def count_scanned(self, size: int, prepaid: int) -> int:
+        """Count bytes of a scan whose minimum still covers `prepaid` bytes, and return how many it covers then."""
+        if size <= prepaid:
+            return prepaid - size
+        self.read += size - prepaid
+        return 0
+
     def count_writes(self, sizes: list[int]) -> None:
         """Count rows and index entries of these sizes as written."""
         self.written += sum([size if size > ACCESS_BYTES_MIN else ACCESS_BYTES_MIN for size in sizes])
@@ -130,52 +137,42 @@ UNMETERED = Meter()
 """The meter of work that belongs to no session. It is never read."""
 
 
-class _ScanMeter:
-    """Counts the bytes of one scan. The minimum is counted when the scan begins, and covers its first rows."""
+class MeteredScan:
+    """A scan of a key range that counts its bytes. A short or empty batch does not end it; check `done`.
 
-    __slots__ = ("_meter", "_prepaid", "done")
+    The minimum is counted when the scan begins, and covers its first rows. Nested loop joins start a scan for each row,
+    so the methods that count single rows call nothing.
+    """
 
-    def __init__(self, meter: Meter) -> None:
+    __slots__ = ("_meter", "_prepaid", "_scan", "done")
+
+    def __init__(self, scan: Scan, meter: Meter) -> None:
+        self._scan = scan
         self._meter = meter
         self._prepaid = ACCESS_BYTES_MIN
         self.done = False
         meter.read += ACCESS_BYTES_MIN
 
-    def _count(self, size: int) -> None:
-        if size > self._prepaid:
-            self._meter.read += size - self._prepaid
-            self._prepaid = 0
-        else:
-            self._prepaid -= size
-
-
-class MeteredScan(_ScanMeter):
-    """A scan of a key range that counts its bytes. A short or empty batch does not end it; check `done`."""
-
-    __slots__ = ("_scan",)
-
-    def __init__(self, scan: Scan, meter: Meter) -> None:
-        super().__init__(meter)
-        self._scan = scan
-
     def fetch(self, limit: int) -> list[Pair]:
         """Return up to `limit` more (key, value) pairs, for a caller that uses all of them."""
         pairs = self._scan.fetch(limit)
         self.done = self._scan.done
-        self._count(size_of(pairs))
+        self._prepaid = self._meter.count_scanned(size_of(pairs), self._prepaid)
         return pairs
 
     def each(self, limit: int) -> Iterator[Pair]:
         """Yield up to `limit` more (key, value) pairs, and count only those that the caller takes."""
         pairs = self._scan.fetch(limit)
         self.done = self._scan.done
-        meter = self._meter
+        meter, prepaid = self._meter, self._prepaid
         for pair in pairs:
-            if self._prepaid:
-                self._count(len(pair[0]) + len(pair[1]))
-            else:
+            if not prepaid:
                 meter.read += len(pair[0]) + len(pair[1])
+            elif (prepaid := prepaid - len(pair[0]) - len(pair[1])) < 0:
+                meter.read -= prepaid
+                prepaid = 0
             yield pair
+        self._prepaid = prepaid
 
     def fetch_indexed(self, limit: int, rows_at: bytes, look_up: LookUp, ahead: int) -> Iterable[Found]:
         """Return (key, value or None) of the rows of up to `limit` more index entries, for a caller that uses all.
@@ -195,25 +192,39 @@ class MeteredScan(_ScanMeter):
         """Yield the same as `fetch_indexed` returns, and count only the entries and rows that the caller takes."""
         entries = self._scan.fetch(limit)
         self.done = self._scan.done
+        if not entries:
+            return
         keys = [rows_at + suffix for _, suffix in entries]
-        meter = self._meter
+        meter, prepaid = self._meter, self._prepaid
         for (entry, suffix), key, value in zip(entries, keys, look_up(keys, ahead), strict=True):
-            self._count(len(entry) + len(suffix))
-            yield key, meter.count_lookup(key, value)
+            size = len(key) + len(value) if value else 0
+            if size < ACCESS_BYTES_MIN:
+                size = ACCESS_BYTES_MIN
+            if not prepaid:
+                size += len(entry) + len(suffix)
+            elif (prepaid := prepaid - len(entry) - len(suffix)) < 0:
+                size -= prepaid
+                prepaid = 0
+            meter.read += size
+            yield key, value
+        self._prepaid = prepaid
 
 
-class MeteredColumns(_ScanMeter):
+class MeteredColumns:
     """A scan of selected columns that counts the bytes of whole rows, one batch at a time."""
 
-    __slots__ = ("_scan",)
+    __slots__ = ("_meter", "_prepaid", "_scan", "done")
 
     def __init__(self, scan: ProjectedScan, meter: Meter) -> None:
-        super().__init__(meter)
         self._scan = scan
+        self._meter = meter
+        self._prepaid = ACCESS_BYTES_MIN
+        self.done = False
+        meter.read += ACCESS_BYTES_MIN
 
     def fetch(self) -> Iterable[Row]:
         """Return the next few hundred rows. The result may be empty before the end; check `done`."""
         rows = self._scan.fetch()
         self.done = self._scan.done
-        self._count(self._scan.fetched_bytes)
+        self._prepaid = self._meter.count_scanned(self._scan.fetched_bytes, self._prepaid)
         return rows

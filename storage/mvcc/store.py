@@ -357,7 +357,7 @@ class SharedIteratorScan:
     Any further rows come from a second scan at the same snapshot.
     """
 
-    __slots__ = ("_after", "_high", "_low", "_rest", "_reverse", "_snapshot", "_store", "done")
+    __slots__ = ("_after", "_high", "_low", "_rest", "_reverse", "_seen", "_snapshot", "_store", "done")
 
     def __init__(self, store: VersionedStore, low: bytes, high: bytes, snapshot: int, *, reverse: bool) -> None:
         self._store = store
@@ -366,11 +366,12 @@ class SharedIteratorScan:
         self._snapshot = snapshot
         self._reverse = reverse
         self._rest: StoredScan | None = None
-        self._after: bytes | None = None  # where the first batch ended
+        self._seen: Sequence[tuple[bytes, bytes]] | None = ()  # the pairs so far, while `_near` returns them
+        self._after: bytes | None = None  # where they end
         self.done = False
 
     def _go_on(self) -> StoredScan:
-        """Return the scan for the rows after the first batch, creating it if necessary."""
+        """Return the scan for the rows after those of `_near`, creating it if necessary."""
         if self._rest is None:
             assert self._after is not None
             low, high = (self._low, self._after) if self._reverse else (self._after, self._high)
@@ -383,28 +384,35 @@ class SharedIteratorScan:
                 self._rest = EntryScan(self._store, place, low, high, self._snapshot, reverse=self._reverse)
         return self._rest
 
-    def _first(self, limit: int) -> list[tuple[bytes, bytes]]:
-        """Return the first batch, from the range cache or the shared iterator."""
-        store, low, snapshot, reverse = self._store, self._low, self._snapshot, self._reverse
-        limit = min(limit, NEAR_ROWS)
-        cache, high = store.cache, self._high
-        known = cache.find_range(low, reverse=reverse)
-        if known is not None and known.high == high and known.since <= snapshot:
-            found, self._after = [*known.pairs[:limit]], known.after
-            if len(known.pairs) > limit:
-                self._after = found[-1][0] if reverse else found[-1][0] + AFTER_VERSIONS
-            if self._after is None or len(found) == limit:
-                self.done = self._after is None
-                return found
-        newest = store.first_live_keys.newest
-        iterator, database = store.fresh_iterator(), store.database
-        if reverse:
-            found, self._after = backward(iterator, database, low, high, inverted(snapshot), limit)
+    def _near(self, limit: int) -> list[tuple[bytes, bytes]]:
+        """Return the next of the first `NEAR_ROWS` pairs, from the range cache or the shared iterator."""
+        store, low, high, snapshot, reverse = self._store, self._low, self._high, self._snapshot, self._reverse
+        seen = self._seen
+        assert seen is not None
+        start = len(seen)
+        stop = start + limit if start + limit < NEAR_ROWS else NEAR_ROWS
+        known = store.cache.find_range(low, reverse=reverse)
+        if (
+            known is not None
+            and known.high == high
+            and known.since <= snapshot
+            and (known.after is None or len(known.pairs) >= stop)
+        ):
+            found, after = [*known.pairs[start:stop]], known.after
+            if len(known.pairs) > stop:
+                after = found[-1][0] if reverse else found[-1][0] + AFTER_VERSIONS
         else:
-            found, self._after = forward(iterator, database, low, high, inverted(snapshot), limit)
-        self.done = self._after is None
-        if newest <= snapshot and (found or self.done) and not store.layers and high == keys.successor(low):
-            cache.keep_range(low, CachedRange(high, newest, tuple(found), self._after), reverse=reverse)
+            newest = store.first_live_keys.newest
+            iterator, database, suffix = store.fresh_iterator(), store.database, inverted(snapshot)
+            if reverse:
+                found, after = backward(iterator, database, low, self._after or high, suffix, stop - start)
+            else:
+                found, after = forward(iterator, database, self._after or low, high, suffix, stop - start)
+            if newest <= snapshot and (found or after is None) and not store.layers and high == keys.successor(low):
+                store.cache.keep_range(low, CachedRange(high, newest, (*seen, *found), after), reverse=reverse)
+        self._after, self.done = after, after is None
+        # A short batch has met deleted or wide rows, which a dedicated scan handles better.
+        self._seen = [*seen, *found] if after is not None and start + len(found) == stop < NEAR_ROWS else None
         return found
 
     def fetch(self, limit: int) -> list[tuple[bytes, bytes]]:
@@ -413,13 +421,15 @@ class SharedIteratorScan:
         A short or empty result does not mean that the scan has ended; check `done`.
         """
         found: list[tuple[bytes, bytes]] = []
-        if self._after is None:
-            if self.done:
-                return found
-            found = self._first(limit)
+        if self._seen and self._snapshot < self._store.archived_us:
+            self._seen = None  # versions were archived since the last call
+        if self._seen is not None:
+            found = self._near(limit)
             limit -= len(found)
-            if self.done or limit <= 0 or len(found) < NEAR_ROWS:
+            if len(found) < NEAR_ROWS or limit <= 0:
                 return found
+        if self.done:
+            return found
         rest = self._go_on()
         more = rest.fetch(limit)
         self.done = rest.done

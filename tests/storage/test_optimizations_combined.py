@@ -39,7 +39,7 @@ TINY = (
     (recent_writes, "KEYS_MAX", 4), (recent_writes, "EVENT_WRITES_MAX", 5), (read_cache, "EVENT_WRITES_MAX", 5),
     (tombstone_skip, "EVENT_WRITES_MAX", 12), (tombstone_skip, "DELETED_MIN", 1), (tombstone_skip, "STARTS_MAX", 3),
     (column_pages, "PAGE_ROWS", 2), (index_pages, "PAGE_ROWS", 2), (staged_writes, "ROWS_PER_STEP", 2),
-    (mvcc, "NEAR_ROWS", 1), (scans, "SKIP_LIMIT", 2), (scans, "TOMBSTONE_LIMIT", 2),
+    (mvcc, "NEAR_ROWS", 3), (scans, "SKIP_LIMIT", 2), (scans, "TOMBSTONE_LIMIT", 2),
     (logical_sizes, "KEYS_PER_STEP", 1),
 )  # fmt: skip
 

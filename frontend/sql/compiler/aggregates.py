@@ -303,7 +303,7 @@ def _single(
     kept = "".join([f"{state}, " for state, (_, call) in zip(states, calls, strict=True) if call.keeps])
     spill = f"yield from {module.bind(grouping.spill_states, 'spill_states')}(state, ({kept}))"
     with _account_memory(pipe, calls, spill):
-        pipe.produce(node.input, scope, used, update)
+        pipe.produce_all(node.input, scope, used, update)
     pipe.count_into = []
     found = dict(scope)
     for state, (column, call) in zip(states, calls, strict=True):
@@ -392,7 +392,7 @@ def _grouped(
         for each, spill in zip(sets, spills, strict=True):
             stack.enter_context(function.spill_when_large(each.groups, each.newest, spill, hashed=True))
         stack.enter_context(_account_memory(pipe, calls, "; ".join(spills)))
-        pipe.produce(node.input, scope, used, update)
+        pipe.produce_all(node.input, scope, used, update)
     if instrument := pipe.plans.instrument_of(pipe, node):
         function.line(f"{instrument}.record_hash_table({sets[0].groups}, {sets[0].newest})")
     source = ", ".join([f"{each.groups}.values()" for each in sets])

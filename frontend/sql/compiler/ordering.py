@@ -121,7 +121,7 @@ def _sorted(
     if bound is not None:  # After a spill, stop trimming: keep every row that beats the current cutoff.
         spill += f"; {worst}_full = {1 << 60}"
     with function.spill_when_large(rows, f"{rows}[-1]", spill), function.block("try:") if stop else nullcontext():
-        pipe.produce(node.input, scope, wanted | references(node.keys), keep)
+        (pipe.produce if stop else pipe.produce_all)(node.input, scope, wanted | references(node.keys), keep)
     if stop:
         function.line(f"except {stop}: pass")
     if instrument := pipe.plans.instrument_of(pipe, node):

@@ -81,6 +81,12 @@ class Pipeline:
         """
         self.plans.produce(self, node, scope, frozenset(needed), consume)
 
+    def produce_all(self, node: logical.Plan, scope: Scope, needed: Iterable[int], consume: Consume) -> None:
+        """Emit the same as `produce`, for a consumer that takes every row even under a LIMIT, as a sort does."""
+        may_stop, self.function.may_stop = self.function.may_stop, False
+        self.produce(node, scope, needed, consume)
+        self.function.may_stop = may_stop
+
     def reader(self) -> str:
         """Return the name of the local through which the generated code reads rows (`ExecutionState.reader`)."""
         self.plans.reads = True

@@ -31,7 +31,7 @@ from storage.optimizations import ENABLED
 CHUNK = 256
 INDEX_CHUNK = 128
 READ_AHEAD_ROWS = 4  # Rows that an index scan reads ahead when only a few rows may be needed.
-FIRST_CHUNK = 4
+FIRST_CHUNK = 8
 """Size of the first chunk when only a few rows may be needed. Later chunks double in size."""
 _SIGNED = (oids.INT2, oids.INT4, oids.INT8)
 

@@ -5,7 +5,8 @@ order they fire.
 
 Lock waits: while one session has a transaction open, another sends a statement to Boreal. If that does not wait, it
 must not wait in PostgreSQL either. If it waits, the first transaction ends, and Boreal retries the statement from its
-start. The expected answer is then PostgreSQL's for the two run one after the other.
+start. The expected answer is then PostgreSQL's for the two run one after the other. If only the statement's deferred
+triggers and checks wait, only they are retried, so PostgreSQL runs the statement before that end and commits after it.
 """
 
 from __future__ import annotations
@@ -130,7 +131,7 @@ class Case:
         except _Undecided:
             self._counts["undecided"] += 1
         finally:
-            for session in self._ours[0], self._theirs[0]:
+            for session in self._ours[0], *self._theirs:
                 session.ask("ROLLBACK")
             if self._ours[0].ask("SELECT FROM c WHERE p NOT IN (SELECT id FROM t)").results != [(b"SELECT 0", [])]:
                 self._ours[0].ask("ALTER TABLE c DROP CONSTRAINT c_p_fkey")  # A trigger has skipped an action's write.
@@ -194,25 +195,46 @@ class Case:
         """Run a statement in the second session. Return True if it waited, which ends the transaction."""
         ours, theirs = self._ours[1], self._theirs[1]
         self._script.append(f"-- in a second session: {sql};")
+        waits_only_at_commit = self._runs_until_commit(sql)
         ours.send(sql)
         with psycopg.connect(ours.connection.info.dsn, autocommit=True) as observer:
             blockers = f"SELECT pg_blocking_pids({ours.pgconn.backend_pid})"
             while not (has_answer := ours.has_answer(0.002)) and observer.execute(blockers).fetchone() == ([],):
                 pass
         if has_answer:
-            expected = theirs.ask(sql)
-            if expected.results == ["55P03"] and self._theirs[0].ask(_UPDATED_CHILDREN).results[0][1]:  # type: ignore[index]
-                raise _Undecided
-            self._compare(ours.answer(), expected)
+            self._compare(ours.answer(), self._without_waiting(sql))
             return False
         self._counts["waits"] += 1
         # Deferred triggers could wait for the second session's locks, which it would not hold yet in PostgreSQL.
         ending = "ROLLBACK" if self._has_deferred_events() or self._random.random() < 0.3 else "COMMIT"
-        self._both(ending)
-        answer, expected = ours.answer(), theirs.ask(sql)
+        if waits_only_at_commit:
+            theirs.ask("BEGIN")
+            expected = self._without_waiting(sql)
+            self._both(ending)
+            results, notices = theirs.ask("COMMIT")
+            expected = Answer(results if isinstance(results[0], str) else expected.results, expected.notices + notices)
+        else:
+            self._both(ending)
+            expected = theirs.ask(sql)
+        answer = ours.answer()
         # The first attempt has sent notices too, so they cannot be compared.
         self._compare(answer._replace(notices=[each for each in expected.notices if each != "recheck"]), expected)
         return True
+
+    def _runs_until_commit(self, sql: str) -> bool:
+        """Check whether anything can be deferred, and the second session runs the statement itself without a wait."""
+        if not any("INITIALLY DEFERRED" in each for each in self._program.definitions):
+            return False
+        answer = self._ours[1].ask(f"BEGIN; SET LOCAL lock_timeout = 1; {sql}")
+        self._ours[1].ask("ROLLBACK")
+        return answer.results != ["55P03"]
+
+    def _without_waiting(self, sql: str) -> Answer:
+        """Run a statement in PostgreSQL's second session, for which Boreal has not waited."""
+        expected = self._theirs[1].ask(sql)
+        if expected.results == ["55P03"] and self._theirs[0].ask(_UPDATED_CHILDREN).results != [(b"SELECT 0", [])]:
+            raise _Undecided
+        return expected
 
     def _has_deferred_events(self) -> bool:
         return self._script[-2].startswith("ROLLBACK TO")
