@@ -101,9 +101,9 @@ class Reader:
             return self.get(key)
         return self.meter.count_lookup(key, self.store.get_joined(key, self.snapshot))
 
-    def get_each(self, keys: Sequence[bytes]) -> Iterable[bytes | None]:
+    def get_each(self, keys: Sequence[bytes], batch_size: int = 0) -> Iterable[bytes | None]:
         """Return the visible value, or None, of each of `keys` in order. The keys must belong to one table."""
-        return map(self.meter.count_lookup, keys, self.peek_each(keys, 0))
+        return map(self.meter.count_lookup, keys, self.peek_each(keys, batch_size))
 
     def peek_each(self, keys: Sequence[bytes], batch_size: int) -> Iterable[bytes | None]:
         """Return the same values as `get_each`, without counting them.

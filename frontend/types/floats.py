@@ -157,6 +157,11 @@ def float_key(value: float) -> tuple[bool, float]:
     return (True, 0.0) if value != value else (False, value)
 
 
+def descending_float_key(value: float) -> tuple[bool, float]:
+    """Return a sort key for the reverse order of `float_key`."""
+    return (False, 0.0) if value != value else (True, -value)
+
+
 def float_hash_key(value: float) -> Any:
     """Return a hash key under which NaN equals NaN. -0.0 and 0.0 already hash and compare as equal."""
     return "NaN" if value != value else value

@@ -23,6 +23,7 @@ from frontend.sql.plan.physical import PresortedSort
 from frontend.sql.plan.walk import produced_columns, references
 from frontend.types import oids
 from frontend.types.collators import Collator, equality_key, order_key
+from frontend.types.floats import descending_float_key
 from storage.optimizations import ENABLED
 
 NEGATABLE = frozenset(
@@ -53,6 +54,8 @@ def sort_key_code(
         if key.descending and not reverse:
             if key.expression.type in NEGATABLE:
                 value = f"-{value}"
+            elif key.expression.type in (oids.FLOAT4, oids.FLOAT8):
+                value = f"{pipe.module.bind(descending_float_key, 'descending')}({code})"
             else:
                 value = f"{pipe.module.bind(operators.Descending, 'Descending')}({value})"
         if nullable:

@@ -236,7 +236,7 @@ def _search(reader: _Reader, path: AccessPath, scope: Scope) -> None:
     function, module, pipe = reader.function, reader.module, reader.pipe
     index = path.index
     assert index is not None
-    pipe.row_goal = None
+    goal, pipe.row_goal = pipe.row_goal, None
     classes = gin.index_classes(index)
     wants = [(item.part, classes[item.part].wants[item.operator]) for item in path.search]
     # The recheck of an indexed expression costs more than the rest of the search, and the index can make it needless.
@@ -252,17 +252,15 @@ def _search(reader: _Reader, path: AccessPath, scope: Scope) -> None:
     search = module.bind(gin.Search(reader.table.storage, index.index_id, wants, row_entries), "search")
     operands = "".join([pipe.code(item.operand, scope) + ", " for item in path.search])
     rows = module.bind(prefix(reader.table.storage, 0), "rows_at")
-    chunk, entry, value = module.fresh("c"), module.fresh("e"), module.fresh("v")
+    chunk, keys, value = module.fresh("c"), module.fresh("keys"), module.fresh("v")
     with function.block(f"for {chunk} in {search}({reader.reads}, ({operands})):"):
         proven = pipe.expressions.proven
         for condition, test in decided.items():
             proven[condition] = module.fresh("proven")
             function.line(f"{proven[condition]} = type({chunk}) is {module.bind(gin.Complete, 'Complete')} and {test}")
-        with function.block(
-            f"for {entry} in {_prefetching_rows(reader, chunk, f'[{rows} + each for each in batch]')}:"
-        ):
-            function.line(f"{reader.key} = {rows} + {entry}")
-            function.line(f"{value} = {reader.reads}.get({reader.key})")
+        function.line(f"{keys} = [*map({rows}.__add__, {chunk})]")
+        ahead = READ_AHEAD_ROWS if goal is not None and not module.is_remote else INDEX_CHUNK
+        with function.block(f"for {reader.key}, {value} in zip({keys}, {reader.reads}.get_each({keys}, {ahead})):"):
             function.line(f"if {value} is None: continue")
             reader.decode_value(value)
             reader.emit(scope)

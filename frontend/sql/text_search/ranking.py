@@ -13,7 +13,7 @@ from functools import cache, lru_cache
 from frontend.sql.text_search.matching import entries_with, holds, needle
 from frontend.types.floats import round_to_float4 as single
 from frontend.types.tsquery import AND, PHRASE, Node, Operation, Term, terms, tree_of
-from frontend.types.tsvector import POSITION_MAX, START, entries, occurrences
+from frontend.types.tsvector import END, POSITION_MAX, START, entries, occurrences
 
 Weights = tuple[float, ...]
 DEFAULT_WEIGHTS = (single(0.1), single(0.2), single(0.4), 1.0)
@@ -69,7 +69,13 @@ def _by_frequency(needles: list[bytes], weights: Weights) -> Callable[[bytes], f
                 total = single(total + score(encoded))
         return single(total / len(needles)) if len(needles) > 1 else total
 
-    return rank
+    rounded_score = lru_cache(maxsize=1024)(lambda encoded: single(score(encoded)))
+
+    def rank_of_one_word(vector: bytes) -> float:
+        _, found, rest = vector.partition(needles[0])
+        return rounded_score(rest.partition(START)[0]) if found else 0.0
+
+    return rank_of_one_word if len(needles) == 1 and needles[0].endswith(END) else rank
 
 
 def _by_proximity(needles: list[bytes], weights: Weights) -> Callable[[bytes], float]:

@@ -36,3 +36,11 @@ CREATE INDEX ON collated (b COLLATE "nowhere");
 CREATE INDEX ON collated (b COLLATE "C");
 DROP TABLE collated;
 REINDEX SYSTEM CONCURRENTLY;
+-- Descending floating-point keys beside ascending keys
+create table scores (id int primary key, score float8, place tid, places tid[]);
+insert into scores values (1, 'NaN', '(3,1)', '{"(1,2)",NULL}'), (2, 'Infinity', '(0,7)', '{{"(1,1)"},{"(2,2)"}}'), (3, 0, '(3,0)', '{}');
+insert into scores values (4, '-0'), (5, '-Infinity'), (6, null), (7, 'NaN'), (8, 1.5);
+select id from scores order by score desc, id;
+select id from scores order by score::float4 desc nulls last, id limit 4;
+-- Stored values of type tid compare with computed ones.
+select id, places from scores where place > '(3,0)' or places[2][1] = '(2,2)' order by place;
