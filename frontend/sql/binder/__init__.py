@@ -40,17 +40,18 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING, Literal
 
-from frontend.errors import unsupported
-from frontend.sql.binder import calls, json_syntax, predicates, procedures
+from frontend.errors import SqlError, unsupported
+from frontend.sql.binder import calls, expressions, json_syntax, predicates, procedures
 from frontend.sql.binder.collations import collation_of_column
 from frontend.sql.binder.dml import bind_modification
 from frontend.sql.binder.merge import bind_merge
 from frontend.sql.binder.queries import bind_query
-from frontend.sql.binder.statement import StatementBinding, Variables
-from frontend.sql.binder.stored_expressions import BoundExpression, bind_expression
+from frontend.sql.binder.statement import Query, StatementBinding, Variables
+from frontend.sql.binder.stored_expressions import BoundExpression, bind_expression, row_namespace
 from frontend.sql.parser import ast
 from frontend.sql.plan import logical
 from frontend.sql.plan.virtual_relations import NoSystemRelations, SystemRelations, VirtualRelation
+from storage.catalog.objects import CatalogObject, Column, Domain, ExtendedStatistics, Index, Table, View
 
 if TYPE_CHECKING:
     from frontend.evaluation.context import Context
@@ -151,3 +152,29 @@ def bind_statement(binding: StatementBinding, statement: ast.Statement) -> logic
         depends_on_bind_time=binding.literal_context.is_time_dependent,
         calls_routines=binding.calls_routines,
     )
+
+
+def bind_stored(binding: StatementBinding, holder: CatalogObject | None, tree: ast.Node) -> SqlError | None:
+    """Bind any stored text of `holder`, so that `binding` records how its names are resolved.
+
+    Return the error that ended the binding early, or None.
+    """
+    holder = binding.catalog.table(holder.table) if isinstance(holder, Index | ExtendedStatistics) else holder
+    columns = holder.columns if isinstance(holder, Table | View) else ()
+    columns = (Column(number=1, name="value", type=holder.type),) if isinstance(holder, Domain) else columns
+    try:
+        if isinstance(tree, ast.Expression):
+            references = [node for node in ast.nodes(tree) if isinstance(node, ast.ColumnReference) and node.names]
+            used = {node.names[0] for node in references}
+            bare = {node.names[0] for node in references if len(node.names) == 1 and not node.star}
+            is_trigger = used <= {"old", "new"} and bare.isdisjoint([column.name for column in columns])
+            query = Query(binding)
+            for name in sorted(used) if is_trigger or holder is None else [holder.name]:
+                ids = {column.number: binding.new_id() for column in columns}
+                query.namespace.append(row_namespace(query, name, columns, ids))
+            expressions.bind(query, tree)
+        elif isinstance(tree, ast.Statement):
+            bind_statement(binding, tree)
+    except SqlError as error:
+        return error
+    return None

@@ -271,6 +271,9 @@ class InsertBinding:
                 "INSERT has more target columns than expressions",
                 position=(missing.position or None) if missing is not None else None,
             )
+        if self.binding.spelling is not None:
+            live = [column.name for column in (self.view or self.table).columns if not column.dropped]
+            self.binding.spelling.inserts.append((self.node, live[:width]))
         if self.view is None or self.written is None:
             self.privileges.inserted.update([column.number for column, _ in self.columns[:width]])
             return

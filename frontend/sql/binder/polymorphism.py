@@ -94,6 +94,8 @@ def _resolve_anyelement_family(types: Types, known: Known, wanted: set[int], any
     """Derive the element type from the array and range types, and missing ones of those from it."""
     array = known.get(oids.ANYARRAY, 0)
     if array == oids.ANYARRAY:  # a column of pg_statistic
+        if any(_SAME.get(oid, array) != array for oid in wanted):
+            raise _refuse('cannot determine element type of "anyarray" argument')
         known.setdefault(oids.ANYELEMENT, oids.ANYELEMENT)
         return
     if array:

@@ -103,10 +103,15 @@ class ResolvedShorthand:
         routines: The OID of each user-defined routine, and the type that each argument is converted to (0 for none),
             by the text position of its call.
         stars: (query level, output columns) for each `*` in a select list, by the `id` of its syntax node.
+        parameters: (node, its names without the routine's) for each reference to a routine's parameter by name, unless
+            the name is unqualified and no relation is in scope.
+        inserts: (statement, the columns that it fills if it has no column list) for each INSERT.
     """
 
     columns: list[tuple[ast.ColumnReference, str, Query]] = field(default_factory=list)
     natural: list[tuple[ast.JoinItem, list[str]]] = field(default_factory=list)
+    parameters: list[tuple[ast.ColumnReference, list[str]]] = field(default_factory=list)
+    inserts: list[tuple[ast.Insert, list[str]]] = field(default_factory=list)
     literals: dict[int, tuple[int, Any]] = field(default_factory=dict)
     functions: dict[int, str] = field(default_factory=dict)
     routines: dict[int, tuple[int, list[int]]] = field(default_factory=dict)

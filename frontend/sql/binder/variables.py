@@ -94,6 +94,11 @@ def variable_or_column(
         value = find_variable(query, names, node.position) if error.sqlstate in _MISSING else None
         if value is None:
             raise
+        if query.binding.spelling is not None and not node.star:
+            number, fields = variables.references[names]
+            own = [variables.columns[number - 1].name, *fields]
+            if len(own) < len(names) or _has_relations(query):
+                query.binding.spelling.parameters.append((node, own))
         return value
     if variables.conflict == "error" and _is_variable(query, names):
         raise SqlError(
@@ -103,6 +108,10 @@ def variable_or_column(
             position=node.position or None,
         )
     return column
+
+
+def _has_relations(query: Query | None) -> bool:
+    return query is not None and (bool(query.sources) or _has_relations(query.parent))
 
 
 def _is_variable(query: Query, names: tuple[str, ...]) -> bool:

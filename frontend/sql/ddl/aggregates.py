@@ -175,16 +175,17 @@ def _support_function(
         raise SqlError("42883", f"function {shown} does not exist")
     if proc.returns_set:
         raise SqlError("42804", f"function {shown} returns a set")
-    if not all(_is_binary(binding, *pair) for pair in zip(given, proc.argument_types, strict=True)):
-        shown = shown_signature(environment, parts, proc.argument_types)
+    declared, result = list(proc.argument_types), proc.result_type
+    if POLYMORPHIC.isdisjoint(given):
+        declared, result = unify(binding, given, declared, result)
+    elif result in POLYMORPHIC:
+        result = dict(zip(declared, given, strict=True)).get(result, result)
+    if not all(_is_binary(binding, *pair) for pair in zip(given, declared, strict=True)):
+        shown = shown_signature(environment, parts, declared)
         raise SqlError("42804", f"function {shown} requires run-time type coercion")
     if not environment.context.principal.may_execute(proc.oid):
         raise denied("function", proc.name)
-    if proc.result_type not in POLYMORPHIC:
-        return proc, proc.result_type
-    if POLYMORPHIC.isdisjoint(given):
-        return proc, unify(binding, given, proc.argument_types, proc.result_type)[1]
-    return proc, dict(zip(proc.argument_types, given, strict=True)).get(proc.result_type, proc.result_type)
+    return proc, result
 
 
 def _accepts(declared: int, given: int) -> bool:

@@ -17,6 +17,7 @@ from frontend.builtin.lookup import function_by_oid, is_routine, written_name
 from frontend.builtin.procs import procs_by_name
 from frontend.evaluation.context import PLAIN_CONTEXT, plain_context
 from frontend.sql.binder.collations import is_key
+from frontend.sql.binder.statement import StatementBinding
 from frontend.sql.binder.types import Types
 from frontend.sql.deparse.statements import deparse_expression
 from frontend.sql.deparse.stored_text import walk
@@ -87,6 +88,27 @@ def _as_written(
         if isinstance(item, ast.ColumnReference) and not (item.star or keeps):
             item.names = item.names[-1:]
     return deparse_expression(tree)
+
+
+def spell_out(tree: ast.Node, binding: StatementBinding) -> None:
+    """Rewrite a statement that `binding` has bound, in place, so that new columns and settings cannot affect it.
+
+    Column references are qualified, NATURAL joins become USING joins, and date and time literals are normalized.
+    """
+    assert binding.spelling is not None
+    normalize_literals(tree, binding.spelling.literals, binding.catalog, binding.search_path)
+    qualify_functions(tree, binding.spelling.functions)
+    pin_overloads(tree, binding.spelling.routines, binding.catalog)
+    for node, qualifier, query in binding.spelling.columns:
+        # With a single source, a column added later cannot capture the name.
+        alone = query.parent is None and len(query.sources) < 2
+        if len(node.names) == 1 and not alone:
+            node.names = [qualifier, *node.names]
+    for item, using in binding.spelling.natural:
+        item.natural = False
+        item.using = using
+        if not using and item.kind != "inner":
+            item.condition = ast.Constant(kind="boolean", value="true")
 
 
 def qualify_functions(tree: ast.Node, schemas: Mapping[int, str]) -> None:

@@ -11,6 +11,7 @@ objects as PostgreSQL does ("constraint c on table t"). A dropped object has thr
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from functools import cached_property, lru_cache, partial
@@ -29,7 +30,6 @@ from frontend.sql.ddl import constraints, names, partition_keys
 from frontend.sql.ddl.attributes import dropped_column, refresh_column_fields
 from frontend.sql.ddl.routine_calls import calls_of
 from frontend.sql.ddl.sequences import regclass_literal, regclass_literals
-from frontend.sql.ddl.stored_texts import names_type
 from frontend.sql.deparse.stored_text import parse_view, parsed_expression, walk
 from frontend.sql.parser import ast
 from frontend.sql.parser.statements import parse_standard_body
@@ -63,6 +63,7 @@ from storage.catalog.objects import (
     Table,
     TextSearchConfiguration,
     Trigger,
+    UserMultirange,
     UserRange,
     UserType,
     View,
@@ -103,8 +104,7 @@ def _key_parts(item: CatalogObject) -> tuple[KeyPart, ...]:
     return item.key if isinstance(item, Index) else ()
 
 
-def _key_expressions(table: Table) -> list[str]:
-    return [part.expression for part in _key_parts(table) if part.expression is not None]
+_Parse = Callable[[str], ast.Node | list[ast.Statement]]
 
 
 class Removal:
@@ -190,6 +190,8 @@ class Removal:
             made = objects[item.oid]
             if isinstance(made, UserRange):
                 yield DropTarget("type", made.multirange)
+            elif isinstance(made, Domain):
+                yield from [DropTarget("constraint", made.oid, each.oid) for each in made.constraints]
         elif item.kind == "extension":
             extension = objects[item.oid]
             assert isinstance(extension, Extension)
@@ -268,9 +270,6 @@ class Removal:
             yield from self._triggers(lambda _, trigger: trigger.function == item.oid)
         elif item.kind == "column":
             yield from self._triggers(lambda oid, each: oid == item.oid and item.part in each.columns_used)
-        elif item.kind == "type":
-            written = Types(self.catalog).qualified_name(item.oid)
-            yield from self._triggers(lambda _, trigger: names_type(trigger.condition, written[0], written[1]))
         if item.kind in ("member", "extension"):
             yield from self._text_search_users(objects[item.oid])
         yield from self._routine_dependencies(item)
@@ -370,9 +369,7 @@ class Removal:
             if is_user:
                 yield DropTarget("member", routine.oid)
         if isinstance(used, Routine):
-            for caller, trees in callers(catalog).get((catalog.objects[used.schema].name, used.name), {}).items():
-                if any(calls_of(self.environment, used, catalog.objects[caller.oid], tree) for tree in trees):
-                    yield caller
+            yield from self._calling(used)
 
     def _text_search_users(self, item: CatalogObject) -> Iterator[DropTarget]:
         """Yield the objects that use `item`, if it is a text search object or the extension unaccent."""
@@ -412,6 +409,7 @@ class Removal:
                     yield DropTarget("constraint", oid, constraint.oid)
 
     def _row_type_users(self, relation: Table | View) -> Iterator[DropTarget]:
+        yield from self._naming(relation)
         for other in self.catalog.objects.values():
             if isinstance(other, Table) and other.oid != relation.oid:
                 for column in other.columns:
@@ -439,7 +437,9 @@ class Removal:
         """Yield the objects that use a user-defined type or its array type, or name it in stored SQL text."""
         record = self.catalog.user_type(oid)
         assert record is not None
-        name = (self.catalog.objects[record.schema].name, record.name)
+        yield from self._naming(record)
+        if isinstance(record, UserRange | UserMultirange):
+            yield from self._calling(record)
 
         def is_of_type(column: Column) -> bool:
             return not column.dropped and self.catalog.user_type(column.type) is record
@@ -449,42 +449,32 @@ class Removal:
                 case CompositeType():
                     for attribute in filter(is_of_type, other.attributes):
                         yield DropTarget("attribute", other.oid, attribute.number)
-                case UserRange():
-                    if self.catalog.user_type(other.subtype) is record:
-                        yield DropTarget("type", other.oid)
-                case Domain():
-                    texts = [other.default, *[constraint.expression for constraint in other.constraints]]
-                    is_over = self.catalog.user_type(other.type) is record
-                    if is_over or any(names_type(text, *name) for text in texts):
-                        yield DropTarget("type", other.oid)
+                case UserRange() if self.catalog.user_type(other.subtype) is record:
+                    yield DropTarget("type", other.oid)
+                case Domain() if self.catalog.user_type(other.type) is record:
+                    yield DropTarget("type", other.oid)
                 case View() | MaterializedView():  # before Table, of which MaterializedView is a subclass
-                    if any(map(is_of_type, other.columns)) or names_type(other.query, *name, is_query=True):
+                    if any(map(is_of_type, other.columns)):
                         yield DropTarget("relation", other.oid)
                 case Table():
-                    if any(names_type(text, *name) for text in _key_expressions(other)):
-                        yield DropTarget("relation", other.oid)
-                    for column in other.columns:
-                        if is_of_type(column):
-                            yield DropTarget("column", other.oid, column.number)
-                        elif not column.dropped and names_type(column.default, *name):
-                            yield DropTarget("column" if column.generated else "default", other.oid, column.number)
-                    for constraint in other.constraints:
-                        if names_type(constraint.expression, *name):
-                            yield DropTarget("constraint", other.oid, constraint.oid)
-                    for policy in other.policies:
-                        if names_type(policy.using, *name) or names_type(policy.check, *name):
-                            yield DropTarget("policy", other.oid, policy.oid)
-                case Routine(is_standard_body=True) if record.name in other.body:
-                    nodes = walk(parse_standard_body(other.body))
-                    if any(isinstance(node, ast.TypeName) and node.names == [*name] for node in nodes):
-                        yield DropTarget("member", other.oid)
-                case ExtendedStatistics():
-                    if any(names_type(text, *name) for text in other.expressions):
-                        yield DropTarget("member", other.oid)
-                case Index():
-                    texts = [other.predicate, *[part.expression for part in other.key]]
-                    if any(names_type(text, *name) for text in texts):
-                        yield DropTarget("relation", other.oid)
+                    for column in filter(is_of_type, other.columns):
+                        yield DropTarget("column", other.oid, column.number)
+
+    def _naming(self, record: UserType | Table | View) -> Iterator[DropTarget]:
+        """Yield the objects whose stored text names a type, or the row type of a relation."""
+        name = [self.catalog.objects[record.schema].name, record.name]
+        pattern = re.compile(r'\."?' + re.escape(record.name.replace('"', '""')) + r"(?!\w)")
+        for user, text, parse in _stored_texts(self.catalog):
+            nodes = walk(parse(text)) if pattern.search(text) else ()
+            if any(isinstance(node, ast.TypeName) and node.names == name for node in nodes):
+                yield user
+
+    def _calling(self, called: Routine | UserType) -> Iterator[DropTarget]:
+        """Yield the objects whose stored text calls a routine, or the constructor of a range type."""
+        objects = self.catalog.objects
+        for caller, trees in callers(self.catalog).get((objects[called.schema].name, called.name), {}).items():
+            if any(calls_of(self.environment, called, objects[caller.oid], tree) for tree in trees):
+                yield caller
 
     def _constraint(self, item: DropTarget) -> Constraint:
         for constraint in self.catalog.table(item.oid).constraints:
@@ -545,10 +535,10 @@ class Removal:
         return f"default value for {column}" if item.kind == "default" else column
 
     def _row_type_used(self, cause: DropTarget, item: DropTarget) -> int:
-        """Return the OID of the row type if `item` is a routine that needs only that of the relation `cause`, or 0."""
+        """Return the OID of the row type if `item` is a routine or view that needs only that of `cause`, or else 0."""
         user, used = self.catalog.objects.get(item.oid), self.catalog.objects.get(cause.oid)
-        is_routine = isinstance(user, Routine) and cause.kind == "relation" and cause.oid not in user.depends_on
-        return used.type if is_routine and isinstance(used, Table | View) else 0
+        is_typed = isinstance(user, Routine | AnyView) and cause.kind == "relation" and cause.oid not in user.depends_on
+        return used.type if is_typed and isinstance(used, Table | View) else 0
 
     def _place(self, cause: DropTarget, item: DropTarget) -> int:
         return self._row_type_used(cause, item) or _oldest_first(item)
@@ -735,44 +725,44 @@ def callers(catalog: Catalog) -> dict[tuple[str, str], dict[DropTarget, list[ast
                 constant = f"{quote_literal(str(node.operand.value))}::{node.type.names[-1]}"
                 found.setdefault(("", constant), {}).setdefault(caller, [])
 
+    for caller, text, parse in _stored_texts(catalog):
+        parsed = parse(text)
+        for tree in parsed if isinstance(parsed, list) else [parsed]:
+            look(caller, tree)
+    return found
+
+
+@lru_cache(maxsize=1)
+def _stored_texts(catalog: Catalog) -> list[tuple[DropTarget, str, _Parse]]:
+    """Return (the object that has it, the text, its parser) for each stored SQL text."""
+    found: list[tuple[DropTarget, str, _Parse]] = []
+
+    def add(user: DropTarget, *texts: str | None, parse: _Parse = parsed_expression) -> None:
+        found.extend([(user, text, parse) for text in texts if text is not None])
+
     for relation, trigger in all_triggers(catalog.objects.values()):
-        if trigger.condition is not None:
-            look(DropTarget("trigger", relation.oid, trigger.oid), parsed_expression(trigger.condition))
+        add(DropTarget("trigger", relation.oid, trigger.oid), trigger.condition)
     for item in catalog.objects.values():
         if isinstance(item, AnyView):
-            look(DropTarget("relation", item.oid), parse_view(item.query))
+            add(DropTarget("relation", item.oid), item.query, parse=parse_view)
         elif isinstance(item, Index):
-            for text in (item.predicate, *[part.expression for part in item.key]):
-                if text is not None:
-                    look(DropTarget("relation", item.oid), parsed_expression(text))
+            add(DropTarget("relation", item.oid), item.predicate, *[part.expression for part in item.key])
         elif isinstance(item, ExtendedStatistics):
-            for expression in item.expressions:
-                look(DropTarget("member", item.oid), parsed_expression(expression))
+            add(DropTarget("member", item.oid), *item.expressions)
         elif isinstance(item, Routine):
-            for text in filter(None, [parameter.default for parameter in item.parameters]):
-                look(DropTarget("member", item.oid), parsed_expression(text))
-            for statement in parse_standard_body(item.body) if item.is_standard_body else ():
-                look(DropTarget("member", item.oid), statement)
+            add(DropTarget("member", item.oid), *[parameter.default for parameter in item.parameters])
+            add(DropTarget("member", item.oid), item.body if item.is_standard_body else None, parse=parse_standard_body)
         elif isinstance(item, Domain):
-            if item.default is not None:
-                look(DropTarget("type", item.oid), parsed_expression(item.default))
-            for constraint in item.constraints:
-                if constraint.expression is not None:
-                    look(DropTarget("constraint", item.oid, constraint.oid), parsed_expression(constraint.expression))
+            add(DropTarget("type", item.oid), item.default)
         elif isinstance(item, Table):
-            for expression in _key_expressions(item):
-                look(DropTarget("relation", item.oid), parsed_expression(expression))
+            add(DropTarget("relation", item.oid), *[part.expression for part in _key_parts(item)])
             for column in item.columns:
-                if column.default is not None and not column.dropped:
-                    kind = "column" if column.generated else "default"
-                    look(DropTarget(kind, item.oid, column.number), parsed_expression(column.default))
-            for constraint in item.constraints:
-                if constraint.expression is not None:
-                    look(DropTarget("constraint", item.oid, constraint.oid), parsed_expression(constraint.expression))
+                kind = "column" if column.generated else "default"
+                add(DropTarget(kind, item.oid, column.number), None if column.dropped else column.default)
             for policy in item.policies:
-                for text in (policy.using, policy.check):
-                    if text is not None:
-                        look(DropTarget("policy", item.oid, policy.oid), parsed_expression(text))
+                add(DropTarget("policy", item.oid, policy.oid), policy.using, policy.check)
+        for constraint in item.constraints if isinstance(item, Table | Domain) else ():
+            add(DropTarget("constraint", item.oid, constraint.oid), constraint.expression)
     return found
 
 

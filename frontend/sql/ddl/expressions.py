@@ -27,7 +27,7 @@ from frontend.sql.binder.stored_expressions import (
 )
 from frontend.sql.binder.types import POLYMORPHIC, Types
 from frontend.sql.compiler.row_functions import row_values
-from frontend.sql.ddl.canonical import canonical_text, normalize_literals, pin_overloads, qualify_functions
+from frontend.sql.ddl.canonical import canonical_text, spell_out
 from frontend.sql.ddl.view_text import qualify_view
 from frontend.sql.deparse.statements import deparse_query
 from frontend.sql.parser import ast
@@ -243,28 +243,6 @@ def is_stored_immutable(environment: DdlEnvironment, text: str, table: Table) ->
     return _volatility(bound.expression) == "i"
 
 
-def _spell_out(tree: ast.Select, binding: StatementBinding) -> None:
-    """Rewrite a view's query in place so that columns added later and other settings cannot affect it.
-
-    Column references are qualified, NATURAL joins become USING joins, and date and time literals are normalized.
-    """
-    binding.spelling = ResolvedShorthand()
-    bind_query(binding, tree, None).finish()
-    normalize_literals(tree, binding.spelling.literals, binding.catalog, binding.search_path)
-    qualify_functions(tree, binding.spelling.functions)
-    pin_overloads(tree, binding.spelling.routines, binding.catalog)
-    for node, qualifier, query in binding.spelling.columns:
-        # With a single source, a column added later cannot capture the name.
-        alone = query.parent is None and len(query.sources) < 2
-        if len(node.names) == 1 and not alone:
-            node.names = [qualifier, *node.names]
-    for item, using in binding.spelling.natural:
-        item.natural = False
-        item.using = using
-        if not using and item.kind != "inner":
-            item.condition = ast.Constant(kind="boolean", value="true")
-
-
 def bind_view(environment: DdlEnvironment, query: ast.Select) -> BoundView:
     """Validate a view's query by binding it, and return its qualified text, columns and dependencies."""
     catalog, context = environment.draft.catalog, environment.context
@@ -280,8 +258,9 @@ def bind_view(environment: DdlEnvironment, query: ast.Select) -> BoundView:
     tree = deepcopy(query)
     relations = qualify_view(tree, environment)
     spelling = StatementBinding(catalog, context.search_path, registry, context)
-    spelling.row_security = False
-    _spell_out(tree, spelling)
+    spelling.row_security, spelling.spelling = False, ResolvedShorthand()
+    bind_query(spelling, tree, None).finish()
+    spell_out(tree, spelling)
     uses = {
         (source.table.oid, attribute)
         for source, attribute in binding.provenance.values()

@@ -151,6 +151,8 @@ def _move(environment: DdlEnvironment, before: Relation, after: Relation) -> Non
         changes[table.oid] = _with_constraint_name(table, before.constraint, after.name)
     literal = regclass_literal(environment, before)
     draft.apply(changes)
+    if isinstance(before, Table | View):
+        user_types.type_moved(environment, [old_schema, before.name], [new_schema, after.name])
     _replace_literals(environment, {literal: regclass_literal(environment, after)})
 
 

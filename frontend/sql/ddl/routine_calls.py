@@ -15,16 +15,13 @@ from frontend.builtin.keywords import quote_identifier
 from frontend.builtin.lookup import functions_named, is_routine
 from frontend.errors import SqlError, unsupported
 from frontend.sql import binder
-from frontend.sql.binder.expressions import bind
 from frontend.sql.binder.scopes import TableSource
-from frontend.sql.binder.statement import Query, ResolvedShorthand, StatementBinding
-from frontend.sql.binder.stored_expressions import STORED_PATH, row_namespace
-from frontend.sql.ddl.canonical import normalize_literals, qualify_functions
-from frontend.sql.ddl.expressions import parse_expression
-from frontend.sql.ddl.stored_texts import body_text, with_texts
+from frontend.sql.binder.statement import ResolvedShorthand, StatementBinding
+from frontend.sql.binder.stored_expressions import STORED_PATH
+from frontend.sql.ddl.canonical import spell_out
+from frontend.sql.ddl.stored_texts import body_text, edited
 from frontend.sql.ddl.view_text import qualify_expression
-from frontend.sql.deparse.statements import deparse_expression, deparse_query
-from frontend.sql.deparse.stored_text import parse_view, walk
+from frontend.sql.deparse.stored_text import walk
 from frontend.sql.parser import ast
 from frontend.sql.parser.statements import parse_standard_body
 from frontend.sql.system_catalog import registry
@@ -33,13 +30,12 @@ from frontend.types import oids
 from storage.catalog.objects import (
     FIRST_TEMPORARY_OID,
     CatalogObject,
-    Column,
-    Domain,
     ExtendedStatistics,
     Index,
     Routine,
-    Table,
-    View,
+    UserMultirange,
+    UserRange,
+    UserType,
 )
 
 if TYPE_CHECKING:
@@ -60,27 +56,13 @@ def _new_binding(
     return binding
 
 
-def _bind_stored(binding: StatementBinding, holder: CatalogObject, tree: ast.Node) -> SqlError | None:
-    """Bind a stored text of `holder` as far as possible, and return the error that ended it, if any."""
+def _bind_as_owner(binding: StatementBinding, holder: CatalogObject, tree: ast.Node) -> SqlError | None:
+    """Bind a stored text as the owner of `holder`, and return the error that ended the binding early, if any."""
     context = binding.context
-    holder = binding.catalog.table(holder.table) if isinstance(holder, Index | ExtendedStatistics) else holder
-    columns = holder.columns if isinstance(holder, Table | View) else ()
-    columns = (Column(number=1, name="value", type=holder.type),) if isinstance(holder, Domain) else columns
-    qualifiers = {node.names[0] for node in walk(tree) if isinstance(node, ast.ColumnReference) and node.names}
-    is_trigger = isinstance(holder, Table | View) and holder.triggers and qualifiers and qualifiers <= {"old", "new"}
-    try:  # Reading a literal can run the check of a domain.
-        with context.acting_as(getattr(holder, "owner", context.role_oid), restricted=True), context.settings_undone():
-            if isinstance(tree, ast.Expression):
-                query = Query(binding)
-                for name in sorted(qualifiers) if is_trigger else [holder.name]:
-                    ids = {column.number: binding.new_id() for column in columns}
-                    query.namespace.append(row_namespace(query, name, columns, ids))
-                bind(query, tree)
-            elif isinstance(tree, ast.Statement):
-                binder.bind_statement(binding, tree)
-    except SqlError as error:
-        return error
-    return None
+    owned = binding.catalog.table(holder.table) if isinstance(holder, Index | ExtendedStatistics) else holder
+    # Reading a literal can run the check of a domain.
+    with context.acting_as(getattr(owned, "owner", context.role_oid), restricted=True), context.settings_undone():
+        return binder.bind_stored(binding, holder, tree)
 
 
 def require_no_capture(environment: DdlEnvironment, routine: Routine) -> None:
@@ -100,7 +82,7 @@ def require_no_capture(environment: DdlEnvironment, routine: Routine) -> None:
         if any(isinstance(node, ast.FunctionCall) and node.names == names for node in walk(tree)):
             binding = _new_binding(environment, STORED_PATH, holder if isinstance(holder, Routine) else None, trial)
             binding.view_depth = 1  # Stored names need no USAGE on their schemas.
-            error = _bind_stored(binding, holder, tree)
+            error = _bind_as_owner(binding, holder, tree)
             if routine.oid in binding.functions or (error is not None and error.sqlstate == "42725"):
                 raise unsupported(
                     f'an overload that changes which function {routine.name} is called by "{holder.name}"',
@@ -108,52 +90,48 @@ def require_no_capture(environment: DdlEnvironment, routine: Routine) -> None:
                 )
         return False
 
-    def checked(holder: CatalogObject, parse: Callable[[str], ast.Node], text: str) -> str:
-        if word in text:
-            check(holder, parse(text))
-        return text
-
     for item in catalog.objects.values():
-        expression, query = partial(checked, item, parse_expression), partial(checked, item, parse_view)
-        with_texts(item, expression, query, partial(check, item))
+        edited(item, word, partial(check, item))
 
 
 def calls_of(
-    environment: DdlEnvironment, routine: Routine, holder: CatalogObject, tree: ast.Node
+    environment: DdlEnvironment, called: Routine | UserType, holder: CatalogObject, tree: ast.Node
 ) -> list[ast.FunctionCall]:
-    """Return the calls of a routine in a stored text of `holder`. In case of doubt, include those of its overloads."""
+    """Return the calls of a routine, or of a range type's constructor, in a stored text of `holder`.
+
+    In case of doubt, include the calls of its overloads.
+    """
     catalog = environment.draft.catalog
-    name = [catalog.objects[routine.schema].name, routine.name]
+    name = [catalog.objects[called.schema].name, called.name]
     calls = [node for node in walk(tree) if isinstance(node, ast.FunctionCall) and node.names == name]
-    if not calls or len(catalog.members(Routine, routine.schema, routine.name)) == 1:
+    made = catalog.type(called.schema, called.name)
+    ranges = [made] if isinstance(made, UserRange | UserMultirange) else []
+    if not calls or len(catalog.members(Routine, called.schema, called.name)) + len(ranges) == 1:
         return calls
     binding = _new_binding(environment, STORED_PATH, holder if isinstance(holder, Routine) else None)
-    _bind_stored(binding, holder, tree)
+    is_complete = _bind_as_owner(binding, holder, tree) is None
     resolved = binding.spelling.routines if binding.spelling else {}
-    return [call for call in calls if resolved.get(call.position, (routine.oid,))[0] == routine.oid]
+    otherwise = ranges[0].oid if ranges and is_complete else called.oid
+    return [call for call in calls if resolved.get(call.position, (otherwise,))[0] == called.oid]
 
 
-def routine_moved(environment: DdlEnvironment, routine: Routine, new: list[str]) -> None:
-    """Replace a routine's name with [schema, name] in all stored text. Call this before it is renamed."""
-    word = f".{quote_identifier(routine.name)}("
+def calls_moved(environment: DdlEnvironment, called: Routine | UserType, new: list[str]) -> None:
+    """Replace the name of a routine or constructor with [schema, name] in all stored text, before it is renamed."""
 
-    def edited(item: CatalogObject) -> CatalogObject:
-        def change(tree: ast.Node) -> bool:
-            calls = calls_of(environment, routine, item, tree)
-            for call in calls:
-                call.names = list(new)
-            return bool(calls)
+    def change(holder: CatalogObject, tree: ast.Node) -> bool:
+        calls, spelling = calls_of(environment, called, holder, tree), ResolvedShorthand()
+        if holder.oid == called.oid and isinstance(holder, Routine):  # Its name qualifies its parameters.
+            binding = _new_binding(environment, STORED_PATH, holder)
+            binding.spelling = spelling
+            _bind_as_owner(binding, holder, tree)
+        for node, names in spelling.parameters:
+            node.names = [new[1], *names]
+        for call in calls:
+            call.names = list(new)
+        return bool(calls or spelling.parameters)
 
-        def expression(text: str) -> str:
-            return deparse_expression(tree) if word in text and change(tree := parse_expression(text)) else text
-
-        def query(text: str) -> str:
-            return deparse_query(tree) if word in text and change(tree := parse_view(text)) else text
-
-        return with_texts(item, expression, query, change)
-
-    draft = environment.draft
-    draft.apply({item.oid: edited(item) for item in draft.catalog.objects.values()})
+    draft, word = environment.draft, quote_identifier(called.name)
+    draft.apply({oid: edited(item, word, partial(change, item)) for oid, item in draft.catalog.objects.items()})
 
 
 def with_qualified_body(environment: DdlEnvironment, routine: Routine) -> Routine:
@@ -167,14 +145,15 @@ def with_qualified_body(environment: DdlEnvironment, routine: Routine) -> Routin
         binding = _new_binding(environment, path, routine)
         binder.bind_statement(binding, statement)
         assert binding.spelling is not None
+        spell_out(statement, binding)
+        for node, names in binding.spelling.parameters:  # A column that is added later must not capture the name.
+            node.names = [routine.name, *names]
+        for insert, names in binding.spelling.inserts:
+            insert.columns = insert.columns or [ast.InsertColumn(name) for name in names]
         relations = set(qualify_expression(statement, environment, binding.spelling))
-        for node in walk(statement):
-            if isinstance(node, ast.Insert):
-                relations |= set(
-                    qualify_expression(ast.TableItem(relation=node.relation), environment, binding.spelling)
-                )
-        normalize_literals(statement, binding.spelling.literals, catalog, path)
-        qualify_functions(statement, binding.spelling.functions)
+        for each in binding.required_privileges():
+            if each.relation.oid in relations:
+                columns |= {(each.relation.oid, number) for number in (*each.inserted, *each.updated)}
         used |= relations | set(filter(is_routine, binding.functions)) - {routine.oid}
         used |= {
             oid for kind, oid in binding.spelling.literals.values() if kind == oids.REGCLASS and oid in catalog.objects

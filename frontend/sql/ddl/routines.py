@@ -347,7 +347,7 @@ def alter_routine(environment: DdlEnvironment, node: ast.AlterRoutine) -> str:
             shown = shown_signature(environment, [moved.name], moved.signature)
             raise SqlError("42723", f'function {shown} already exists in schema "{target.name}"')
         routine_calls.require_no_capture(environment, moved)
-        routine_calls.routine_moved(environment, routine, [target.name, moved.name])
+        routine_calls.calls_moved(environment, routine, [target.name, moved.name])
         draft.put(replace(draft.catalog.objects[routine.oid], schema=moved.schema, name=moved.name))
         draft.rely_on(target.oid)
     return f"ALTER {node.kind.upper()}"

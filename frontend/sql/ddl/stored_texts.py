@@ -1,4 +1,4 @@
-"""Access to the SQL text stored in catalog objects, and to the types that it names."""
+"""Access to the SQL text stored in catalog objects."""
 
 from __future__ import annotations
 
@@ -6,10 +6,11 @@ from collections.abc import Callable, Sequence
 
 from msgspec.structs import replace
 
+from frontend.sql.binder.column_names import label
 from frontend.sql.deparse.statements import deparse_expression, deparse_query, deparse_row_statement
-from frontend.sql.deparse.stored_text import parse_view, parsed_expression, walk
+from frontend.sql.deparse.stored_text import parse_view, walk
 from frontend.sql.parser import ast
-from frontend.sql.parser.statements import parse_standard_body
+from frontend.sql.parser.statements import parse_expression, parse_standard_body
 from storage.catalog.objects import (
     CatalogObject,
     Column,
@@ -36,14 +37,8 @@ def body_text(statements: Sequence[ast.Statement], *, is_return: bool) -> str:
     return "".join(["BEGIN ATOMIC\n", *[f" {text};\n" for text in texts], "END"])
 
 
-def with_texts(
-    item: CatalogObject, expression: Change, query: Change, edit: Callable[[ast.Node], bool] = lambda _: False
-) -> CatalogObject:
-    """Return the object with `expression` applied to each stored expression and `query` to a view's query.
-
-    Args:
-        edit: Edits a statement of an SQL-standard body in place, and returns whether it has changed it.
-    """
+def with_texts(item: CatalogObject, expression: Change, query: Change) -> CatalogObject:
+    """Return the object with `expression` applied to each stored expression and `query` to a view's query."""
 
     def changed(text: str | None) -> str | None:
         return None if text is None else expression(text)
@@ -75,9 +70,6 @@ def with_texts(
             key = [replace(part, expression=changed(part.expression)) for part in item.key]
             return replace(item, key=tuple(key), predicate=changed(item.predicate))
         case Routine():
-            statements = parse_standard_body(item.body) if item.is_standard_body else []
-            if True in [edit(statement) for statement in statements]:
-                item = replace(item, body=body_text(statements, is_return=item.body.startswith("RETURN")))
             parameters = [replace(each, default=changed(each.default)) for each in item.parameters]
             return replace(item, parameters=tuple(parameters))
         case ExtendedStatistics():
@@ -87,11 +79,37 @@ def with_texts(
     return item
 
 
-def names_type(text: str | None, schema: str, name: str, *, is_query: bool = False) -> bool:
-    """Check whether stored text names a user-defined type, or the constructor function of that range type."""
-    if text is None or name not in text:
-        return False
-    tree = parse_view(text) if is_query else parsed_expression(text)
-    return any(
-        isinstance(node, ast.TypeName | ast.FunctionCall) and node.names == [schema, name] for node in walk(tree)
-    )
+def edited(item: CatalogObject, word: str, edit: Callable[[ast.Node], bool]) -> CatalogObject:
+    """Return the object with `edit` applied to the syntax tree of each stored text that contains `word`.
+
+    `edit` changes a tree in place and returns whether it has. Columns and FROM items that are named after a function or
+    type keep their names, because other parts of the query may refer to them.
+    """
+
+    def keeping_names(tree: ast.Node) -> bool:
+        unnamed = [node for node in walk(tree) if isinstance(node, ast.Target | ast.FunctionItem) and not node.alias]
+        before = list(map(_default_name, unnamed))
+        if not edit(tree):
+            return False
+        for node, name in zip(unnamed, before, strict=True):
+            if name != _default_name(node) and isinstance(node, ast.Target):
+                node.alias = name
+            elif name != _default_name(node) and isinstance(node, ast.FunctionItem):
+                node.alias = ast.Alias(name)
+        return True
+
+    def expression(text: str) -> str:
+        return deparse_expression(tree) if word in text and keeping_names(tree := parse_expression(text)) else text
+
+    def query(text: str) -> str:
+        return deparse_query(tree) if word in text and keeping_names(tree := parse_view(text)) else text
+
+    if isinstance(item, Routine) and item.is_standard_body and word in item.body:
+        statements = parse_standard_body(item.body)
+        if True in [keeping_names(statement) for statement in statements]:
+            item = replace(item, body=body_text(statements, is_return=item.body.startswith("RETURN")))
+    return with_texts(item, expression, query)
+
+
+def _default_name(node: ast.Target | ast.FunctionItem) -> str:
+    return label(node.expression if isinstance(node, ast.Target) else node.calls[0].call, {})

@@ -93,6 +93,11 @@ def create_trigger(environment: DdlEnvironment, node: ast.CreateTrigger) -> str:
         foreign_table=0 if referenced is None else referenced.oid,
         comment=None if old is None else old.comment,
     )
+    if node.replace and node.per_row and isinstance(relation, Table):  # The copy replaces a partition's own trigger.
+        for partition in subtree(draft.catalog, relation)[1:]:
+            own = find_trigger(partition, node.name)
+            if own is not None and not own.parent and own.constraint is None:
+                put_triggers(environment, partition, [each for each in partition.triggers if each is not own])
     put_triggers(environment, relation, [*[each for each in relation.triggers if each is not old], trigger])
     draft.rely_on(*[oid for oid in (function, trigger.foreign_table) if oid >= FIRST_USER_OID])
     return "CREATE TRIGGER"

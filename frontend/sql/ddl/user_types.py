@@ -20,11 +20,10 @@ from frontend.sql.ddl import names
 from frontend.sql.ddl.default_privileges import initial_acl
 from frontend.sql.ddl.dependencies import DropTarget, Removal
 from frontend.sql.ddl.environment import as_generator
-from frontend.sql.ddl.stored_texts import with_texts
-from frontend.sql.deparse.statements import deparse_expression, deparse_query
-from frontend.sql.deparse.stored_text import parse_view, walk
+from frontend.sql.ddl.routine_calls import calls_moved
+from frontend.sql.ddl.stored_texts import edited
+from frontend.sql.deparse.stored_text import walk
 from frontend.sql.parser import ast
-from frontend.sql.parser.statements import parse_expression
 from frontend.types.arrays import format_array, parse_array
 from frontend.types.enums import first_keys, key_after, key_between
 from storage.catalog import type_oids
@@ -34,9 +33,11 @@ from storage.catalog.objects import (
     EnumLabel,
     EnumType,
     ExtensionType,
+    Routine,
     Schema,
     Table,
     UserMultirange,
+    UserRange,
     UserType,
     View,
 )
@@ -276,17 +277,26 @@ def move(environment: DdlEnvironment, oid: int, schema: Schema) -> None:
 
 
 def _move(environment: DdlEnvironment, before: UserType, after: UserType) -> None:
-    objects = environment.draft.catalog.objects
-    old, new = [objects[before.schema].name, before.name], [objects[after.schema].name, after.name]
+    catalog = environment.draft.catalog
+    old, new = [catalog.objects[before.schema].name, before.name], [catalog.objects[after.schema].name, after.name]
+    if isinstance(before, UserRange | UserMultirange):
+        if catalog.members(Routine, after.schema, after.name):  # It would take over the constructor's calls.
+            raise unsupported(f'giving a range type the name of the function "{after.name}"')
+        calls_moved(environment, before, new)
+    type_moved(environment, old, new)
+    environment.draft.put(after)
+
+
+def type_moved(environment: DdlEnvironment, old: list[str], new: list[str]) -> None:
+    """Replace the [schema, name] of a user-defined type, or of a relation's row type, in all stored text."""
 
     def change(node: ast.Node) -> bool:
-        if isinstance(node, ast.TypeName | ast.FunctionCall) and node.names == old:
+        if isinstance(node, ast.TypeName) and node.names == old:
             node.names = list(new)
             return True
         return False
 
-    edit_stored_texts(environment, old[1], change)
-    environment.draft.put(after)
+    edit_stored_texts(environment, old[1].replace('"', '""'), change)
 
 
 def edit_stored_texts(environment: DdlEnvironment, word: str, change: Callable[[ast.Node], bool]) -> None:
@@ -298,21 +308,8 @@ def edit_stored_texts(environment: DdlEnvironment, word: str, change: Callable[[
     def edit(tree: ast.Node) -> bool:
         return True in [change(node) for node in walk(tree)]
 
-    def expression(text: str) -> str:
-        if word not in text:
-            return text
-        tree = parse_expression(text)
-        return deparse_expression(tree) if edit(tree) else text
-
-    def query(text: str) -> str:
-        if word not in text:
-            return text
-        tree = parse_view(text)
-        return deparse_query(tree) if edit(tree) else text
-
     draft = environment.draft
-    objects = list(draft.catalog.objects.values())
-    draft.apply({item.oid: with_texts(item, expression, query, edit) for item in objects})
+    draft.apply({item.oid: edited(item, word, edit) for item in draft.catalog.objects.values()})
 
 
 def set_owner(environment: DdlEnvironment, kind: str, parts: list[str], role: ast.RoleName) -> None:

@@ -33,6 +33,8 @@ def qualify_view(query: ast.Select, environment: DdlEnvironment) -> list[int]:
     binding.row_security = False
     binding.spelling = ResolvedShorthand()
     bind_query(binding, query, None)
+    if query.with_ is not None and not all(isinstance(table.query, ast.Select) for table in query.with_.tables):
+        raise SqlError("0A000", "views must not contain data-modifying statements in WITH")
     writer = _Qualifier(environment, binding.spelling)
     writer.query(query, ())
     return list(writer.relations)
@@ -79,14 +81,7 @@ class _Qualifier:
 
     def query(self, node: ast.Select, scope: Scope) -> None:
         """Qualify a query and everything nested in it."""
-        if node.with_ is not None:
-            names = tuple(node.with_.tables)
-            for place, table in enumerate(names):
-                if isinstance(table.query, ast.Select):
-                    self.query(table.query, scope + (names if node.with_.recursive else names[:place]))
-                else:
-                    raise SqlError("0A000", "views must not contain data-modifying statements in WITH")
-            scope = scope + names
+        scope = self.with_queries(node.with_, scope)
         for branch in (node.left, node.right):
             if branch is not None:
                 self.query(branch, scope)
@@ -97,10 +92,27 @@ class _Qualifier:
             if name not in ("with_", "left", "right", "from_", "position"):
                 self.inside(getattr(node, name), scope)
 
+    def with_queries(self, node: ast.With | None, scope: Scope) -> Scope:
+        """Qualify a WITH clause, and return the scope of the statement that has it."""
+        names = () if node is None else tuple(node.tables)
+        for place, table in enumerate(names):
+            self.inside(table.query, scope + (names if node is not None and node.recursive else names[:place]))
+        return scope + names
+
+    def modification(self, node: ast.Insert | ast.Update | ast.Delete, scope: Scope) -> None:
+        """Qualify an INSERT, UPDATE or DELETE, whose target is never a WITH query."""
+        scope = self.with_queries(node.with_, scope)
+        self.relation(ast.TableItem(relation=node.relation) if isinstance(node, ast.Insert) else node.target, ())
+        for name in node.__struct_fields__:
+            if name not in ("with_", "target"):
+                self.inside(getattr(node, name), scope)
+
     def inside(self, value: object, scope: Scope) -> None:
         """Qualify the queries nested in an expression."""
         if isinstance(value, ast.Select):
             self.query(value, scope)
+        elif isinstance(value, ast.Insert | ast.Update | ast.Delete):
+            self.modification(value, scope)
         elif isinstance(value, ast.FromItem):
             self.item(value, scope)
         elif isinstance(value, ast.Node):

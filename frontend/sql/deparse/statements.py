@@ -186,7 +186,7 @@ class Deparser(ExpressionDeparser):
             if isinstance(call.call, ast.Cast):
                 text = f"CAST({self.expression(call.call.operand)} AS {self.type_name(call.call.type)})"
             calls.append(text + (f" AS {self._record_columns(call.columns)}" if call.columns else ""))
-        text = f"ROWS FROM ({', '.join(calls)})" if item.rows_from else calls[0]
+        text = f"ROWS FROM({', '.join(calls)})" if item.rows_from else calls[0]
         if item.lateral:
             text = "LATERAL " + text
         if item.ordinality:

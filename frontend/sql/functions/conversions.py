@@ -8,9 +8,7 @@ from typing import Any
 
 from frontend.builtin.registry import SCALARS, scalar
 from frontend.errors import SqlError
-from frontend.evaluation.context import Context
 from frontend.sql.functions.numbers import numeric_to_float4, numeric_to_float8
-from frontend.types import oids
 from frontend.types.characters import (
     bpchar_typmod,
     char_from_byte,
@@ -21,7 +19,6 @@ from frontend.types.characters import (
 )
 from frontend.types.json_types import JsonNumber, parse_json
 from frontend.types.numeric import EXACT, numeric_typmod, parse_numeric
-from frontend.types.registry import type_by_oid
 
 
 @scalar("text(bool)", inline='("true" if {0} else "false")')
@@ -68,12 +65,6 @@ scalar("bpchar(bpchar,int4,bool)")(bpchar_typmod)
 @scalar("numeric(numeric,int4)")
 def fit_numeric(value: Decimal, typmod: int) -> Decimal:
     return numeric_typmod(value, typmod, True)
-
-
-@scalar("regclass(text)", context=True)
-def text_to_regclass(context: Context, value: str) -> int:
-    name: int = type_by_oid(oids.REGCLASS).input(value, -1, context)
-    return name
 
 
 # jsonb

@@ -290,6 +290,8 @@ class _Parser(TokenStream):
         found = [self.target()]
         while self.accept(","):
             found.append(self.target())
+        for variable, steps in found:
+            variable.is_scalar |= len(found) > 1 and not steps
         return found
 
     def into(self) -> tree.Into:
@@ -662,6 +664,7 @@ class _Parser(TokenStream):
         items: list[tuple[Target, str]] = []
         while not items or self.accept(","):
             target = self.target()
+            target.variable.is_scalar |= not target.steps
             if not self.take("=", ":="):
                 raise self.error()
             item = self.take(*_CURRENT_ITEMS, *STACKED_ITEMS)

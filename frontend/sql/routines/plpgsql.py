@@ -115,6 +115,8 @@ def _variable_columns(
                 if error.position is None:
                     error.context = f'compilation of PL/pgSQL function "{routine.name}" near line {variable.line}'
                 raise
+        if variable.is_scalar and types.binding.types.is_row(type_oid):
+            raise SqlError("42601", f'"{variable.name}" is not a scalar variable')
         column = types.variable(variable.name, type_oid, typmod)
         if variable.name == tree.CASE_OPERAND:  # Its field inherits the call's collation like a variable.
             column = replace(column, collation=types.collation)
@@ -496,7 +498,7 @@ class _Compiler:
     def return_query(self, node: tree.Return) -> None:
         assert node.value is not None
         result, result_type = self.result(node.value, ALL)[0], self.types.result
-        self.line(f"record = {self.call(statements.record_class_of, result)}")
+        self.line(f"record = {self.call(statements.record_class_of, result, True)}")
         row_type = (
             self.row_type if self.is_row else conversions.RowType([logical.Column(id=0, name="", type=result_type)])
         )

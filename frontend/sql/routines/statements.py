@@ -217,8 +217,10 @@ def shown_parameters(context: Context, columns: Sequence[logical.Column], values
     return f"parameters: {', '.join(shown)}" if shown else None
 
 
-def record_class_of(result: Result) -> type[Record]:
-    """Return the class of the rows that a loop or RETURN QUERY reads. Raise 42P11 if the statement has no result."""
+def record_class_of(result: Result, is_returned: bool = False) -> type[Record]:
+    """Return the class of the rows that a loop or RETURN QUERY reads. Raise 42P11 or 42601 if there is no result."""
+    if result.record is None and is_returned:
+        raise SqlError("42601", "query does not return tuples")
     if result.record is None:
         raise SqlError("42P11", "cannot open a statement that returns no rows as cursor")
     return result.record

@@ -42,8 +42,9 @@ from frontend.sql.system_catalog.sizes import database_size, table_sizes
 from frontend.sql.system_catalog.statistics import analyze_count, postgres_time
 from frontend.sql.system_catalog.updatability import is_updatable, writable_columns
 from frontend.sql.text_search import objects as text_search
+from frontend.types import oids
 from frontend.types.arrays import flatten
-from frontend.types.registry import is_known_type
+from frontend.types.registry import is_known_type, type_by_oid
 from storage.catalog.objects import (
     READ_ALL_STATS_ROLE_OID,
     AnyView,
@@ -265,6 +266,16 @@ def no_path(oid: int) -> str | None:
 
 
 # ── relation properties ─────────────────────────────────────────────────────────────────────────────────────────────
+
+
+@scalar("regclass(text)", context=True)
+def text_to_regclass(context: Context, value: str) -> int:
+    """Find a relation by name. Unlike the type's input function, the cast reports an unknown schema (3F000)."""
+    parts = object_names.split_name(value)
+    if len(parts) in (2, 3) and parts[-2] != "pg_temp":
+        object_names.schema_from_text(quote_identifier(parts[-2]), context)
+    oid: int = type_by_oid(oids.REGCLASS).input(value, -1, context)
+    return oid
 
 
 _EVENT_BITS = {"UPDATE": 4, "INSERT": 8, "DELETE": 16}

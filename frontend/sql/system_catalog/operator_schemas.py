@@ -6,22 +6,19 @@ pg_dump's scripts run with an empty one. Only binding the text tells which opera
 
 from __future__ import annotations
 
-from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 from frontend.builtin.installed_extensions import schema_of
-from frontend.errors import SqlError
-from frontend.sql.binder.expressions import bind
-from frontend.sql.binder.queries import bind_query
-from frontend.sql.binder.statement import Query, StatementBinding
-from frontend.sql.binder.stored_expressions import STORED_PATH, row_namespace
+from frontend.sql.binder import bind_stored
+from frontend.sql.binder.statement import StatementBinding
+from frontend.sql.binder.stored_expressions import STORED_PATH
 from frontend.sql.deparse.statements import deparse_expression
 from frontend.sql.deparse.stored_text import walk
 from frontend.sql.parser import ast
 from frontend.sql.parser.statements import parse_expression
 from frontend.sql.system_catalog import registry
 from frontend.types import oids
-from storage.catalog.objects import Column, Domain, Table, View
+from storage.catalog.objects import Domain, Table, View
 
 if TYPE_CHECKING:
     from frontend.builtin.procs import Operator
@@ -58,20 +55,7 @@ def qualify_operators(context: Context, tree: ast.Node, holder: Table | View | D
     if not _has_hidden_extensions(context):
         return False
     binding = _Inspection(context)
-    with suppress(SqlError):  # A definition that can no longer be bound must still be printed.
-        if isinstance(tree, ast.Select):
-            bind_query(binding, tree, None)
-        elif isinstance(tree, ast.Expression):
-            query = Query(binding)
-            if holder is not None:
-                value = Column(number=1, name="value", type=holder.type)
-                columns = (value,) if isinstance(holder, Domain) else holder.columns
-                used = {node.names[0] for node in walk(tree) if isinstance(node, ast.ColumnReference) and node.names}
-                is_trigger = used <= {"old", "new"} - {column.name for column in columns}
-                for name in sorted(used) if is_trigger else [holder.name]:
-                    ids = {column.number: binding.new_id() for column in columns}
-                    query.namespace.append(row_namespace(query, name, columns, ids))
-            bind(query, tree)
+    bind_stored(binding, holder, tree)  # A definition that can no longer be bound must still be printed.
     for node in walk(tree) if binding.schemas else ():
         if isinstance(node, ast.Operator | ast.Quantified) and node.position in binding.schemas:
             node.schema = binding.schemas[node.position]

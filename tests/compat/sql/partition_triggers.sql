@@ -57,3 +57,14 @@ ALTER TABLE piece DETACH PARTITION piece_1;
 SELECT tgrelid::regclass::text, tgname, tgenabled FROM pg_trigger WHERE NOT tgisinternal AND tgrelid::regclass::text LIKE 'piece%' ORDER BY 1, 2;
 DROP TABLE piece, piece_1, owner, fired;
 DROP FUNCTION note, steer, summary;
+-- CREATE OR REPLACE TRIGGER on a parent replaces a partition's own trigger of that name
+CREATE TABLE readings (n int) PARTITION BY RANGE (n);
+CREATE TABLE low_readings PARTITION OF readings FOR VALUES FROM (0) TO (10) PARTITION BY RANGE (n);
+CREATE TABLE lowest_readings PARTITION OF low_readings FOR VALUES FROM (0) TO (5);
+CREATE FUNCTION says() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN RAISE NOTICE '%', TG_ARGV[0]; RETURN NULL; END $$;
+CREATE TRIGGER said AFTER INSERT ON low_readings FOR EACH ROW EXECUTE FUNCTION says('own');
+CREATE TRIGGER said AFTER INSERT ON readings FOR EACH ROW EXECUTE FUNCTION says('inherited');
+CREATE OR REPLACE TRIGGER said AFTER INSERT ON readings FOR EACH ROW EXECUTE FUNCTION says('inherited');
+INSERT INTO readings VALUES (1);
+DROP TRIGGER said ON readings;
+INSERT INTO readings VALUES (2);

@@ -129,3 +129,22 @@ SELECT opened('mine');
 FETCH LAST FROM mine;
 SELECT opened('mine');
 ROLLBACK;
+-- statements that need a scalar variable, or a query that returns rows
+CREATE FUNCTION refused_with(body text) RETURNS text LANGUAGE plpgsql AS $$
+BEGIN
+  EXECUTE format('CREATE OR REPLACE FUNCTION tried() RETURNS SETOF int LANGUAGE plpgsql AS %L', body);
+  PERFORM tried();
+  RETURN 'accepted';
+EXCEPTION WHEN OTHERS THEN
+  RETURN SQLSTATE;
+END $$;
+SELECT refused_with('DECLARE r record; BEGIN GET DIAGNOSTICS r = ROW_COUNT; END');
+SELECT refused_with('DECLARE r record; n int; BEGIN SELECT 1, ROW(2) INTO n, r; END');
+SELECT refused_with('DECLARE r record; n int; BEGIN SELECT 1 AS a INTO r; SELECT 1, 2 INTO n, r.a; END');
+SELECT refused_with('BEGIN RETURN QUERY EXECUTE ''SET LOCAL work_mem = 1000''; END');
+SELECT refused_with('DECLARE name text := ''nowhere.t''; BEGIN PERFORM name::regclass; END');
+SELECT refused_with('DECLARE name text := ''public.nothing''; BEGIN PERFORM name::regclass; END');
+CREATE FUNCTION head_of(anyarray) RETURNS anyelement LANGUAGE plpgsql AS 'BEGIN RETURN $1[1]; END';
+SELECT head_of(most_common_vals) FROM pg_stats;
+CREATE FUNCTION smaller(anycompatible, anycompatible) RETURNS anycompatible LANGUAGE sql AS 'SELECT least($1, $2)';
+CREATE AGGREGATE smallest(int) (stype = bigint, sfunc = smaller);

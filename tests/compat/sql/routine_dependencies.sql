@@ -47,3 +47,75 @@ DROP COLLATION bytewise;
 CREATE TYPE season AS ENUM ('spring');
 CREATE FUNCTION first_season() RETURNS text RETURN 'spring'::season::text;
 DROP TYPE season;
+-- stored text follows a table's row type when the table is renamed or moved
+CREATE TABLE pair (a int, b text);
+CREATE VIEW cast_row AS SELECT s.pair, (s.pair).b FROM (SELECT ROW(1, 'x')::pair) s;
+CREATE TABLE documents (body jsonb CHECK ((jsonb_populate_record(NULL::pair, body)).a > 0));
+CREATE FUNCTION first_of(body jsonb) RETURNS int RETURN (jsonb_populate_record(NULL::pair, body)).a;
+CREATE SCHEMA elsewhere;
+ALTER TABLE pair RENAME TO couple;
+ALTER TABLE couple SET SCHEMA elsewhere;
+SELECT pair::text, b, first_of('{"a": 7}') FROM cast_row;
+INSERT INTO documents VALUES ('{"a": 1}');
+INSERT INTO documents VALUES ('{"a": 0}');
+DROP VIEW cast_row;
+DROP FUNCTION first_of;
+DROP TABLE documents;
+CREATE VIEW cast_only AS SELECT (ROW(1, 'x')::elsewhere.couple)::text AS shown;
+DROP TABLE elsewhere.couple;
+DROP TABLE elsewhere.couple CASCADE;
+-- a function may have the name of a type
+CREATE TYPE size AS ENUM ('small', 'large');
+CREATE FUNCTION size(int) RETURNS int RETURN $1 * 2;
+CREATE VIEW sized AS SELECT size(2), 'small'::size AS label;
+CREATE VIEW doubled AS SELECT size(3);
+ALTER TYPE size RENAME TO extent;
+SELECT size, label::text FROM sized;
+ALTER TYPE extent RENAME TO size;
+DROP TYPE size CASCADE;
+SELECT * FROM doubled;
+CREATE TYPE span AS RANGE (subtype = int8);
+CREATE FUNCTION span(bool) RETURNS text RETURN 'function';
+CREATE VIEW spans AS SELECT span(1, 3)::text AS built, span(true) AS called;
+ALTER FUNCTION span(bool) RENAME TO described;
+SELECT * FROM spans;
+ALTER FUNCTION described(bool) RENAME TO span;
+ALTER TYPE span RENAME TO stretch;
+SELECT * FROM spans;
+-- diverges: the constructor is renamed with the type, and the function could take over its calls
+ALTER TYPE stretch RENAME TO span;
+-- columns and FROM items keep the names that they have from a renamed function
+CREATE FUNCTION two_columns(OUT a int, OUT b int) LANGUAGE sql AS 'SELECT 1, 2';
+CREATE FUNCTION answer() RETURNS int RETURN 42;
+CREATE VIEW named_after AS SELECT two_columns.b, s.answer FROM two_columns(), (SELECT answer()) s;
+CREATE VIEW scalar_item AS SELECT answer FROM answer();
+ALTER FUNCTION two_columns RENAME TO both_columns;
+ALTER FUNCTION answer RENAME TO reply;
+SELECT * FROM named_after, scalar_item;
+-- an SQL-standard body keeps its meaning when its tables change
+CREATE TABLE stock (note text, item text, amount int, spare text);
+CREATE TABLE prices (item text, price int);
+CREATE PROCEDURE stock_up(what text) BEGIN ATOMIC INSERT INTO stock VALUES ('new', what); UPDATE stock SET amount = 5; END;
+CREATE FUNCTION worth(wanted text) RETURNS int
+  RETURN (SELECT amount * price FROM stock NATURAL JOIN prices WHERE item = wanted);
+ALTER TABLE stock DROP note;
+ALTER TABLE stock DROP amount;
+ALTER TABLE stock DROP spare;
+CALL stock_up('nail');
+INSERT INTO prices VALUES ('nail', 3);
+ALTER TABLE stock ADD wanted text, ADD price int;
+SELECT worth('nail');
+ALTER FUNCTION worth RENAME TO value_of;
+SELECT value_of('nail');
+CREATE FUNCTION copied() RETURNS int BEGIN ATOMIC
+  WITH prices AS (SELECT 'bolt' AS item, 9 AS price) INSERT INTO prices SELECT * FROM prices RETURNING price; END;
+CREATE FUNCTION removed(wanted text) RETURNS bigint BEGIN ATOMIC
+  WITH gone AS (DELETE FROM prices WHERE item = wanted RETURNING 1) SELECT count(*) FROM gone; END;
+CREATE UNIQUE INDEX ON prices (lower(item)) WHERE price > 0;
+SELECT copied();
+SELECT removed('bolt');
+CREATE PROCEDURE repriced(what text, cost int) BEGIN ATOMIC
+  INSERT INTO prices VALUES (what, cost) ON CONFLICT (lower(item)) WHERE price > 0 DO UPDATE SET price = cost; END;
+CALL repriced('NAIL', 4);
+SELECT * FROM prices;
+CREATE VIEW writing AS WITH gone AS (DELETE FROM prices RETURNING 1) SELECT * FROM gone;

@@ -19,6 +19,7 @@ class Variable:
         type_of: The variable that the name before %TYPE begins with, and the field that follows it, if any.
         cursor: The query and the parameters of a bound cursor.
         is_assigned: Some statement assigns to the variable.
+        is_scalar: Some statement assigns to the whole variable where a row is not allowed.
     """
 
     number: int
@@ -33,6 +34,7 @@ class Variable:
     default: Sql | None = None
     cursor: Cursor | None = None
     is_assigned: bool = False
+    is_scalar: bool = False
 
 
 CASE_OPERAND = "case operand"
