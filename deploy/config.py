@@ -194,6 +194,8 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
             `temporary_bytes_max` and `transaction_memory_bytes` shrink in proportion. At the limit, the largest
             statements and sessions fail with 53200 (see docs/guides/monitor.md).
         cache_bytes: Memory for caching recently read file blocks, rows and columns.
+        analytics_bytes_max: Maximum memory for the columns and queries of the DuckDB process, which is started for the
+            first analytical query (see docs/guides/analytics.md). 0 means a quarter of `memory_bytes`.
         copies_max: Maximum number of forked worker processes, each of which runs one long or expensive statement on its
             own core. Further statements wait, or run in time slices in the main process. With 0, all statements run in
             the main process, where one that does not yield blocks the others.
@@ -306,6 +308,7 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     authentication_seconds: Annotated[int, Meta(ge=1, le=600)] = 60
     memory_bytes: Annotated[int, Meta(ge=0)] = 0
     cache_bytes: Annotated[int, Meta(ge=1 << 20, le=1 << 40)] = 256 << 20
+    analytics_bytes_max: Annotated[int, Meta(ge=0, le=1 << 50)] = 0
     copies_max: Annotated[int, Meta(ge=0, le=1000)] = 8
     copy_bytes_max: Annotated[int, Meta(ge=16 << 20)] = 1 << 30
     slice_ms_max: Annotated[float, Meta(ge=0, le=1000)] = 12.0

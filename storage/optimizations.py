@@ -152,6 +152,9 @@ class Switches:
             are those of the previous execution.
         optimistic_execution: a statement that reads ranges starts as a direct call, and restarts in an asyncio task if
             it takes long. It is not volatile and has sent nothing.
+        columnar_queries: DuckDB runs the parts of a long query that consist of listed operations. The query has no
+            effects, the columns cover its snapshot, and the transaction is not SERIALIZABLE and has not written the
+            tables. After any error there, the row engine runs it.
         forking: a long statement continues in a forked worker. Its reads, writes and locks can be returned to the node.
         password_cache: a password that is sent in cleartext is hashed only once. It was correct, and the role's name
             and stored verifier are the same.
@@ -249,6 +252,7 @@ class Switches:
     bulk_values: bool = True
     extended_fast_path: bool = True
     optimistic_execution: bool = True
+    columnar_queries: bool = True
     forking: bool = True
     password_cache: bool = True
 

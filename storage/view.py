@@ -256,6 +256,7 @@ class StorageView:
         self._joiner = ChunkAssembler()
         self._changed_objects: dict[int, CatalogObject | None] = {}  # applied but not yet in `catalogs`
         self._changed_version = 0
+        self.is_within_event = False  # some parts of a large event have been applied, but not the last
         self._changing_catalog = False  # a multi-part DDL event is incomplete; only its first part is flagged as DDL
         self.observers: tuple[Callable[[Sequence[Event]], None], ...] = ()
         try:
@@ -439,7 +440,7 @@ class StorageView:
             if event.position != position + 1 and not is_selected:
                 raise CorruptData(f"view {self.path} is at position {position} and was given event {event.position}")
             if event.more or event.part:
-                event = self._joiner.whole(event)
+                event, self.is_within_event = self._joiner.whole(event), event.more
                 events = [*events[:place], event, *events[place + 1 :]]
                 waiting += _WAITING_WRITES_MAX  # parts are large and must not stay buffered
             else:

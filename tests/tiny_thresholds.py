@@ -14,6 +14,17 @@ from deploy.cli.main import main
 from frontend.session.state.limits import Limits
 
 CONSTANTS: dict[str, dict[str, float]] = {
+    # Every query goes to DuckDB if it can, and waits for its columns.
+    "frontend.columnar.execution": {
+        "ROWS_MIN": 0,
+        "LONG_SECONDS": 0.0,
+        "HEAD_START_SECONDS": 0.0,
+        "PAUSE_SECONDS": 0.0,
+    },
+    "frontend.columnar.store": {
+        **dict.fromkeys(["START_SECONDS", "LOAD_ROW_SECONDS", "LOAD_VALUE_SECONDS", "QUERY_SECONDS"], 0.0),
+        "SCAN_ROW_SECONDS": 0.0, "FETCH_ROWS": 7, "MESSAGE_ROWS": 50, "CHANGES_MIN": 20,
+    },
     "frontend.gateway.plan_cache": {"PLANS_MAX": 8},
     "frontend.gateway.plan_variants": {"CUSTOM_COST_MIN": 300.0},
     "frontend.gateway.node_state": {"LARGE_TRANSACTION_WRITES": 200, "FRAGMENT_BYTES": 4096, "PARSED_TEXT_MAX": 200},

@@ -204,7 +204,7 @@ def _requirements(further: Collection[str] = ()) -> list[str]:
             "package built elsewhere"
         )
     found: dict[str, str] = {}
-    looking = [(DISTRIBUTION, "backup")]
+    looking = [(DISTRIBUTION, "analytics"), (DISTRIBUTION, "backup")]
     for name in further:
         try:
             found[canonicalize_name(name)] = f"=={importlib.metadata.version(name)}"

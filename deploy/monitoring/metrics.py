@@ -589,6 +589,24 @@ METRICS: tuple[Metric, ...] = (
         _served(lambda gateway: gateway.workers.hung),
     ),
     Metric(
+        "boreal_columnar_tables",
+        "gauge",
+        "Tables that the DuckDB process has as columns.",
+        _served(lambda gateway: gateway.columns.table_count),
+    ),
+    Metric(
+        "boreal_columnar_queries",
+        "counter",
+        "Queries that DuckDB has answered, wholly or in part.",
+        _served(lambda gateway: gateway.columns.outcomes["answered"]),
+    ),
+    Metric(
+        "boreal_columnar_refusals",
+        "counter",
+        "Attempts that DuckDB has not answered, because of an error, a limit or the snapshot.",
+        _served(lambda gateway: gateway.columns.outcomes["refused"]),
+    ),
+    Metric(
         "boreal_dpus",
         "counter",
         "DPUs that this node's sessions have used: compute (CPU seconds), read, write and multi_region_write.",

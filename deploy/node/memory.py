@@ -1,8 +1,9 @@
 """The bound on a node's memory: the shares of `memory_bytes`, and the guard that enforces it.
 
 Every cache and buffer has a limit of its own, but their number depends on the clients. The guard therefore measures
-what the node and its forked workers really use. Above the limit it first collects garbage, and then ends the statements
-and sessions that hold the most (`frontend.session.protocol.memory_pressure`).
+what the node and its other processes really use. Above the limit it first stops the DuckDB process, which only has
+copies, then collects garbage, and then ends the statements and sessions that hold the most
+(`frontend.session.protocol.memory_pressure`).
 """
 
 from __future__ import annotations
@@ -26,6 +27,7 @@ logger = logging.getLogger(__name__)
 SHARES = {"cache_bytes": 8, "transaction_memory_bytes": 32, "temporary_bytes_max": 4, "copy_bytes_max": 2}
 """For each setting, the divisor that gives its share of `memory_bytes`. At 2 GiB the shares equal the defaults."""
 PLAN_SHARE = 32
+ANALYTICS_SHARE = 4
 HOST_SHARE = 0.8
 MEMORY_BYTES_MIN = 256 << 20
 CALM_SECONDS, TENSE_SECONDS = 1.0, 0.1
@@ -102,6 +104,7 @@ class MemoryGuard:
 
     Attributes:
         worker_ids, relieve: Set by a node that runs SQL.
+        cache_ids, shed: The IDs of processes that only cache data, and a function that stops them if there are any.
         ended_count: The statements and sessions that were ended to free memory.
     """
 
@@ -109,14 +112,17 @@ class MemoryGuard:
         self.limit_bytes = limit_bytes
         self.worker_ids: Callable[[], list[int]] = list
         self.relieve: Relieve = lambda excess_bytes, workers: 0
+        self.cache_ids: Callable[[], list[int]] = list
+        self.shed: Callable[[], bool] = bool
         self.ended_count = 0
         self._tolerated_bytes = limit_bytes
         self._exceeded_at = self._collected_at = -REPORTED_SECONDS
         self._collection_seconds = 0.0
 
     def used_bytes(self) -> int:
-        """Return the memory of the node, plus what its forked workers do not share with it."""
-        return anonymous_bytes(os.getpid()) + sum(map(private_bytes, self.worker_ids()))
+        """Return the memory of the node, plus what its other processes do not share with it."""
+        own_bytes = sum(map(anonymous_bytes, [os.getpid(), *self.cache_ids()]))
+        return own_bytes + sum(map(private_bytes, self.worker_ids()))
 
     def problems(self) -> Iterator[str]:
         """Yield a message for the operator if the limit was exceeded recently."""
@@ -133,7 +139,7 @@ class MemoryGuard:
         while True:
             # This sum is cheap, and too high because it counts shared pages once per process.
             workers = self.worker_ids()
-            estimate_bytes = sum(map(anonymous_bytes, [os.getpid(), *workers]))
+            estimate_bytes = sum(map(anonymous_bytes, [os.getpid(), *self.cache_ids(), *workers]))
             self._tolerated_bytes = min(self._tolerated_bytes, self._with_margin(estimate_bytes))
             if estimate_bytes > self._tolerated_bytes and self.used_bytes() > self._tolerated_bytes:
                 self._enforce()
@@ -150,6 +156,9 @@ class MemoryGuard:
         return self.limit_bytes if used_bytes <= self.limit_bytes else used_bytes + self.limit_bytes // 10
 
     def _enforce(self) -> None:
+        if self.shed():
+            logger.warning("memory_bytes is exceeded: the DuckDB process has been stopped")
+            return
         # A collection writes to every object, and so would copy the pages that are shared with forked workers.
         if not self.worker_ids() and time.monotonic() - self._collected_at > 10 * self._collection_seconds:
             self._collect()

@@ -26,7 +26,7 @@ from deploy.node.auth_config import read_mappings, read_rules
 from deploy.node.context import load_module, naming
 from deploy.node.file_limits import clients_max, descriptor_limit, pending_connections_max
 from deploy.node.journal_part import JournalPart
-from deploy.node.memory import PLAN_SHARE
+from deploy.node.memory import ANALYTICS_SHARE, PLAN_SHARE
 from deploy.node.socket_activation import end_when_idle, passed_socket, unix_socket_path
 from deploy.node.usage_saver import UsageSaver
 from frontend.access.memberships import LoggedIn
@@ -192,6 +192,7 @@ class SqlPart(ABC):
             overflow=overflow,
             temporary_bytes_max=config.temporary_bytes_max,
             plan_bytes_max=min(PLAN_BYTES_MAX, config.memory_bytes // PLAN_SHARE),
+            analytics_bytes_max=config.analytics_bytes_max or config.memory_bytes // ANALYTICS_SHARE,
             temporary_directory=temporary_directory,
             usage_directory=directory / "usage" if config.is_member else None,  # a leased number's are in the journal
             statistics_directory=directory / "statistics",
@@ -220,6 +221,8 @@ class SqlPart(ABC):
         )
         self.context.memory.worker_ids = lambda: [worker.pid for worker in gateway.workers.running]
         self.context.memory.relieve = partial(end_largest, gateway)
+        self.context.memory.cache_ids, self.context.memory.shed = gateway.columns.process_ids, gateway.columns.shed
+        self.context.closing.push_async_callback(gateway.columns.close)
         serve_activity(gateway)
         serve_lock_views(gateway)
         serve_lock_waits(gateway)
@@ -375,9 +378,10 @@ class SqlPart(ABC):
             await asyncio.sleep(PROGRESS_SECONDS)
 
     def erase(self, before_us: int) -> None:
-        """Discard the statistics and conflicts that may quote values from before a timestamp. Raises OSError."""
+        """Discard the statistics, conflicts and columns that may have values from before a time. Raises OSError."""
         self.gateway.statistics.erase(before_us)
         self.gateway.conflicts.erase(before_us)
+        self.gateway.columns.stop()
         self.gateway.statement_statistics.reset(0, 0, 0)  # the texts of DO blocks and DDL keep their literals
 
     def _keep_number(self) -> None:  # noqa: B027 - only a stateless gateway leases its number

@@ -19,6 +19,7 @@ CLUSTER_DEFAULTS: dict[str, Any] = {
     "cache_bytes": 32 << 20,
     "transaction_memory_bytes": 16 << 20,
     "temporary_bytes_max": 64 << 20,
+    "analytics_bytes_max": 256 << 20,
     "copies_max": 2,
     "copy_bytes_max": 512 << 20,
     "journal_segment_bytes": 4 << 20,

@@ -570,6 +570,9 @@ class SystemInformation(Protocol):
         A batch may be empty. The caller can let other sessions run between batches.
         """
 
+    def ask_columns(self, request: Any) -> Generator[float, None, Any]:
+        """Return the node's answer to a request about its columns (`frontend.columnar`), yielding seconds to wait."""
+
     def end_lsn(self) -> Generator[float, None, int]:
         """Return the end LSN of this node's journal, yielding seconds to wait.
 

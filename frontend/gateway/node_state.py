@@ -18,6 +18,8 @@ from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, Protocol
 
 from frontend.builtin.effects import first_with_effects
+from frontend.columnar.execution import ColumnarPlan, may_use_columns
+from frontend.columnar.store import ColumnStore
 from frontend.errors import SqlError, unsupported
 from frontend.evaluation.context import Context
 from frontend.evaluation.safepoints import PLANNING
@@ -270,6 +272,7 @@ class Gateway:
         facts: Parameters determined by the node's settings, keyed by lowercase name and formatted as by SHOW.
         stream: The journal tail that serves change streams. None: change streams are unavailable.
         plan_bytes_max: Limit on the estimated memory of cached syntax trees and plans, and again of compiled routines.
+        analytics_bytes_max: Memory limit of the process that keeps tables as columns. 0: there is none.
         cluster: The cluster name, from which the system identifier is derived.
         is_alone: Whether no other node shares this journal, or will before this node restarts.
         profile: The initial parameter values of sessions, and whether DSQL's rules apply.
@@ -301,6 +304,7 @@ class Gateway:
         facts: Mapping[str, str] = MappingProxyType({}),
         stream: JournalTailer | None = None,
         plan_bytes_max: int = PLAN_BYTES_MAX,
+        analytics_bytes_max: int = 0,
         cluster: str = "",
         is_alone: bool = True,
         profile: Profile = PROFILES["postgres"],
@@ -337,6 +341,7 @@ class Gateway:
         self.bodies: BoundedCache[Any, Any] = BoundedCache(PLANS_MAX, plan_bytes_max)
         self.identifiers = IdentifierAllocator(node_id)
         self.statistics = Statistics(view, self.temporary, statistics_directory)
+        self.columns = ColumnStore(view, analytics_bytes_max, self.oldest_snapshot)
         self.sequences = SequenceAllocator(self, monotonic)
         self._scopes: BoundedCache[Any, int] = BoundedCache(10_000)
         self._scope_numbers = count(1)
@@ -557,7 +562,10 @@ class Gateway:
             reason = f'materialized view "{empty}" has not been populated'
             hint = "Use the REFRESH MATERIALIZED VIEW command."
             return PlannedStatement(bound, refuse(plan(bound, catalog, self.statistics), reason, "55000", hint))
-        return plan_statement(bound, catalog, self.statistics, is_remote=self.view.store.is_remote)
+        planned = plan_statement(bound, catalog, self.statistics, is_remote=self.view.store.is_remote)
+        if self.columns.is_enabled and not planned.compiled.inline and may_use_columns(bound):
+            planned.columnar = ColumnarPlan(bound, self.columns, self.statistics)
+        return planned
 
     def plan_node(
         self,
@@ -670,7 +678,7 @@ class Gateway:
         last, even outside a transaction block. A statement that runs in a single call finishes before this method can
         be called.
         """
-        oldest = self.index_builds.oldest_snapshot or self.view.snapshot
+        oldest = min(self.index_builds.oldest_snapshot or self.view.snapshot, self.columns.loading_snapshot)
         for session in self.sessions:
             oldest = min(oldest, session.block.oldest_snapshot)
         return oldest

@@ -28,6 +28,7 @@ from storage.catalog.objects import is_temporary
 from storage.optimizations import ENABLED
 
 if TYPE_CHECKING:
+    from frontend.columnar.execution import ColumnarPlan
     from frontend.evaluation.context import Context
     from frontend.sql.binder.statement import Variables
     from frontend.sql.compiler.plan import CompiledPlan
@@ -69,6 +70,7 @@ class PlannedStatement:
         bound: The binder's output: columns, parameters, relations, and whether the statement writes.
         compiled: The executable plan.
         choose: Returns the plan variant for an execution (`plan_variants`); None if there is only one plan.
+        columnar: Decides for each execution by `steps` whether DuckDB runs parts of it; None if it never does.
         returns_rows: True for a query or a statement with RETURNING. A query's rows may have no columns.
         refusal: The permission error for the role it was planned for, or None. The compiled code raises it too.
         tag: The command tag without the row count: "SELECT", "INSERT 0", "UPDATE" or "DELETE".
@@ -88,6 +90,7 @@ class PlannedStatement:
         "bound",
         "changes_shared",
         "choose",
+        "columnar",
         "columns",
         "compiled",
         "nextval_sequences",
@@ -112,6 +115,7 @@ class PlannedStatement:
         choose: Callable[[ExecutionState], CompiledPlan] | None = None,
     ) -> None:
         self.choose = choose
+        self.columnar: ColumnarPlan | None = None
         self.bound = bound
         self.compiled = compiled
         self.columns = bound.columns
@@ -172,6 +176,8 @@ class PlannedStatement:
         if self.compiled.inline:
             # lazy: execution starts when the first batch is requested
             return (self.compiled.run_inline(state) for _ in (0,))
+        if self.columnar is not None:
+            return self.columnar.steps(state, self.compiled, self.choose)
         return self.compiled.run(state)
 
     def description(self, formats: tuple[int, ...]) -> bytes:

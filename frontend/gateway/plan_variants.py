@@ -157,13 +157,7 @@ def _has_parameter_rows(node: logical.Plan) -> bool:
 
 
 def _with_constants(bound: logical.BoundStatement, values: Sequence[Any]) -> logical.BoundStatement:
-    def constant(item: logical.Expression) -> logical.Expression | None:
-        if not isinstance(item, logical.ParameterRef):
-            return None
-        value = values[item.number - 1]
-        return logical.Constant(type=item.type, typmod=item.typmod, collation=item.collation, value=value)
-
-    return replace(bound, plan=walk.rewrite(bound.plan, constant), parameters=())
+    return replace(bound, plan=walk.with_constants(bound.plan, values), parameters=())
 
 
 OPTIONAL.add(_evaluated)

@@ -57,6 +57,9 @@ PREEMPTIBLE = frozenset(
         "frontend.sql.explain.plans", "frontend.wire.client_encoding", "frontend.wire.codec.copy_binary",
         "frontend.wire.codec.copy_in", "frontend.wire.codec.copy_options", "frontend.wire.codec.copy_out",
         "frontend.wire.codec.messages", "frontend.wire.codec.row_encoder",
+        # The choice between rows and columns. It only reads the state of the `ColumnStore`, and asks it to change.
+        "frontend.columnar.execution", "frontend.columnar.formats", "frontend.columnar.signatures",
+        "frontend.columnar.splitting", "frontend.columnar.translation",
         # sys.journal, sys.conflicts and sys.undo_sql.
         "frontend.stream.changes", "frontend.stream.conflicts", "frontend.stream.decoder",
         "frontend.stream.journal_table", "frontend.stream.relations", "frontend.stream.undo",

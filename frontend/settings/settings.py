@@ -291,6 +291,7 @@ def _budget(value: str, definition: Definition) -> str:
     return _real(value, definition)
 
 
+ANALYTICS = "boreal.analytics"
 COMMIT_FAILURE_SHARE = "boreal.commit_failure_share"
 
 
@@ -459,6 +460,9 @@ EFFECTIVE: tuple[Definition, ...] = (
         "application_name", "", _application_name,
         "Name of the client program, shown in pg_stat_activity and in events.", True,
     ),
+    Definition(ANALYTICS, "auto", _choice, (
+        "Whether DuckDB runs parts of queries over columns: when that is faster, whenever it can, or never."
+    ), values=("auto", "always", "off")),
     Definition(COMMIT_FAILURE_SHARE, "0", _share, (
         "For testing retry code: the share, from 0 to 1, of writing transactions that fail at COMMIT with 40001."
     )),

@@ -145,6 +145,11 @@ WITNESSES = {
         "select squares()",
     ),
     "plan_variants": ("_Variants._choose", "select id from t where %s::int is null or id = 5"),
+    "columnar_queries": (
+        "ColumnStore.serve",
+        "set boreal.analytics = always",
+        "select a, sum(b) from c group by a",
+    ),
     "custom_plans": ("_with_constants", "select count(*) from t x join t y on x.b < y.b where x.id + %s < 0"),
     "partial_catalogs": ("_objects_for", "select attname from pg_attribute where attrelid = 'c'::regclass"),
     "literal_lifting": ("Gateway._plan_lifted", "select b from c where id = 1"),
@@ -249,6 +254,7 @@ def test_switch_changes_what_is_called(node: TracedNode, name: str) -> None:
         if name == "plan_cache":
             node.run(*statements)
         rows, called, source = node.run(*statements)
+        node.connection.execute("reset boreal.analytics")
         results.append(rows)
         text = witness.removeprefix("not ")
         seen.append(text in called or (" " in text and text in source))

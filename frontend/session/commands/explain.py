@@ -11,7 +11,7 @@ estimated without it (`frontend.sql.explain.work`).
 
 from __future__ import annotations
 
-from collections.abc import Generator
+from collections.abc import Generator, Iterator
 from time import perf_counter
 from typing import TYPE_CHECKING, Any
 
@@ -22,7 +22,7 @@ from frontend.offload.tasks import Signal
 from frontend.session.state import as_of
 from frontend.session.state.runner import drain
 from frontend.settings.settings import definitions
-from frontend.sql.compiler.plan import compile_plan
+from frontend.sql.compiler.plan import CompiledPlan, compile_plan
 from frontend.sql.explain.formats import FORMATS, Options, render, structured_node
 from frontend.sql.explain.plans import PlanDescriber
 from frontend.sql.explain.work import EstimatedWork
@@ -34,7 +34,7 @@ from frontend.types import oids
 from storage.mvcc.logical_sizes import finish
 
 if TYPE_CHECKING:
-    from frontend.gateway.plan_cache import Arguments
+    from frontend.gateway.plan_cache import Arguments, PlannedStatement
     from frontend.session.state.client import Client
     from frontend.sql.executor.state import ExecutionState
 
@@ -78,6 +78,9 @@ def _explain(
     compiled = planned.compiled
     if planned.choose is not None and not options.generic_plan:
         compiled = planned.choose(client.runner.execution(arguments.values))
+    by_rows = compiled.statement.plan
+    if planned.columnar is not None and not options.generic_plan and not options.analyze:
+        compiled = planned.columnar.preview(client.runner.execution(arguments.values), compiled)
     state: ExecutionState | None = None
     started = perf_counter()
     written = 0, 0
@@ -87,7 +90,9 @@ def _explain(
         transaction = state.transaction
         written = len(transaction.writes), transaction.bytes
         started = perf_counter()
-        yield from drain(compiled.run(state), lambda rows: None)
+        finished = [compiled]
+        yield from drain(_steps(planned, state, finished), lambda rows: None)
+        compiled = finished[0]
         written = len(transaction.writes) - written[0], transaction.bytes - written[1]
     execution, used = perf_counter() - started, client.meter.since(reading)
     described = PlanDescriber(
@@ -111,12 +116,20 @@ def _explain(
         if options.summary:
             document["Execution Time"] = round(execution * 1000, 3)
     if options.verbose and (options.analyze or options.costs):
-        work = used if options.analyze else _estimate_work(client, compiled.statement.plan, used[0])
+        work = used if options.analyze else _estimate_work(client, by_rows, used[0])
         document[dpu.ESTIMATE_KEY] = dpu.estimate(*work, is_multi_region=client.gateway.usage.is_multi_region())
     write = FORMATS.get(options.format)
     if write is not None:
         return [(write({**document, "Plan": structured_node(described, options)}),)]
     return [(line,) for line in render(document, options)]
+
+
+def _steps(planned: PlannedStatement, state: ExecutionState, plans: list[CompiledPlan]) -> Iterator[Any]:
+    """Run `plans[0]`, and replace it if the rows come from another plan, which uses columns."""
+    if planned.columnar is None:
+        yield from plans[0].run(state)
+    else:
+        plans[0] = yield from planned.columnar.steps(state, plans[0])
 
 
 def _estimate_work(client: Client, plan: logical.Plan, planning_seconds: float) -> tuple[float, float, float]:

@@ -239,6 +239,13 @@ class SessionInformation:
         return log
 
     @_in_node
+    def ask_columns(self, request: Any) -> Generator[float, None, Any]:
+        """Return the answer of the node's `ColumnStore` to a request."""
+        if (worker_side := self._client.replies.worker_side) is not None:
+            return worker_side.ask("wait", "ask_columns", request)
+        return (yield from self._client.gateway.columns.serve(request, self._client.tasks))
+
+    @_in_node
     def end_lsn(self) -> Generator[float, None, int]:
         """Return the LSN of the end of this node's journal."""
         if (worker_side := self._client.replies.worker_side) is not None:

@@ -37,7 +37,7 @@ from frontend.sql.executor.state import Batch, ExecutionState
 from frontend.sql.functions.aggregates import accumulated_arrays
 from frontend.sql.plan import logical, walk
 from frontend.sql.plan.hashing import hashable, is_plain_equality
-from frontend.sql.plan.physical import AccessPath, HashJoin, HashLookup, NestedLoop, OneTimeFilter
+from frontend.sql.plan.physical import AccessPath, ColumnarScan, HashJoin, HashLookup, NestedLoop, OneTimeFilter
 from frontend.sql.plan.walk import conjuncts, reference_types
 from frontend.types.registry import hash_key, type_by_oid
 from storage.optimizations import ENABLED
@@ -185,7 +185,7 @@ def can_run_inline(node: object, *, ignore_scans: bool = False) -> bool:
             implementation = registry.SCALARS.get(item.signature)
             if implementation is not None and implementation.blocking:
                 return False
-        elif isinstance(item, logical.Merge):
+        elif isinstance(item, logical.Merge | ColumnarScan):
             return False
         elif isinstance(item, logical.Append):
             if len(item.arms) > INLINE_ROWS_MAX and not item.is_single:

@@ -18,7 +18,7 @@ from frontend.sql.compiler.pipeline import SOME, Consume, Needed, Pipeline
 from frontend.sql.executor import operators, spilling, values
 from frontend.sql.executor.cte_rows import CteRows
 from frontend.sql.plan import logical, walk
-from frontend.sql.plan.physical import OneTimeFilter, VirtualPath
+from frontend.sql.plan.physical import ColumnarScan, OneTimeFilter, VirtualPath
 from frontend.sql.plan.virtual_relations import Condition, VirtualScanRequest
 from frontend.sql.plan.walk import produced_columns, references
 from frontend.transaction import locks
@@ -167,6 +167,19 @@ def _produce_repeated(
         found = dict(scope)
         for column, expression in computed:
             found[column.id] = pipe.stored(expression, {**scope, **given})
+        consume(found)
+
+
+def produce_columnar(pipe: Pipeline, node: ColumnarScan, scope: Scope, needed: Needed, consume: Consume) -> None:
+    """Emit a loop over the rows that DuckDB has returned."""
+    function, row, batch = pipe.function, pipe.module.fresh("r"), pipe.module.fresh("c")
+    found = dict(scope)
+    for column, position in zip(node.columns, node.positions, strict=True):
+        if position is not None:
+            found[column.id] = Binding(f"{row}[{position}]", True, row, position)
+        elif column.id in needed:
+            raise unsupported(f'reading "{column.name}" from columns')
+    with function.block(f"for {batch} in state.parameters[{node.slot}].batches():"), function.loop(row, batch):
         consume(found)
 
 
@@ -476,6 +489,7 @@ PRODUCERS: dict[type, Any] = {
     logical.OneRow: produce_one_row,
     logical.Values: produce_values,
     logical.VirtualScan: produce_virtual,
+    ColumnarScan: produce_columnar,
     logical.FunctionScan: produce_function_scan,
     logical.ProjectSet: produce_project_set,
     logical.With: produce_with,

@@ -55,7 +55,7 @@ class Options:
 # ── structured formats ────────────────────────────────────────────────────────────────────────────────────────────────
 
 _COSTS = frozenset(("Startup Cost", "Total Cost", "Plan Rows", "Plan Width"))
-_TIMES = frozenset(("Actual Startup Time", "Actual Total Time"))
+_TIMES = frozenset(("Actual Startup Time", "Actual Total Time", "DuckDB Time"))
 _BLOCKS = (
     "Shared Hit Blocks", "Shared Read Blocks", "Shared Dirtied Blocks", "Shared Written Blocks", "Local Hit Blocks",
     "Local Read Blocks", "Local Dirtied Blocks", "Local Written Blocks", "Temp Read Blocks", "Temp Written Blocks",
@@ -125,6 +125,8 @@ def render_node(node: Node, options: Options, indent: int = 0) -> list[str]:
         value = node.get(key)
         if value is not None and value != 0:
             lines.append(f"{inner}{key}: {', '.join(value) if isinstance(value, list) else value}")
+    if options.timing and "DuckDB Time" in node:
+        lines.append(f"{inner}DuckDB Time: {node['DuckDB Time']:.3f} ms")
     if "Sort Method" in node:
         space = f"{node['Sort Space Type']}: {node['Sort Space Used']}kB"
         lines.append(f"{inner}Sort Method: {node['Sort Method']}  {space}")
@@ -150,6 +152,8 @@ def _title(node: Node) -> str:
         kind = _AGGREGATES[node["Strategy"]]
     elif kind == "SetOp":
         kind = f"HashSetOp {node['Command']}"
+    elif kind == "Custom Scan":
+        kind += f" ({node['Custom Plan Provider']})"
     elif kind == "ModifyTable":
         return f"{node['Operation']} on {node['Relation Name']}"
     elif "Join Type" in node:

@@ -8,6 +8,7 @@ arbitrary units. Every scan must appear, because the MCP server learns from the 
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
 from frontend.evaluation.context import PLAIN_CONTEXT
@@ -15,6 +16,7 @@ from frontend.sql.explain.expressions import ExpressionFormatter, function_name
 from frontend.sql.plan import logical, walk
 from frontend.sql.plan.physical import (
     AccessPath,
+    ColumnarScan,
     HashJoin,
     HashLookup,
     NestedLoop,
@@ -27,6 +29,7 @@ from frontend.sql.plan.physical import (
 from frontend.sql.plan.walk import conjuncts
 from frontend.sql.planner.access_paths import conjunction
 from frontend.sql.planner.optimizer import Planner
+from frontend.sql.planner.partitions import expanded
 from frontend.types.pg_type import pg_type_rows
 
 if TYPE_CHECKING:
@@ -66,6 +69,7 @@ class PlanDescriber:
         state: ExecutionState | None = None,
     ) -> None:
         plan = compiled.statement.plan
+        self._compiled, self._context, self._state = compiled, context, state
         self._places = compiled.instruments
         self._instruments: list[Instrument] | None = state.instruments if state is not None else None
         self._catalog = catalog
@@ -91,6 +95,8 @@ class PlanDescriber:
                 inner["Output"] = [self._texts.output(item) for item in plan.expressions]
             self._add_subplans(inner, plan.expressions)
             return inner
+        if isinstance(plan, logical.Filter) and isinstance(plan.input, logical.PartitionedScan):
+            return self._node(expanded(plan.input, conjuncts(plan.condition)))
         if isinstance(plan, logical.Filter):
             return self._filter(plan)
         if isinstance(plan, PresortedSort) and plan.presorted == len(plan.keys):
@@ -231,6 +237,14 @@ class PlanDescriber:
             return {"Node Type": "Function Scan", "Function Name": name, "Alias": plan.alias}
         if isinstance(plan, logical.VirtualScan):
             return self._virtual_scan(plan)
+        if isinstance(plan, ColumnarScan):
+            return self._columnar_scan(plan)
+        if isinstance(plan, logical.Join):
+            found: Node = {"Node Type": "Columnar Join", "Join Type": _JOIN_TYPES[plan.kind]}
+            self._add_join_filter(found, plan, plan.condition)
+            return {**found, "Plans": [*self._children(plan.left), _as(self._node(plan.right), "Inner")]}
+        if isinstance(plan, logical.PartitionedScan):
+            return self._describe(expanded(plan, ())) if plan.leaves else {"Node Type": "Result"}
         if isinstance(plan, logical.Values):
             return {"Node Type": "Values Scan", "Alias": "*VALUES*"}
         if isinstance(plan, logical.OneRow) or (
@@ -243,6 +257,16 @@ class PlanDescriber:
             type(plan).__name__, type(plan).__name__
         )
         return {"Node Type": name, "Plans": self._children(*walk.inputs_of(plan))}
+
+    def _columnar_scan(self, plan: ColumnarScan) -> Node:
+        """Describe DuckDB's part by its logical plan. DuckDB chooses its own join order and methods."""
+        part = replace(self._compiled, statement=replace(self._compiled.statement, plan=plan.plan))
+        statistics, context = self._planner.statistics, self._context
+        below = PlanDescriber(part, self._catalog, statistics, context=context, is_verbose=self._is_verbose).root
+        found: Node = {"Node Type": "Custom Scan", "Custom Plan Provider": "DuckDB", "Plans": [_as(below, "Outer")]}
+        if self._state is not None:
+            found["DuckDB Time"] = round(self._state.parameters[plan.slot].cpu_seconds * 1000, 3)
+        return found
 
     def _children(self, *inputs: logical.Plan) -> list[Node]:
         return [_as(self._node(item), "Outer") for item in inputs]
@@ -296,7 +320,7 @@ class PlanDescriber:
         self._add_join_filter(found, plan, plan.condition)
         return found
 
-    def _add_join_filter(self, node: Node, plan: HashJoin | NestedLoop, condition: logical.Expression | None) -> None:
+    def _add_join_filter(self, node: Node, plan: logical.Plan, condition: logical.Expression | None) -> None:
         if condition is None:
             return
         node["Join Filter"] = self._texts.condition(condition)

@@ -240,6 +240,22 @@ class PresortedWindow(Window):
 
 
 @plan_node
+class ColumnarScan(Plan):
+    """The rows that DuckDB has computed for the logical `plan` before the statement starts (`frontend.columnar`).
+
+    Attributes:
+        slot: The index of the execution's parameter whose method `batches` returns the rows.
+        positions: The index of each column in those rows, or None if nothing reads it.
+        rows: Their estimated number.
+    """
+
+    plan: Plan = field(metadata=NOT_EVALUATED)
+    slot: int
+    positions: tuple[int | None, ...]
+    rows: float
+
+
+@plan_node
 class OneTimeFilter(Plan):
     """A filter whose condition uses no input columns.
 

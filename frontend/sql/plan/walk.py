@@ -17,7 +17,7 @@ from __future__ import annotations
 
 import dataclasses
 import re
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from typing import Any, TypeVar
 
 from frontend.builtin.procs import ROUTINE_PREFIX
@@ -146,6 +146,18 @@ def substitute(node: Node, replacements: dict[int, logical.Expression]) -> Node:
         return replacements.get(expression.id) if isinstance(expression, logical.ColumnRef) else None
 
     return rewrite(node, replacement)
+
+
+def with_constants(node: Node, parameters: Sequence[Any]) -> Node:
+    """Return the tree with its parameters replaced by these values."""
+
+    def constant(item: logical.Expression) -> logical.Expression | None:
+        if not isinstance(item, logical.ParameterRef):
+            return None
+        value = parameters[item.number - 1]
+        return logical.Constant(type=item.type, typmod=item.typmod, collation=item.collation, value=value)
+
+    return rewrite(node, constant)
 
 
 def produced_columns(plan: logical.Plan) -> frozenset[int]:

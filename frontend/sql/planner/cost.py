@@ -23,6 +23,7 @@ from frontend.sql.functions.key_conversions import BETWEEN_TYPES, OF_PATTERNS
 from frontend.sql.plan import logical, walk
 from frontend.sql.plan.physical import (
     AccessPath,
+    ColumnarScan,
     Conversion,
     HashJoin,
     HashLookup,
@@ -493,6 +494,8 @@ class Estimates(SelectivityEstimator):
             return self._function_rows(node.calls[0], FUNCTION_ROWS)
         if isinstance(node, logical.VirtualScan):
             return FUNCTION_ROWS
+        if isinstance(node, ColumnarScan):
+            return node.rows
         if isinstance(node, logical.CteScan):
             return self.cte_rows.get(node.cte, 1000.0)
         if isinstance(node, logical.Aggregate):

@@ -1,0 +1,1 @@
+"""Analytical queries over columns, which DuckDB keeps in a process of its own. See DESIGN.md."""

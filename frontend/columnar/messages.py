@@ -1,0 +1,111 @@
+"""The messages between a node and its DuckDB process. Each is its length, followed by its msgpack encoding.
+
+The process handles requests in order, so a query sees all changes that were sent before it without an acknowledgment.
+A table is named by its storage id.
+"""
+
+from __future__ import annotations
+
+from struct import Struct
+from typing import Literal
+
+import msgspec
+
+LENGTH = Struct(">Q")
+
+FREE_SCALE = 6
+"""The decimal places that are kept of a numeric column without a declared scale."""
+
+Version = tuple[int, bytes, bytes]
+"""(commit timestamp, row key without its prefix, stored row or b"" for a deletion)"""
+
+
+class ColumnFormat(msgspec.Struct, frozen=True, array_like=True):
+    """How the stored values of one column become those of the DuckDB column `a<number>`.
+
+    Attributes:
+        conversion: "padded" removes trailing blanks. "scaled" multiplies a numeric by 10 ** `scale`. "free" does too,
+            and keeps each value's display scale in `d<number>`.
+        missing: The encoded value of the column in rows that are older than it.
+    """
+
+    number: int
+    type: str
+    conversion: Literal["", "padded", "scaled", "free", "float"] = ""
+    scale: int = 0
+    missing: bytes | None = None
+
+
+class _Message(msgspec.Struct, array_like=True, tag=True):
+    pass
+
+
+class Create(_Message):
+    """Create an empty table that is valid from the snapshot `since`. `serial` tells it from its predecessors."""
+
+    storage: int
+    serial: int
+    formats: list[ColumnFormat]
+    since: int
+
+
+class Change(_Message):
+    """Add versions in commit order. With `is_load`, their keys are known to be new."""
+
+    storage: int
+    versions: list[Version]
+    is_load: bool
+
+
+class Compact(_Message):
+    """Remove the versions that no snapshot from `since` on can see."""
+
+    storage: int
+    since: int
+
+
+class Drop(_Message):
+    storage: int
+
+
+class Query(_Message):
+    """Run statements at a snapshot, for at most `cpu_seconds_max`. `columns` has the numbers read, by storage id."""
+
+    number: int
+    snapshot: int
+    columns: dict[int, list[int]]
+    statements: list[str]
+    cpu_seconds_max: float
+
+
+class Cancel(_Message):
+    number: int
+
+
+Failure = Literal["", "overflow", "error", "time", "memory", "size", "values", "snapshot", "unavailable"]
+
+
+class Answer(_Message):
+    """The reply to a `Query`: for each statement its rows, as msgpack arrays of a few hundred each."""
+
+    number: int = 0
+    failure: Failure = ""
+    results: list[list[bytes]] = []
+    cpu_seconds: float = 0.0
+
+
+class Dropped(_Message):
+    """The process has dropped a table by itself, for lack of memory or after an error."""
+
+    serial: int
+    reason: str
+
+
+Request = Create | Change | Compact | Drop | Query | Cancel
+Reply = Answer | Dropped
+
+
+def framed(message: Request | Reply) -> bytes:
+    """Return a message as it is sent."""
+    body = msgspec.msgpack.encode(message)
+    return LENGTH.pack(len(body)) + body

@@ -1,0 +1,155 @@
+"""The division of a plan between DuckDB and the row engine.
+
+bound plan ──parameters as constants, rewrites──▶ the largest translatable subplans ──▶ statements for DuckDB
+                                                  the rest, over a `ColumnarScan` for each ──▶ a compiled plan
+"""
+
+from __future__ import annotations
+
+from collections.abc import Set
+from dataclasses import dataclass, replace
+from typing import TYPE_CHECKING, Any
+
+from frontend.columnar.formats import TableUse
+from frontend.columnar.signatures import Unproven
+from frontend.columnar.translation import Translator
+from frontend.errors import SqlError
+from frontend.evaluation.large_values import ValueTooLarge
+from frontend.evaluation.safepoints import OPTIONAL, PLANNING
+from frontend.sql.compiler.plan import CompiledPlan, compile_plan
+from frontend.sql.compiler.row_functions import start_values
+from frontend.sql.plan import logical, walk
+from frontend.sql.plan.physical import ColumnarScan
+from frontend.sql.planner.cost import Estimates
+from frontend.sql.planner.optimizer import plan
+from frontend.sql.planner.rewrite import rewrite
+
+if TYPE_CHECKING:
+    from frontend.sql.executor.state import ExecutionState
+    from frontend.sql.planner.statistics import TableStatistics
+
+PLAN_NODES_MAX = 5000
+RETURNED_SHARE_MAX = 0.1
+"""A subplan that neither groups nor limits is left to the row engine if it returns more than this share of its input."""
+
+_BY_ID = (logical.Filter, logical.Sort, logical.Limit, logical.Join, logical.Window, logical.Project, logical.Aggregate)
+"""Nodes that read only those columns of their inputs which they refer to or pass on."""
+
+
+@dataclass
+class Split:
+    """A divided plan.
+
+    Attributes:
+        statements: The SQL of each `ColumnarScan`, by slot. If there is none, `reason` says why.
+        types: The type OIDs of each statement's columns.
+        scans: The tables that the statements read, once for each scan.
+        rest: The plan for the row engine. Its parameters are the results of the statements.
+        is_reusable: No stable expression, such as now(), has been replaced by its value.
+    """
+
+    statements: list[str]
+    types: list[tuple[int, ...]]
+    scans: list[TableUse]
+    is_wide: bool
+    rest: CompiledPlan | None = None
+    reason: str = ""
+    is_reusable: bool = True
+
+
+def split(
+    bound: logical.BoundStatement,
+    state: ExecutionState,
+    statistics: TableStatistics,
+    *,
+    rows_min: int,
+    is_wide: bool,
+    is_utc: bool,
+) -> Split:
+    """Divide a query for the parameters of one execution.
+
+    Args:
+        rows_min: A subplan must read this many rows. With 0, every translatable one is taken.
+        is_wide, is_utc: See `Translator`.
+    """
+    nodes = [*walk.walk(bound.plan)]
+    if len(nodes) > PLAN_NODES_MAX or any(isinstance(item, logical.Limit) and item.with_ties for item in nodes):
+        return Split([], [], [], is_wide, reason="WITH TIES, or a statement of that size")
+    # Comparisons count as leakproof, so they must not overflow for a hidden row.
+    is_wide = is_wide or any(isinstance(item, logical.Filter) and item.security for item in nodes)
+    whole = rewrite(walk.with_constants(bound.plan, state.parameters))
+    splitter = _Splitter(state, Estimates(state.context.catalog, statistics), rows_min, is_wide, is_utc)
+    splitter.estimates.learn(whole)
+    rest, found = splitter.cut(whole, walk.produced_columns(whole)), splitter.found
+    if found.statements:
+        try:
+            found.rest = compile_plan(plan(replace(bound, plan=rest, parameters=()), state.context.catalog, statistics))
+        except SqlError as error:
+            found.reason = error.message
+    return found
+
+
+class _Splitter:
+    def __init__(self, state: ExecutionState, estimates: Estimates, rows_min: int, is_wide: bool, is_utc: bool) -> None:
+        self.found = Split([], [], [], is_wide)
+        self.estimates = estimates
+        self._state = state
+        self._rows_min = rows_min
+        self._is_utc = is_utc
+
+    def cut(self, node: Any, needed: Set[int] | None = None) -> Any:
+        """Return a plan, or any part of one, with `ColumnarScan` nodes. `needed` is None if all columns are."""
+        if not isinstance(node, logical.Plan):
+            return walk.map_children(node, self.cut)
+        needed = walk.produced_columns(node) if needed is None else needed
+        try:
+            if (scan := self._translated(node, needed)) is not None:
+                return scan
+        except (Unproven, RecursionError) as why:
+            self.found.reason = str(why)
+        if not isinstance(node, _BY_ID):
+            return walk.map_children(node, self.cut)
+        needed = needed | walk.references(tuple(walk.expressions_of(node)))
+        needed = needed | walk.free_columns(node.right) if isinstance(node, logical.Join) else needed
+        return walk.map_children(node, lambda child: self.cut(child, needed))
+
+    def _translated(self, node: logical.Plan, needed: Set[int]) -> ColumnarScan | None:
+        if not self._is_worthwhile(node) or walk.free_columns(node):
+            return None
+        found = self.found
+        columns = [*{column.id: column for column in node.columns if column.id in needed}.values()]
+        translator = Translator(self._evaluate, is_wide=found.is_wide, is_utc=self._is_utc)
+        statement = translator.statement(node, columns)
+        places = {column.id: place for place, column in enumerate(columns)}
+        found.statements.append(statement)
+        found.types.append(tuple(column.type for column in columns))
+        found.scans += translator.scans
+        return ColumnarScan(
+            columns=node.columns,
+            plan=node,
+            slot=len(found.statements) - 1,
+            positions=tuple(places.get(column.id) for column in node.columns),
+            rows=self.estimates.rows(node),
+        )
+
+    def _is_worthwhile(self, node: logical.Plan) -> bool:
+        scans = [item for item in walk.walk(node) if isinstance(item, logical.Scan | logical.PartitionedScan)]
+        if not scans or not self._rows_min:
+            return bool(scans)
+        read = sum(map(self.estimates.rows, scans))
+        top = node
+        while isinstance(top, logical.Project | logical.Filter | logical.Sort | logical.With):
+            top = top.body if isinstance(top, logical.With) else top.input
+        is_reducing = isinstance(top, logical.Aggregate | logical.Distinct | logical.Limit)
+        return read >= self._rows_min and (is_reducing or self.estimates.rows(node) <= read * RETURNED_SHARE_MAX)
+
+    def _evaluate(self, expression: logical.Expression) -> Any:
+        self.found.is_reusable = False
+        try:
+            return start_values([expression])(self._state)[0]
+        except (SqlError, ValueTooLarge) as error:
+            raise Unproven("an expression that fails") from error
+
+
+OPTIONAL.add(_Splitter._evaluate)
+PLANNING.add(split)

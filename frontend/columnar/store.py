@@ -1,0 +1,500 @@
+"""The node's side of the columns: it starts the DuckDB process, loads tables, forwards their changes and asks queries.
+
+    storage view ──scan at `since`──▶ ┐
+    applied events ──observer───────▶ ├─ a table's backlog ──▶ socket ──▶ DuckDB process
+    staged rows of a large event ───▶ ┘        a query is sent after the backlogs of its tables
+
+The process has nothing that the node cannot send again, so the answer to any trouble is to drop a table or to kill the
+process. While no table has columns there is no process, observer or task.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import math
+import socket
+import subprocess
+import sys
+from collections import Counter, deque
+from collections.abc import Callable, Coroutine, Generator, Sequence
+from dataclasses import dataclass, field
+from functools import cached_property
+from importlib.util import find_spec
+from itertools import count
+from time import monotonic
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+import msgspec
+
+from frontend.columnar import messages
+from frontend.columnar.formats import TableUse, format_of, is_narrow
+from frontend.columnar.messages import Answer, ColumnFormat, Version
+from journal.errors import CorruptData
+from storage.catalog.objects import Table
+from storage.encoding import keys
+from storage.mvcc.scans import LayerScan
+
+if TYPE_CHECKING:
+    from frontend.offload.tasks import TaskRunner
+    from frontend.transaction.meter import Meter
+    from journal.event import Event
+    from storage.store import Scan
+    from storage.view import StorageView
+
+# Measured CPU times, for the choice between rows and columns.
+START_SECONDS = 0.3
+LOAD_ROW_SECONDS, LOAD_VALUE_SECONDS = 2e-6, 0.25e-6
+QUERY_SECONDS, SCAN_ROW_SECONDS = 0.01, 2e-8
+
+FETCH_ROWS = 512
+MESSAGE_ROWS = 4096
+MESSAGE_BYTES = 4 << 20
+BACKLOG_BYTES_MAX = 64 << 20
+BACKLOG_SCANS_MAX = 16
+"""A table whose unsent changes, or unsent large events, exceed these limits is dropped."""
+CHANGES_MIN = 20_000
+"""Old versions are removed after this many changes plus a quarter of the rows. Five times as many without a query, plus
+all the rows, cost more than loading the table again, so it is dropped."""
+IDLE_SECONDS_MAX = 3600.0
+RETRY_SECONDS = 600.0
+"""How long a table that did not fit is not loaded again, and a tenth of it after the process has died."""
+SILENT_SECONDS_MAX = 120.0
+MAINTENANCE_SECONDS = 1.0
+REMEMBERED_MAX = 10_000
+
+_PROGRAM = "import sys; sys.path[:] = sys.argv[2:]; import frontend.columnar.process as it; it.main(int(sys.argv[1]))"
+
+logger = logging.getLogger(__name__)
+
+
+class Question(NamedTuple):
+    """A request for the results of statements at a snapshot. With `is_forced`, tables are loaded despite failures."""
+
+    snapshot: int
+    scans: Sequence[TableUse]
+    statements: list[str]
+    cpu_seconds_max: float
+    is_forced: bool
+
+
+class Credit(NamedTuple):
+    """The report that a query has used this CPU time in the row engine because its tables lack columns."""
+
+    scans: Sequence[TableUse]
+    cpu_seconds: float
+
+
+class _Rows(NamedTuple):
+    """Rows that are still to be read from the storage view, and all have one commit timestamp."""
+
+    scan: Scan
+    commit_ts: int
+    is_load: bool
+
+
+@dataclass(eq=False)
+class _Columns:
+    """A table that the process has, or is being sent. It can serve the snapshots from `since` on."""
+
+    use: TableUse
+    serial: int
+    since: int
+    backlog: deque[list[Version] | _Rows] = field(default_factory=deque)
+    backlog_bytes: int = 0
+    is_loaded: bool = False
+    uncompacted_count: int = 0
+    unread_count: int = 0
+    used_at: float = field(default_factory=monotonic)
+    sending: asyncio.Lock = field(default_factory=asyncio.Lock)
+
+
+class ColumnStore:
+    """The columns of a node.
+
+    Args:
+        bytes_max: The memory that DuckDB may use.
+        oldest_snapshot: Returns the oldest snapshot that a session may still read.
+
+    Attributes:
+        is_enabled: False without memory, and at a stateless gateway, which is not sent the rows of events.
+        outcomes: The number of queries that DuckDB has "answered", and that were "refused", for metrics.
+    """
+
+    def __init__(self, view: StorageView, bytes_max: int, oldest_snapshot: Callable[[], int]) -> None:
+        self.outcomes: Counter[str] = Counter()
+        self.is_enabled = bytes_max > 0 and not view.store.is_remote
+        self._view = view
+        self._bytes_max = bytes_max
+        self._oldest_snapshot = oldest_snapshot
+        self._tables: dict[bytes, _Columns] = {}  # by key prefix
+        self._catalogs: object = None
+        self._credits: dict[int, float] = {}  # seconds, by storage id
+        self._retry_at: dict[int, float] = {}  # by storage id, or 0 for all
+        self._numbers = count(1)
+        self._process: subprocess.Popen[bytes] | None = None
+        self._writer: asyncio.Future[asyncio.StreamWriter] | None = None
+        self._unsent: list[bytes] = []  # until the socket is connected
+        self._asked: dict[int, tuple[asyncio.Future[Answer], Meter]] = {}
+        self._tasks: set[asyncio.Task[Any]] = set()
+
+    @cached_property
+    def is_installed(self) -> bool:
+        """Check whether DuckDB can be imported, without importing it."""
+        return find_spec("duckdb") is not None
+
+    def process_ids(self) -> list[int]:
+        """Return the ID of the process, if there is one."""
+        return [] if self._process is None else [self._process.pid]
+
+    @property
+    def table_count(self) -> int:
+        """Return the number of tables whose columns have been loaded."""
+        return sum(table.is_loaded for table in self._tables.values())
+
+    @property
+    def loading_snapshot(self) -> int:
+        """Return the oldest snapshot at which a table is being read, or else the newest snapshot."""
+        return min([self._view.snapshot, *[table.since for table in self._tables.values() if not table.is_loaded]])
+
+    # ── costs ──────────────────────────────────────────────────────────────────────────────────────────────────────
+
+    def scan_seconds(self, scans: Sequence[TableUse]) -> float:
+        """Estimate the CPU time of a query over loaded columns."""
+        return QUERY_SECONDS + SCAN_ROW_SECONDS * sum(self._view.row_count(each.storage).rows for each in scans)
+
+    def price_seconds(self, scans: Sequence[TableUse]) -> float:
+        """Estimate the CPU time of a query with that of loading what it lacks. Infinity means that it cannot be."""
+        seconds = self.scan_seconds(scans) + (START_SECONDS if self._process is None else 0.0)
+        for use in self.lacks(scans):
+            formats, rows = self._formats_for(use), self._view.row_count(use.storage).rows
+            if formats is None or max(self._retry_at.get(each, 0.0) for each in (0, use.storage)) > monotonic():
+                return math.inf
+            if rows * (32 + 4 * len(formats)) > self._bytes_max:
+                return math.inf
+            seconds += rows * (LOAD_ROW_SECONDS + LOAD_VALUE_SECONDS * len(formats))
+        return seconds
+
+    def lacks(self, scans: Sequence[TableUse]) -> list[TableUse]:
+        """Return the tables for which some needed column has not been loaded."""
+        found = [(use, self._tables.get(keys.prefix(use.storage, 0))) for use in _merged(scans)]
+        return [use for use, table in found if not (table and table.is_loaded and use.formats <= table.use.formats)]
+
+    def _formats_for(self, use: TableUse) -> frozenset[ColumnFormat] | None:
+        """Return the columns to load, or None if the newest committed definition of the table does not match."""
+        table = self._view.catalogs.find(use.oid)
+        if not isinstance(table, Table) or table.storage != use.storage:
+            return None
+        formats = {form: is_narrow(column) for column in table.columns if (form := format_of(column)) is not None}
+        wanted = use.formats | {form for form, is_wanted in formats.items() if is_wanted}
+        return wanted if use.formats <= formats.keys() else None
+
+    # ── queries ────────────────────────────────────────────────────────────────────────────────────────────────────
+
+    def serve(self, request: Question | Credit, tasks: TaskRunner) -> Generator[float, None, Answer]:
+        """Handle the request of a session's task, yielding seconds to sleep. Closing the generator cancels it."""
+        if isinstance(request, Credit):
+            self._credit(request)
+            return Answer()
+
+        def wake(_: object) -> None:
+            if is_waiting:
+                tasks.wake()
+
+        is_waiting = True
+        asking = self._spawn(self._ask(request, self._provide(request), tasks.meter))
+        asking.add_done_callback(wake)
+        try:
+            while not asking.done():
+                yield MAINTENANCE_SECONDS
+        finally:
+            is_waiting = False
+            asking.cancel()
+        answer: Answer = Answer(failure="unavailable") if asking.cancelled() else asking.result()
+        self.outcomes["refused" if answer.failure else "answered"] += 1
+        return answer
+
+    def _credit(self, credit: Credit) -> None:
+        """Start loading tables in the background once the row engine has spent as much on them as that costs."""
+        if len(self._credits) > REMEMBERED_MAX:
+            self._credits.clear()
+        lacking = self.lacks(credit.scans)
+        for use in lacking:
+            self._credits[use.storage] = self._credits.get(use.storage, 0.0) + credit.cpu_seconds
+        if lacking and min(self._credits[use.storage] for use in lacking) >= self.price_seconds(lacking):
+            for use in lacking:
+                self._columns_for(use)
+
+    def _provide(self, question: Question) -> list[_Columns | None]:
+        is_allowed = question.is_forced or self.price_seconds(question.scans) < math.inf
+        return [self._columns_for(use) if is_allowed else None for use in _merged(question.scans)]
+
+    async def _ask(self, question: Question, provided: list[_Columns | None], meter: Meter) -> Answer:
+        tables = [table for table in provided if table is not None]
+        if len(tables) < len(provided):
+            return Answer(failure="unavailable")
+        if any(question.snapshot < table.since for table in tables):
+            return Answer(failure="snapshot")
+        for table in tables:
+            table.used_at, table.unread_count = monotonic(), 0
+            if table.backlog or table.sending.locked():
+                await asyncio.wait([self._spawn(self._send_backlog(table))])  # A cancellation must not interrupt that.
+        if not all(map(self._is_current, tables)):
+            return Answer(failure="unavailable")
+        number, answer = next(self._numbers), asyncio.get_running_loop().create_future()
+        self._asked[number] = answer, meter
+        columns = {use.storage: [form.number for form in use.formats] for use in _merged(question.scans)}
+        self._send(messages.Query(number, question.snapshot, columns, question.statements, question.cpu_seconds_max))
+        try:
+            await asyncio.wait([answer], timeout=SILENT_SECONDS_MAX + 10 * question.cpu_seconds_max)
+        finally:
+            if not answer.done():
+                self._send(messages.Cancel(number))
+        found: Answer = answer.result() if answer.done() else Answer(failure="unavailable")
+        return found
+
+    # ── tables ─────────────────────────────────────────────────────────────────────────────────────────────────────
+
+    def _columns_for(self, use: TableUse) -> _Columns | None:
+        """Return the columns of a table, after starting to load them if necessary, or None if that is impossible."""
+        view, low = self._view, keys.prefix(use.storage, 0)
+        table = self._tables.get(low)
+        if table is not None and use.formats <= table.use.formats:
+            return table
+        formats = self._formats_for(use)
+        if formats is None or view.is_within_event or (self._process is None and not self._start()):
+            return None
+        if table is not None:
+            formats |= table.use.formats
+            self._drop(table)
+        self._credits.pop(use.storage, None)
+        table = self._tables[low] = _Columns(use._replace(formats=formats), next(self._numbers), view.snapshot)
+        scan = view.store.dedicated_scan(low, keys.successor(low), table.since)
+        table.backlog.append(_Rows(scan, table.since, is_load=True))
+        self._send(messages.Create(use.storage, table.serial, [*formats], table.since))
+        self._spawn(self._send_backlog(table))
+        return table
+
+    def _is_current(self, table: _Columns) -> bool:
+        return self._tables.get(keys.prefix(table.use.storage, 0)) is table
+
+    def _drop(self, table: _Columns) -> None:
+        if self._is_current(table):
+            del self._tables[keys.prefix(table.use.storage, 0)]
+            table.backlog.clear()
+            self._send(messages.Drop(table.use.storage))
+
+    def _applied(self, events: Sequence[Event]) -> None:
+        """Add the changes of applied events to the backlogs. This is an observer of the storage view."""
+        view, tables = self._view, self._tables
+        if view.catalogs is not self._catalogs:
+            self._catalogs = view.catalogs
+            for stale in [table for table in tables.values() if self._formats_for(table.use) is None]:
+                self._drop(stale)
+        for event in events:
+            if event.more:  # Only a node that is catching up is given parts, and perhaps the same ones again.
+                for each in [*tables.values()]:
+                    self._drop(each)
+            if view.store.layers and view.store.layers[0].commit_ts == event.commit_ts:
+                self._add_staged_rows()
+            for key, value, _ in event.writes:
+                table = tables.get(key[: keys.PREFIX_LENGTH])
+                if table is not None:
+                    last = table.backlog[-1] if table.backlog else None
+                    if not isinstance(last, list) or len(last) >= MESSAGE_ROWS:
+                        table.backlog.append(last := [])
+                    last.append((event.commit_ts, key[keys.PREFIX_LENGTH :], value))
+                    table.backlog_bytes += _version_bytes(last[-1])
+                    if table.backlog_bytes > BACKLOG_BYTES_MAX:
+                        self._drop(table)
+
+    def _add_staged_rows(self) -> None:
+        """Add the rows of the large event that has just been published. A scan keeps them while they are moved."""
+        store = self._view.store
+        layer = store.layers[0]
+        for low, table in [*self._tables.items()]:
+            if layer.holds(low, high := keys.successor(low)):
+                scan = LayerScan(store.database, layer, None, low, high, layer.commit_ts, reverse=False)
+                table.backlog.append(_Rows(scan, layer.commit_ts, is_load=False))
+                if sum(isinstance(item, _Rows) for item in table.backlog) > BACKLOG_SCANS_MAX:
+                    self._drop(table)
+
+    async def _send_backlog(self, table: _Columns) -> None:
+        """Send all that a table's backlog has now. If that fails, the table is dropped."""
+        async with table.sending:
+            try:
+                for _ in range(len(table.backlog)):
+                    if not self._is_current(table):
+                        return
+                    item = table.backlog.popleft()
+                    if isinstance(item, list):
+                        table.backlog_bytes -= sum(map(_version_bytes, item))
+                        await self._send_versions(table, item, is_load=False)
+                    else:
+                        await self._send_rows(table, item)
+                        table.is_loaded = True
+            except (ConnectionError, TimeoutError) as error:
+                if self._is_current(table):
+                    self._lose(f"does not take changes ({type(error).__name__})")
+            except BaseException as error:
+                self._drop(table)
+                if not isinstance(error, CorruptData):  # The row engine will find and report that too.
+                    raise
+
+    async def _send_rows(self, table: _Columns, rows: _Rows) -> None:
+        versions: list[Version] = []
+        size_bytes = 0
+        while not rows.scan.done and self._is_current(table):
+            pairs = rows.scan.fetch(FETCH_ROWS)
+            versions += [(rows.commit_ts, key[keys.PREFIX_LENGTH :], value) for key, value in pairs]
+            size_bytes += sum([len(value) for _, value in pairs])
+            if len(versions) >= MESSAGE_ROWS or size_bytes >= MESSAGE_BYTES or rows.scan.done:
+                await self._send_versions(table, versions, is_load=rows.is_load)
+                versions, size_bytes = [], 0
+            await asyncio.sleep(0)
+
+    async def _send_versions(self, table: _Columns, versions: list[Version], *, is_load: bool) -> None:
+        if not versions or self._writer is None:
+            return
+        if not is_load:
+            table.uncompacted_count += len(versions)
+            table.unread_count += len(versions)
+        self._send(messages.Change(table.use.storage, versions, is_load))
+        async with asyncio.timeout(SILENT_SECONDS_MAX):
+            await (await asyncio.shield(self._writer)).drain()
+
+    async def _maintain(self) -> None:
+        """Send long backlogs, remove old versions and drop unused tables. Stop the process when it has no table."""
+        while True:
+            await asyncio.sleep(MAINTENANCE_SECONDS)
+            if not self._tables and not self._asked:
+                self.stop()
+            for table in [*self._tables.values()]:
+                if table.sending.locked():
+                    continue
+                rows = self._view.row_count(table.use.storage).rows
+                if table.unread_count > 5 * CHANGES_MIN + rows or monotonic() - table.used_at > IDLE_SECONDS_MAX:
+                    self._drop(table)
+                elif table.uncompacted_count > CHANGES_MIN + rows // 4:
+                    table.since, table.uncompacted_count = max(table.since, self._oldest_snapshot()), 0
+                    self._send(messages.Compact(table.use.storage, table.since))
+                elif len(table.backlog) > 1 or table.backlog_bytes > MESSAGE_BYTES or _has_scan(table):
+                    self._spawn(self._send_backlog(table))
+
+    # ── the process ────────────────────────────────────────────────────────────────────────────────────────────────
+
+    def _start(self) -> bool:
+        """Start the process and begin to observe events. Return False if that fails."""
+        try:
+            ours, theirs = socket.socketpair()
+            with theirs:
+                self._process = subprocess.Popen(
+                    [sys.executable, "-c", _PROGRAM, str(self._bytes_max), *sys.path],
+                    stdin=theirs,
+                    stdout=subprocess.DEVNULL,
+                    start_new_session=True,  # It ends with the node, not with the terminal's Ctrl-C.
+                )
+        except OSError as error:
+            self._lose(f"could not be started: {error}")
+            return False
+        self._writer = asyncio.get_running_loop().create_future()
+        self._view.observers = (*self._view.observers, self._applied)
+        self._spawn(self._receive(ours, self._writer)).add_done_callback(lambda _: ours.close())
+        self._spawn(self._maintain())
+        return True
+
+    def _send(self, request: messages.Request) -> None:
+        if self._writer is None:
+            return
+        if not self._writer.done():
+            self._unsent.append(messages.framed(request))
+        elif not (writer := self._writer.result()).is_closing():
+            writer.write(messages.framed(request))
+
+    async def _receive(self, connection: socket.socket, connected: asyncio.Future[asyncio.StreamWriter]) -> None:
+        reader, writer = await asyncio.open_unix_connection(sock=connection.dup())
+        decode = msgspec.msgpack.Decoder(messages.Reply).decode
+        try:
+            writer.writelines(self._unsent)
+            self._unsent = []
+            connected.set_result(writer)
+            while True:
+                (length,) = messages.LENGTH.unpack(await reader.readexactly(messages.LENGTH.size))
+                self._received(decode(await reader.readexactly(length)))
+        except (ConnectionError, asyncio.IncompleteReadError):
+            self._lose("has ended")
+        finally:
+            writer.transport.abort()
+
+    def _received(self, reply: messages.Reply) -> None:
+        if isinstance(reply, Answer):
+            answer, meter = self._asked.pop(reply.number)
+            meter.seconds += reply.cpu_seconds
+            answer.set_result(reply)
+            return
+        for table in [table for table in self._tables.values() if table.serial == reply.serial]:
+            logger.info("the columns of the table with OID %d have been dropped: %s", table.use.oid, reply.reason)
+            now = monotonic()
+            self._retry_at = {storage: at for storage, at in self._retry_at.items() if at > now}
+            self._retry_at[table.use.storage] = now + RETRY_SECONDS
+            self._drop(table)
+
+    def _spawn(self, work: Coroutine[Any, Any, Any]) -> asyncio.Task[Any]:
+        task = asyncio.get_running_loop().create_task(work)
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+        return task
+
+    def _lose(self, what: str) -> None:
+        logger.warning("the DuckDB process %s; queries use the row engine until the columns are loaded again", what)
+        self.shed()
+
+    def shed(self) -> bool:
+        """Stop the process and keep it from being started soon. Return whether there was one."""
+        had_process = self._process is not None
+        self._retry_at[0] = monotonic() + RETRY_SECONDS / 10
+        self.stop()
+        return had_process
+
+    def stop(self) -> None:
+        """Kill the process and forget all columns. The queries that wait for it continue in the row engine."""
+        process, self._process, self._writer = self._process, None, None
+        for table in [*self._tables.values()]:
+            self._drop(table)
+        self._view.observers = tuple(each for each in self._view.observers if each != self._applied)
+        self._asked.clear()
+        self._unsent.clear()
+        for task in self._tasks:
+            task.cancel()
+        if process is not None:
+            process.kill()
+            _reap(process)
+
+    async def close(self) -> None:
+        """Stop the process, and wait until no task reads the storage view."""
+        process = self._process
+        self.stop()
+        await asyncio.gather(*self._tasks, return_exceptions=True)
+        if process is not None:
+            process.wait()
+
+
+def _reap(process: subprocess.Popen[bytes]) -> None:
+    if process.poll() is None:
+        asyncio.get_running_loop().call_later(0.05, _reap, process)
+
+
+def _version_bytes(version: Version) -> int:
+    return 150 + len(version[1]) + len(version[2])
+
+
+def _has_scan(table: _Columns) -> bool:
+    return any(isinstance(item, _Rows) for item in table.backlog)
+
+
+def _merged(scans: Sequence[TableUse]) -> list[TableUse]:
+    """Return each table once, with the columns of all its scans."""
+    found: dict[int, TableUse] = {}
+    for use in scans:
+        found[use.storage] = use._replace(formats=use.formats | found.get(use.storage, use).formats)
+    return [*found.values()]

@@ -1,0 +1,1 @@
+"""Tests of analytical queries over columns (`frontend.columnar`)."""

@@ -1,0 +1,264 @@
+"""Queries over columns give the row engine's results, at their snapshot, and fall back to it whenever they must.
+
+Method: one node with the default locale. A session with `boreal.analytics = always` learns from a DEBUG message whether
+DuckDB has answered. Expected values come from first principles, the row engine or PostgreSQL.
+"""
+
+from __future__ import annotations
+
+import os
+import signal
+import subprocess
+import sys
+import threading
+import time
+from collections.abc import Callable, Iterator
+from contextlib import closing
+from pathlib import Path
+
+import psycopg
+import pytest
+
+from loadtest import tpch
+from loadtest.cpu_time import cpu_time_seconds
+from loadtest.tpch_queries import TPCH_QUERIES, text
+from tests.columnar.comparison import Comparison, Session, duckdb_processes
+from tests.oracle import Oracle
+from tests.server import Server
+from tests.soak import needs_full_node, soak
+
+pytestmark = needs_full_node("a stateless gateway has no columns")
+
+SUM = "select count(*), sum(n) from t"
+ENDLESS = "select count(*) from t a, t b, t c, t d where (a.id + b.id + c.id) % 7 > d.id % 5"
+
+
+@pytest.fixture(scope="module")
+def server() -> Iterator[Server]:
+    with Server(locale="") as server:
+        yield server
+        assert "Traceback" not in server.log.read_text()
+
+
+@pytest.fixture
+def session(server: Server) -> Iterator[Session]:
+    with closing(Session(server.dsn)) as session:
+        session.execute("drop table if exists t; create table t (id int primary key, n int, s text)")
+        session.execute("insert into t select i, 1, (array['a', 'B', 'c'])[i % 3 + 1] from generate_series(1, 1000) i")
+        yield session
+
+
+def on_columns(session: Session, sql: str) -> list[tuple[object, ...]]:
+    """Return a query's rows once DuckDB answers it. A commit of the node's own can make its first snapshot too old."""
+    for _ in range(5):
+        rows = session.execute(sql).fetchall()
+        if session.used_columns:
+            return rows
+    raise AssertionError(session.notices)
+
+
+def on_rows(session: Session, sql: str, reason: str) -> list[tuple[object, ...]]:
+    rows = session.execute(sql).fetchall()
+    assert not session.used_columns
+    assert reason in session.notices[-1]
+    return rows
+
+
+def wait_until(condition: Callable[[], object]) -> None:
+    while not condition():  # bounded by the test's timeout
+        time.sleep(0.02)
+
+
+def test_columns_follow_writes_and_serve_older_snapshots(server: Server, session: Session) -> None:
+    assert on_columns(session, SUM) == [(1000, 1000)]
+    with closing(Session(server.dsn)) as old:
+        old.execute("begin isolation level repeatable read; select from t limit 1")
+        session.execute("update t set n = 5 where id <= 10; delete from t where id > 900")
+        session.execute("insert into t values (950, 7)")
+        session.execute("update t set n = 8 where id = 950")
+        # This transaction is large, so that its rows are staged and are not part of its event.
+        session.execute(
+            "insert into t select i, 0 from generate_series(2001, 13000) i; update t set n = 2 where id = 11"
+        )
+        session.execute("delete from t where id = 2001")
+        assert on_columns(session, SUM) == [(11900, 949)]
+        assert old.execute(SUM).fetchall() == [(1000, 1000)]
+        assert old.used_columns, "the columns were not loaded again"
+        assert on_rows(old, "select count(s) from t", "snapshot is older") == [(1000,)]
+
+
+def test_columns_follow_ddl(session: Session) -> None:
+    assert on_columns(session, SUM) == [(1000, 1000)]
+    session.execute(
+        "alter table t drop n; alter table t add n numeric(5, 1) default 0.5; insert into t values (0, '', 2)"
+    )
+    assert repr(on_columns(session, SUM)) == "[(1001, Decimal('502.0'))]"
+    session.execute("begin; truncate t")
+    assert on_rows(session, SUM, "not available") == [(0, None)]
+    session.execute("insert into t select i from generate_series(1, 11000) i; commit")  # written to their final keys
+    assert on_columns(session, SUM) == [(11000, 5500)]
+
+
+@pytest.mark.parametrize(
+    ("before", "reason", "total"),
+    [
+        ("begin; update t set n = 2 where id = 1", "has written", 1001),
+        ("begin isolation level serializable", "SERIALIZABLE", 1000),
+        ("create temp table t as select 3 n", "temporary", 3),
+        ("alter table t alter n type numeric; update t set n = 0.0000001 where id = 1", "cannot represent", 999),
+    ],
+)
+def test_the_row_engine_runs_what_columns_cannot(session: Session, before: str, reason: str, total: int) -> None:
+    on_columns(session, SUM)
+    session.execute(before)
+    session.execute(SUM)
+    assert on_rows(session, "select sum(n)::int from t", reason) == [(total,)]
+
+
+def test_errors_are_those_of_the_row_engine(session: Session) -> None:
+    assert session.outcome("select sum(n / (id - 7)) from t") == "22012"
+    assert session.outcome("select count(*) from t where id + 2147483000 > 5") == "22003"
+    assert session.outcome("select (select id from t where n = 1) from t group by 1") == "21000"
+    assert on_columns(session, "select sum(id::numeric * 1e12 * 1e12) from t") == [(500500 * 10**24,)]
+
+
+def test_collations_are_left_to_the_row_engine(session: Session) -> None:
+    ordered = "select s, count(*) from t where s <> '' group by s order by s"
+    assert on_columns(session, ordered) == [("a", 333), ("B", 334), ("c", 333)]
+    plan = [line.strip(" ->").split("  (")[0] for (line,) in session.execute(f"explain {ordered}")]  # type: ignore[attr-defined]
+    assert [plan[0], plan[2], plan[3]] == ["Sort", "Custom Scan (DuckDB)", "HashAggregate"]
+    assert "Seq Scan on t" in plan
+    session.execute(
+        "create collation if not exists blind (provider = icu, locale = 'und-u-ks-level2', deterministic = false);"
+        "alter table t add b text collate blind; update t set b = case when id % 2 = 0 then upper(s) else lower(s) end"
+    )
+    for select in (
+        "min(s), max(s) from t", "count(*) from t where s < 'b'", "greatest(s, 'b') from t", "s from t order by s limit 1",
+        "count(*) from t where s ilike 'b'", "count(distinct b) from t", "count(*) from t group by b",
+        "count(*) from t where b = 'A' or b in ('C', 'x')", "count(*) from (select distinct b from t) q",
+        "count(*) from (select b from t union select b from t) q", "count(*) from t where b like 'a'",
+        "count(*) from t where b in (select b from t where id = 1)", "count(*) from t join (values ('A')) v (b) using (b)",
+        "count(*) from t where nullif(b, 'a') is distinct from 'c'", "count(*) from t where b = any (array['A'])",
+        "min(s collate \"C\") from t",
+    ):  # fmt: skip
+        assert session.outcome(f"select {select}") == session.outcome(
+            f"select {select}", setting="boreal.analytics = off"
+        )
+
+
+def test_privileges_and_row_security_apply(session: Session) -> None:
+    on_columns(session, SUM)
+    session.execute("drop role if exists analyst; create role analyst; set role analyst")
+    assert session.outcome(SUM) == "42501"
+    session.execute("reset role; grant select on t to analyst; alter table t enable row level security")
+    session.execute("create policy own on t using (id % 10 = current_setting('my.digit')::int); set role analyst")
+    session.execute("set my.digit = 1")
+    assert on_columns(session, "select count(*), min(id) from t") == [(100, 1)]
+    session.execute("set my.digit = 2")
+    assert on_columns(session, "select count(*), min(id) from t") == [(100, 2)]
+    # Falling back to the row engine would reveal that a hidden row has the id 7.
+    assert on_columns(session, "select count(*) from t where 1 / (id - 7) = 0") == [(100,)]
+
+
+def test_parameters_cursors_and_copy(session: Session) -> None:
+    on_columns(session, SUM)
+    for limit in (10, 20, 10):
+        session.notices.clear()
+        found = session.connection.execute(
+            "select sum(n) from t where id <= %s and s = any (%s)", [limit, ["a", "B", "c"]]
+        )
+        assert found.fetchall() == [(limit,)]
+        assert session.used_columns
+    with session.connection.cursor().copy(f"copy ({SUM}) to stdout") as copy:
+        assert b"".join(copy) == b"1000\t1000\n"
+    session.execute(f"begin; declare c cursor for {SUM}; delete from t")
+    assert on_columns(session, "fetch c") == [(1000, 1000)]
+
+
+def test_cancel_timeout_and_kill(server: Server, session: Session) -> None:
+    on_columns(session, SUM)
+    (process,) = duckdb_processes(server)
+    assert session.outcome(ENDLESS, setting="statement_timeout = 200") == "57014"
+
+    def is_idle() -> bool:
+        before = cpu_time_seconds(process)
+        time.sleep(0.05)
+        return cpu_time_seconds(process) == before
+
+    wait_until(is_idle)
+    assert duckdb_processes(server) == [process], "the query was interrupted, not the process ended"
+    os.kill(process, signal.SIGSTOP)
+    threading.Timer(0.2, os.kill, [process, signal.SIGKILL]).start()
+    assert on_rows(session, SUM, "not available") == [(1000, 1000)]
+    assert on_columns(session, SUM) == [(1000, 1000)]
+
+
+def test_the_work_of_duckdb_is_metered(session: Session) -> None:
+    def explained(sql: str) -> dict[str, dict[str, float]]:
+        return on_columns(session, f"explain (analyze, verbose, format json) {sql}")[0][0][0]  # type: ignore[index, no-any-return]
+
+    found = explained("select count(*) from t a, t b, t c where c.id < 8 and (a.id + b.id) % 7 > c.id")
+    (estimate,) = [value for key, value in found.items() if "DPU" in key]
+    assert estimate["Compute"] >= found["Plan"]["DuckDB Time"] / 1000 > 0
+    assert estimate["Read"] > explained(SUM)["Statement DPU Estimate"]["Read"]
+
+
+def test_columns_are_built_when_they_pay_and_end_with_the_node() -> None:
+    with Server(slice_ms_max="0", analytics_bytes_max=str(24 << 20)) as server, closing(Session(server.dsn)) as session:
+        session.execute("reset boreal.analytics; create table t as select i id, 1 n from generate_series(1, 50000) i")
+        assert session.execute("select n from t where id = 7").fetchall() == [(1,)]
+        assert not duckdb_processes(server)
+        while not session.used_columns:  # in a forked worker, which asks the node
+            assert session.execute("select sum(n::numeric * id * id) from t").fetchall() == [(41667916675000,)]
+        (process,) = duckdb_processes(server)
+        assert server.process is not None
+        assert "duckdb" not in Path(f"/proc/{server.process.pid}/maps").read_text()
+
+        session.execute("set boreal.analytics = always")
+        session.execute("create table wide as select repeat('x', 30000) || i s from generate_series(1, 1000) i")
+        assert on_rows(session, "select sum(length(s)) from wide", "") == [(30002893,)]
+        wait_until(lambda: session.execute("select count(s) from wide") and "been dropped" in server.log.read_text())
+        files = [path.readlink() for path in Path(f"/proc/{process}/fd").iterdir()]
+        assert {file for file in files if file.is_file()} == {server.log}, "rows reach no file"
+        server.kill()
+        wait_until(lambda: not Path(f"/proc/{process}/maps").exists() or not Path(f"/proc/{process}/maps").read_text())
+
+
+def test_erasure_stops_the_process(server: Server, session: Session) -> None:
+    on_columns(session, SUM)
+    (process,) = duckdb_processes(server)
+    command = [sys.executable, "-m", "deploy.cli", "erase", "--data", str(server.data), "--before", "now", "--yes"]
+    subprocess.run(command, check=True, capture_output=True)
+    wait_until(lambda: process not in duckdb_processes(server))
+    assert on_columns(session, SUM) == [(1000, 1000)]
+
+
+def test_random_queries(oracle: Oracle) -> None:
+    with psycopg.connect(oracle.dsn, autocommit=True) as connection:
+        connection.execute("create database columnar")
+    with Server() as server:
+        comparison = Comparison(server, f"{oracle.dsn} dbname=columnar", seed=0, kill_seconds=3.0)
+        reports = [*comparison.run(80)]
+    assert not reports, "\n\n".join(reports)
+    assert comparison.counts["on columns, with rows"] >= 10, comparison.reasons
+
+
+@soak
+@pytest.mark.timeout(7200)
+def test_many_random_queries() -> None:
+    subprocess.run([sys.executable, "-m", "tests.columnar", "--queries", "20000"], check=True)
+
+
+@soak
+def test_tpch(oracle: Oracle) -> None:
+    with psycopg.connect(oracle.dsn, autocommit=True) as connection:
+        connection.execute("create database columnar_tpch")
+    with Server() as server, closing(Session(server.dsn)) as session:
+        expected = Session(f"{oracle.dsn} dbname=columnar_tpch", is_boreal=False)
+        for each in (session, expected):
+            tpch.load(each.connection, 0.01)
+            each.execute("analyze")
+        for query in TPCH_QUERIES:
+            sql = text(query, 0.01)
+            assert repr(on_columns(session, sql)) == repr(expected.execute(sql).fetchall()), query.number
+        expected.close()
