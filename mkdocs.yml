@@ -46,6 +46,7 @@ nav:
       - docs/guides/logical-replication.md
       - docs/guides/history.md
       - docs/guides/as-of.md
+      - docs/guides/analytics.md
       - docs/guides/mcp.md
   - Concepts:
       - docs/concepts/transactions.md

@@ -10,6 +10,8 @@ referencing columns. Each query runs on one server and then the other, and the r
 shows the CPU time of the server's processes and the client's elapsed time, both in seconds and the lowest of all
 rounds, and the ratios between the servers. A query that exceeds `SECONDS_MAX` is canceled. If that happens on Boreal,
 the exit status is nonzero.
+
+Boreal's columns are built first, and the CPU time of that is shown separately. Its times include the DuckDB process.
 """
 
 from __future__ import annotations
@@ -132,6 +134,16 @@ def answer(target: Target, sql: str) -> tuple[list[str] | None, Times]:
     return rows, Times(cpu_time_seconds(target.process) - before, wall)
 
 
+def build_columns(target: Target, scale: float) -> float:
+    """Run each query on Boreal so that it builds the columns, as repeated use would. Return the CPU seconds."""
+    before = cpu_time_seconds(target.process)
+    with connect(target) as session:
+        session.execute("SET boreal.analytics = always")
+        for query in TPCH_QUERIES:
+            session.execute(text(query, scale).encode())
+    return cpu_time_seconds(target.process) - before
+
+
 def explain(target: Target, sql: str) -> None:
     """Print the query's EXPLAIN ANALYZE output."""
     with connect(target) as session:
@@ -170,6 +182,7 @@ def main() -> None:
     parser.add_argument("--only", type=int, nargs="+", help="numbers of the queries to run")
     parser.add_argument("--directory", type=Path, help="keep the data here and reuse it in the next run")
     parser.add_argument("--explain", action="store_true", help="show the plans, too")
+    parser.add_argument("--cold", action="store_true", help="do not build Boreal's columns first")
     parser.add_argument("--boreal-alone", action="store_true")
     parser.add_argument("--json", type=Path, help="also write the times to this file")
     arguments = parser.parse_args()
@@ -180,6 +193,8 @@ def main() -> None:
         f"TPC-H, scale {scale}", lambda connection: load(connection, scale), arguments.directory,
         boreal_alone=arguments.boreal_alone,
     ) as targets:  # fmt: skip
+        if not arguments.cold:
+            print(f"Building Boreal's columns, with one run of each query: {build_columns(targets[0], scale):.1f} s")
         print(f"{'':38} {'Boreal':>9} {'':9} {'PostgreSQL':>10} {'':8} {'ratio':>7}")
         print(f"{'':38} {'CPU':>9} {'wall':>9} {'CPU':>9} {'wall':>9} {'CPU':>7} {'wall':>7}")
         for query in TPCH_QUERIES:
@@ -202,6 +217,8 @@ def main() -> None:
     if found:
         ratios = [each["ratio"] for each in found.values()]
         print(f"CPU time: median {statistics.median(ratios):.1f} times PostgreSQL's, worst {max(ratios):.1f}")
+        ours_sum, theirs_sum = (sum(each[name] for each in found.values()) for name in ("boreal", "postgresql"))
+        print(f"CPU time in all: {ours_sum:.2f} s and {theirs_sum:.2f} s, ratio {ours_sum / theirs_sum:.2f}")
     if arguments.json:
         arguments.json.write_text(json.dumps(found, indent=1))
     if missing:

@@ -23,7 +23,10 @@ CONSTANTS: dict[str, dict[str, float]] = {
     },
     "frontend.columnar.store": {
         **dict.fromkeys(["START_SECONDS", "LOAD_ROW_SECONDS", "LOAD_VALUE_SECONDS", "QUERY_SECONDS"], 0.0),
-        "SCAN_ROW_SECONDS": 0.0, "FETCH_ROWS": 7, "MESSAGE_ROWS": 50, "CHANGES_MIN": 20,
+        "SCAN_ROW_SECONDS": 0.0,
+        "FETCH_ROWS": 7,
+        "MESSAGE_ROWS": 50,
+        "CHANGES_MIN": 20,
     },
     "frontend.gateway.plan_cache": {"PLANS_MAX": 8},
     "frontend.gateway.plan_variants": {"CUSTOM_COST_MIN": 300.0},

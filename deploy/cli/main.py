@@ -39,6 +39,7 @@ from deploy.cli.errors import (
     print_error,
     report_errors,
 )
+from deploy.cli.export import export
 from deploy.cli.history import history
 from deploy.cli.hosts import hosts
 from deploy.cli.key import key as key_commands
@@ -461,6 +462,7 @@ main.add_command(restore)
 main.add_command(cert)
 main.add_command(cluster)
 main.add_command(debug)
+main.add_command(export)
 main.add_command(history)
 main.add_command(hosts)
 main.add_command(key_commands)

@@ -1,7 +1,7 @@
 """The choice between rows and columns for one execution of a query.
 
-Estimates can be wrong by a factor of 1,000, so every query starts in the row engine. When it has used, or is expected to
-use, as much CPU time as the columns would cost, and has returned no row yet, it is suspended and DuckDB is asked. If
+Estimates can be wrong by a factor of 1,000, so every query starts in the row engine. When it has used, or is expected
+to use, as much CPU time as the columns would cost, and has returned no row yet, it is suspended and DuckDB is asked. If
 DuckDB answers, the rest of the plan runs over its results. Otherwise the row engine continues where it was.
 """
 

@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 
 PLAN_NODES_MAX = 5000
 RETURNED_SHARE_MAX = 0.1
-"""A subplan that neither groups nor limits is left to the row engine if it returns more than this share of its input."""
+"""A subplan that neither groups nor limits stays in the row engine if it returns more than this share of its input."""
 
 _BY_ID = (logical.Filter, logical.Sort, logical.Limit, logical.Join, logical.Window, logical.Project, logical.Aggregate)
 """Nodes that read only those columns of their inputs which they refer to or pass on."""

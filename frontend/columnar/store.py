@@ -390,7 +390,7 @@ class ColumnStore:
             with theirs:
                 self._process = subprocess.Popen(
                     [sys.executable, "-c", _PROGRAM, str(self._bytes_max), *sys.path],
-                    stdin=theirs,
+                    stdin=theirs.fileno(),
                     stdout=subprocess.DEVNULL,
                     start_new_session=True,  # It ends with the node, not with the terminal's Ctrl-C.
                 )

@@ -303,9 +303,10 @@ class Translator:
         results = []
         for column_id, key in grouped.items():
             totals.append(key.sql)
-            shown = key.shown and when(is_present(key.sql), key.shown)
-            shown = shown and call("agreed", total("min", shown), total("max", shown))
-            results.append((column_id, key._replace(shown=shown)))
+            if key.shown is not None:
+                shown = when(is_present(key.sql), key.shown)
+                key = key._replace(shown=call("agreed", total("min", shown), total("max", shown)))
+            results.append((column_id, key))
         results += [(column_id, self._aggregate(each, operands, total)) for column_id, each in calls.items()]
         group = exp.Group(expressions=[key.sql for key in grouped.values()]) if keys else None
         select = _select(totals or [call("count_star")], _select(operands, below.select), group=group)
@@ -473,8 +474,8 @@ class Translator:
         require(values[0].shown is None, "GREATEST or LEAST of numerics of different scales")
         return values[0]._replace(sql=call("greatest" if node.greatest else "least", *[each.sql for each in values]))
 
-    def _equated(self, equality: logical.Expression, left: Value, rights: Sequence[Value]) -> list[Sql]:
-        """Return expressions for `left` and `rights`, which DuckDB finds equal exactly if `equality` does."""
+    def _equated(self, equality: logical.Expression, left: Value, others: Sequence[Value]) -> list[Sql]:
+        """Return expressions for `left` and `others`, which DuckDB finds equal exactly if `equality` does."""
         if not isinstance(equality, logical.Call) or signatures.name_of(equality.proc_oid, equality.signature) != "=":
             raise Unproven("ANY or ALL with that operator")
         first, second = equality.arguments
@@ -483,8 +484,8 @@ class Translator:
         ]
         kinds = [FAMILIES.get(side.type, side.type) for side in (first, second)]
         require(slots == [[0], [1]] and ("=", *kinds) in signatures.FUNCTIONS, equality.signature)
-        values = [self._value(first, [left]), *[self._value(second, [left, right]) for right in rights]]
-        return signatures.comparable(self._site(equality, [first, *[second] * len(rights)]), *values)
+        values = [self._value(first, [left]), *[self._value(second, [left, right]) for right in others]]
+        return signatures.comparable(self._site(equality, [first, *[second] * len(others)]), *values)
 
     def _DistinctTest(self, node: logical.DistinctTest) -> Value:
         sides = self._equated(node.equality, self._value(node.left), [self._value(node.right)])
@@ -513,8 +514,8 @@ class Translator:
     def _ScalarSubquery(self, node: logical.ScalarSubquery) -> Value:
         source = self._subquery(node.plan, node.plan.columns[:1])
         value = self._values[node.plan.columns[0].id]
-        sql, shown = (item and exp.Subquery(this=_select([item], source)) for item in (value.sql, value.shown))
-        return value._replace(sql=sql, shown=shown)
+        shown = value.shown and exp.Subquery(this=_select([value.shown], source))
+        return value._replace(sql=exp.Subquery(this=_select([value.sql], source)), shown=shown)
 
     def _Exists(self, node: logical.Exists) -> Value:
         return Value(exp.Paren(this=exp.Exists(this=self._subquery(node.plan, ()))))

@@ -130,6 +130,7 @@ def _applications(sizes: Sizes) -> Iterator[Measurement]:
 
 def _tpch(sizes: Sizes) -> Iterator[Measurement]:
     with loaded_servers("TPC-H", partial(tpch.load, scale=sizes.tpch_scale)) as targets:
+        tpch.build_columns(targets[0], sizes.tpch_scale)
         for query in TPCH_QUERIES:
             times = tpch.measure_rounds(query, targets, sizes.tpch_scale, sizes.rounds)
             if any(len(rounds) < sizes.rounds for rounds in times):

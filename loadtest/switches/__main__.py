@@ -148,6 +148,8 @@ def compare(workload: Workload, off: Side, on: Side) -> Result:
     measure = MEASURES[workload.measure]
     for side in (off, on):
         side.sessions[False].execute("RESET search_path")
+        for session in side.sessions.values():  # the other switches concern the row engine
+            session.execute("SELECT set_config(name, 'off', false) FROM pg_settings WHERE name = 'boreal.analytics'")
         for statement in filter(None, workload.setup.split(";")):
             side.sessions[False].execute(statement.encode())
     if workload.measure != "CPU time":  # a repeated run would reuse the memory of the first

@@ -375,6 +375,7 @@ WORKLOADS: dict[str, Workload] = {
     "bulk_values": _INSERT,
     "extended_fast_path": pgbench("select-only", "prepared", 200),
     "optimistic_execution": APPLICATIONS["average rating of a product"],
+    "columnar_queries": TPCH[1]._replace(setup="SET search_path = tpch; SET boreal.analytics = always"),
     "forking": sql(
         "regular expression over a long text",
         "SELECT length(regexp_replace(repeat('ab ', 300000), '(a)(b)', '\\2', 'g'))",

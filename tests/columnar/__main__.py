@@ -1,4 +1,7 @@
-"""Compares random analytical queries between columns, rows and PostgreSQL: `python -m tests.columnar --queries 20000`."""
+"""Compares random analytical queries between columns, rows and PostgreSQL.
+
+Use: `python -m tests.columnar --queries 20000`.
+"""
 
 from __future__ import annotations
 

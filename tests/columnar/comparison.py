@@ -11,7 +11,7 @@ import re
 import signal
 import threading
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack, suppress
 from random import Random
 
@@ -81,7 +81,7 @@ def _by_value(outcome: Outcome) -> Outcome:
     ]
 
 
-def _verdict(columns: Outcome, rows: Outcome, expected: Outcome) -> str:
+def _verdict(columns: Outcome, rows: Outcome, expected: Outcome, is_all_in_duckdb: Callable[[], bool]) -> str:
     """Return "equal", "differ", or the tolerated kind of difference."""
     if columns == rows == expected:
         return "equal"
@@ -90,11 +90,19 @@ def _verdict(columns: Outcome, rows: Outcome, expected: Outcome) -> str:
     if any(_by_value(each) != _by_value(answers[0]) for each in answers) or any(e[:2] not in "21 22" for e in errors):
         return "differ"
     if not errors:
-        return "another of equal values" if columns in (rows, expected) else "differ"
+        # DuckDB refuses to choose, but the row engine chooses by the order in which DuckDB returns the rows.
+        is_known = Counter(columns) in (Counter(rows), Counter(expected))
+        return "another of equal values" if is_known or not is_all_in_duckdb() else "differ"
     # SQL does not define whether an expression is evaluated for a row that is not needed, or which fails first.
     if columns == rows or (columns == expected and not isinstance(columns, str)):
         return "errors differ between the row engine and PostgreSQL"
     return "an error is avoided only with columns" if len(errors) == 2 and columns in answers else "differ"
+
+
+def _top_node(session: Session, sql: str) -> bytes:
+    plan = session.outcome(f"explain {sql}", is_ordered=True)
+    assert not isinstance(plan, str), plan
+    return plan[0][0] or b""
 
 
 class Comparison:
@@ -155,18 +163,18 @@ class Comparison:
         rows = boreal.outcome(sql, is_ordered=is_ordered, setting="boreal.analytics = off")
         assert not boreal.used_columns
         expected = oracle.outcome(sql, is_ordered=is_ordered)
-        verdict = (
-            "invalid" if rows == "0A000" or str(expected)[:2] in ("0A", "42") else _verdict(columns, rows, expected)
-        )
+        verdict = _verdict(columns, rows, expected, lambda: b"DuckDB" in _top_node(boreal, sql))
+        verdict = "invalid" if rows == "0A000" or str(expected)[:2] in ("0A", "42") else verdict
         self.counts.update([verdict, *["on columns"] * used, *["on columns, with rows"] * (used and bool(columns))])
         self.reasons.update(notice.partition(": ")[2] for notice in notices if not used)
         if verdict == "differ":
             named = {"columns": columns, "rows": rows, "PostgreSQL": expected}
-            common = [row for row in columns if all(row in each for each in named.values() if isinstance(each, list))]
-            shown = {name: each if isinstance(each, str) else [row for row in each if row not in common] or each for name, each in named.items()}  # fmt: skip
-            yield "\n".join(
-                [f"{sql}; -- {zone}, {notices}", *[f"-- {name}: {each!s:.400}" for name, each in shown.items()]]
-            )
+            answers = [each for each in named.values() if not isinstance(each, str)]
+            lines = [f"{sql}; -- {zone}, {notices}"]
+            for name, outcome in named.items():
+                own = [row for row in outcome if len({each.count(row) for each in answers}) > 1]
+                lines.append(f"-- {name}: {outcome if isinstance(outcome, str) else own or outcome!s:.400}")
+            yield "\n".join(lines)
 
     def _rewrite(self) -> None:
         random = Random(0)

@@ -35,7 +35,7 @@ ENDLESS = "select count(*) from t a, t b, t c, t d where (a.id + b.id + c.id) % 
 
 @pytest.fixture(scope="module")
 def server() -> Iterator[Server]:
-    with Server(locale="") as server:
+    with Server(locale="", conflict_window_seconds="1") as server:
         yield server
         assert "Traceback" not in server.log.read_text()
 
@@ -133,11 +133,13 @@ def test_collations_are_left_to_the_row_engine(session: Session) -> None:
         "alter table t add b text collate blind; update t set b = case when id % 2 = 0 then upper(s) else lower(s) end"
     )
     for select in (
-        "min(s), max(s) from t", "count(*) from t where s < 'b'", "greatest(s, 'b') from t", "s from t order by s limit 1",
+        "min(s), max(s) from t", "count(*) from t where s < 'b'", "greatest(s, 'b') from t",
+        "s from t order by s limit 1",
         "count(*) from t where s ilike 'b'", "count(distinct b) from t", "count(*) from t group by b",
         "count(*) from t where b = 'A' or b in ('C', 'x')", "count(*) from (select distinct b from t) q",
         "count(*) from (select b from t union select b from t) q", "count(*) from t where b like 'a'",
-        "count(*) from t where b in (select b from t where id = 1)", "count(*) from t join (values ('A')) v (b) using (b)",
+        "count(*) from t where b in (select b from t where id = 1)",
+        "count(*) from t join (values ('A')) v (b) using (b)",
         "count(*) from t where nullif(b, 'a') is distinct from 'c'", "count(*) from t where b = any (array['A'])",
         "min(s collate \"C\") from t",
     ):  # fmt: skip
@@ -162,12 +164,11 @@ def test_privileges_and_row_security_apply(session: Session) -> None:
 
 def test_parameters_cursors_and_copy(session: Session) -> None:
     on_columns(session, SUM)
-    for limit in (10, 20, 10):
+    # A short query would end on the fast path of the extended protocol.
+    sql = "select count(*) from t a, t b where a.id <= %s and a.s = any (%s) and a.n + b.n > 0"
+    for limit in (900, 800, 900):
         session.notices.clear()
-        found = session.connection.execute(
-            "select sum(n) from t where id <= %s and s = any (%s)", [limit, ["a", "B", "c"]]
-        )
-        assert found.fetchall() == [(limit,)]
+        assert session.connection.execute(sql, [limit, ["a", "B", "c"]]).fetchall() == [(limit * 1000,)]
         assert session.used_columns
     with session.connection.cursor().copy(f"copy ({SUM}) to stdout") as copy:
         assert b"".join(copy) == b"1000\t1000\n"
@@ -227,7 +228,18 @@ def test_columns_are_built_when_they_pay_and_end_with_the_node() -> None:
 def test_erasure_stops_the_process(server: Server, session: Session) -> None:
     on_columns(session, SUM)
     (process,) = duckdb_processes(server)
-    command = [sys.executable, "-m", "deploy.cli", "erase", "--data", str(server.data), "--before", "now", "--yes"]
+    command = [
+        sys.executable,
+        "-m",
+        "deploy.cli",
+        "history",
+        "erase",
+        "--data",
+        str(server.data),
+        "--before",
+        "now",
+        "--yes",
+    ]
     subprocess.run(command, check=True, capture_output=True)
     wait_until(lambda: process not in duckdb_processes(server))
     assert on_columns(session, SUM) == [(1000, 1000)]

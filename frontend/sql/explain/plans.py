@@ -320,7 +320,9 @@ class PlanDescriber:
         self._add_join_filter(found, plan, plan.condition)
         return found
 
-    def _add_join_filter(self, node: Node, plan: logical.Plan, condition: logical.Expression | None) -> None:
+    def _add_join_filter(
+        self, node: Node, plan: HashJoin | NestedLoop | logical.Join, condition: logical.Expression | None
+    ) -> None:
         if condition is None:
             return
         node["Join Filter"] = self._texts.condition(condition)
