@@ -31,7 +31,7 @@ CONSTANTS: dict[str, dict[str, float]] = {
     "frontend.sql.compiler.relations": {"VALUES_CODE_MAX": 2},
     "frontend.sql.compiler.scans": {"CHUNK": 7, "INDEX_CHUNK": 5, "READ_AHEAD_ROWS": 1, "FIRST_CHUNK": 1},
     "frontend.sql.compiler.codegen": {"WORK_MAX": 16},
-    "frontend.sql.ddl.table_rewrite": {"CHUNK_ROWS": 5, "PRESENT_MAX": 3},
+    "frontend.sql.ddl.table_rewrite": {"CHUNK_ROWS": 5, "PRESENT_MAX": 3, "PARENT_LOCKS_MAX": 3},
     "frontend.sql.ddl.sorted_writes": {"RUN_LENGTH": 16, "SORTED_MAX": 100},
     "frontend.sql.executor.gin": {"CHUNK_ENTRIES": 4},
     "frontend.sql.executor.operators": {"MEMO_ENTRIES_MAX": 4},

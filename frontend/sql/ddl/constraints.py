@@ -386,10 +386,16 @@ def _add_foreign_key(environment: DdlEnvironment, table: Table, node: ast.Constr
         environment.draft.put(changed)
     else:
         environment.draft.put(changed, referenced_by(found, table.oid))
-    for partition in subtree(environment.draft.catalog, found)[1:]:  # Their writers must now check the key.
-        environment.draft.hold(partition)
-    if not fresh and not node.not_valid:
-        yield from table_rewrite.validate_foreign_key(environment, changed, constraint)
+    yield from begin_enforcing(environment, changed, constraint, validates=not fresh and not node.not_valid)
+
+
+def begin_enforcing(environment: DdlEnvironment, table: Table, constraint: Constraint, *, validates: bool) -> Work:
+    """Make the writers of the table that a new foreign key references check it. Raise 23503 if validation fails."""
+    draft = environment.draft
+    for referenced in subtree(draft.catalog, draft.catalog.table(constraint.foreign_table)):
+        draft.hold(referenced)
+    if validates:
+        yield from table_rewrite.validate_foreign_key(environment, table, constraint, is_new=True)
 
 
 def _check_persistence(table: Table, referenced: Table) -> None:

@@ -228,7 +228,9 @@ def _inherit_constraint(
     draft.put(constraints.with_constraint(child, copy))
     if copy.kind == "f":
         draft.put(constraints.referenced_by(draft.catalog.table(copy.foreign_table), child_oid))
-    if copy.validated and not fresh:
+        child = draft.catalog.table(child_oid)
+        yield from constraints.begin_enforcing(environment, child, copy, validates=copy.validated and not fresh)
+    elif copy.validated and not fresh:
         yield from table_rewrite.validate_constraint(environment, draft.catalog.table(child_oid), copy)
     yield from to_partitions(environment, child_oid, copy)
 

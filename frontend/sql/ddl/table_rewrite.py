@@ -28,10 +28,11 @@ from frontend.sql.ddl.sorted_writes import DuplicateKey, SortedWrites
 from frontend.sql.executor.key_types import in_parent_types
 from frontend.sql.plan.required_privileges import check_functions
 from frontend.sql.system_catalog import registry
-from frontend.transaction.transaction import ENTRY_PUT, MOVED
+from frontend.transaction.transaction import ENTRY_PUT, KEY_SHARE, MOVED
 from frontend.transaction.write_only_buffer import make_readable
 from frontend.types.registry import type_by_oid
 from storage.catalog.objects import Column, Constraint, Index, MaterializedView, Routine, Table, is_temporary
+from storage.catalog.partitions import leaves
 from storage.encoding import keys
 from storage.encoding.rows import table_decoder
 from storage.optimizations import ENABLED
@@ -45,6 +46,8 @@ if TYPE_CHECKING:
 CHUNK_ROWS = 256
 PRESENT_MAX = 100_000
 """Maximum number of referenced keys that foreign key validation caches as present."""
+PARENT_LOCKS_MAX = 1000
+"""Maximum number of referenced rows that the validation of a new foreign key locks."""
 
 Row = list[Any]
 Result = TypeVar("Result")
@@ -99,13 +102,18 @@ def _stored_rows(environment: DdlEnvironment, table: Table) -> Iterator[list[tup
     transaction = environment.transaction
     names.require_unused(environment, table, "rebuild or validate")
     assert not transaction.write_only, "a write-only statement tried to read its own writes"
-    low = keys.prefix(table.storage, 0)
-    high = keys.successor(low)
-    if (low, high) not in transaction.ranges:
-        transaction.ranges.append((low, high))
-    scan = transaction.scan(low, high)
+    scan = transaction.scan(*_exclude_writes(transaction, table))
     while not scan.done:
         yield scan.fetch(CHUNK_ROWS)
+
+
+def _exclude_writes(transaction: Transaction, table: Table) -> tuple[bytes, bytes]:
+    """Make COMMIT fail if the table has been written since the snapshot, and return the key range of its rows."""
+    low = keys.prefix(table.storage, 0)
+    rows = low, keys.successor(low)
+    if rows not in transaction.ranges:
+        transaction.ranges.append(rows)
+    return rows
 
 
 def table_rows(environment: DdlEnvironment, table: Table) -> Iterator[list[tuple[bytes, Row]]]:
@@ -458,10 +466,18 @@ def validate_check(environment: DdlEnvironment, table: Table, constraint: Constr
         yield _YIELD
 
 
-def validate_foreign_key(environment: DdlEnvironment, table: Table, constraint: Constraint) -> Work:
-    """Raise 23503 if a row violates the foreign key."""
+def validate_foreign_key(
+    environment: DdlEnvironment, table: Table, constraint: Constraint, *, is_new: bool = False
+) -> Work:
+    """Raise 23503 if a row violates the foreign key.
+
+    Args:
+        is_new: Other transactions do not enforce the key yet, so this one must conflict with those that remove a
+            referenced row. It locks such rows. Beyond `PARENT_LOCKS_MAX`, it conflicts with any write to their table.
+    """
     catalog, transaction = environment.draft.catalog, environment.transaction
     parent = catalog.table(constraint.foreign_table)
+    locks_left = PARENT_LOCKS_MAX if is_new else 0
     finder = parent_finder(catalog, parent, constraint)
     places = [number - 1 for number in constraint.columns]
     present: set[tuple[Any, ...]] = set()
@@ -485,7 +501,7 @@ def validate_foreign_key(environment: DdlEnvironment, table: Table, constraint: 
                     )
                 continue
             wanted = in_parent_types(table, parent, constraint, values, environment.context)
-            if wanted is None or finder.find(transaction, wanted) is None:
+            if wanted is None or (key := finder.find(transaction, wanted)) is None:
                 labels = ", ".join(table.columns[place].name for place in places)
                 texts = ", ".join(
                     value_text(table.columns[place].type, value, environment.context)
@@ -494,6 +510,11 @@ def validate_foreign_key(environment: DdlEnvironment, table: Table, constraint: 
                 raise _violates(
                     environment, table, constraint, f'Key ({labels})=({texts}) is not present in table "{parent.name}".'
                 )
+            if locks_left:
+                transaction.lock(key, KEY_SHARE)
+                locks_left -= 1
+                for leaf in () if locks_left else leaves(catalog, parent):
+                    _exclude_writes(transaction, leaf)
             if hashable and len(present) < PRESENT_MAX:
                 present.add(values)
         yield _YIELD
