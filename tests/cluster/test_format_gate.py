@@ -17,6 +17,7 @@ NEW = (
     "CREATE TRIGGER same BEFORE UPDATE ON t FOR EACH ROW EXECUTE FUNCTION suppress_redundant_updates_trigger()",
     "CREATE TABLE parted (a int) PARTITION BY LIST (a)",
     'CREATE INDEX ON t (b COLLATE "en-x-icu")',
+    'ALTER TABLE t ADD folded text COLLATE "C.utf8"',
     "CREATE INDEX ON t USING brin (a)",
     "ALTER TABLE t ADD EXCLUDE (a WITH =)",
     "ALTER TABLE t ADD words tsvector[]",

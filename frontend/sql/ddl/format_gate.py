@@ -18,11 +18,13 @@ from storage.catalog.catalog import Catalog
 from storage.catalog.objects import (
     C_LOCALE,
     CatalogObject,
+    Column,
     CompositeType,
     Database,
     Domain,
     Extension,
     Index,
+    KeyPart,
     SchemaMember,
     Table,
     View,
@@ -35,7 +37,7 @@ _NEW_TYPES |= {type_oids.VECTOR, type_oids.HALFVEC, type_oids.LTREE}
 def is_new_format(item: CatalogObject) -> bool:
     """Check whether a record has anything that record format 1 lacks."""
     columns = item.attributes if isinstance(item, CompositeType) else getattr(item, "columns", ())
-    if any(column.locale is not None or _is_new_type(column.type) for column in columns):
+    if any(map(_is_new_column, columns)):
         return True
     match item:
         case Table():
@@ -46,7 +48,7 @@ def is_new_format(item: CatalogObject) -> bool:
             return bool(item.triggers or item.check_option)
         case Index():
             is_new_kind = item.method not in ("btree", "hash", "gin") or bool(item.structure or item.operators)
-            return is_new_kind or any(part.locale is not None or _is_new_type(part.type) for part in item.key)
+            return is_new_kind or any(map(_is_new_column, item.key))
         case Database():
             return item.locale != C_LOCALE
         case Domain():
@@ -54,6 +56,11 @@ def is_new_format(item: CatalogObject) -> bool:
         case Extension():
             return any(_is_new_type(each.oid) for each in item.types)
     return isinstance(item, SchemaMember)
+
+
+def _is_new_column(column: Column | KeyPart) -> bool:
+    # C.UTF-8 needs no `locale` for its order, but an earlier release would map the case of its values as in C.
+    return column.locale is not None or column.collation not in (0, *C_COLLATIONS) or _is_new_type(column.type)
 
 
 def _is_new_type(oid: int) -> bool:
