@@ -58,12 +58,14 @@ class Encoded(NamedTuple):
         last: By OID, newer versions of those tables whose Relation messages are embedded among the changes.
         begin: The Begin message. Empty for a part of a large transaction.
         whole: The changes, enclosed in Begin and Commit unless the transaction is large. Empty if nothing is published.
+        roots: If the transaction has run DDL, the partitions with old rows, and the ancestors they are published as.
     """
 
     relations: dict[StreamedRelation, tuple[int, ...]]
     last: dict[int, StreamedRelation]
     begin: bytes
     whole: bytes
+    roots: dict[StreamedRelation, StreamedRelation]
 
 
 class _TableEncoding(NamedTuple):
@@ -128,6 +130,10 @@ class PgOutput:
             encoded = part.encoded[key] = self._encode(part)
         for relation, columns in encoded.relations.items():
             self._permission.require(relation, columns, part)
+        if encoded.roots:
+            for partition, root in encoded.roots.items():
+                if root in encoded.relations:
+                    self._permission.require_old_rows(partition, root, part)
         if self._messages and part.messages:
             self._permission.require_messages(part)
         if not (part.more or part.number):
@@ -195,15 +201,16 @@ class PgOutput:
         return chosen
 
     def compares_rows(self, catalog: Catalog) -> bool:
-        """Check whether updates need before-images because a publication has a row filter."""
-        found = [catalog.publication(name) for name in self._names]
-        return any(entry.filter for publication in found if publication is not None for entry in publication.tables)
+        """Check whether updates need before-images: for a row filter, or for the replica identity of an ancestor."""
+        found = filter(None, map(catalog.publication, self._names))
+        return any(each.via_root or any(entry.filter for entry in each.tables) for each in found)
 
     def _encode(self, part: Part) -> Encoded:
         """Encode a transaction part. Hot path: called once per transaction and set of publications."""
         relations: dict[StreamedRelation, tuple[int, ...]] = {}
         versions: dict[int, StreamedRelation] = {}
         last: dict[int, StreamedRelation] = {}
+        roots: dict[StreamedRelation, StreamedRelation] = {}
         truncated: list[Change] = []
         time = part.commit_ts - POSTGRES_EPOCH_US
         is_whole = not (part.more or part.number)
@@ -223,7 +230,10 @@ class PgOutput:
                 if encoding.to_root is not None:
                     if operation == TRUNCATE:  # Only that of the root itself is published.
                         continue
+                    partition = relation
                     lsn, operation, relation, before, after = change = encoding.to_root(change)
+                    if before is not None and part.catalogs_before is not None:
+                        roots[partition] = relation
                 if encoding.is_plain and before is None and after is not None:
                     data = (encoding.update if operation == UPDATE else encoding.insert) + encoding.encode(after)
                 elif encoding.table is None:
@@ -249,10 +259,10 @@ class PgOutput:
         if truncated:
             append(_truncation(truncated, time))
         if len(out) == 1:
-            return Encoded(relations, last, b"", b"")
+            return Encoded(relations, last, b"", b"", roots)
         if is_whole:
             append(self._commit(part))
-        return Encoded(relations, last, begin, b"".join(out))
+        return Encoded(relations, last, begin, b"".join(out), roots)
 
     def _prepare_table(self, relation: StreamedRelation, chosen: Publications, catalog: Catalog) -> _TableEncoding:
         table = chosen.table(relation.table)

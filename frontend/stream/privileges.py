@@ -20,6 +20,7 @@ from frontend.access.privileges import (
     may_reveal_values,
 )
 from storage.catalog.objects import READ_ALL_DATA_ROLE_OID, Role, Schema, Table
+from storage.catalog.partitions import ancestors
 
 if TYPE_CHECKING:
     from frontend.stream.changes import Part
@@ -106,6 +107,22 @@ class Permission:
             ):
                 raise history_denied("table", relation.name)
             self._permitted.add(relation)
+
+    def require_old_rows(self, partition: StreamedRelation, root: StreamedRelation, part: Part) -> None:
+        """Raise 42501 if the transaction has attached the partition, and the role may not see its rows from before.
+
+        Like a GRANT, attaching a table must not expose the values that the same transaction has overwritten.
+        """
+        catalog = part.catalogs_before and part.catalogs_before.of(partition.database)
+        if not catalog or not isinstance(table := catalog.objects.get(partition.oid), Table):
+            return
+        principal = Principal(self._newest.catalog, self._role())
+        if not (
+            any(each.oid == root.oid for each in ancestors(catalog, table))
+            or has_history(self._view, principal, root)
+            or could_read(principal, catalog, table, [column.number for column in partition.columns])
+        ):
+            raise history_denied("table", root.name)
 
     def require_messages(self, part: Part) -> None:
         """Raise 42501 unless the role may see the messages of a transaction."""

@@ -10,10 +10,12 @@ from pathlib import Path
 from typing import Any
 
 import psycopg
+import pytest
 
 from deploy.data.verify import verify_directory
 from tests.oracle import Oracle
 from tests.server import Server
+from tests.soak import needs_full_node
 
 SETUP = """
 CREATE SCHEMA streamed; SET search_path = streamed;
@@ -71,6 +73,28 @@ def test_messages(boreal: Server, oracle: Oracle) -> None:
         assert published(ours) == expected
 
 
+def test_attaching_does_not_publish_overwritten_values(boreal: Server) -> None:
+    peek = (
+        "SELECT data FROM pg_logical_slot_peek_binary_changes("
+        "'attaching', NULL, NULL, 'proto_version', '1', 'publication_names', 'attaching')"
+    )
+    with boreal.connect() as connection:
+        connection.execute("""
+            CREATE TABLE shown (k int, v text) PARTITION BY LIST (k); CREATE TABLE private (LIKE shown);
+            INSERT INTO private VALUES (1, 'secret');
+            CREATE PUBLICATION attaching FOR TABLE shown WITH (publish_via_partition_root);
+            CREATE ROLE attaching REPLICATION; GRANT SELECT ON shown TO attaching
+        """)
+        connection.execute("SELECT pg_create_logical_replication_slot('attaching', 'pgoutput')")
+        connection.execute("UPDATE private SET v = NULL; ALTER TABLE shown ATTACH PARTITION private DEFAULT")
+        with pytest.raises(psycopg.errors.InsufficientPrivilege, match="history of table shown"):
+            connection.execute(f"SET LOCAL ROLE attaching; {peek}")
+        connection.execute("GRANT HISTORY ON shown TO attaching; SET ROLE attaching")
+        assert "secret" in str(connection.execute(peek).fetchall())
+        connection.execute("RESET ROLE; SELECT pg_drop_replication_slot('attaching')")
+        connection.execute("DROP PUBLICATION attaching; DROP TABLE shown; DROP ROLE attaching")
+
+
 def test_keys_with_a_linguistic_collation(boreal: Server) -> None:
     """The oracle has no ICU. Here "apple" < "M" < "Zoo" and, ignoring case, "a" equals "A"."""
     with boreal.connect() as connection, connection.transaction(force_rollback=True):
@@ -98,6 +122,7 @@ def test_keys_with_a_linguistic_collation(boreal: Server) -> None:
             assert [value for (value,) in connection.execute(query.encode())] == expected, query
 
 
+@needs_full_node("it reads the tables in the data directory")
 def test_verify_follows_foreign_keys_into_partitions(tmp_path: Path) -> None:
     with Server(tmp_path) as node, node.connect() as connection:
         connection.execute("""

@@ -317,3 +317,22 @@ def test_publication_with_row_filter_and_column_list(pair: Pair) -> None:
         assert watch() < EQUAL_SECONDS_MAX, pair.rows(pair.theirs, "f")
         time.sleep(0.05)
     pair.theirs.execute("drop subscription chosen")
+
+
+def test_partitions_published_as_their_root(pair: Pair) -> None:
+    """Only the partitions have keys, so the root's replica identity is the whole row."""
+    pair.theirs.execute("create table log (id int, day int, v text)")
+    pair.ours.execute("""
+        create table log (id int, day int, v text) partition by list (day);
+        create table log1 partition of log (primary key (id)) for values in (1);
+        create table log2 (v text, day int, id int primary key); alter table log attach partition log2 default;
+        insert into log values (1, 1, 'a'), (2, 2, 'b'), (3, 2, 'c');
+        create publication by_root for table log with (publish_via_partition_root)
+    """)
+    pair.subscribe("by_root", "by_root")
+    pair.wait_until_copied()
+    pair.ours.execute("update log set v = v || '!'")
+    pair.ours.execute("update log set day = 1 where id = 2; delete from log where id = 3")
+    pair.wait_until_equal("log")
+    pair.theirs.execute("drop subscription by_root")
+    pair.both("drop table log")

@@ -221,7 +221,7 @@ class WalSender:
             self._counters.transaction_count += passed.transactions
 
     def _lacks_images(self, follower: ChangeReader, part: Part) -> bool:
-        """Check whether a row filter needs before-images from this transaction on, which the reader does not supply."""
+        """Check whether the output needs before-images from this transaction on, which the reader does not supply."""
         return not part.number and not follower.before_images and self._output.compares_rows(part.catalog)
 
     def _encode(self, part: Part) -> bytes:
