@@ -114,7 +114,6 @@ def _with_check(environment: DdlEnvironment, domain: Domain, node: ast.Constrain
     bound = bind_expression(
         node.expression, catalog, context.search_path, context, "CHECK", table=value_row(domain), system=registry
     )
-    environment.draft.rely_on(*bound.functions)
     text = canonical_text(bound.expression, {1: Word("VALUE")}, catalog, node.expression, context.search_path)
     constraint = Constraint(
         oid=environment.draft.new_oid(),

@@ -21,7 +21,8 @@ OF` need no special handling for DDL. The draft writes these keys, all under the
 
 An object that is only depended on (a schema, a referenced table) is locked FOR KEY SHARE. A concurrent DROP then
 conflicts in either commit order, while two transactions that depend on the object do not conflict. A new schema locks
-its database in the same way, except for `postgres`, which cannot be dropped.
+its database in the same way, except for `postgres`, which cannot be dropped. `apply` itself locks the objects that new
+SQL text names, such as the functions, types and collations in a view or a constraint.
 
 **Identifiers.** OIDs and storage ids come from the node's `IdentifierAllocator`, which all its sessions share. They
 ascend, so that OID order is creation order as clients expect (pg_dump, \\d), and two concurrent transactions on a node
@@ -48,6 +49,7 @@ import msgspec
 
 from frontend.errors import SqlError, unsupported
 from frontend.sql.ddl.format_gate import require_readable
+from frontend.sql.ddl.stored_texts import named_objects
 from frontend.transaction.temporary import own_versions
 from frontend.transaction.transaction import (
     DELETE,
@@ -420,6 +422,9 @@ class CatalogDraft:
                 transaction.put(name, _U32.pack(new_names[name]), UNIQUE_PUT)
         if changed:
             self.catalog = before.replace(changed, next(own_versions))
+        for oid, item in changed.items():
+            if item is not None and not is_temporary(oid):
+                self.rely_on(*sorted(named_objects(self.catalog, item, before.objects.get(oid))))
 
     def _store_initial_locale(self) -> None:
         """Write the initial databases' records if their locale is still provisional (`first_catalogs`).

@@ -84,7 +84,7 @@ def _bind(
     target: tuple[str, int, int] | None = None,
     search_path: Sequence[str] | None = None,
 ) -> BoundExpression:
-    bound = bind_expression(
+    return bind_expression(
         node,
         environment.draft.catalog,
         environment.context.search_path if search_path is None else search_path,
@@ -94,9 +94,6 @@ def _bind(
         target=target,
         system=registry,
     )
-    if search_path is None:
-        environment.draft.rely_on(*bound.functions)
-    return bound
 
 
 def _described(
@@ -276,7 +273,6 @@ def bind_view(environment: DdlEnvironment, query: ast.Select) -> BoundView:
     plan = bound.finish()
     if binding.parameters:
         raise SqlError("42P02", "there is no parameter $1")
-    environment.draft.rely_on(*binding.functions)
     tree = deepcopy(query)
     relations = qualify_view(tree, environment)
     spelling = StatementBinding(catalog, context.search_path, registry, context)

@@ -241,7 +241,6 @@ def _bound(environment: DdlEnvironment, table: Table, node: ast.Expression | Non
     path = environment.context.search_path
     tree = deepcopy(node)
     condition, references, spelling = _bind(environment, table, tree, path)
-    environment.draft.rely_on(*[oid for oid, _ in spelling.routines.values()])
     relations = frozenset({table.oid})
     if not any(isinstance(item, ast.Select) for item in walk(node)):
         columns = {column.number: column.name for column in table.columns}

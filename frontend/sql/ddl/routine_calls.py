@@ -93,6 +93,8 @@ def require_no_capture(environment: DdlEnvironment, routine: Routine) -> None:
     names = [catalog.objects[routine.schema].name, routine.name]
     if not (functions_named(catalog, (), names) or catalog.type(routine.schema, routine.name)):  # as a constructor
         return
+    for overload in catalog.members(Routine, routine.schema, routine.name):
+        environment.draft.hold(overload)  # Concurrent DDL that stores a call has locked it.
     routine = replace(routine, oid=FIRST_TEMPORARY_OID - 1)  # A renamed routine keeps its old name as well.
     trial = catalog.replace({routine.oid: routine}, next(own_versions))
 

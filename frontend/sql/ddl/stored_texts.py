@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from functools import partial
 
 from msgspec.structs import replace
 
@@ -10,8 +11,11 @@ from frontend.sql.deparse.statements import deparse_expression, deparse_query, d
 from frontend.sql.deparse.stored_text import parse_view, parsed_expression, walk
 from frontend.sql.parser import ast
 from frontend.sql.parser.statements import parse_standard_body
+from frontend.sql.system_catalog.object_names import split_name
+from storage.catalog.catalog import Catalog
 from storage.catalog.objects import (
     CatalogObject,
+    Collation,
     Column,
     Domain,
     ExtendedStatistics,
@@ -20,10 +24,15 @@ from storage.catalog.objects import (
     Publication,
     Routine,
     Table,
+    TextSearchConfiguration,
+    TextSearchDictionary,
     View,
 )
 
 Change = Callable[[str], str]
+
+_NAME_TYPES = ("regclass", "regconfig", "regdictionary")
+_NAMED_MEMBERS = (Routine, Collation, TextSearchConfiguration, TextSearchDictionary)
 
 
 def body_text(statements: Sequence[ast.Statement], *, is_return: bool) -> str:
@@ -85,6 +94,46 @@ def with_texts(
         case Publication():
             return replace(item, tables=tuple([replace(table, filter=changed(table.filter)) for table in item.tables]))
     return item
+
+
+def named_objects(catalog: Catalog, item: CatalogObject, before: CatalogObject | None) -> set[int]:
+    """Return the OIDs of the objects that an object's stored texts may name, except in texts that it had `before`.
+
+    Only the qualified name is compared, so the result includes overloads and other kinds of objects of that name.
+    """
+    found: set[int] = set()
+    known: set[str] = set()
+
+    def look(tree: ast.Node) -> bool:
+        for names in map(_written_name, walk(tree)):
+            if len(names) == 2 and names[0] != "pg_catalog" and (schema := catalog.schema(names[0])) is not None:
+                named = [catalog.relation(schema.oid, names[1]), catalog.type(schema.oid, names[1]), schema]
+                named += [each for kind in _NAMED_MEMBERS for each in catalog.members(kind, schema.oid, names[1])]
+                found.update([each.oid for each in named if each is not None])
+        return False
+
+    def visit(parse: Callable[[str], ast.Node] | None, text: str) -> str:
+        if parse is not None and "." in text and text not in known:
+            look(parse(text))
+        known.add(text)
+        return text
+
+    if before is not None:
+        with_texts(before, partial(visit, None), partial(visit, None))
+    with_texts(item, partial(visit, parsed_expression), partial(visit, parse_view), look)
+    return found
+
+
+def _written_name(node: ast.Node) -> Sequence[str]:
+    """Return the name of the catalog object that a node refers to, or nothing."""
+    match node:
+        case ast.TypeName() | ast.FunctionCall():
+            return node.names
+        case ast.RelationName():
+            return node.schema or "", node.name
+        case ast.Cast(operand=ast.Constant(value=str(text))) if not node.type.dimensions:
+            return split_name(text) if ".".join(node.type.names).removeprefix("pg_catalog.") in _NAME_TYPES else ()
+    return ast.collation_of(node)
 
 
 def names_type(text: str | None, schema: str, name: str, *, is_query: bool = False) -> bool:

@@ -210,7 +210,6 @@ def _condition(
     table = logical.ViewTarget.of(relation) if isinstance(relation, View) else relation
     binding = StatementBinding(catalog, path, registry, environment.context)
     condition, old_ids, new_ids = bind_condition(binding, table, node.condition)
-    environment.draft.rely_on(*binding.functions)
     if binding.parameters:
         raise SqlError("42P02", "there is no parameter $1", position=node.condition.position or None)
     written: dict[int, str] = {}
