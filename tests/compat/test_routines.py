@@ -119,6 +119,7 @@ def test_concurrent_calls_lose_no_updates(boreal: Server, session: Connection) -
         "DO 'BEGIN LOOP END LOOP; END'",
         "DO 'BEGIN FOR i IN 1..2000000000 LOOP UPDATE t SET v = i; END LOOP; END'",
         "INSERT INTO t VALUES (3, 0::checked)",
+        "SELECT '{0}'::checked[]",
         "DO 'BEGIN PERFORM count(*) FROM generate_series(1, 1e12); END'",
     ],
 )
@@ -159,6 +160,23 @@ def test_parameters_and_prepared_calls(session: Connection) -> None:
         assert session.execute("SELECT touch(%s)", (1,), prepare=True).fetchall() == [(1,)]
     session.execute("CREATE OR REPLACE FUNCTION touch(n int) RETURNS int RETURN -n")
     assert session.execute("SELECT touch(%s)", (1,), prepare=True).fetchall() == [(-1,)]
+
+
+def test_slow_check_of_a_parameter_runs_in_a_task(session: Connection) -> None:
+    body = "BEGIN FOR i IN 1..n LOOP END LOOP; RETURN EXISTS (SELECT FROM t); END"
+    session.execute(f"CREATE FUNCTION slow(n int) RETURNS boolean LANGUAGE plpgsql AS '{body}'")
+    session.execute("CREATE DOMAIN slow AS int CHECK (slow(VALUE))")
+    for count in (1, 1, 1_000_000):
+        for prepare in (True, False):
+            assert session.execute("SELECT %s::slow", (str(count),), prepare=prepare).fetchall() == [(count,)]
+        assert session.execute(f"SELECT cardinality('{{{count}}}'::slow[])").fetchall() == [(1,)]
+        assert session.execute(f"SELECT pg_input_is_valid('{count}', 'slow')").fetchall() == [(True,)]
+        query = "SELECT %s::text::slow[]::text FROM t WHERE id = 1"
+        assert session.execute(query, (f"{{{count}}}",), prepare=True).fetchall() == [(f"{{{count}}}",)]
+    session.execute("SET statement_timeout = 100")
+    with pytest.raises(errors.QueryCanceled):  # Each element alone is fast.
+        session.execute("SELECT %s::slow[]", (f"{{{','.join(['100000'] * 1000)}}}",), prepare=True)
+    session.execute("RESET statement_timeout")
 
 
 def test_expensive_statement_stays_in_the_node(session: Connection) -> None:

@@ -76,8 +76,11 @@ ATTEMPT_SECONDS = 0.003
 ATTEMPT_SKIPS = 15
 """The number of executions of a plan that make no first attempt after one has been abandoned."""
 
-OUTSIDE_TASK_SECONDS = 0.05
-"""The CPU time that a routine may use where it cannot yield, as in the check of a domain during Bind."""
+OUTSIDE_TASK_SECONDS = 0.005
+"""The CPU time that a session's routines may use, in one turn of the event loop, to check input without a task.
+
+After that they raise `MustRetry`, and the message is handled again in a task.
+"""
 
 REFUSED = (ast.Transaction, ast.Copy, ast.Discard, ast.AsOfQuery)
 """Statements that a routine cannot run, whether directly or as a prepared statement."""
@@ -258,7 +261,6 @@ class SessionRoutines:
         depth = self.depth
         if not depth:
             self._stay_in_node()
-            self._cpu_end = 0.0
         elif depth > UNCHECKED_DEPTH:
             _require_stack()
         outer = self._view, self._is_read_only, self._may_commit
@@ -272,7 +274,11 @@ class SessionRoutines:
             self.tick()
             return body(self, self.context, arguments)
         except (Interrupted, ReadFailed, RecursionError, SqlError) as error:
-            raise _located(error) from None
+            found = _located(error)
+            if not depth and found.sqlstate == "57014" and not found.is_from_raise:
+                # The caller may be parsing a literal. It would take an error for the result, and parse it again.
+                raise Interrupted(found) from None
+            raise found from None
         finally:
             self.depth = depth
             self._view, self._is_read_only, self._may_commit = outer
@@ -400,6 +406,8 @@ class SessionRoutines:
             state = self._runner.start(planned, values)
         elif writes or planned.uses_sequences:
             raise unsupported("a write by a function that checks a parameter")
+        elif self._client.view.store.is_remote:
+            raise MustRetry
         else:
             state = ExecutionState(self._block.transaction or self._block.reader(), values, self.context)
         transaction = state.transaction
@@ -512,14 +520,15 @@ class SessionRoutines:
             if perf_counter() > self._attempt_end:
                 raise MustRetry
             return
-        self._cpu_end = self._cpu_end or thread_time() + OUTSIDE_TASK_SECONDS
-        if thread_time() > self._cpu_end:
-            raise unsupported("a slow function in the check of a parameter")
+        if not self._cpu_end:
+            self._cpu_end = thread_time() + OUTSIDE_TASK_SECONDS
+            self._client.connection.loop.call_soon(setattr, self, "_cpu_end", 0.0)
+        elif thread_time() > self._cpu_end:
+            raise MustRetry
 
     def _wait(self, signal: Signal) -> None:
-        self.abandon_attempt()
-        if not self.tasks.is_running_here:
-            raise unsupported("waiting in a function that checks a parameter")
+        if self.tasks.is_attempting or not self.tasks.is_running_here:
+            raise MustRetry
         self.tasks.obey(signal)
 
     def send(self, notice: SqlError) -> None:

@@ -60,7 +60,7 @@ from frontend.settings.settings import IDENTITY, OF_CONNECTION, TRACK_STATEMENTS
 from frontend.sql.parser import ast
 from frontend.sql.parser.ast import is_transaction_exit
 from frontend.sql.parser.fingerprint import fingerprint
-from frontend.transaction.locks import LockConflict
+from frontend.transaction.locks import LockConflict, MustRetry
 from frontend.wire.codec import messages
 from storage.waiting import Pending, WouldBlock, wait
 
@@ -290,7 +290,8 @@ class Session(Client):
         if missed is not None and self.block.transaction is None and not self.settings.touched:
             self.tasks.start(self._read_after_miss(statement, missed, commits))
             return
-        run = self._as_task(statement, None if isinstance(end, (MustWait, WouldBlock)) else end)
+        has_only_read = isinstance(end, MustRetry) and self.block.transaction is None
+        run = self._as_task(statement, None if has_only_read or isinstance(end, (MustWait, WouldBlock)) else end)
         self.tasks.start(self._run_and_reply(run, commits, missed))
 
     def _read_after_miss(
@@ -409,12 +410,13 @@ class Session(Client):
                     and not (meter.has_budget and self.throttle.is_due())
                 ):
                     try:
-                        self._query_inline(lifted, literals, sql, began)
+                        if self._query_inline(lifted, literals, sql, began):
+                            return
                     except BaseException as end:
                         meter.seconds += perf_counter() - began
                         planned = lifted.planned
                         self._continue_as_task((planned, planned.text_formats, True, b"", None), end, commits=True)
-                    return
+                        return
         meter.seconds += perf_counter() - began
         nodes = gateway.parsed.get(sql)
         if nodes is not None and len(nodes) == 1 and isinstance(nodes[0].statement, ast.Transaction):
@@ -426,12 +428,16 @@ class Session(Client):
         self.state_changed_us = postgres_now()
         self.tasks.start(simple_query.run(self, sql))
 
-    def _query_inline(self, lifted: LiftedPlan, literals: Sequence[Any], sql: str, began: float) -> None:
+    def _query_inline(self, lifted: LiftedPlan, literals: Sequence[Any], sql: str, began: float) -> bool:
+        """Run a cached inline plan. Return False, before it has begun, if checking a literal needs a task."""
         planned = lifted.planned
         in_block = self.block.status != "I"
         self.context.begin_statement(in_block)
         if lifted.converters is not None:
-            literals = self.gateway.literal_values(self.context, lifted, sql, literals)
+            try:
+                literals = self.gateway.literal_values(self.context, lifted, sql, literals)
+            except MustRetry:
+                return False
         formats = planned.text_formats
         rows = self.runner.run_inline(planned, literals)
         reply = self._answer(planned, rows, formats, described=True)
@@ -440,10 +446,11 @@ class Session(Client):
             self.connection.send(reply)
             if self.limits.idle_in_block_ms:
                 self.limits.watch()
-            return
+            return True
         reply = self._end_statement(reply, (planned, formats, True, b"", None))
         if reply:
             self.connection.send(reply)
+        return True
 
     # ── prepared statements ────────────────────────────────────────────────────────────────────────────────────────
 
@@ -557,15 +564,15 @@ class Session(Client):
             self.tasks.start(
                 self._bind_as_of(prepared, prepared.node, portal, parameter_formats, parameters, result_formats)
             )
-        elif self.statements.has_plan(prepared) and sum(map(len, filter(None, parameters))) <= TEXT_HERE_MAX:
-            self._open_portal(prepared, portal, parameter_formats, parameters, result_formats)
-        else:
-            self.tasks.start(
-                self._in_slices(
-                    partial(self._open_portal, prepared, portal, parameter_formats, parameters, result_formats),
-                    prepared,
-                )
-            )
+            return
+        if self.statements.has_plan(prepared) and sum(map(len, filter(None, parameters))) <= TEXT_HERE_MAX:
+            try:
+                self._open_portal(prepared, portal, parameter_formats, parameters, result_formats)
+                return
+            except MustRetry:
+                pass  # The check of a parameter's domain must yield or wait.
+        open_portal = partial(self._open_portal, prepared, portal, parameter_formats, parameters, result_formats)
+        self.tasks.start(self._in_slices(open_portal, prepared))
 
     def _bind_as_of(
         self,
@@ -774,7 +781,7 @@ class Session(Client):
             context.transaction_us = 0
         try:
             values = batch.read(body, batch.head_bytes)
-        except StructError:
+        except (StructError, MustRetry):
             return None
         except SqlError as error:
             raise self.statements.bind_error(error, batch.prepared, body) from None
