@@ -117,6 +117,46 @@ GROUPS = {
         "CREATE FUNCTION h(a int = f(1)) RETURNS int RETURN a",
         "CREATE AGGREGATE h(int) (sfunc = step, stype = int)",
     ),
+    "triggers": (
+        """CREATE TABLE t (a int PRIMARY KEY); CREATE TABLE c (a int REFERENCES t ON DELETE CASCADE);
+        CREATE TABLE log (n text); CREATE VIEW v AS SELECT * FROM t; CREATE TABLE p (a int) PARTITION BY LIST (a);
+        CREATE TABLE p1 PARTITION OF p DEFAULT; INSERT INTO t VALUES (1); INSERT INTO c VALUES (1);
+        CREATE FUNCTION g() RETURNS trigger LANGUAGE plpgsql AS
+            'BEGIN INSERT INTO log VALUES (TG_NAME); RETURN NULL; END';
+        CREATE TRIGGER old AFTER INSERT ON t FOR EACH ROW EXECUTE FUNCTION g()""",
+        "CREATE TRIGGER new AFTER DELETE ON c FOR EACH ROW EXECUTE FUNCTION g()",
+        "CREATE TRIGGER new BEFORE INSERT ON p FOR EACH ROW EXECUTE FUNCTION g()",
+        "CREATE TRIGGER new INSTEAD OF INSERT ON v FOR EACH ROW EXECUTE FUNCTION g()",
+        "ALTER TABLE t DISABLE TRIGGER old",
+        "ALTER TABLE log ADD CHECK (n <> 'old')",
+        "|",
+        "DELETE FROM t",
+        "INSERT INTO v VALUES (2)",
+        "INSERT INTO p1 VALUES (1)",
+    ),
+    "containers": (
+        """CREATE SCHEMA o; CREATE TYPE e AS ENUM ('a', 'b'); CREATE TYPE pair AS (x int); CREATE DOMAIN d AS int;
+        CREATE TABLE t (a int, b e);
+        CREATE TABLE p (b e) PARTITION BY LIST (b); CREATE TEXT SEARCH DICTIONARY w (TEMPLATE = simple);
+        CREATE TEXT SEARCH CONFIGURATION words (COPY = simple); CREATE EXTENSION unaccent SCHEMA s;
+        CREATE EXTENSION vector SCHEMA s; CREATE EXTENSION pg_trgm SCHEMA s""",
+        "DROP SCHEMA o",
+        "DROP DOMAIN d; DROP TYPE pair; DROP TEXT SEARCH DICTIONARY w",
+        "DROP EXTENSION unaccent, vector, pg_trgm",
+        "ALTER TYPE e RENAME VALUE 'a' TO 'z'",
+        "ALTER TABLE t DROP a",
+        "|",
+        "CREATE FUNCTION o.h() RETURNS int RETURN 1",
+        "CREATE FUNCTION h(d) RETURNS int RETURN 1",
+        "CREATE FUNCTION h(OUT x pair) LANGUAGE plpgsql AS 'BEGIN END'",
+        "CREATE AGGREGATE h(int) (sfunc = int4larger, stype = int); CREATE FUNCTION k(vector) RETURNS int RETURN 1",
+        "ALTER TEXT SEARCH CONFIGURATION words ALTER MAPPING FOR word WITH w",
+        "CREATE VIEW v AS SELECT unaccent('a')",
+        "CREATE INDEX ON t USING gin ((a::text) gin_trgm_ops)",
+        "CREATE TABLE p1 PARTITION OF p FOR VALUES IN ('a')",
+        "CREATE FUNCTION h() RETURNS int RETURN (SELECT a FROM t WHERE b = 'a')",
+        "CREATE STATISTICS z ON a, b FROM t",
+    ),
     "overloads": (
         """CREATE FUNCTION f(anyelement) RETURNS int IMMUTABLE LANGUAGE sql AS 'SELECT 1';
         CREATE FUNCTION g(bigint) RETURNS int IMMUTABLE LANGUAGE sql AS 'SELECT 1'""",
@@ -155,7 +195,8 @@ SCHEMA = """
     SELECT concat_ws(' ', relname, relkind, relnatts, pg_get_expr(relpartbound, oid), pg_get_viewdef(oid)) FROM rel
     UNION ALL SELECT relname || pg_get_constraintdef(c.oid) FROM pg_constraint AS c JOIN rel ON rel.oid = conrelid
     UNION ALL SELECT pg_get_triggerdef(oid) FROM pg_trigger
-    UNION ALL SELECT oid::regprocedure::text FROM pg_proc WHERE pronamespace = 's'::regnamespace
+    UNION ALL SELECT concat_ws(' ', oid::regprocedure, pg_get_function_sqlbody(oid))
+        FROM pg_proc WHERE pronamespace = 's'::regnamespace AND prokind = 'f'
     UNION ALL SELECT typname FROM pg_type WHERE typnamespace = 's'::regnamespace AND typtype <> 'c'
     UNION ALL SELECT concat_ws(' ', polname, pg_get_expr(polqual, polrelid)) FROM pg_policy
     UNION ALL SELECT collname FROM pg_collation WHERE collnamespace = 's'::regnamespace
@@ -210,7 +251,7 @@ def nodes() -> Iterator[list[Server]]:
 @pytest.mark.parametrize("group", GROUPS)
 def test_concurrent_statements_have_a_serial_effect(nodes: list[Server], group: str) -> None:
     setup, *statements = GROUPS[group]
-    setup = f"DROP SCHEMA IF EXISTS s CASCADE; CREATE SCHEMA s; {setup}"
+    setup = f"DROP SCHEMA IF EXISTS s, o CASCADE; CREATE SCHEMA s; {setup}"
     wrong, both = [], 0
     options: dict[str, Any] = {"options": "-c search_path=s,public", "prepare_threshold": None}
     with nodes[0].connect(**options) as one, nodes[1].connect(**options) as other:

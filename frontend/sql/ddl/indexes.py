@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from frontend.builtin import catalog_rows as system_facts
-from frontend.builtin.extensions import VECTOR_METHODS
+from frontend.builtin.extensions import EXTENSIONS, VECTOR_METHODS
 from frontend.builtin.lookup import index_calls_routine
 from frontend.builtin.procs import proc_by_oid
 from frontend.errors import SqlError, unsupported
@@ -341,6 +341,9 @@ def key_part(environment: DdlEnvironment, table: Table, element: ast.IndexElemen
         if not element.opclass or not keys.is_indexable(type_oid):
             _check_indexable(types, type_oid, "btree" if has_extended_class else method)
         operator_class = _operator_class(element, type_oid, types, method, extensions)
+    for name, extension in extensions.items():
+        if operator_class in EXTENSIONS[name].operator_classes or (has_extended_class and name == f"btree_{method}"):
+            environment.draft.rely_on(extension.oid)
     return KeyPart(
         number=number,
         expression=expression,

@@ -7,6 +7,7 @@ from functools import partial
 
 from msgspec.structs import replace
 
+from frontend.builtin.procs import procs_by_name
 from frontend.sql.deparse.statements import deparse_expression, deparse_query, deparse_row_statement
 from frontend.sql.deparse.stored_text import parse_view, parsed_expression, walk
 from frontend.sql.parser import ast
@@ -109,6 +110,11 @@ def named_objects(catalog: Catalog, item: CatalogObject, before: CatalogObject |
             if len(names) == 2 and names[0] != "pg_catalog" and (schema := catalog.schema(names[0])) is not None:
                 named = [catalog.relation(schema.oid, names[1]), catalog.type(schema.oid, names[1]), schema]
                 named += [each for kind in _NAMED_MEMBERS for each in catalog.members(kind, schema.oid, names[1])]
+                named += [
+                    each
+                    for each in catalog.extensions.values()
+                    if each.schema == schema.oid and procs_by_name(f"{each.name}.{names[1]}")
+                ]
                 found.update([each.oid for each in named if each is not None])
         return False
 
