@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from storage.catalog.type_oids import CITEXT_OID, HALFVEC_OID, HSTORE_OID, LTREE_OID, VECTOR_OID
+from storage.catalog.type_oids import CITEXT_OID, HALFVEC_OID, HSTORE_OID, LQUERY_OID, LTREE_OID, VECTOR_OID
 
 
 class ExtensionFunction(NamedTuple):
@@ -425,7 +425,9 @@ def _ltree() -> AvailableExtension:
     operators = [(*test, "ltree", "ltree") for test in tests] + [
         ("||", "ltree_addltree", "", "ltree", "ltree"), ("||", "ltree_addtext", "", "ltree", "text"),
         ("||", "ltree_textadd", "", "text", "ltree"),
-        ("~", "ltq_regex", "", "ltree", "text"), ("@", "ltxtq_exec", "", "ltree", "text"),  # refused by name
+        ("~", "ltq_regex", "~", "ltree", "lquery"), ("~", "ltq_rregex", "~", "lquery", "ltree"),
+        ("?", "lt_q_regex", "?", "ltree", "_lquery"), ("?", "lt_q_rregex", "?", "_lquery", "ltree"),
+        ("@", "ltxtq_exec", "", "ltree", "text"),  # refused by name
     ]  # fmt: skip
     functions = [
         (f"{name}({left},{right})", "ltree" if symbol == "||" else "bool") for symbol, name, _, left, right in operators
@@ -438,7 +440,7 @@ def _ltree() -> AvailableExtension:
         "ltree", "1.2", "data type for hierarchical tree-like structures",
         tuple([ExtensionFunction(14800 + place, *each) for place, each in enumerate(functions)]),
         tuple([ExtensionOperator(14850 + place, *each) for place, each in enumerate(operators)]),
-        types=(("ltree", LTREE_OID),),
+        types=(("ltree", LTREE_OID), ("lquery", LQUERY_OID)),
     )  # fmt: skip
 
 

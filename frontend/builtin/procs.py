@@ -27,6 +27,7 @@ import msgspec
 from frontend.builtin.extensions import EXTENSIONS
 from frontend.builtin.newer_functions import LATER_FUNCTIONS
 from storage.catalog.objects import FIRST_USER_OID
+from storage.catalog.type_oids import array_of
 
 Row = TypeVar("Row")
 
@@ -333,6 +334,7 @@ def _type_names() -> dict[int, str]:
     names = {row[0]: row[1] for row in _rows("pg_type.json", list[Any])}
     for extension in EXTENSIONS.values():
         names.update((oid, name) for name, oid in extension.types)
+        names.update((array_of(oid), f"_{name}") for name, oid in extension.types)
     return names
 
 

@@ -7,6 +7,7 @@ compare like strings.
 from __future__ import annotations
 
 import re
+from collections.abc import Callable
 
 from frontend.errors import SqlError
 from frontend.evaluation.context import Context
@@ -53,15 +54,20 @@ def text_of(value: str, context: Context | None = None) -> str:
     return value.replace(SEPARATOR, ".")
 
 
-def _receive(data: bytes, typmod: int, context: Context) -> str:
-    if data[:1] != _BINARY_VERSION:
-        raise SqlError("22P03", "unsupported ltree version number")
-    return parse(decode_utf8(data[1:]))
+def behavior(read: Callable[[str], str]) -> TypeBehavior:
+    """Return the behavior of a type of the extension, given its input function. The binary form is versioned text."""
+
+    def receive(data: bytes, typmod: int, context: Context) -> str:
+        if data[:1] != _BINARY_VERSION:
+            raise SqlError("22P03", "unsupported ltree version number")
+        return read(decode_utf8(data[1:]))
+
+    return TypeBehavior(
+        lambda text, typmod, context: read(text),
+        text_of,
+        receive,
+        lambda value, context: _BINARY_VERSION + text_of(value).encode(),
+    )
 
 
-BEHAVIOR = TypeBehavior(
-    lambda text, typmod, context: parse(text),
-    text_of,
-    _receive,
-    lambda value, context: _BINARY_VERSION + text_of(value).encode(),
-)
+BEHAVIOR = behavior(parse)

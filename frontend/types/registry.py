@@ -32,6 +32,7 @@ from frontend.types import (
     integers,
     json_types,
     jsonpath,
+    lquery,
     ltree,
     network,
     numeric,
@@ -163,6 +164,7 @@ _BEHAVIORS[type_oids.CASELESS_TEXT] = replace(
 _BEHAVIORS[oids.REFCURSOR] = characters.BEHAVIORS[oids.TEXT]
 _BEHAVIORS[type_oids.HSTORE] = hstore.BEHAVIOR
 _BEHAVIORS[type_oids.LTREE] = ltree.BEHAVIOR
+_BEHAVIORS[type_oids.LQUERY_OID] = lquery.BEHAVIOR
 _BEHAVIORS[type_oids.VECTOR] = pgvector.VECTOR.behavior()
 _BEHAVIORS[type_oids.HALFVEC] = pgvector.HALFVEC.behavior()
 _PLAIN_BOUND = replace(characters.BEHAVIORS[oids.TEXT], hash_key=ranges.plain_key)
@@ -182,10 +184,11 @@ LIKE_BUILT_IN = {
     type_oids.HSTORE + 1: 3807,
     type_oids.LTREE: oids.JSONB,
     type_oids.LTREE + 1: 3807,
+    type_oids.LQUERY_OID: oids.JSONPATH,
     **dict.fromkeys((type_oids.VECTOR, type_oids.HALFVEC), oids.BYTEA),
     **dict.fromkeys((type_oids.VECTOR + 1, type_oids.HALFVEC + 1), 1001),
 }
-"""Maps storage forms that are not PostgreSQL types to the built-in type whose pg_type row they borrow."""
+"""Maps storage forms that are not PostgreSQL types, and lquery, to the built-in type whose pg_type row they borrow."""
 _ARRAY_SUBSCRIPT_HANDLER = 6179  # pg_proc.oid
 
 
@@ -204,7 +207,7 @@ def type_by_oid(oid: int) -> TypeEntry:
     if fact is None:
         if type_oids.is_user_type(oid):
             built_in = type_oids.form_of(oid)
-            form = pg_type_rows()[LIKE_BUILT_IN.get(built_in, built_in)]
+            form = pg_type_rows()[LIKE_BUILT_IN.get(oid) or LIKE_BUILT_IN.get(built_in, built_in)]
             form = form._replace(oid=oid, array=type_oids.array_of(oid))
             if type_oids.holds_labels(oid):
                 form = form._replace(length=4, by_value=True, category="E", preferred=False, collation=0)

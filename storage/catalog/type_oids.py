@@ -76,6 +76,7 @@ HSTORE_OID = _USER_BIT | _FORMS[HSTORE] << _FORM_SHIFT
 VECTOR_OID = _USER_BIT | _FORMS[VECTOR] << _FORM_SHIFT
 HALFVEC_OID = _USER_BIT | _FORMS[HALFVEC] << _FORM_SHIFT
 LTREE_OID = _USER_BIT | _FORMS[LTREE] << _FORM_SHIFT
+LQUERY_OID = _USER_BIT | _FORMS[TEXT] << _FORM_SHIFT
 """OIDs of the extension types in every database. No other type has the number 0."""
 
 

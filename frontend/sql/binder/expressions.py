@@ -59,7 +59,10 @@ def bind(query: Query, node: ast.Expression) -> logical.Expression:
     rule = RULES.get(type(node))
     if rule is None:
         raise unsupported(f"{type(node).__name__} here", position=node.position or None)
-    return rule(query, node)
+    value = rule(query, node)
+    if query.binding.spelling is not None:
+        query.binding.spelling.values[id(node)] = node, query, value
+    return value
 
 
 @contextmanager

@@ -103,6 +103,7 @@ class ResolvedShorthand:
         routines: The OID of each user-defined routine, and the type that each argument is converted to (0 for none),
             by the text position of its call.
         stars: (query level, output columns) for each `*` in a select list, by the `id` of its syntax node.
+        values: (node, query level, bound form) for each expression, by the `id` of its syntax node.
     """
 
     columns: list[tuple[ast.ColumnReference, str, Query]] = field(default_factory=list)
@@ -111,6 +112,7 @@ class ResolvedShorthand:
     functions: dict[int, str] = field(default_factory=dict)
     routines: dict[int, tuple[int, list[int]]] = field(default_factory=dict)
     stars: dict[int, tuple[Query, list[tuple[str, logical.Expression]]]] = field(default_factory=dict)
+    values: dict[int, tuple[ast.Expression, Query, logical.Expression]] = field(default_factory=dict)
 
 
 _RUN_QUERIES = frozenset({"ts_stat1", "ts_stat2", "tsquery_rewrite_query"})

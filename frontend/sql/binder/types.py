@@ -114,7 +114,7 @@ class Types:
             like = pg_type_rows()[3906 if isinstance(record, UserRange) else 4532]
             return like._replace(oid=record.oid, name=record.name, array=type_oids.array_of(record.oid))
         if isinstance(record, ExtensionType):
-            like = pg_type_rows()[LIKE_BUILT_IN[type_oids.form_of(record.oid)]]
+            like = pg_type_rows()[LIKE_BUILT_IN.get(record.oid) or LIKE_BUILT_IN[type_oids.form_of(record.oid)]]
             return like._replace(
                 oid=record.oid,
                 name=record.name,
@@ -339,7 +339,7 @@ class Types:
         written = ".".join(node.names)
         if oid is None and _is_catalog_type(node.names):
             raise unsupported(f'the type "{written}" of the system catalog', position=node.position or None)
-        if oid is None and node.names[-1] in ("lquery", "ltxtquery") and "ltree" in self._catalog.extensions:
+        if oid is None and node.names[-1] == "ltxtquery" and "ltree" in self._catalog.extensions:
             raise unsupported(f"the type {node.names[-1]}", position=node.position or None)
         if oid is None and node.names[-1] == "sparsevec" and "vector" in self._catalog.extensions:
             raise unsupported("the type sparsevec", position=node.position or None, hint="Use vector or halfvec.")

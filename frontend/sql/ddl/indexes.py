@@ -38,7 +38,7 @@ from frontend.types import oids
 from frontend.types.casts import is_binary_coercible
 from frontend.types.collations import collation_names, key_locale
 from storage.catalog.objects import Index, IndexMethod, IndexStructure, KeyPart, Locale, Table
-from storage.catalog.type_oids import LTREE, form_of
+from storage.catalog.type_oids import LQUERY_OID, LTREE, form_of
 from storage.encoding import keys
 
 if TYPE_CHECKING:
@@ -331,9 +331,10 @@ def key_part(environment: DdlEnvironment, table: Table, element: ast.IndexElemen
         raise SqlError("42P22", "could not determine which collation to use for index expression", hint=hint)
     extensions = environment.draft.catalog.extensions
     has_extended_class = f"btree_{method}" in extensions and needs_btree_class(type_oid, method)
-    if form_of(type_oid) == LTREE:
-        if method not in ("btree", "hash", "gist"):
-            raise SqlError("42704", f'data type ltree has no default operator class for access method "{method}"')
+    if form_of(type_oid) == LTREE or type_oid == LQUERY_OID:
+        if method not in ("btree", "hash", "gist") or type_oid == LQUERY_OID:
+            name = "lquery" if type_oid == LQUERY_OID else "ltree"
+            raise SqlError("42704", f'data type {name} has no default operator class for access method "{method}"')
         has_extended_class = method == "gist"
     if method in VECTOR_METHODS:
         operator_class = vector_indexes.checked_class(environment.draft.catalog, element, method, type_oid, typmod)

@@ -124,11 +124,13 @@ class ExpressionDeparser:
     Args:
         pretty: Omit redundant parentheses, like pg_get_expr(…, true), which psql uses. Otherwise print all of them, as
             for pg_dump and for stored text.
+        is_one_line: Do not break the lines of CASE.
     """
 
-    __slots__ = ("indentation", "pretty")
+    __slots__ = ("indentation", "is_one_line", "pretty")
 
-    def __init__(self, *, pretty: bool = False) -> None:
+    def __init__(self, *, pretty: bool = False, is_one_line: bool = False) -> None:
+        self.is_one_line = is_one_line
         self.pretty = pretty
         self.indentation = 0
 
@@ -253,10 +255,10 @@ class ExpressionDeparser:
 
     def _case(self, node: ast.Case) -> str:
         """Format CASE on multiple lines, as PostgreSQL does with or without pretty-printing."""
-        edge = "\n" + " " * self.indentation
+        edge = " " if self.is_one_line else "\n" + " " * self.indentation
         self.indentation += 4
-        inside = "\n" + " " * self.indentation
-        text = f"{edge}CASE"
+        inside = " " if self.is_one_line else "\n" + " " * self.indentation
+        text = "CASE" if self.is_one_line else f"{edge}CASE"
         if node.operand is not None:
             text += " " + self.expression(node.operand)
         for when in node.whens:

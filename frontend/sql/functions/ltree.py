@@ -1,12 +1,14 @@
-"""The ltree extension (PostgreSQL manual, F.23), without the patterns of lquery and ltxtquery."""
+"""The ltree extension (PostgreSQL manual, F.23), without ltxtquery."""
 
 from __future__ import annotations
 
 import operator
+from typing import Any
 
 from frontend.builtin.extensions import LTREE_COMPARISONS
 from frontend.builtin.registry import scalar
 from frontend.errors import SqlError
+from frontend.types.lquery import levels_of
 from frontend.types.ltree import SEPARATOR, labels_of, parse, path_of, text_of
 
 for _, _name, _ in LTREE_COMPARISONS:
@@ -64,3 +66,42 @@ def concatenate(first: str, second: str) -> str:
 
 scalar("ltree.ltree_addtext(ltree,text)")(lambda value, text: concatenate(value, parse(text)))
 scalar("ltree.ltree_textadd(text,ltree)")(lambda text, value: concatenate(parse(text), value))
+
+
+@scalar("ltree.ltq_regex(ltree,lquery)")
+def matches(value: str, pattern: str) -> bool:
+    """Check whether the pattern matches the whole path. This takes one pass over the labels for each of its items."""
+    labels = labels_of(value)
+    ends = [0]  # the numbers of labels that the items so far can match, in ascending order
+    for choices, is_negated, low, high, _ in levels_of(pattern):
+        starts, ends, run_end = ends, [], 0
+        for start in starts:
+            run_end = max(run_end, start)
+            while run_end < min(start + high, len(labels)) and (
+                not choices or any(_label_matches(labels[run_end], *each) for each in choices) != is_negated
+            ):
+                run_end += 1
+            ends += range(max(start + low, ends[-1] + 1 if ends else 0), run_end + 1)
+    return len(labels) in ends
+
+
+def _label_matches(label: str, word: str, modifiers: str) -> bool:
+    if "@" in modifiers:
+        label, word = label.lower(), word.lower()
+    test = str.startswith if "*" in modifiers else str.__eq__
+    if "%" not in modifiers:
+        return test(label, word)
+    return all(any(test(part, wanted) for part in label.split("_")) for wanted in word.split("_") if wanted)
+
+
+@scalar("ltree.lt_q_regex(ltree,_lquery)")
+def matches_any(value: str, patterns: list[Any]) -> bool:
+    if patterns and isinstance(patterns[0], list):
+        raise SqlError("2202E", "array must be one-dimensional")
+    if None in patterns:
+        raise SqlError("22004", "array must not contain nulls")
+    return any(matches(value, pattern) for pattern in patterns)
+
+
+scalar("ltree.ltq_rregex(lquery,ltree)")(lambda pattern, value: matches(value, pattern))
+scalar("ltree.lt_q_rregex(_lquery,ltree)")(lambda patterns, value: matches_any(value, patterns))

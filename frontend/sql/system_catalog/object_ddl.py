@@ -15,7 +15,7 @@ from frontend.builtin.extensions import EXTENSIONS
 from frontend.builtin.keywords import quote_identifier, quote_literal
 from frontend.builtin.lookup import functions_named
 from frontend.sql.deparse.stored_text import parsed_expression, walk
-from frontend.sql.parser.ast import FunctionCall
+from frontend.sql.parser.ast import FunctionCall, Node, TableItem
 from frontend.sql.system_catalog.operator_schemas import qualify_operators, with_qualified_operators
 from frontend.sql.text_search import objects as text_search
 from frontend.types.collations import written_collation
@@ -124,14 +124,14 @@ def expression_text(context: Context, text: str, holder: object = None) -> str:
         text = _without_schemas(context, text)
     if "\\" in text and context.get_setting("standard_conforming_strings") == "on":
         text = _QUOTED.sub(lambda found: found[1].replace("\\\\", "\\") if found[1] else found[0], text)
-    return _shortened(context, text)
+    return shortened(context, text)
 
 
 _QUOTED = re.compile(r"""\bE('(?:[^'\\]|''|\\\\)*')|\bE'(?:[^'\\]|''|\\.)*'|'[^']*'|"[^"]*\"""")
 """Matches quoted text. Group 1 is an escape string whose only escapes are doubled backslashes, without its E."""
 
 
-def _shortened(context: Context, text: str) -> str:
+def shortened(context: Context, text: str) -> str:
     """Remove unnecessary schemas from the types and regclass constants in an expression or query."""
     text = _with_short_types(context, text)
     for made in text_search.outside_pg_catalog(context.catalog) if "'::reg" in text else ():
@@ -397,14 +397,23 @@ def index_definition(context: Context, index: Index, *, qualified: bool = True) 
 def view_definition(context: Context, view: AnyView, *, readable: bool = False) -> str:
     """Return a view's query as pg_get_viewdef does: schemas only where needed, and a final semicolon."""
     from frontend.sql.deparse.layout import deparse_view
-    from frontend.sql.deparse.stored_text import parse_view, walk
-    from frontend.sql.parser.ast import TableItem
+    from frontend.sql.deparse.stored_text import parse_view
 
     query = parse_view(view.query)
     qualify_operators(context, query)
+    tables = remove_visible_schemas(context, query)
+    names = [column.name for column in view.columns]
+    text = deparse_view(query, names, lambda item: tables.get(id(item), ()), pretty=readable)
+    return shortened(context, text + ";")
+
+
+def remove_visible_schemas(context: Context, tree: Node) -> dict[int, list[str]]:
+    """Unqualify in place what the search path finds. Return the column names of each table, by its node's `id`."""
+    from frontend.sql.deparse.stored_text import walk
+
     catalog = context.catalog
     tables: dict[int, list[str]] = {}
-    for node in walk(query):
+    for node in walk(tree):
         if isinstance(node, TableItem) and node.relation.schema is not None:
             schema = catalog.schema(node.relation.schema)
             found = None if schema is None else catalog.relation(schema.oid, node.relation.name)
@@ -414,9 +423,7 @@ def view_definition(context: Context, view: AnyView, *, readable: bool = False) 
                 node.relation.schema = None
         elif isinstance(node, FunctionCall) and is_function_visible(context, node.names):
             node.names = node.names[1:]
-    names = [column.name for column in view.columns]
-    text = deparse_view(query, names, lambda item: tables.get(id(item), ()), pretty=readable)
-    return _shortened(context, text + ";")
+    return tables
 
 
 def acl_texts(catalog: Catalog, acl: Items[tuple[int, int, str]] | None) -> list[str] | None:

@@ -13,7 +13,7 @@ from frontend.builtin.installed_extensions import schema_of
 from frontend.errors import SqlError
 from frontend.sql.binder.expressions import bind
 from frontend.sql.binder.queries import bind_query
-from frontend.sql.binder.statement import Query, StatementBinding
+from frontend.sql.binder.statement import Query, StatementBinding, Variables
 from frontend.sql.binder.stored_expressions import STORED_PATH, row_namespace
 from frontend.sql.deparse.statements import deparse_expression
 from frontend.sql.deparse.stored_text import walk
@@ -28,19 +28,27 @@ if TYPE_CHECKING:
     from frontend.evaluation.context import Context
 
 
-class _Inspection(StatementBinding):
+class Inspection(StatementBinding):
     """A binding that records the schema of each operator outside the search path, by its text position."""
 
-    def __init__(self, context: Context) -> None:
-        super().__init__(context.catalog, STORED_PATH, registry, context)
-        self.row_security, self.view_depth = False, 1  # Stored names need no USAGE on their schemas.
+    def __init__(self, context: Context, variables: Variables | None = None) -> None:
+        super().__init__(context.catalog, STORED_PATH, registry, context, variables=variables)
+        self.row_security = False
+        # Stored names need no USAGE on their schemas. In a routine's body, `variables` says so.
+        self.view_depth = self._own_depth = 0 if variables else 1
         self.schemas: dict[int, str] = {}
 
     def use_operator(self, operator: Operator, position: int) -> None:
-        if self.view_depth == 1 and operator.name != operator.symbol:
+        if self.view_depth == self._own_depth and operator.name != operator.symbol:
             schema = schema_of(self.catalog, operator.name)
             if schema != "pg_catalog" and schema not in self.context.search_path:
                 self.schemas[position] = schema
+
+    def add_schemas(self, tree: ast.Node) -> None:
+        """Write the recorded schemas into the tree that was bound."""
+        for node in walk(tree) if self.schemas else ():
+            if isinstance(node, ast.Operator | ast.Quantified) and node.position in self.schemas:
+                node.schema = self.schemas[node.position]
 
     def literal(self, type_oid: int, text: str, typmod: int = -1) -> Any:
         # Reading a value of a user-defined type could run the check of a domain, with the privileges of the reader.
@@ -57,7 +65,7 @@ def qualify_operators(context: Context, tree: ast.Node, holder: Table | View | D
     """Qualify the operators of a stored query, or of an expression of `holder`, in place. Return whether any was."""
     if not _has_hidden_extensions(context):
         return False
-    binding = _Inspection(context)
+    binding = Inspection(context)
     with suppress(SqlError):  # A definition that can no longer be bound must still be printed.
         if isinstance(tree, ast.Select):
             bind_query(binding, tree, None)
@@ -72,9 +80,7 @@ def qualify_operators(context: Context, tree: ast.Node, holder: Table | View | D
                     ids = {column.number: binding.new_id() for column in columns}
                     query.namespace.append(row_namespace(query, name, columns, ids))
             bind(query, tree)
-    for node in walk(tree) if binding.schemas else ():
-        if isinstance(node, ast.Operator | ast.Quantified) and node.position in binding.schemas:
-            node.schema = binding.schemas[node.position]
+    binding.add_schemas(tree)
     return bool(binding.schemas)
 
 

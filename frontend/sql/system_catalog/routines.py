@@ -105,8 +105,10 @@ def pg_get_function_result(context: Context, oid: int) -> str | None:
 
 @scalar("pg_get_function_sqlbody(oid)", context=True)
 def pg_get_function_sqlbody(context: Context, oid: int) -> str | None:
+    from frontend.sql.system_catalog.routine_text import standard_body
+
     routine = context.catalog.objects.get(oid)
-    return routine.body if isinstance(routine, Routine) and routine.is_standard_body else None
+    return standard_body(context, routine) if isinstance(routine, Routine) and routine.is_standard_body else None
 
 
 @scalar("pg_get_functiondef(oid)", context=True)

@@ -119,6 +119,18 @@ CREATE TEMP TABLE log (hides int);
 SELECT logged(0);
 DROP TABLE log;
 DROP TABLE log;
+-- their definitions have implicit casts, typed literals and qualified names
+CREATE TABLE parcels (id int, weight numeric, label varchar(9));
+CREATE FUNCTION shown_rate(kilos numeric, sent timestamptz) RETURNS float8 RETURN CASE
+    WHEN now() - sent > '2 days' THEN greatest(1, kilos + 2) / extract(epoch FROM now() - sent) ELSE pi() ^ 2 END;
+CREATE FUNCTION shown_label(p parcels, tail text) RETURNS text RETURN coalesce(p.label, 'none') || $2 || ($1).id;
+CREATE FUNCTION shown_sum(least_id int) RETURNS numeric RETURN (SELECT sum(weight * 2) FROM parcels WHERE id > $1);
+CREATE FUNCTION shown_parts(path text) RETURNS SETOF int BEGIN ATOMIC
+    SELECT count(*), 1 FROM parcels WHERE label = path; SELECT part::int FROM string_to_table(path, '.') part
+    OFFSET 1 LIMIT length(path) - 2; END;
+SELECT pg_get_function_sqlbody(oid) FROM pg_proc WHERE proname LIKE 'shown\_%' ORDER BY proname;
+DROP FUNCTION shown_rate, shown_label, shown_sum, shown_parts;
+DROP TABLE parcels;
 -- aggregates
 CREATE FUNCTION joined(text, int) RETURNS text LANGUAGE sql AS $$ SELECT concat($1, $2) $$;
 CREATE AGGREGATE digits(int) (sfunc = joined, stype = text, initcond = '>', finalfunc = reverse);

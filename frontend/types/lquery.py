@@ -1,0 +1,72 @@
+"""The type lquery of the ltree extension: a pattern for paths, such as Top.!Sport|Games.*{1,2}.
+
+A value is the pattern's text as PostgreSQL writes it.
+"""
+
+from __future__ import annotations
+
+import re
+from functools import lru_cache
+from typing import NamedTuple
+
+from frontend.errors import SqlError
+from frontend.types import ltree
+from frontend.types.integers import saturating_int
+
+_WORD = r"[\w-]+[%@*]*"
+_LEVEL = re.compile(rf"(?:\*|(!?)({_WORD}(?:\|{_WORD})*))(?:\{{(?!\}})([0-9]*)(,?)([0-9]*)\}})?")
+_MODIFIERS = "%@*"
+
+
+class Level(NamedTuple):
+    """One item of a pattern, which matches from `low` to `high` consecutive labels.
+
+    Attributes:
+        choices: (word, modifiers) for each alternative. Without any, the item matches every label.
+        text: The item as PostgreSQL writes it.
+    """
+
+    choices: tuple[tuple[str, str], ...]
+    is_negated: bool
+    low: int
+    high: int
+    text: str
+
+
+@lru_cache(maxsize=64)
+def levels_of(text: str) -> tuple[Level, ...]:
+    """Parse a pattern. Raise 42601 for a syntax error, 42622 for a long word, and 54000 for a count that is too large."""
+    items = text.split(".")
+    if len(items) > ltree.LABELS_MAX:
+        message = f"number of lquery items ({len(items)}) exceeds the maximum allowed ({ltree.LABELS_MAX})"
+        raise SqlError("54000", message)
+    return tuple(map(_level, items))
+
+
+def _level(item: str) -> Level:
+    match = _LEVEL.fullmatch(item)
+    if match is None:
+        raise SqlError("42601", "lquery syntax error", detail=f'Invalid item "{item[:100]}".')
+    negation, words, first, comma, last = match.groups()
+    choices = tuple(
+        [
+            (word.rstrip(_MODIFIERS), "".join([each for each in _MODIFIERS if each in word]))
+            for word in (words.split("|") if words else ())
+        ]
+    )
+    if any(len(word) > ltree.LABEL_LENGTH_MAX for word, _ in choices):
+        raise SqlError("42622", "label string is too long")
+    text = negation + "|".join(map("".join, choices)) if choices else "*"
+    if first is None and choices:
+        return Level(choices, bool(negation), 1, 1, text)
+    low = saturating_int(first or "0")
+    high = saturating_int(last) if last else low if first and not comma else ltree.LABELS_MAX
+    if max(low, high) > ltree.LABELS_MAX:
+        raise SqlError("54000", "lquery syntax error", detail=f"A limit exceeds the maximum ({ltree.LABELS_MAX}).")
+    if low > high:
+        raise SqlError("42601", "lquery syntax error", detail=f"Low limit ({low}) is greater than high limit ({high}).")
+    count = str(low) if low == high else f"{low or ''},{'' if high == ltree.LABELS_MAX else high}"
+    return Level(choices, bool(negation), low, high, f"{text}{{{count}}}" if choices or count != "," else text)
+
+
+BEHAVIOR = ltree.behavior(lambda text: ".".join([level.text for level in levels_of(text)]))
