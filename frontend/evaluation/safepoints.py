@@ -70,3 +70,9 @@ SHARED_CACHE_BUILDERS = FunctionSet()
 They are preempted and resumed in the node instead of being offloaded: a result built in a forked worker is lost when
 the worker exits, so every statement that needs it would rebuild it.
 """
+
+STATEMENT_PLANNERS = FunctionSet()
+"""Functions that bind or plan a statement. Their variable `bound` or `binding`, once set, has its `relations`.
+
+They count as `SHARED_CACHE_BUILDERS` if there are many relations, as in a table with hundreds of partitions.
+"""

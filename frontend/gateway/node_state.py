@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 from frontend.builtin.effects import first_with_effects
 from frontend.errors import SqlError, unsupported
 from frontend.evaluation.context import Context
-from frontend.evaluation.safepoints import PLANNING
+from frontend.evaluation.safepoints import PLANNING, STATEMENT_PLANNERS
 from frontend.evaluation.strong_reads import LocalReads, StrongReads
 from frontend.gateway.advisory_locks import AdvisoryLocks
 from frontend.gateway.cluster_locks import ClusterAdvisoryLocks
@@ -748,6 +748,7 @@ def _check_given(planned: PlannedStatement, statement: ast.Statement, given: int
 
 
 PLANNING.add(Gateway.parse, Gateway.plan, Gateway.plan_text, Gateway.plan_node, Gateway.plan_long_values)
+STATEMENT_PLANNERS.add(Gateway._plan, bind)
 
 
 async def _no_ranges() -> Overview:

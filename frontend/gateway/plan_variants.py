@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any
 
 from frontend.errors import SqlError
 from frontend.evaluation.large_values import ValueTooLarge
-from frontend.evaluation.safepoints import OPTIONAL, PLANNING
+from frontend.evaluation.safepoints import OPTIONAL, PLANNING, STATEMENT_PLANNERS
 from frontend.gateway.plan_cache import BoundedCache, PlannedStatement
 from frontend.sql.compiler.plan import CompiledPlan, compile_plan
 from frontend.sql.compiler.row_functions import start_values
@@ -168,3 +168,4 @@ def _with_constants(bound: logical.BoundStatement, values: Sequence[Any]) -> log
 
 OPTIONAL.add(_evaluated)
 PLANNING.add(_Variants._replanned)
+STATEMENT_PLANNERS.add(_Variants._replanned)

@@ -25,6 +25,7 @@ from frontend.evaluation.safepoints import (
     PLAN_FILE,
     ROW_ENCODER_FILE,
     SHARED_CACHE_BUILDERS,
+    STATEMENT_PLANNERS,
 )
 
 if TYPE_CHECKING:
@@ -71,6 +72,9 @@ PREEMPTIBLE = frozenset(
 
 NOT_PREEMPTIBLE = frozenset({"frontend.sql.ddl.draft", "frontend.sql.ddl.sequence_allocator"})
 """Exceptions within the preemptible packages. These modules allocate node-wide identifiers and sequence values."""
+
+MANY_RELATIONS = 16
+"""The number of relations that can explain why an ordinary statement takes long to plan."""
 
 _is_preemptible: dict[str, bool] = {}
 """A cache of `is_preemptible` results by module name."""
@@ -172,9 +176,16 @@ def is_building_shared_cache(frame: FrameType | None) -> bool:
             if found:
                 frame.f_locals["self"].builds_shared_cache = True
             return found
-        found = found or id(frame.f_code) in SHARED_CACHE_BUILDERS
+        found = found or id(frame.f_code) in SHARED_CACHE_BUILDERS or _plans_many_relations(frame)
         frame = frame.f_back
     return False
+
+
+def _plans_many_relations(frame: FrameType) -> bool:
+    if id(frame.f_code) not in STATEMENT_PLANNERS:
+        return False
+    statement = frame.f_locals.get("bound") or frame.f_locals.get("binding")
+    return statement is not None and len(statement.relations) >= MANY_RELATIONS
 
 
 def is_preemptible(frame: FrameType) -> bool:

@@ -35,7 +35,7 @@ class Level(NamedTuple):
 
 @lru_cache(maxsize=64)
 def levels_of(text: str) -> tuple[Level, ...]:
-    """Parse a pattern. Raise 42601 for a syntax error, 42622 for a long word, and 54000 for a count that is too large."""
+    """Parse a pattern. Raise 42601 for a syntax error, 42622 for a long word, and 54000 for too large a count."""
     items = text.split(".")
     if len(items) > ltree.LABELS_MAX:
         message = f"number of lquery items ({len(items)}) exceeds the maximum allowed ({ltree.LABELS_MAX})"

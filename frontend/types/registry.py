@@ -192,6 +192,12 @@ LIKE_BUILT_IN = {
 _ARRAY_SUBSCRIPT_HANDLER = 6179  # pg_proc.oid
 
 
+def like_built_in(oid: int) -> int:
+    """Return the built-in type whose pg_type row a user-defined type borrows."""
+    form = type_oids.form_of(oid)
+    return LIKE_BUILT_IN.get(oid) or LIKE_BUILT_IN.get(form, form)
+
+
 def is_known_type(oid: int) -> bool:
     """Check whether `oid` is a built-in PostgreSQL type. Boreal does not necessarily support it."""
     return oid in pg_type_rows()
@@ -206,8 +212,7 @@ def type_by_oid(oid: int) -> TypeEntry:
     fact = pg_type_rows().get(oid)
     if fact is None:
         if type_oids.is_user_type(oid):
-            built_in = type_oids.form_of(oid)
-            form = pg_type_rows()[LIKE_BUILT_IN.get(oid) or LIKE_BUILT_IN.get(built_in, built_in)]
+            form = pg_type_rows()[like_built_in(oid)]
             form = form._replace(oid=oid, array=type_oids.array_of(oid))
             if type_oids.holds_labels(oid):
                 form = form._replace(length=4, by_value=True, category="E", preferred=False, collation=0)

@@ -3,7 +3,7 @@
 Stored rows need no rewrite when a column is added (shorter rows are padded with the column's `missing` value) or
 dropped (its slot stays, as nil). msgpack represents int, float, str, bytes, bool, nil and lists natively. Values that
 do not survive untyped decoding are restored according to the column type: numeric (stored as text), and interval,
-timetz and ranges (stored as arrays).
+timetz, tid and ranges (stored as arrays).
 
 Hot path: a four-column row costs about 0.25 µs to encode and 0.15 µs to decode, plus one call per column that needs
 restoring. Guarded by tests/storage/bench_storage.py.
@@ -26,6 +26,7 @@ from storage.encoding.records import record_class
 NUMERIC_OID = 1700
 INTERVAL_OID = 1186
 TIMETZ_OID = 1266
+TID_OID = 27
 RECORDARRAY_OID = 2287
 
 _encode = msgspec.msgpack.Encoder().encode
@@ -77,11 +78,16 @@ RANGE_ARRAYS = {
     6150: 4451, 6151: 4532, 6152: 4533, 6153: 4534, 6155: 4535, 6157: 4536, PLAIN_MULTIRANGE + 1: PLAIN_MULTIRANGE,
 }  # fmt: skip
 """Element type OID by array type OID, for arrays of ranges and multiranges."""
-_ARRAY_ELEMENT = {1231: NUMERIC_OID, 1187: INTERVAL_OID, 1270: TIMETZ_OID, **RANGE_ARRAYS}
+_ARRAY_ELEMENT = {1231: NUMERIC_OID, 1187: INTERVAL_OID, 1270: TIMETZ_OID, 1010: TID_OID, **RANGE_ARRAYS}
 
 Restorer = Callable[[Any], Any]
 
-_SCALAR_RESTORERS: dict[int, Restorer] = {NUMERIC_OID: Decimal, INTERVAL_OID: Interval._make, TIMETZ_OID: tuple}
+_SCALAR_RESTORERS: dict[int, Restorer] = {
+    NUMERIC_OID: Decimal,
+    INTERVAL_OID: Interval._make,
+    TIMETZ_OID: tuple,
+    TID_OID: tuple,
+}
 
 
 def _value_restorer(type_oid: int) -> Restorer | None:

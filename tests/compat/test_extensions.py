@@ -382,7 +382,12 @@ a bytea DEFAULT digest('x', 'md5'));
 def test_index_on_ltree(session: Connection, method: str) -> None:
     session.execute(f"""CREATE TABLE l (path ltree); CREATE INDEX ON l USING {method} (path);
                         INSERT INTO l SELECT text2ltree('0.' || i % 10 || '.' || i) FROM generate_series(1, 300) i""")
-    for condition, count in (("path <@ '0.1'", 30), ("path = '0.1.11'", 1), ("path >= '0.9'", 30)):
+    for condition, count in (
+        ("path <@ '0.1'", 30),
+        ("path = '0.1.11'", 1),
+        ("path >= '0.9'", 30),
+        ("path ~ '*.1.*'", 30),
+    ):
         assert session.execute(f"SELECT count(*) FROM l WHERE {condition}").fetchall() == [(count,)]
     with pytest.raises(psycopg.errors.FeatureNotSupported):
-        session.execute("SELECT FROM l WHERE path ~ '*.1.*'")
+        session.execute("SELECT FROM l WHERE path @ '1 & 11'")

@@ -19,7 +19,7 @@ from frontend.types.characters import integer_modifier
 from frontend.types.collations import DEFAULT_COLLATION
 from frontend.types.pg_type import PgTypeRow, pg_type_rows, type_oids_by_name
 from frontend.types.ranges import MULTIRANGE_TYPES, RANGE_TYPES, RangeType
-from frontend.types.registry import LIKE_BUILT_IN, format_type, type_by_oid
+from frontend.types.registry import format_type, like_built_in, type_by_oid
 from frontend.types.user_types import user_range
 from storage.catalog import type_oids
 from storage.catalog.objects import (
@@ -114,7 +114,7 @@ class Types:
             like = pg_type_rows()[3906 if isinstance(record, UserRange) else 4532]
             return like._replace(oid=record.oid, name=record.name, array=type_oids.array_of(record.oid))
         if isinstance(record, ExtensionType):
-            like = pg_type_rows()[LIKE_BUILT_IN.get(record.oid) or LIKE_BUILT_IN[type_oids.form_of(record.oid)]]
+            like = pg_type_rows()[like_built_in(record.oid)]
             return like._replace(
                 oid=record.oid,
                 name=record.name,

@@ -115,15 +115,18 @@ class Module:
         """
         namespace = dict(self.names)
         source = self.source()
-        check_value_size(len(source) * _WEIGHT)
+        is_short = len(source) <= KEPT_SOURCE_MAX
+        parts = [source] if is_short else self.functions  # One call of `compile` cannot be preempted.
+        check_value_size(max(map(len, parts)) * _WEIGHT)
         try:
-            code = (_compile_once if len(source) <= KEPT_SOURCE_MAX else _compile)(source, title)
+            codes = [(_compile_once if is_short else _compile)(part, title) for part in parts]
         except (SyntaxError, RecursionError, MemoryError) as error:
             # Python limits nested parentheses, nested blocks and the depth of the parser's stack.
             raise SqlError(
                 "54001", "statement too complex", detail=f"The plan is nested too deeply: {error}."
             ) from error
-        exec(code, namespace)
+        for code in codes:
+            exec(code, namespace)
         return namespace
 
 

@@ -226,7 +226,7 @@ def _class_row(
         1 if kind == "S" else 0, 1.0 if kind == "S" else 0.0 if kind in "viIc" else -1.0, 0, 0, has_index, False,
         _persistence(catalog, item), kind, width, checks, has_rules, has_triggers, has_partitions, *row_security,
         populated, replica_identity, is_partition, 0, 0, 0, acl_texts(catalog, acl),
-        [f"{name}={value}" for name, value in options.items()] if options else None,
+        [f"{name}={value}" for name, value in (options or {}).items() if not name.startswith("toast.")] or None,
         f"{BOUND_PREFIX}{oid}}}" if is_partition and item is table else None,
     )  # fmt: skip
 

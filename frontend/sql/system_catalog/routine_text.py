@@ -47,7 +47,9 @@ def standard_body(context: Context, routine: Routine) -> str:
 
 
 def _statement_text(statement: ast.Statement) -> str:
-    if not isinstance(statement, ast.Select) or any(isinstance(each, ast.Select) and each.locking for each in walk(statement)):
+    if not isinstance(statement, ast.Select) or any(
+        isinstance(each, ast.Select) and each.locking for each in walk(statement)
+    ):
         return " " + Deparser().row_statement(statement)
     deparser = LayoutDeparser()
     deparser.indentation = 1
@@ -60,7 +62,9 @@ def _parameters(routine: Routine, statement: ast.Statement) -> Variables:
     references: dict[tuple[str, ...], tuple[int, tuple[str, ...]]] = {
         (f"${number}",): (number, ()) for number in range(1, len(routine.inputs) + 1)
     }
-    for names in [tuple(node.names) for node in walk(statement) if isinstance(node, ast.ColumnReference) and node.names]:
+    for names in [
+        tuple(node.names) for node in walk(statement) if isinstance(node, ast.ColumnReference) and node.names
+    ]:
         own = names[1:] if names[0] == routine.name and len(names) > 1 and names[1] in numbers else names
         if own[0] in numbers:
             references[names] = numbers[own[0]], own[1:]
@@ -132,8 +136,9 @@ class _Speller:
         if not name or (isinstance(node, ast.ColumnReference) and node.star):
             return node
         named = ast.ColumnReference(names=[self._routine.name, name] if is_qualified else [name])
-        is_field = whole is not value and isinstance(node, ast.ColumnReference)
-        return ast.FieldSelection(operand=named, name=node.names[-1]) if is_field else named
+        if whole is not value and isinstance(node, ast.ColumnReference):
+            return ast.FieldSelection(operand=named, name=node.names[-1])
+        return named
 
     def _cast(self, node: ast.Expression, type_oid: int) -> ast.Expression:
         types = self._binding.types

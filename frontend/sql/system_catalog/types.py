@@ -12,7 +12,7 @@ from frontend.builtin.procs import procs_by_name
 from frontend.evaluation.context import Context
 from frontend.sql.system_catalog.object_ddl import acl_texts
 from frontend.sql.system_catalog.registry import Objects, Row, rows_by_object, rows_of
-from frontend.types.registry import LIKE_BUILT_IN
+from frontend.types.registry import like_built_in
 from storage.catalog.catalog import Catalog
 from storage.catalog.objects import (
     CompositeType,
@@ -25,7 +25,7 @@ from storage.catalog.objects import (
     UserType,
     View,
 )
-from storage.catalog.type_oids import array_of, form_of
+from storage.catalog.type_oids import array_of
 
 
 @cache
@@ -82,7 +82,7 @@ def _user_row(catalog: Catalog, item: UserType) -> Row:
             acl,
         )  # fmt: skip
     if isinstance(item, ExtensionType):
-        like = _builtin_types()[LIKE_BUILT_IN[form_of(item.oid)]]
+        like = _builtin_types()[like_built_in(item.oid)]
         return (
             item.oid,
             item.name,

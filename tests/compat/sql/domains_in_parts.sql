@@ -30,4 +30,5 @@ CREATE TABLE like_c (LIKE c INCLUDING INDEXES);
 SELECT pg_get_indexdef(indexrelid) FROM pg_index WHERE indrelid = 'like_c'::regclass ORDER BY 1;
 CREATE INDEX bad ON c (n COLLATE "C");
 ALTER TABLE c SET (toast.vacuum_index_cleanup = off, toast.autovacuum_enabled = false);
+SELECT reloptions FROM pg_class WHERE oid = 'c'::regclass;
 ALTER TABLE c SET (toast.fillfactor = 50);

@@ -294,6 +294,10 @@ def test_sequences_settings_and_row_ids_are_managed_by_the_node(connection: Conn
     connection.execute("drop table keyless")
 
 
+only_when_heavy = pytest.mark.parametrize("node", ["12"], ids=["when_heavy"], indirect=True)
+
+
+@only_when_heavy
 def test_system_catalog_rows_are_built_once(node: Server, connection: Connection) -> None:
     """If a forked worker built the catalog rows of a large schema, the next statement could not reuse them."""
     columns = ", ".join([f"c{number} int" for number in range(1600)])
@@ -305,6 +309,21 @@ def test_system_catalog_rows_are_built_once(node: Server, connection: Connection
         assert connection.execute(query).fetchone() == (1600,)
     assert metric(node, "boreal_copies_made_total") == before
     connection.execute("".join([f"drop table wide_{number};" for number in range(3)]))
+
+
+@only_when_heavy
+def test_plans_for_many_partitions_are_made_once(node: Server, connection: Connection) -> None:
+    """If a forked worker made such a plan, it would be lost, and the next statement would need a worker again."""
+    connection.execute("create table parted (id int primary key, v int) partition by list (id)")
+    connection.execute("".join([f"create table part_{n} partition of parted for values in ({n});" for n in range(250)]))
+    connection.execute("insert into part_7 values (7, 0)")
+    query = "update parted set v = v + 1 where id = 7 returning v"
+    assert connection.execute(query, prepare=False).fetchone() == (1,)
+    before = metric(node, "boreal_copies_made_total")
+    for count in range(2, 5):
+        assert connection.execute(query, prepare=False).fetchone() == (count,)
+    assert metric(node, "boreal_copies_made_total") == before
+    connection.execute("drop table parted")
 
 
 def test_sequences_continue_after_the_last_value_used(connection: Connection) -> None:
