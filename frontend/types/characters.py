@@ -354,15 +354,15 @@ def _ascii_encoder(context: Context) -> Encoder:
 
 # tid and pg_lsn: a tid value is (block, offset), and a pg_lsn value is an int.
 
-_TID_DIGITS_MAX = 40
-"""The maximum digits in a block number. For rows with long keys it exceeds PostgreSQL's 32 bits."""
+_TID_BLOCK_BITS = 112
+"""The size of a block number. For rows with long keys it exceeds PostgreSQL's 32 bits."""
 
 _TID = re.compile(r"\(\s*(\d+),\s*(\d+)\)\Z", re.ASCII)
 
 
 def _tid_input(text: str, typmod: int, context: Context) -> tuple[int, int]:
     match = _TID.match(text)
-    if match is None or len(match[1]) > _TID_DIGITS_MAX or saturating_int(match[2]) >= 2**16:
+    if match is None or len(match[1]) > 40 or int(match[1]) >> _TID_BLOCK_BITS or saturating_int(match[2]) >= 2**16:
         raise invalid_syntax("tid", text)
     return int(match[1]), saturating_int(match[2])
 

@@ -3,7 +3,7 @@
 Stored rows need no rewrite when a column is added (shorter rows are padded with the column's `missing` value) or
 dropped (its slot stays, as nil). msgpack represents int, float, str, bytes, bool, nil and lists natively. Values that
 do not survive untyped decoding are restored according to the column type: numeric (stored as text), and interval,
-timetz and ranges (stored as arrays).
+timetz, tid and ranges (stored as arrays).
 
 Hot path: a four-column row costs about 0.25 µs to encode and 0.15 µs to decode, plus one call per column that needs
 restoring. Guarded by tests/storage/bench_storage.py.
@@ -26,6 +26,8 @@ from storage.encoding.records import record_class
 NUMERIC_OID = 1700
 INTERVAL_OID = 1186
 TIMETZ_OID = 1266
+TID_OID = 27
+TIDARRAY_OID = 1010
 RECORDARRAY_OID = 2287
 
 _encode = msgspec.msgpack.Encoder().encode
@@ -77,11 +79,28 @@ RANGE_ARRAYS = {
     6150: 4451, 6151: 4532, 6152: 4533, 6153: 4534, 6155: 4535, 6157: 4536, PLAIN_MULTIRANGE + 1: PLAIN_MULTIRANGE,
 }  # fmt: skip
 """Element type OID by array type OID, for arrays of ranges and multiranges."""
-_ARRAY_ELEMENT = {1231: NUMERIC_OID, 1187: INTERVAL_OID, 1270: TIMETZ_OID, **RANGE_ARRAYS}
+_ARRAY_ELEMENT = {1231: NUMERIC_OID, 1187: INTERVAL_OID, 1270: TIMETZ_OID, TIDARRAY_OID: TID_OID, **RANGE_ARRAYS}
 
 Restorer = Callable[[Any], Any]
 
-_SCALAR_RESTORERS: dict[int, Restorer] = {NUMERIC_OID: Decimal, INTERVAL_OID: Interval._make, TIMETZ_OID: tuple}
+
+def _store_tids(value: Any) -> Any:
+    """Split a block number that exceeds msgpack's 64 bits: such a tid is stored as [low bits, offset, high bits]."""
+    if isinstance(value, list):
+        return [*map(_store_tids, value)]
+    return value if value is None or value[0] < 2**64 else (value[0] % 2**64, value[1], value[0] >> 64)
+
+
+def _restore_tid(value: list[int]) -> tuple[int, int]:
+    return value[0] + (value[2] << 64 if len(value) > 2 else 0), value[1]
+
+
+_SCALAR_RESTORERS: dict[int, Restorer] = {
+    NUMERIC_OID: Decimal,
+    INTERVAL_OID: Interval._make,
+    TIMETZ_OID: tuple,
+    TID_OID: _restore_tid,
+}
 
 
 def _value_restorer(type_oid: int) -> Restorer | None:
@@ -184,7 +203,7 @@ def _storer(type_oid: int, fields: Sequence[Field]) -> Callable[[Any], Any] | No
     """Return the inverse of `restorer` for a type, or None if msgpack can encode its values directly."""
     form = form_of(type_oid)
     if form not in (RECORD, RECORDARRAY_OID):
-        return None
+        return _store_tids if form in (TID_OID, TIDARRAY_OID) else None
     parts = [None if field.dropped else (_storer(field.type, field.fields) or _itself) for field in fields]
     is_plain = all(part is _itself for part in parts)
 
@@ -215,7 +234,7 @@ def _itself(value: Any) -> Any:
 
 def row_encoder(columns: Sequence[Column]) -> Callable[[Sequence[Any]], bytes]:
     """Build a function that encodes a row, ordered by attribute number, as bytes for `table_decoder`."""
-    found = [(column.number - 1, _storer(column.type, column.fields)) for column in columns if column.fields]
+    found = [(column.number - 1, _storer(column.type, column.fields)) for column in columns]
     storers = [(place, function) for place, function in found if function is not None]
     if not storers:
         return encode_row

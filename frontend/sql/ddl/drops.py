@@ -96,10 +96,11 @@ def _has_policy(table: Relation, name: str) -> bool:
 
 def _drop_table_part(environment: DdlEnvironment, node: ast.Drop) -> None:
     for parts in node.objects:
-        table = names.find_relation(environment, names.relation_name(parts[:-1]))
+        name = names.relation_name(parts[:-1])
+        table = names.find_relation(environment, name)
         if table is None:
-            message = f'relation "{".".join(parts[:-1])}" does not exist'
-            code = "42P01"
+            missing = names.missing_relation(environment, name)
+            message, code = missing.message, missing.sqlstate
         else:
             message = f'{node.kind} "{parts[-1]}" for relation "{".".join(parts[:-1])}" does not exist'
             if node.kind == "trigger" and (not node.if_exists or triggers.find_trigger(table, parts[-1])):

@@ -68,3 +68,5 @@ CREATE OR REPLACE TRIGGER said AFTER INSERT ON readings FOR EACH ROW EXECUTE FUN
 INSERT INTO readings VALUES (1);
 DROP TRIGGER said ON readings;
 INSERT INTO readings VALUES (2);
+DROP TRIGGER said ON nowhere.readings;
+DROP TRIGGER IF EXISTS said ON nowhere.readings;

@@ -61,3 +61,13 @@ select id from a left join d on k = id where not (v is null) is false order by i
 select (select c1 from a i where i.id = 4 and i.x = o.x) from a o where o.id = 4;
 select (select c1 from a i where i.id = 4 and i.x = o.x) from a o where o.id = 3;
 select o.id, i.c1 from a o cross join lateral (select c1 from a i where i.id = 4 and i.x = o.x) i where o.id = 4;
+-- a ctid that is stored in a table still finds its row, also for a long key
+CREATE TABLE tagged (id uuid PRIMARY KEY, tag int);
+INSERT INTO tagged SELECT md5(n::text)::uuid, n % 2 FROM generate_series(1, 5) n;
+CREATE TABLE kept AS SELECT min(ctid) AS place, array_agg(ctid) AS places FROM tagged GROUP BY tag;
+INSERT INTO kept VALUES ('(70000,3)', '{{"(70000,3)",NULL}}'), (NULL, NULL);
+CREATE INDEX ON kept (place);
+SELECT count(*) FROM kept WHERE place = ANY (places) AND place > '(0,0)';
+SELECT place::text, places::text FROM kept WHERE place = '(70000,3)';
+DELETE FROM tagged WHERE NOT EXISTS (SELECT FROM kept WHERE place = tagged.ctid);
+SELECT tag FROM tagged ORDER BY tag;
