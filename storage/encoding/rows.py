@@ -234,7 +234,7 @@ def _itself(value: Any) -> Any:
 
 def row_encoder(columns: Sequence[Column]) -> Callable[[Sequence[Any]], bytes]:
     """Build a function that encodes a row, ordered by attribute number, as bytes for `table_decoder`."""
-    found = [(column.number - 1, _storer(column.type, column.fields)) for column in columns]
+    found = [(place, _storer(column.type, column.fields)) for place, column in enumerate(columns)]
     storers = [(place, function) for place, function in found if function is not None]
     if not storers:
         return encode_row

@@ -21,7 +21,7 @@ from frontend.types.collators import collator_of
 from frontend.types.registry import hash_key, sort_key
 from storage.catalog.objects import Column
 from storage.encoding.keys import is_indexable
-from storage.encoding.rows import encode_row, row_decoder
+from storage.encoding.rows import row_decoder, row_encoder
 
 COMMON_MAX = 100
 HISTOGRAM_MAX = 101
@@ -134,7 +134,7 @@ def analyzed_column(column: Column, values: Sequence[Any], rows: int) -> ColumnS
         nulls=nulls,
         width=width,
         frequencies=tuple([count / len(values) for count in common.values()]),
-        values=encode_row(known),
+        values=row_encoder([column] * len(known))(known),
         values_count=len(known),
         correlation=_correlation([value if order is None else order(value) for value in present]),
     )

@@ -67,6 +67,7 @@ INSERT INTO tagged SELECT md5(n::text)::uuid, n % 2 FROM generate_series(1, 5) n
 CREATE TABLE kept AS SELECT min(ctid) AS place, array_agg(ctid) AS places FROM tagged GROUP BY tag;
 INSERT INTO kept VALUES ('(70000,3)', '{{"(70000,3)",NULL}}'), (NULL, NULL);
 CREATE INDEX ON kept (place);
+ANALYZE kept;
 SELECT count(*) FROM kept WHERE place = ANY (places) AND place > '(0,0)';
 SELECT place::text, places::text FROM kept WHERE place = '(70000,3)';
 DELETE FROM tagged WHERE NOT EXISTS (SELECT FROM kept WHERE place = tagged.ctid);
