@@ -537,8 +537,10 @@ class Removal:
     def _row_type_used(self, cause: DropTarget, item: DropTarget) -> int:
         """Return the OID of the row type if `item` is a routine or view that needs only that of `cause`, or else 0."""
         user, used = self.catalog.objects.get(item.oid), self.catalog.objects.get(cause.oid)
-        is_typed = isinstance(user, Routine | AnyView) and cause.kind == "relation" and cause.oid not in user.depends_on
-        return used.type if is_typed and isinstance(used, Table | View) else 0
+        if cause.kind != "relation" or not isinstance(used, Table | View) or not isinstance(user, Routine | AnyView):
+            return 0
+        is_typed = cause.oid not in user.depends_on and (isinstance(user, Routine) or item in self._naming(used))
+        return used.type if is_typed else 0
 
     def _place(self, cause: DropTarget, item: DropTarget) -> int:
         return self._row_type_used(cause, item) or _oldest_first(item)
