@@ -28,6 +28,12 @@ REFUSED: dict[str, list[str]] = {
     "`WHERE CURRENT OF`": [
         "BEGIN; DECLARE c CURSOR FOR SELECT * FROM page_t; DELETE FROM page_t WHERE CURRENT OF c",
     ],
+    "`INSERT … ON CONFLICT` on a view": [
+        "CREATE VIEW page_v AS SELECT * FROM page_t; INSERT INTO page_v VALUES (1) ON CONFLICT DO NOTHING",
+    ],
+    "`INSERT` into a view that selects `ctid`": [
+        "CREATE VIEW page_v AS SELECT a, ctid AS place FROM page_t; INSERT INTO page_v (a) VALUES (1)",
+    ],
     "`TABLESAMPLE`": ["SELECT * FROM page_t TABLESAMPLE SYSTEM (10)"],
     "Types in `pg_temp`, and permanent objects that depend on temporary ones": [
         "CREATE TEMP TABLE page_own (a int); CREATE TYPE pg_temp.page_type AS ENUM ('a')",
