@@ -23,6 +23,7 @@ from frontend.sql.plan.physical import PresortedSort
 from frontend.sql.plan.walk import produced_columns, references
 from frontend.types import oids
 from frontend.types.collators import Collator, equality_key, order_key
+from frontend.types.floats import descending_float_key
 from storage.optimizations import ENABLED
 
 NEGATABLE = frozenset(
@@ -53,6 +54,8 @@ def sort_key_code(
         if key.descending and not reverse:
             if key.expression.type in NEGATABLE:
                 value = f"-{value}"
+            elif key.expression.type in (oids.FLOAT4, oids.FLOAT8):
+                value = f"{pipe.module.bind(descending_float_key, 'descending')}({code})"
             else:
                 value = f"{pipe.module.bind(operators.Descending, 'Descending')}({value})"
         if nullable:
@@ -121,7 +124,7 @@ def _sorted(
     if bound is not None:  # After a spill, stop trimming: keep every row that beats the current cutoff.
         spill += f"; {worst}_full = {1 << 60}"
     with function.spill_when_large(rows, f"{rows}[-1]", spill), function.block("try:") if stop else nullcontext():
-        pipe.produce(node.input, scope, wanted | references(node.keys), keep)
+        (pipe.produce if stop else pipe.produce_all)(node.input, scope, wanted | references(node.keys), keep)
     if stop:
         function.line(f"except {stop}: pass")
     if instrument := pipe.plans.instrument_of(pipe, node):
