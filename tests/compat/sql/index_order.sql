@@ -36,7 +36,7 @@ CREATE INDEX ON collated (b COLLATE "nowhere");
 CREATE INDEX ON collated (b COLLATE "C");
 DROP TABLE collated;
 REINDEX SYSTEM CONCURRENTLY;
--- Descending floating-point keys beside ascending keys
+-- Descending floating-point keys next to ascending keys
 create table scores (id int primary key, score float8, place tid, places tid[]);
 insert into scores values (1, 'NaN', '(3,1)', '{"(1,2)",NULL}'), (2, 'Infinity', '(0,7)', '{{"(1,1)"},{"(2,2)"}}'), (3, 0, '(3,0)', '{}');
 insert into scores values (4, '-0'), (5, '-Infinity'), (6, null), (7, 'NaN'), (8, 1.5);
