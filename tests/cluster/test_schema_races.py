@@ -266,9 +266,8 @@ def test_concurrent_statements_have_a_serial_effect(nodes: list[Server], group: 
                 continue
             both += 1
             found = state(one)
-            if found != (expected := serial_state(one, setup, first, second)):
-                if found != (reverse := serial_state(one, setup, second, first)):
-                    near = expected or reverse
-                    wrong.append(f"{first} || {second}: {near and sorted(set(near) ^ set(found))}")
+            expected = serial_state(one, setup, first, second)
+            if found != expected and found != serial_state(one, setup, second, first):
+                wrong.append(f"{first} || {second}: {expected and sorted(set(expected) ^ set(found))}")
     print(f"{group}: both transactions committed in {both} of {len(pairs(statements))} pairs")
     assert not wrong, "\n".join(wrong)

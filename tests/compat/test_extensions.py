@@ -70,6 +70,9 @@ ANSWERS = {
     ),
     "(index('0.1.2.1.2', '1.2', 2), index('a', 'b'), 'a'::ltree || 'b.c'::text || 'd'::ltree)": "(3,-1,a.b.c.d)",
     "(SELECT array_agg(p ORDER BY p) FROM unnest('{ab,a.b,a_b,a}'::ltree[]) p)": "{a,a.b,a_b,ab}",
+    "('a.b.c' ~ '*.c'::lquery, 'a.b.c'::ltree ~ '*.b', 'a.*{1,}'::lquery ~ 'a'::ltree, ''::ltree ~ '*')": "(t,f,f,t)",
+    "('a.Big_red.c'::ltree ~ 'a.x|r_b%@*.!a|b', 'a.a.b'::ltree ~ 'a{1,2}.!b{,}', 'a'::ltree ? '{b,*}')": "(t,f,t)",
+    "('a*@%|b{2,2}.' || '*{0,}.!c{0,3}')::lquery": "a%@*|b{2}.*.!c{,3}",
     "hstore(ARRAY['a','b'], ARRAY['1',NULL])::jsonb": '{"a": "1", "b": null}',
     "hstore_to_json_loose('a=>1,b=>t,c=>1.5x')": '{"a": 1, "b": true, "c": "1.5x"}',
     "(SELECT string_agg(key || value, ',') FROM each('a=>1,b=>2'::hstore))": "a1,b2",
@@ -379,7 +382,12 @@ a bytea DEFAULT digest('x', 'md5'));
 def test_index_on_ltree(session: Connection, method: str) -> None:
     session.execute(f"""CREATE TABLE l (path ltree); CREATE INDEX ON l USING {method} (path);
                         INSERT INTO l SELECT text2ltree('0.' || i % 10 || '.' || i) FROM generate_series(1, 300) i""")
-    for condition, count in (("path <@ '0.1'", 30), ("path = '0.1.11'", 1), ("path >= '0.9'", 30)):
+    for condition, count in (
+        ("path <@ '0.1'", 30),
+        ("path = '0.1.11'", 1),
+        ("path >= '0.9'", 30),
+        ("path ~ '*.1.*'", 30),
+    ):
         assert session.execute(f"SELECT count(*) FROM l WHERE {condition}").fetchall() == [(count,)]
     with pytest.raises(psycopg.errors.FeatureNotSupported):
-        session.execute("SELECT FROM l WHERE path ~ '*.1.*'")
+        session.execute("SELECT FROM l WHERE path @ '1 & 11'")

@@ -18,6 +18,9 @@ CREATE TABLE l(a pg_lsn PRIMARY KEY, b tid UNIQUE, c oidvector UNIQUE);
 INSERT INTO l VALUES ('0/1','(1,1)','1 2'),('FFFFFFFF/FFFFFFFF','(0,3)','3');
 SELECT * FROM l WHERE a > '0/1';
 SELECT * FROM l ORDER BY b;
+SELECT b, b = '(1,1)', b > '(0,3)' FROM l ORDER BY a;
+CREATE TABLE places AS SELECT ARRAY[b, NULL] AS one, ARRAY[[b], [b]] AS two FROM l;
+SELECT *, '(1,1)' = ANY (one), '(1,1)' = ALL (two) FROM places ORDER BY one;
 SELECT * FROM l ORDER BY c;
 CREATE TABLE u1(a xid PRIMARY KEY);
 CREATE TABLE u2(a json PRIMARY KEY);
@@ -36,3 +39,11 @@ CREATE INDEX ON collated (b COLLATE "nowhere");
 CREATE INDEX ON collated (b COLLATE "C");
 DROP TABLE collated;
 REINDEX SYSTEM CONCURRENTLY;
+-- Descending floating-point keys next to ascending keys
+create table scores (id int primary key, score float8, place tid, places tid[]);
+insert into scores values (1, 'NaN', '(3,1)', '{"(1,2)",NULL}'), (2, 'Infinity', '(0,7)', '{{"(1,1)"},{"(2,2)"}}'), (3, 0, '(3,0)', '{}');
+insert into scores values (4, '-0'), (5, '-Infinity'), (6, null), (7, 'NaN'), (8, 1.5);
+select id from scores order by score desc, id;
+select id from scores order by score::float4 desc nulls last, id limit 4;
+-- Stored values of type tid compare with computed ones.
+select id, places from scores where place > '(3,0)' or places[2][1] = '(2,2)' order by place;
