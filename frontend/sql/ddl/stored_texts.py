@@ -24,6 +24,7 @@ from storage.catalog.objects import (
     Index,
     MaterializedView,
     Publication,
+    Record,
     Routine,
     Table,
     TextSearchConfiguration,
@@ -100,7 +101,8 @@ def named_objects(catalog: Catalog, item: CatalogObject, before: CatalogObject |
     def look(tree: ast.Node | Sequence[ast.Node]) -> None:
         for names in map(_written_name, walk(tree)):
             if len(names) == 2 and names[0] != "pg_catalog" and (schema := catalog.schema(names[0])) is not None:
-                named = [catalog.relation(schema.oid, names[1]), catalog.type(schema.oid, names[1]), schema]
+                named: list[Record | None] = [schema, catalog.relation(schema.oid, names[1])]
+                named.append(catalog.type(schema.oid, names[1]))
                 named += [each for kind in _NAMED_MEMBERS for each in catalog.members(kind, schema.oid, names[1])]
                 named += [
                     each

@@ -4,7 +4,7 @@ Each operation scans the table in time slices, as the transaction sees it, inclu
 scanned key range is added to the ranges that COMMIT checks (`Transaction.ranges`); otherwise a row that another
 transaction commits after the snapshot would be missed. Such a commit makes the DDL transaction fail with 40001, and
 neither transaction waits. In the opposite order, a transaction that was planned against the old table definition
-depends on its version and fails with OC001.
+depends on its version and fails with OC001. A new foreign key also locks the rows that it references.
 """
 
 from __future__ import annotations
