@@ -424,8 +424,8 @@ class CatalogDraft:
     def _store_initial_locale(self) -> None:
         """Write the initial databases' records if their locale is still provisional (`first_catalogs`).
 
-        The locale C needs no records. Its DDL locks `template0` instead, and so conflicts with the first DDL of a node
-        whose setting names another locale.
+        The locale C needs no records. Its first DDL locks `template0` instead, and so conflicts with that of a node
+        whose setting names another locale. Later DDL must not: a bulk transaction's lock covers the whole catalog.
         """
         for oid in (TEMPLATE1_OID, TEMPLATE0_OID, DATABASE_OID):
             database = self.catalog.objects.get(oid)
@@ -433,7 +433,9 @@ class CatalogDraft:
                 continue
             if database.locale != C_LOCALE:
                 self.hold(database)
-            elif oid == TEMPLATE0_OID:
+            elif oid == TEMPLATE0_OID and not any(
+                item.version and not is_temporary(item.oid) for item in self._base.objects.values()
+            ):
                 self.rely_on(oid)
 
     def _by_record(self, changes: Mapping[int, CatalogObject | None]) -> Mapping[int, CatalogObject | None]:
