@@ -73,8 +73,13 @@ def split(
         is_wide, is_utc: See `Translator`.
     """
     nodes = [*walk.walk(bound.plan)]
-    if len(nodes) > PLAN_NODES_MAX or any(isinstance(item, logical.Limit) and item.with_ties for item in nodes):
-        return Split([], [], [], is_wide, reason="WITH TIES, or a statement of that size")
+    # The parameters of a long VALUES list are rows, which cannot become constants.
+    if len(nodes) > PLAN_NODES_MAX or any(isinstance(item, logical.Values) and item.repeated for item in nodes):
+        return Split([], [], [], is_wide, reason="a statement of that size")
+    if any(
+        isinstance(item, logical.Limit) and item.with_ties for item in nodes
+    ):  # It needs its Sort in the row engine.
+        return Split([], [], [], is_wide, reason="WITH TIES")
     # Comparisons count as leakproof, so they must not overflow for a hidden row.
     is_wide = is_wide or any(isinstance(item, logical.Filter) and item.security for item in nodes)
     whole = rewrite(walk.with_constants(bound.plan, state.parameters))

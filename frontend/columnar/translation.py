@@ -304,8 +304,8 @@ class Translator:
         for column_id, key in grouped.items():
             totals.append(key.sql)
             if key.shown is not None:
-                shown = when(is_present(key.sql), key.shown)
-                key = key._replace(shown=call("agreed", total("min", shown), total("max", shown)))
+                scales = when(is_present(key.sql), key.shown)
+                key = key._replace(shown=call("agreed", total("min", scales), total("max", scales)))
             results.append((column_id, key))
         results += [(column_id, self._aggregate(each, operands, total)) for column_id, each in calls.items()]
         group = exp.Group(expressions=[key.sql for key in grouped.values()]) if keys else None
@@ -339,8 +339,8 @@ class Translator:
         kind = FAMILIES.get(node.arguments[0].type, node.arguments[0].type)
         require(name in ("sum", "avg") and kind in (oids.INT8, oids.NUMERIC), node.signature)
         require(not node.distinct or value.shown is None, "DISTINCT numerics of different scales")
-        shown = value.shown and total("max", when(is_present(value.sql), value.shown))
-        found = Value(total("sum", operand), value.scale, shown)
+        widest = value.shown and total("max", when(is_present(value.sql), value.shown))
+        found = Value(total("sum", operand), value.scale, widest)
         if name == "avg":
             return signatures.quotient(found, Value(total("count", operand)))
         return found if node.type == oids.NUMERIC else Value(cast(found.sql, "BIGINT"))
