@@ -141,8 +141,14 @@ class Switches:
             transaction has no writes and is not SERIALIZABLE.
         literal_lifting: statements that differ only in literals share a plan. A literal that the plan depends on is
             part of the cache key.
-        plan_cache: sessions share plans. Catalog version, statistics, role, search path and the settings that affect
-            binding are the same.
+        list_lifting: statements that differ only in the length of an IN list share a plan, in which the list is an
+            array. It has eight or more literals, which are all strings or all integers of one type.
+        plan_cache: sessions share plans. Catalog, statistics, role, search path and the settings that affect binding
+            are the same.
+        plan_dependencies: a cached plan outlasts DDL. Each relation that planning looked up is unchanged, each name
+            that it did not find is still unused, and no object other than a relation has changed.
+        comment_removal: statements that differ only in comments share a plan. No comment is nested or directly followed
+            by a string, and the text has no dollar quotes or backslashes in strings.
         plan_variants: checks of run-time values at statement start select among cached plans. The checked expressions
             read no rows and have no effects; those that a result depends on are immutable.
         custom_plans: a costly statement is planned with its parameters as constants. It runs that plan only with
@@ -243,7 +249,10 @@ class Switches:
 
     # Sessions
     literal_lifting: bool = True
+    list_lifting: bool = True
     plan_cache: bool = True
+    plan_dependencies: bool = True
+    comment_removal: bool = True
     plan_variants: bool = True
     custom_plans: bool = True
     bulk_values: bool = True

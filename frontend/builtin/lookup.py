@@ -115,6 +115,6 @@ def may_call_routine(catalog: Catalog, text: str | None) -> bool:
         return False
     texts = [text]
     if _CAST_TO_USER_TYPE.search(text):  # The type may be, or contain, a domain.
-        domains = [item for item in catalog.objects.values() if isinstance(item, Domain)]
+        domains = [item for item in catalog.types if isinstance(item, Domain)]
         texts += [check.expression or "" for domain in domains for check in domain.constraints]
     return any(f".{quote_identifier(routine.name)}(" in each for routine in routines for each in texts)

@@ -2,7 +2,7 @@
 
 Gateway ── view ─────── reads at a snapshot
         ── propose ──▶  journal replica ──verdict──▶ session
-        ── plans, parsed: caches keyed by text, catalog version and name resolution
+        ── plans, parsed: caches keyed by text, role and name resolution
         ── identifiers: transaction ids, row ids, OIDs, sequence blocks
 """
 
@@ -60,7 +60,7 @@ from frontend.sql.ddl.sequence_allocator import SequenceAllocator
 from frontend.sql.dsql.checks import check_syntax
 from frontend.sql.parser import ast
 from frontend.sql.parser.bulk_values import LongValues, parse_template
-from frontend.sql.parser.fingerprint import LIFTED_CHARACTERS_MAX, fingerprint
+from frontend.sql.parser.fingerprint import LIFTED_CHARACTERS_MAX, fingerprint, without_comments
 from frontend.sql.parser.statements import Parsed, parse
 from frontend.sql.plan.logical import ApplyTypmod, BoundStatement
 from frontend.sql.plan.required_privileges import Snapshot, denial_message, history_denial
@@ -83,6 +83,7 @@ from journal.event import FIRST_TABLE, Outcome, Proposal, Provenance, Verdict
 from journal.histogram import Histogram
 from journal.log.timelines import Timelines
 from journal.proposals.large_transaction import Chunk
+from storage.catalog.dependencies import RecordingCatalog
 from storage.catalog.objects import MaterializedView
 from storage.local.temporary_tables import TemporaryStore
 from storage.local.write_spill import Overflow
@@ -184,6 +185,10 @@ class PlanningContext(Context, Protocol):
 
     def scope(self) -> int:
         """Return a number that is equal exactly for sessions with the same name resolution and privileges."""
+
+    @property
+    def plan_scope(self) -> int:
+        """Return the part of the last `scope` that is in the plan cache's keys (see `Gateway.scopes`)."""
 
     @property
     def has_snapshot(self) -> bool:
@@ -387,7 +392,7 @@ class Gateway:
                 self.parsed.put(sql, found, text_bytes(sql))
         return found
 
-    def scope(
+    def scopes(
         self,
         catalog: Catalog,
         authority_version: int,
@@ -395,8 +400,11 @@ class Gateway:
         search_path: tuple[str, ...],
         settings: Any,
         is_historical: bool,
-    ) -> int:
-        """Return a number that identifies all inputs of a plan other than the SQL text, for use in cache keys.
+    ) -> tuple[int, int]:
+        """Return two numbers that identify the inputs of a plan other than the SQL text, for use in cache keys.
+
+        The first identifies all inputs. The second omits the catalog's version if the same catalog determines both
+        names and privileges, and so outlasts DDL. A plan that is found by it must pass `PlannedStatement.is_valid`.
 
         Args:
             authority_version: Version of the catalog that determines the role's privileges.
@@ -406,8 +414,6 @@ class Gateway:
         key = (
             self.statistics.version,
             catalog.database_oid,
-            catalog.version,
-            authority_version,
             role,
             is_historical,
             search_path,
@@ -420,15 +426,37 @@ class Gateway:
             settings.get("restrict_nonsystem_relation_kind"),
             settings.get("plpgsql.variable_conflict"),
         )
+        scope = self._scope_number((catalog.version, authority_version, key))
+        outlasts_ddl = catalog.version == authority_version and not is_historical and ENABLED.plan_dependencies
+        return scope, self._scope_number(key) if outlasts_ddl else scope
+
+    def _scope_number(self, key: object) -> int:
         found = self._scopes.get(key)
         if found is None:
             found = next(self._scope_numbers)  # atomic, because planning can be preempted between any two steps
             self._scopes.put(key, found)
         return found
 
-    def is_planned(self, sql: str, parameter_types: Sequence[int], scope: int) -> bool:
-        """Check whether `parse` and `plan` can serve a prepared statement's text from their caches."""
-        return len(sql) <= PARSED_TEXT_MAX and (sql, tuple(parameter_types), scope) in self.prepared_plans.entries
+    def is_planned(self, context: PlanningContext, sql: str, parameter_types: Sequence[int]) -> bool:
+        """Check whether `plan` can serve a prepared statement from the cache, and its text is quickly parsed."""
+        if len(sql) > PARSED_TEXT_MAX:
+            return False
+        return self._cached(context, (without_comments(sql), tuple(parameter_types))) is not None
+
+    def _cached(self, context: PlanningContext, key: object) -> PlannedStatement | None:
+        scope = context.scope()
+        found = self.prepared_plans.get((key, context.plan_scope))
+        return found if found is not None and found.is_valid(context, scope) else None
+
+    def cached_lifted(self, context: PlanningContext, key: str, literals: Sequence[Any]) -> LiftedPlan | None:
+        """Return the cached plan for the result of `fingerprint`, or None. Hot path of unprepared statements."""
+        scope = context.scope()
+        found = self.plans.get((key, context.plan_scope))
+        if found is not None and found.fixed:
+            found = self.plans.get((key, context.plan_scope, found.fixed_values(literals)))
+        if found is not None and (found.planned.scope == scope or found.planned.is_valid(context, scope)):
+            return found
+        return None
 
     def plan(
         self, context: PlanningContext, node: ast.Statement, sql: str, parameter_types: Sequence[int]
@@ -437,12 +465,13 @@ class Gateway:
 
         Sessions share the plan if they resolve names identically and have the same privileges.
         """
-        key = (sql, tuple(parameter_types), context.scope())
-        found = self.prepared_plans.get(key)
+        key = without_comments(sql), tuple(parameter_types)
+        found = self._cached(context, key)
         if found is None:
+            scope = context.plan_scope
             found = self._plan(context, node, parameter_types, lifted=False)
             if not found.bound.depends_on_bind_time and ENABLED.plan_cache:
-                self.prepared_plans.put(key, found, plan_bytes(found, sql))
+                self.prepared_plans.put((key, scope), found, plan_bytes(found, sql))
         return found
 
     def plan_text(
@@ -460,13 +489,10 @@ class Gateway:
             return self._plan_literally(context, parsed.statement), ()
         key, values = fingerprint(text)
         literals: Sequence[Any] = values or ()
-        scope = context.scope()
-        found = self.plans.get((key, scope))
-        if found is not None and found.fixed:
-            found = self.plans.get((key, scope, found.fixed_values(literals)))
+        found = self.cached_lifted(context, key, literals)
         try:
             if found is None:
-                found = self._plan_lifted(context, text, key, scope, literals)
+                found = self._plan_lifted(context, text, key, context.plan_scope, literals)
             return found.planned, self.literal_values(context, found, text, literals)
         except SqlError as error:
             if error.position and whole is None:
@@ -529,17 +555,26 @@ class Gateway:
         if self.profile.is_strict:
             check_syntax(node)
         catalog = context.catalog
-        bound = bind(
-            node,
-            catalog,
-            context.search_path,
-            parameter_types,
-            system_registry,
-            context,
-            lifted=lifted,
-            stored=stored,
-            variables=variables,
-        )
+        with RecordingCatalog(catalog) as recording:
+            bound = bind(
+                node,
+                recording,
+                context.search_path,
+                parameter_types,
+                system_registry,
+                context,
+                lifted=lifted,
+                stored=stored,
+                variables=variables,
+            )
+            planned = self._plan_bound(context, bound, catalog, recording, runs=runs)
+        planned.dependencies = recording.dependencies
+        return planned
+
+    def _plan_bound(
+        self, context: PlanningContext, bound: BoundStatement, real: Catalog, catalog: RecordingCatalog, *, runs: bool
+    ) -> PlannedStatement:
+        """Plan a statement, or its refusal. `real` is the catalog whose lookups `catalog` records."""
         if context.is_read_only_session and runs:
             _require_no_effects(bound, is_rollback_only=context.is_rollback_only)
         for notice in bound.notices:
@@ -547,7 +582,7 @@ class Gateway:
         refused = denial_message(context.principal, bound.required_privileges, bound.functions)
         if refused is not None:
             return PlannedStatement(bound, refuse(plan(bound, catalog, self.statistics), refused), refused)
-        snapshot = Snapshot(catalog, context.reads_history, self.view.last_known)
+        snapshot = Snapshot(real, context.reads_history, self.view.last_known)
         error = history_denial(context.principal, bound.required_privileges, bound.functions, snapshot)
         if error is not None:
             refusing = refuse(plan(bound, catalog, self.statistics), error.message, "42501", error.hint)
@@ -597,9 +632,10 @@ class Gateway:
         Args:
             types: The type OID of each column of the list; 0 means unspecified.
         """
-        key = (values.template, values.values_at, tuple(types), context.scope())
-        found = self.prepared_plans.get(key)
+        key = values.template, values.values_at, tuple(types)
+        found = self._cached(context, key)
         if found is None:
+            scope = context.plan_scope
             try:
                 node = parse_template(values)
                 if node is None:
@@ -612,7 +648,7 @@ class Gateway:
             ):
                 return None  # '5' as INTERVAL DAY is five days, but parameter input ignores the typmod
             if not found.bound.depends_on_bind_time:
-                self.prepared_plans.put(key, found, plan_bytes(found, values.template))
+                self.prepared_plans.put((key, scope), found, plan_bytes(found, values.template))
         return found
 
     def plan_stored(self, context: PlanningContext, node: ast.Statement) -> PlannedStatement:

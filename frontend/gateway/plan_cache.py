@@ -4,8 +4,8 @@
                                   └─ utility command: nothing to plan
 
 A `PlannedStatement` is independent of any session: it holds types and code, but no settings. It is valid for one
-catalog version and one search path. Both are part of the gateway's cache keys, so DDL invalidates old plans by making
-them unreachable.
+role and search path, which are part of the gateway's cache keys, and for every catalog in which its dependencies hold
+(`storage.catalog.dependencies`).
 """
 
 from __future__ import annotations
@@ -32,6 +32,7 @@ if TYPE_CHECKING:
     from frontend.sql.binder.statement import Variables
     from frontend.sql.compiler.plan import CompiledPlan
     from frontend.sql.plan.logical import BoundStatement, Column, Plan
+    from storage.catalog.dependencies import CatalogDependencies
 
 PLANS_MAX = 2000
 PLAN_BYTES_MAX = 64 << 20
@@ -80,6 +81,8 @@ class PlannedStatement:
         writes: Whether it writes or locks rows, or calls routines, which may.
         has_side_effects: Whether it writes or uses sequences, and therefore needs an implicit transaction.
         tries: How many more optimistic executions may turn out too slow. At 0, the statement is not run optimistically.
+        dependencies: What it needs of the catalog. None if it is not meant for the cache.
+        scope: The last scope (`SessionContext.scope`) for which the dependencies were found to hold.
         skips: Regular executions left before the next optimistic attempt; None if the statement is never eligible.
     """
 
@@ -90,6 +93,7 @@ class PlannedStatement:
         "choose",
         "columns",
         "compiled",
+        "dependencies",
         "nextval_sequences",
         "uses_sequences",
         "has_side_effects",
@@ -97,6 +101,7 @@ class PlannedStatement:
         "refusal",
         "relations",
         "returns_rows",
+        "scope",
         "skips",
         "tag",
         "text_formats",
@@ -112,6 +117,8 @@ class PlannedStatement:
         choose: Callable[[ExecutionState], CompiledPlan] | None = None,
     ) -> None:
         self.choose = choose
+        self.dependencies: CatalogDependencies | None = None
+        self.scope = 0
         self.bound = bound
         self.compiled = compiled
         self.columns = bound.columns
@@ -134,6 +141,13 @@ class PlannedStatement:
         self.tries = TRIES if is_short and ENABLED.optimistic_execution else 0
         self.skips = SKIPS_MAX if self.tries else None
         self._descriptions: dict[tuple[int, ...], bytes] = {}
+
+    def is_valid(self, context: Context, scope: int) -> bool:
+        """Check whether a plan from the cache suits the session's catalog. `scope` is the session's current scope."""
+        if self.scope != scope and self.dependencies is not None and self.dependencies.hold(context.catalog):
+            self.scope = scope
+            return True
+        return self.scope == scope
 
     def may_retry(self) -> bool:
         """Count an execution of a plan that was too slow for the fast path; return True to try that path again.
@@ -239,8 +253,7 @@ class LiftedPlan:
         self.fixed = tuple(fixed)
         converters: list[Any] = []
         for index, (kind, oid) in enumerate(zip(kinds, planned.parameters, strict=False)):
-            needs = kind == "string" and index not in self.fixed and oid not in _AS_WRITTEN
-            converters.append(type_by_oid(oid).input if needs else None)
+            converters.append(None if index in self.fixed else _converter(kind, oid))
         self.converters = tuple(converters) if any(converters) else None
 
     def fixed_values(self, literals: Sequence[Any]) -> tuple[Any, ...]:
@@ -255,6 +268,13 @@ class LiftedPlan:
             value if convert is None else convert(value, -1, context)
             for value, convert in zip(literals, self.converters, strict=False)
         ]
+
+
+def _converter(kind: str, oid: int) -> Callable[[Any, int, Context], Any] | None:
+    """Return the input function for a lifted literal whose parameter has the type `oid`, or None if it needs none."""
+    if kind == "string[]" and (convert := _converter("string", type_by_oid(oid).element)) is not None:
+        return lambda texts, typmod, context: [convert(text, typmod, context) for text in texts]
+    return type_by_oid(oid).input if kind == "string" and oid not in _AS_WRITTEN else None
 
 
 _AS_WRITTEN = frozenset({oids.TEXT, oids.VARCHAR, oids.UNKNOWN, oids.CSTRING, oids.BPCHAR})

@@ -24,6 +24,7 @@ from frontend.sql.plan import logical, walk
 from frontend.sql.plan.value_identity import identity
 from frontend.sql.planner.optimizer import plan
 from frontend.sql.planner.probes import PROBES_MAX, Probe, Probes
+from storage.catalog.dependencies import RecordingCatalog
 from storage.optimizations import ENABLED
 
 if TYPE_CHECKING:
@@ -46,12 +47,12 @@ DEPTH_MAX = 3
 class _Variant:
     """A compiled plan, the probe outcomes it was planned for, and the probes that may lead to a better plan."""
 
-    __slots__ = ("bound", "compiled", "depth", "is_costly", "is_remote", "outcomes", "probes", "tests")
+    __slots__ = ("bound", "compiled", "dependencies", "depth", "is_costly", "is_remote", "outcomes", "probes", "tests")
 
     def __init__(
         self,
         bound: logical.BoundStatement,
-        catalog: Catalog,
+        catalog: RecordingCatalog,
         statistics: TableStatistics,
         outcomes: Mapping[Probe, Hashable],
         depth: int,
@@ -59,6 +60,7 @@ class _Variant:
     ) -> None:
         probes = Probes(outcomes, PROBES_MAX if ENABLED.plan_variants and depth < DEPTH_MAX else 0)
         self.bound = bound
+        self.dependencies = catalog.dependencies
         self.compiled = compile_plan(plan(bound, catalog, statistics, probes), is_remote=is_remote)
         self.is_remote = is_remote
         self.outcomes = outcomes
@@ -70,7 +72,7 @@ class _Variant:
 
 
 def plan_statement(
-    bound: logical.BoundStatement, catalog: Catalog, statistics: TableStatistics, *, is_remote: bool = False
+    bound: logical.BoundStatement, catalog: RecordingCatalog, statistics: TableStatistics, *, is_remote: bool = False
 ) -> PlannedStatement:
     """Plan and compile a statement, for a store whose reads may wait if `is_remote` is set.
 
@@ -79,15 +81,14 @@ def plan_statement(
     generic = _Variant(bound, catalog, statistics, {}, 0, is_remote)
     if not (generic.probes or generic.is_costly) or _has_parameter_rows(bound.plan):
         return PlannedStatement(bound, generic.compiled)
-    return _Variants(generic, catalog, statistics).planned
+    return _Variants(generic, statistics).planned
 
 
 class _Variants:
     """The generic plan, variants and custom plans of one statement."""
 
-    def __init__(self, generic: _Variant, catalog: Catalog, statistics: TableStatistics) -> None:
+    def __init__(self, generic: _Variant, statistics: TableStatistics) -> None:
         self._generic = generic
-        self._version = catalog.database_oid, catalog.version  # a cached plan must not keep an old catalog alive
         self._statistics = statistics
         self._variants: BoundedCache[tuple[_Variant, Hashable], _Variant] = BoundedCache(VARIANTS_MAX)
         self._custom: BoundedCache[Hashable, _Variant] = BoundedCache(CUSTOM_PLANS_MAX)
@@ -102,14 +103,14 @@ class _Variants:
 
     def _choose(self, state: ExecutionState) -> CompiledPlan:
         catalog = state.context.catalog
-        if (catalog.database_oid, catalog.version) != self._version:
+        if not self._generic.dependencies.hold(catalog):
             return self._generic.compiled
         found = self._probed(self._generic, state, catalog)
         if not found.is_costly or size_of(state.parameters) > CUSTOM_PARAMETER_BYTES_MAX:
             return found.compiled
         key = identity(tuple(state.parameters))
         custom = self._custom.get(key)
-        if custom is None:
+        if custom is None or not custom.dependencies.hold(catalog):
             custom = self._replanned(_with_constants(found.bound, state.parameters), catalog, {}, 0) or self._generic
             self._custom.put(key, custom)
         return self._probed(custom, state, catalog).compiled  # the values of stable expressions are still unknown
@@ -120,7 +121,7 @@ class _Variants:
         if outcomes.count(None) == len(outcomes):
             return found
         variant = self._variants.get((found, outcomes))
-        if variant is None:
+        if variant is None or not variant.dependencies.hold(catalog):
             known = {**found.outcomes, **dict(zip(found.probes, outcomes, strict=True))}
             variant = self._replanned(found.bound, catalog, known, found.depth + 1) or found
             self._variants.put((found, outcomes), variant)
@@ -132,7 +133,8 @@ class _Variants:
         """Plan the statement again; return None if that fails, so that the caller keeps its current plan."""
         self.planned.renew_tries()  # planning time says nothing about how long the statement runs
         try:
-            return _Variant(bound, catalog, self._statistics, outcomes, depth, self._generic.is_remote)
+            with RecordingCatalog(catalog) as recording:
+                return _Variant(bound, recording, self._statistics, outcomes, depth, self._generic.is_remote)
         except SqlError:
             return None
 

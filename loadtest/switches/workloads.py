@@ -149,6 +149,22 @@ def _new_session(side: Side, _: Random) -> None:
             session.execute(query.text.encode(), query.values)
 
 
+def _after_ddl(side: Side, _: Random) -> None:
+    side.sessions[True].execute("CREATE TABLE unrelated (); DROP TABLE unrelated")
+    for query in QUERIES[6:11]:
+        side.session(query).execute(query.text.encode(), query.values)
+
+
+def _traced(side: Side, chance: Random) -> None:
+    for query in QUERIES[6:11]:
+        side.session(query).execute(f"{query.text} /*traceparent='{chance.getrandbits(64):x}'*/".encode(), query.values)
+
+
+def _in_list(side: Side, chance: Random) -> None:
+    items = ", ".join(map(str, chance.sample(range(1, 5000), chance.randint(10, 500))))
+    side.sessions[True].execute(f"SELECT id, name FROM product WHERE id IN ({items})".encode())
+
+
 _COPY = _copy_items("COPY of 10,000 rows into a table with a primary key", 10_000)
 _INSERT = Workload("INSERT with 1,000 rows of literals", _insert_values, _ITEMS.format(""))
 _INDEX = script("CREATE INDEX on 30,000 rows", "CREATE INDEX made ON review (created_at)", "DROP INDEX made")
@@ -362,7 +378,10 @@ WORKLOADS: dict[str, Workload] = {
     "row_counts": APPLICATIONS["number of orders"],
     # Sessions
     "literal_lifting": sql("one order by its key, as a literal", _POINT_READ, in_text=True),
+    "list_lifting": Workload("products by an IN list of 10 to 500 keys", _in_list),
     "plan_cache": Workload("five queries on a new connection", _new_session),
+    "plan_dependencies": Workload("five queries after DDL on another table", _after_ddl),
+    "comment_removal": Workload("five queries, each with a new trace id in a comment", _traced),
     "plan_variants": sql(
         "optional filter, `$1 IS NULL OR …`",
         "SELECT id FROM review WHERE {product}::int IS NULL OR product_id = {product}",

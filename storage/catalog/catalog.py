@@ -24,7 +24,7 @@ database. `storage.catalog.databases` holds the catalogs of all databases. The r
 from __future__ import annotations
 
 import builtins
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, TypeVar
 
 from storage.catalog import type_oids
@@ -70,14 +70,15 @@ class Catalog:
     )  # fmt: skip
 
     def __init__(self, objects: dict[int, CatalogObject], version: int, database_oid: int = DATABASE_OID) -> None:
-        self.objects = objects
+        self.objects: Mapping[int, CatalogObject] = objects
         self.version = version
         self.database_oid = database_oid
         self.temporary_schema: Schema | None = None
         self._schema_by_name: dict[str, Schema] = {}
         self._role_by_name: dict[str, Role] = {}
         self._publication_by_name: dict[str, Publication] = {}
-        self._by_name: dict[tuple[int, str], Relation] = {}
+        by_name: dict[tuple[int, str], Relation] = {}
+        self._by_name: Mapping[tuple[int, str], Relation] = by_name
         self._type_by_name: dict[tuple[int, str], UserType] = {}
         self._members: dict[builtins.type, dict[tuple[int, str], list[Any]]] = {}
         self._row_types: dict[int, Table | View] | None = None
@@ -98,7 +99,7 @@ class Catalog:
             elif isinstance(item, SchemaMember):
                 self._members.setdefault(type(item), {}).setdefault((item.schema, item.name), []).append(item)
             elif not isinstance(item, Database):
-                self._by_name[item.schema, item.name] = item
+                by_name[item.schema, item.name] = item
 
     def replace(self, changed: dict[int, CatalogObject | None], version: int) -> Catalog:
         """Return a new catalog at `version`, with the `changed` objects (by OID) added, replaced or, if None, removed.
@@ -145,6 +146,13 @@ class Catalog:
             if isinstance(item, Extension):
                 complete.update({made.oid: made for made in item.types})
         return complete
+
+    def other_than_relations(self) -> object:
+        """Return a value that is equal for two catalogs of a database if they differ at most in their relations."""
+        return (
+            self.database_oid, self.database, self._schema_by_name, self._role_by_name, self._publication_by_name,
+            self._type_by_name, self._members, self.extensions,
+        )  # fmt: skip
 
     def holder_of(self, oid: int) -> Extension | None:
         """Return the extension whose record contains type `oid`, or None if the object has its own record."""

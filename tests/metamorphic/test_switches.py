@@ -148,7 +148,14 @@ WITNESSES = {
     "custom_plans": ("_with_constants", "select count(*) from t x join t y on x.b < y.b where x.id + %s < 0"),
     "partial_catalogs": ("_objects_for", "select attname from pg_attribute where attrelid = 'c'::regclass"),
     "literal_lifting": ("Gateway._plan_lifted", "select b from c where id = 1"),
+    "list_lifting": ("Expressions._quantified", "select id from c where b not in (1, 2, 3, 4, 5, 6, 7, 8)"),
     "plan_cache": ("not Gateway._plan_lifted", "select b from c where id = 1"),
+    "plan_dependencies": (
+        "not Gateway._plan_lifted",
+        "drop table if exists unrelated; create table unrelated ()",
+        "select b from c where id = 1",
+    ),
+    "comment_removal": ("not Gateway._plan_lifted", "select b from c where id = 1 /* the second */"),
     "bulk_values": ("literal_rows", "insert into c values " + ", ".join(f"({i}, 1, 1)" for i in range(2001, 2300))),
     "extended_fast_path": (
         "PreparedBatch.take_plan",
@@ -179,6 +186,13 @@ class TracedNode:
         self.loop.call_soon_threadsafe(self.loop.stop)
         self.thread.join()
         self.loop.close()
+
+    def turn_off(self, names: list[str]) -> None:
+        """Set the switches, and discard the plans that were made with others."""
+        optimizations.turn_off(names)
+        assert self.node.gateway is not None
+        self.node.gateway.plans.clear()
+        self.node.gateway.prepared_plans.clear()
 
     def run(self, *statements: str, prepare: bool = False) -> tuple[list[str], set[str], str]:
         """Return the last statement's rows, the functions that were called, and the code that was generated."""
@@ -230,8 +244,8 @@ def test_every_switch_is_tested() -> None:
 def test_switch_changes_generated_code(node: TracedNode, name: str) -> None:
     runs = []
     for number, off in enumerate([[], [], [name]]):
-        optimizations.turn_off(off)
-        rows, _, source = node.run(f"{CHANGES_CODE[name]} -- not the text of a cached plan: {number}", prepare=True)
+        node.turn_off(off)
+        rows, _, source = node.run(f"{CHANGES_CODE[name]} -- a new prepared statement: {number}", prepare=True)
         runs.append((rows, source))
     assert runs[0] == runs[1]
     assert runs[2][0] == runs[0][0]
@@ -243,11 +257,11 @@ def test_switch_changes_what_is_called(node: TracedNode, name: str) -> None:
     witness, *statements = WITNESSES[name]
     results, seen = [], []
     for off in ([name], []):
-        optimizations.turn_off(off)
+        node.turn_off(off)
         for sql in FRESH:
             node.connection.execute(sql.encode())
-        if name == "plan_cache":
-            node.run(*statements)
+        if witness == "not Gateway._plan_lifted":
+            node.run("select b from c where id = 1")
         rows, called, source = node.run(*statements)
         results.append(rows)
         text = witness.removeprefix("not ")

@@ -395,26 +395,24 @@ class Session(Client):
             return
         gateway, meter, began = self.gateway, self.meter, perf_counter()
         key, literals = fingerprint(sql) if len(sql) > _CONTROL_CHARACTERS_MAX else ("", None)
-        if literals is not None:
-            scope = self.context.scope()
-            lifted = gateway.plans.get((key, scope))
-            if lifted is not None:
-                if lifted.fixed:
-                    lifted = gateway.plans.get((key, scope, lifted.fixed_values(literals)))
-                if (
-                    lifted is not None
-                    and lifted.planned.compiled.inline
-                    and self.block.status != "E"
-                    and (self.block.transaction is None or not self.block.must_plan_again)
-                    and not (meter.has_budget and self.throttle.is_due())
-                ):
-                    try:
-                        self._query_inline(lifted, literals, sql, began)
-                    except BaseException as end:
-                        meter.seconds += perf_counter() - began
-                        planned = lifted.planned
-                        self._continue_as_task((planned, planned.text_formats, True, b"", None), end, commits=True)
-                    return
+        if literals is not None and (lifted := gateway.cached_lifted(self.context, key, literals)) is not None:
+            planned = lifted.planned
+            if (
+                planned.compiled.inline
+                and self.block.status != "E"
+                and (self.block.transaction is None or not self.block.must_plan_again)
+                and not (meter.has_budget and self.throttle.is_due())
+            ):
+                try:
+                    self._query_inline(lifted, literals, sql, began)
+                except BaseException as end:
+                    meter.seconds += perf_counter() - began
+                    self._continue_as_task((planned, planned.text_formats, True, b"", None), end, commits=True)
+                return
+            meter.seconds += perf_counter() - began
+            self.state_changed_us = postgres_now()
+            self.tasks.start(simple_query.run_planned(self, sql))
+            return
         meter.seconds += perf_counter() - began
         nodes = gateway.parsed.get(sql)
         if nodes is not None and len(nodes) == 1 and isinstance(nodes[0].statement, ast.Transaction):
@@ -461,7 +459,7 @@ class Session(Client):
             self.block.advance_snapshot()
         if len(sql) > large_statements.TEXT_KEPT_MAX and self.workers.enabled:
             self.tasks.start(self._parse_long(name, sql, parameter_types))
-        elif self.gateway.is_planned(sql, parameter_types, self.context.scope()):
+        elif self.gateway.is_planned(self.context, sql, parameter_types):
             self._parse(name, sql, parameter_types)
         else:
             self.tasks.start(self._parse_in_slices(name, sql, parameter_types))

@@ -69,7 +69,7 @@ def wants_snapshot(client: Client, kind: int, body: bytes) -> bool:
         if kind == _QUERY:
             sql = body[:-1].decode()
             key, literals = fingerprint(sql)
-            if literals is not None and client.gateway.plans.get((key, client.context.scope())) is not None:
+            if literals is not None and client.gateway.cached_lifted(client.context, key, literals) is not None:
                 return True  # Hot path: a query with a cached plan is not parsed.
             return any(_reads_now(client, each.statement) for each in client.gateway.parse(sql))
         if kind == _PARSE:

@@ -29,6 +29,9 @@ if TYPE_CHECKING:
     from frontend.session.state.client import Client
     from frontend.session.state.runner import Placement
 
+_UNPARSED = ast.Select()
+"""Stands for a query or DML statement whose text `Gateway.plan_text` parses if it has no plan for it."""
+
 
 def run(client: Client, sql: str) -> Generator[Signal, None, None]:
     """Run all statements of a Query message."""
@@ -36,6 +39,11 @@ def run(client: Client, sql: str) -> Generator[Signal, None, None]:
         return
     parsed = client.gateway.parse(sql)
     yield from _run_all(client, parsed, len(parsed), sql)
+
+
+def run_planned(client: Client, sql: str) -> Generator[Signal, None, None]:
+    """Run a Query message that has had a cached plan, and so is one query or DML statement, without parsing it."""
+    return _run_all(client, [Parsed(_UNPARSED, sql, 1)], 1, sql)
 
 
 def begin_statement(client: Client) -> None:
@@ -84,7 +92,7 @@ def _read_large(client: Client, sql: str) -> Generator[Signal, None, bytes | lis
 def _read_again(client: Client, pieces: list[tuple[str, int, bool]]) -> Iterator[Parsed]:
     """Yield the statements of a large message. Large ones get a placeholder and are parsed in a worker."""
     for source, position, is_large in pieces:
-        statement = ast.Select() if is_large else client.gateway.parse(source)[0].statement
+        statement = _UNPARSED if is_large else client.gateway.parse(source)[0].statement
         yield Parsed(statement, source, position)
 
 

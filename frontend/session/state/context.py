@@ -75,6 +75,7 @@ class SessionContext:
         "_principal", "_scope", "_scope_key", "_settings_version", "_zone", "block", "connection", "gateway",
         "login_role_oid", "notices", "random", "role_oid", "sequences", "session_role_oid", "settings", "statement_us",
         "system", "transaction_us", "is_read_only_session", "firing", "routines", "_acting_role", "is_restricted",
+        "plan_scope",
     )  # fmt: skip
 
     system: SystemInformation
@@ -112,7 +113,7 @@ class SessionContext:
         self._acting_role = 0
         self._principal: Principal | None = None
         self.firing: list[TriggerData | None] = []
-        self._scope = 0
+        self._scope = self.plan_scope = 0
         self._scope_key: object = None
 
     # ── time ───────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -272,7 +273,7 @@ class SessionContext:
         )
 
     def scope(self) -> int:
-        """Return the plan cache scope, which is the second part of the cache key.
+        """Return the scope in which plans and compiled routines are valid, and update `plan_scope`.
 
         Two sessions get the same number exactly if they resolve names identically and have the same privileges.
         """
@@ -292,7 +293,7 @@ class SessionContext:
         )
         if key != self._scope_key:
             self._scope_key = None  # planning can be interrupted between any two instructions
-            self._scope = self.gateway.scope(
+            self._scope, self.plan_scope = self.gateway.scopes(
                 catalog, authority.version, role, tuple(self.search_path), self.settings, block.is_historical
             )
             self._scope_key = key

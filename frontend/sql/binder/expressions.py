@@ -171,6 +171,8 @@ def _parsed(query: Query, type_oid: int, text: str, position: int) -> logical.Co
 @binds(ast.Parameter)
 def bind_parameter(query: Query, node: ast.Parameter) -> logical.Expression:
     """Bind $n, or a literal that was replaced by a parameter for plan caching."""
+    if node.lifted and node.lifted.endswith("[]"):
+        raise unsupported("this IN list as one parameter")  # The statement is then planned with its literals.
     return find_variable(query, (f"${node.number}",), node.position) or query.binding.parameter(node)
 
 

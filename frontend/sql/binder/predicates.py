@@ -164,6 +164,8 @@ def bind_in(query: Query, node: ast.In) -> logical.Expression:
 def _bind_in_list(query: Query, node: ast.In) -> logical.Expression:
     binding = query.binding
     operand = bind(query, node.operand)
+    if (lifted := _in_lifted_list(query, node, operand)) is not None:
+        return lifted
     values = [bind(query, item) for item in node.items]
     plain = [value for value in values if not _has_columns(query, value)]
     parts: list[logical.Expression] = []
@@ -190,6 +192,24 @@ def _bind_in_list(query: Query, node: ast.In) -> logical.Expression:
         compared = make_operator(binding, "<>" if node.negated else "=", operand, value, node.position)
         parts.append(to_boolean(binding, compared, "IN"))
     return _combine("and" if node.negated else "or", parts, node.position)
+
+
+def _in_lifted_list(query: Query, node: ast.In, operand: logical.Expression) -> logical.Expression | None:
+    """Bind IN as = ANY if one parameter stands for its literals. The types are resolved as for the literals."""
+    binding, types, items = query.binding, query.binding.types, node.items[0]
+    if not isinstance(items, ast.Parameter) or not (items.lifted or "").endswith("[]"):
+        return None
+    given = binding.parameter(items)
+    item = logical.Constant(type=types.element(given.type) or oids.UNKNOWN, value=None)
+    target = common_type(binding, [operand, item], None)
+    if target is None or types.is_row(target) or types.element(target) or not types.array(target):
+        return None
+    resolved = resolve_operator(binding, "=", operand.type, target, node.position)
+    left, array = coerce(binding, operand, resolved.arguments[0], "i"), coerce(binding, given, types.array(target), "i")
+    array = coerce(binding, array, types.array(resolved.arguments[1]), "i")
+    comparison = over_placeholders(binding, resolved, (0, 1), node.position, (left, array))
+    found = over_keys(logical.Quantified(type=oids.BOOL, operand=left, array=array, comparison=comparison, all=False))
+    return logical.Not(type=oids.BOOL, operand=found) if node.negated else found
 
 
 def _has_columns(query: Query, value: logical.Expression) -> bool:

@@ -27,6 +27,7 @@ from frontend.sql.plan.required_privileges import RequiredPrivileges
 from frontend.sql.plan.virtual_relations import SystemRelations, VirtualRelation
 from frontend.sql.plan.walk import walk
 from frontend.types import oids
+from storage.catalog.dependencies import RecordingCatalog
 from storage.catalog.objects import is_temporary
 
 if TYPE_CHECKING:
@@ -148,10 +149,12 @@ class Variables(NamedTuple):
 class LiteralContext:
     """The context for parsing literals. Records whether any depends on the current time, as 'now' and 'today' do."""
 
-    __slots__ = ("_context", "binding_path", "is_time_dependent")
+    __slots__ = ("_context", "binding_path", "catalog", "is_time_dependent")
 
-    def __init__(self, context: Context) -> None:
+    def __init__(self, context: Context, catalog: Catalog) -> None:
         self._context = context
+        if isinstance(catalog, RecordingCatalog):  # A plan depends on the relation that a regclass literal names.
+            self.catalog = catalog
         self.is_time_dependent = False
         self.binding_path: Sequence[str] = ()
 
@@ -208,7 +211,7 @@ class StatementBinding:
         self.search_path = tuple(search_path) if "pg_catalog" in search_path else ("pg_catalog", *search_path)
         self.system = system
         self.context = context
-        self.literal_context = LiteralContext(context)
+        self.literal_context = LiteralContext(context, catalog)
         self.lifted = lifted
         self.types = Types(catalog)
         # Use a domain's base type, so that its constraints are checked where the value is used, even for NULL.
@@ -434,7 +437,15 @@ def has_option(view: View, name: Literal["security_invoker", "security_barrier"]
     return parse_boolean(view.options.get(name, "false")) is True
 
 
-_LIFTED_TYPES = {"i4": oids.INT4, "i8": oids.INT8, "numeric": oids.NUMERIC, "string": 0}
+_LIFTED_TYPES = {
+    "i4[]": oids.INT4ARRAY,
+    "i8[]": oids.INT8ARRAY,
+    "string[]": 0,
+    "i4": oids.INT4,
+    "i8": oids.INT8,
+    "numeric": oids.NUMERIC,
+    "string": 0,
+}
 
 
 class Query:

@@ -448,7 +448,10 @@ class ExpressionParser(JsonParser):
             number = self.lifted_ordinals.get(position - 1)
             if number is not None:
                 self.used_ordinals.add(number)
-                return ast.Parameter(number, self.lifted_kinds[number - 1], position=position)
+                lifted = self.lifted_kinds[number - 1]
+                if lifted.endswith("[]"):
+                    self.move(self.types.index(")", index))
+                return ast.Parameter(number, lifted, position=position)
         constant_kind: ast.ConstantKind = (
             "integer" if kind == "INTEGER" else "string" if kind == "STRING" else "decimal"
         )

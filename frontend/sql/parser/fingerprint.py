@@ -11,9 +11,14 @@ lifting is reversible. The sign of a number is an operator and stays in the key.
 Hot path: runs for every unprepared statement, in 1.6 to 2.5 µs for pgbench's statements (checked by
 tests/frontend/sql/test_fingerprint.py).
 
+A long IN list of integers or of strings is one literal, so that its length is not part of the key. Its marker is in
+upper case, and its value is a list.
+
+Comments are not part of the key, because tracing libraries put a different one on every statement.
+
 A text in which the regular expression could misread a quote is not lifted and is its own key. This applies to texts
-with comments, dollar signs (parameters or dollar quotes), backslashes, prefixed strings (E'', B'', U&''), several
-statements, or non-ASCII characters outside quotes. The parser decides whether a lifted literal may vary between
+with nested comments, dollar signs (parameters or dollar quotes), backslashes, prefixed strings (E'', B'', U&''),
+several statements, or non-ASCII characters outside quotes. The parser decides whether a lifted literal may vary between
 executions: `parse(text, lift=True)` lists those that must stay fixed.
 
 The kind of a number depends on its magnitude, because the magnitude determines its SQL type. The kinds are `i4`, `i8`,
@@ -23,14 +28,18 @@ The kind of a number depends on its magnitude, because the magnitude determines 
 from __future__ import annotations
 
 import re
+from collections.abc import Iterator
 from decimal import Decimal
+from itertools import accumulate
+from typing import Any
 
 from frontend.errors import SqlError
 from frontend.sql.parser.ast import LiftedKind
 from frontend.types.integers import saturating_int
 from frontend.types.numeric import parse_numeric
+from storage.optimizations import ENABLED
 
-Literal = int | Decimal | str
+Literal = int | Decimal | str | list[Any]
 
 # Both patterns start with one character class and use lookbehind to determine which character matched. The regex engine
 # can then skip all other text quickly, which halves the run time. A number does not match if the next character would
@@ -47,6 +56,14 @@ _UNUSUAL = re.compile(
     r"""(?<=&)(?:"|\0s)|(?<=\0)s(?:(?<=\w\0s)|\s*\0s))"""
 )
 
+_QUOTED_OR_COMMENT = re.compile(r"""('[^']*'|"[^"]*"|--[^\n\r]*|/\*.*?\*/)""", re.DOTALL)
+_UNMATCHED = re.compile(r"""['"]|/\*|\$(?![0-9])""")
+_SPACES = " \t\n\r"
+
+LIST_ITEMS_MIN = 8
+"""Shorter IN lists stay separate literals. They seldom vary, and an inline plan or a partial index may serve them."""
+_LIST = re.compile(r"\b[iI][nN]\s*\(\s*((\0[ils])(?:,\s*\2)+)\s*\)")
+
 _split = _LITERALS.split
 is_unusual = _UNUSUAL.search
 """Searches a key for a construct that makes lifting unsafe."""
@@ -60,21 +77,45 @@ INTEGER_MAX = 2**31 - 1
 BIGINT_MAX = 2**63 - 1
 
 
+def without_comments(text: str, *, keeps_positions: bool = False) -> str:
+    """Return a text with the same tokens and no comments, or `text` itself if finding them takes a lexer.
+
+    Args:
+        keeps_positions: Replace each comment by as many spaces as it has characters.
+    """
+    if ("/*" not in text and "--" not in text) or len(text) > LIFTED_CHARACTERS_MAX or not ENABLED.comment_removal:
+        return text
+    pieces = _QUOTED_OR_COMMENT.split(text)
+    if _UNMATCHED.search(" ".join(pieces[::2])):
+        return text
+    follows_comment = False
+    for index in range(1, len(pieces), 2):
+        piece = pieces[index]
+        # A backslash may escape a quote. Two strings with only space between them are one, but not across a comment.
+        if piece[0] == "'" and ("\\" in piece or (follows_comment and not pieces[index - 1].strip())):
+            return text
+        if follows_comment := piece[0] in "-/":
+            if piece[0] == "/" and "/*" in piece[2:]:
+                return text
+            pieces[index] = " " * len(piece) if keeps_positions else " "
+    return "".join(pieces) if keeps_positions else "".join(pieces).strip(_SPACES)
+
+
 def fingerprint(text: str) -> tuple[str, list[Literal] | None]:
     """Return (plan cache key, values of the literals) for a statement.
 
     The key is the text with each string and number literal replaced by a marker, so that statements that differ only in
-    their literals share a plan. A value is an int, a Decimal or a str.
+    their literals share a plan. A value is an int, a Decimal, a str, or a list of ints or strs.
 
     If the text is longer than `LIFTED_CHARACTERS_MAX`, or has syntax in which a quote could be misread (such as
-    comments, dollar signs or backslashes), the key is the text itself and the values are None.
+    dollar signs or backslashes), the key is the text itself and the values are None.
     """
     if len(text) > LIFTED_CHARACTERS_MAX:
         return text, None
-    pieces = _split(text)
+    pieces = _split(without_comments(text) if "/*" in text or "--" in text else text)
     count = len(pieces)
     if count == 1:
-        return text, (None if "$" in text else [])
+        return pieces[0], (None if "$" in pieces[0] else [])
     values: list[Literal] = []
     for index in range(1, count, 2):
         piece = pieces[index]
@@ -96,7 +137,19 @@ def fingerprint(text: str) -> tuple[str, list[Literal] | None]:
     key = "".join(pieces)
     if is_unusual(key):
         return text, None
+    if len(values) >= LIST_ITEMS_MIN:
+        for list_, first_item, last_item in _lists(key):
+            values[first_item:last_item] = [values[first_item:last_item]]
+            key = key[: list_.start(1)] + list_[2].upper() + key[list_.end(1) :]
     return key, values
+
+
+def _lists(key: str) -> Iterator[tuple[re.Match[str], int, int]]:
+    """Yield the long IN lists of a key, the last first, as (match, slice bounds of their items among the literals)."""
+    for match in reversed([*_LIST.finditer(key)] if ENABLED.list_lifting else []):
+        if (count := match[1].count("\0")) >= LIST_ITEMS_MIN:
+            first = key.count("\0", 0, match.start(1))
+            yield match, first, first + count
 
 
 _SIGN_DECIDES = frozenset((INTEGER_MAX + 1, BIGINT_MAX + 1))
@@ -121,21 +174,21 @@ def _number(piece: str) -> tuple[str, int | Decimal]:
     return "\0n", Decimal(piece)
 
 
-_KINDS: dict[str, LiftedKind] = {"\0i": "i4", "\0l": "i8", "\0n": "numeric"}
+_KINDS: dict[str, LiftedKind] = {
+    "i": "i4", "l": "i8", "n": "numeric", "s": "string", "I": "i4[]", "L": "i8[]", "S": "string[]",
+}  # fmt: skip
 
 
 def literals_of(text: str) -> list[tuple[int, int, LiftedKind]] | None:
     """Return (start, end, type) for each literal that the plan cache key replaces, with 0-based offsets.
 
-    Return None if the text's literals cannot be extracted, for example because it has comments or dollar signs.
+    For an IN list, the offsets are those of its first item. Return None if the text's literals cannot be extracted, for
+    example because it has dollar signs.
     """
-    if fingerprint(text)[1] is None:
+    key, values = fingerprint(text)
+    if values is None:
         return None
-    found: list[tuple[int, int, LiftedKind]] = []
-    for match in _LITERALS.finditer(text):
-        piece = match[0]
-        if piece[0] == "'":
-            found.append((match.start(), match.end(), "string"))
-        elif piece[0] != '"':
-            found.append((match.start(), match.end(), _KINDS[_number(piece)[0]]))
-    return found
+    matches = _LITERALS.finditer(without_comments(text, keeps_positions=True))
+    spans = [match.span() for match in matches if match[0][0] != '"']
+    firsts = accumulate([len(value) if isinstance(value, list) else 1 for value in values], initial=0)
+    return [(*spans[first], _KINDS[rest[0]]) for rest, first in zip(key.split("\0")[1:], firsts, strict=False)]

@@ -13,12 +13,12 @@ import timeit
 from decimal import Decimal
 
 import pytest
-from hypothesis import given
+from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from frontend.errors import SqlError
 from frontend.sql.parser import ast
-from frontend.sql.parser.fingerprint import fingerprint, literals_of
+from frontend.sql.parser.fingerprint import Literal, fingerprint, literals_of, without_comments
 from frontend.sql.parser.lexer import tokenize
 from frontend.sql.parser.statements import Parsed, parse
 from frontend.types.numeric import parse_numeric
@@ -60,8 +60,8 @@ def test_examples(text: str, key: str, values: list[int | Decimal | str] | None)
         "select 'a'\n'b'",
         "select $1, 2",
         "select $$a 1$$",
-        "select 1 -- 2",
-        "select /* 1 */ 2",
+        "select 1 /* /* 2 */ */",
+        "select 'a' /* */\n'b'",
         "select 1; select 2",
         "select 'abc 1",
         "select 1 where é",
@@ -87,13 +87,14 @@ def test_texts_that_differ_beyond_literal_values_have_different_keys() -> None:
     assert len({fingerprint(text)[0] for text in texts}) == len(texts)
 
 
-def put_back(key: str, values: list[int | Decimal | str]) -> str:
+def put_back(key: str, values: list[Literal]) -> str:
     """Return the statement text obtained by replacing the placeholders in `key` with `values`."""
     parts = key.split("\0")
     text = parts[0]
     for part, value in zip(parts[1:], values, strict=True):
-        written = "'" + value.replace("'", "''") + "'" if isinstance(value, str) else str(value)
-        text += written + part[1:]
+        items = value if isinstance(value, list) else [value]
+        written = ["'" + item.replace("'", "''") + "'" if isinstance(item, str) else str(item) for item in items]
+        text += ",".join(written) + part[1:]
     return text
 
 
@@ -170,6 +171,32 @@ def test_any_literal_is_lifted(literals: list[str]) -> None:
 @given(st.text(alphabet="'\"$ae1.5-/*;\\&\n uUx_,()+", max_size=25))
 def test_literals_are_extracted_correctly_from_arbitrary_text(text: str) -> None:
     check_lifting("select " + text)
+
+
+@given(st.lists(st.sampled_from([*"'\"$\\-/*\n e1", "/*", "*/", "--", "''", "$1", "$$"]), max_size=12))
+@settings(max_examples=2000)
+def test_removing_comments_keeps_the_tokens(pieces: list[str]) -> None:
+    def outcome(text: str) -> object:
+        try:
+            return tokens_of(text)
+        except SqlError as error:
+            return error.sqlstate
+
+    text = "".join(pieces)
+    assert outcome(without_comments(text)) == outcome(without_comments(text, keeps_positions=True)) == outcome(text)
+
+
+def test_comments_and_the_length_of_a_long_list_are_not_in_the_key() -> None:
+    keys = set()
+    for length in (8, 9, 100):
+        items = ", ".join(map(str, range(length)))
+        text = f"/* it's {length} */ select 'x' from t where a in ({items}) and b = 5 and c not IN({items}) -- {length}"
+        key, values = fingerprint(text)
+        assert values == ["x", [*range(length)], 5, [*range(length)]]
+        assert (only := check_lifting(text)) is not None
+        assert (only.lifted, only.fixed) == (["string", "i4[]", "i4", "i4[]"], [])
+        keys.add(key)
+    assert len(keys) == 1
 
 
 def test_text_without_literals_keeps_the_tree() -> None:

@@ -12,7 +12,7 @@ if TYPE_CHECKING:
 ConstantKind = Literal["integer", "decimal", "string", "bit", "boolean", "null"]
 
 
-LiftedKind = Literal["i4", "i8", "numeric", "string"]
+LiftedKind = Literal["i4", "i8", "numeric", "string", "i4[]", "i8[]", "string[]"]
 
 
 class ColumnReference(Expression):
@@ -47,8 +47,8 @@ class Parameter(Expression):
 
     `lifted` is None for the client's own `$n`. Otherwise `number` is the 1-based index among the statement's lifted
     literals, and the binder must treat the parameter like that literal: "string" has type unknown and is resolved from
-    context, while "i4", "i8" and "numeric" have the types int4, int8 and numeric. A statement never has both client
-    parameters and lifted literals.
+    context, while "i4", "i8" and "numeric" have the types int4, int8 and numeric. A kind that ends in [] stands for all
+    items of an IN list. A statement never has both client parameters and lifted literals.
     """
 
     number: int
