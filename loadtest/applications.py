@@ -4,6 +4,8 @@
     python -m loadtest.applications --only "order list"   run the queries whose names contain this text
     python -m loadtest.applications --directory DIR       keep the data in DIR and reuse it in the next run
     python -m loadtest.applications --boreal-alone        run without PostgreSQL and without a comparison
+    python -m loadtest.applications --texts traced        a new comment on each statement, and DDL before each round
+    python -m loadtest.applications --texts new           statements that neither server has seen before
     python -m loadtest.applications --against 679c49a5    compare the working tree with a commit (`loadtest.builds`)
 
 Both servers have the same rows and must return the same results. Each query runs on them alternately for several
@@ -18,8 +20,10 @@ import argparse
 import json
 import statistics
 import time
+from collections.abc import Callable
 from dataclasses import asdict, dataclass
 from functools import partial
+from itertools import count
 from pathlib import Path
 
 import psycopg
@@ -33,6 +37,13 @@ from loadtest.target import Target
 Connection = psycopg.Connection[tuple[object, ...]]
 SLICE_SECONDS = 0.1
 REPEATED_MAX = 50
+
+ENDINGS: dict[str, Callable[[int], str]] = {
+    "same": lambda number: "",
+    "traced": lambda number: f" /*controller='orders',traceparent='00-{number:032x}-01'*/",
+    "new": lambda number: f"{number:b}".replace("0", " ").replace("1", "\n"),
+}
+"""What the nth statement has after the query's text. Boreal plans a text again if its white space differs."""
 
 
 def connect(target: Target, *, values_in_text: bool) -> Connection:
@@ -49,8 +60,10 @@ def connect(target: Target, *, values_in_text: bool) -> Connection:
 class Side:
     """One server, with one connection for client-side and one for server-side parameter binding."""
 
-    def __init__(self, target: Target) -> None:
+    def __init__(self, target: Target, texts: str = "same") -> None:
         self.target = target
+        self._texts = texts
+        self._endings = map(ENDINGS[texts], count())
         self.sessions = {True: connect(target, values_in_text=True), False: connect(target, values_in_text=False)}
 
     def session(self, query: Query) -> Connection:
@@ -66,12 +79,14 @@ class Side:
         """Repeat the query for about `SLICE_SECONDS`. Return its mean CPU time and median latency in ms."""
         session = self.session(query)
         process = self.target.process
-        text = query.text.encode()
+        if self._texts == "traced":
+            session.execute("CREATE TABLE unrelated (id int PRIMARY KEY); DROP TABLE unrelated", prepare=False)
         walls: list[float] = []
         before, began = cpu_time_seconds(process), time.perf_counter()
         while len(walls) < REPEATED_MAX and (not walls or time.perf_counter() - began < SLICE_SECONDS):
+            text = (query.text + next(self._endings)).encode()
             asked = time.perf_counter()
-            session.execute(text, query.values).fetchall()
+            session.execute(text, query.values, prepare=self._texts == "same").fetchall()
             walls.append(time.perf_counter() - asked)
         return Times((cpu_time_seconds(process) - before) * 1000 / len(walls), statistics.median(walls) * 1000)
 
@@ -133,6 +148,7 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=3, help="rounds per query; the lowest time is reported")
     parser.add_argument("--only", default="", help="run only queries whose names contain this text")
     parser.add_argument("--directory", type=Path, help="keep the data here and reuse it in the next run")
+    parser.add_argument("--texts", choices=ENDINGS, default="same", help="how the texts of a query's repetitions differ")
     parser.add_argument("--boreal-alone", action="store_true")
     parser.add_argument(
         "--against",
@@ -155,7 +171,7 @@ def main() -> None:
         )
     ) as targets:
         print_heading(targets[0].name, arguments.against or "PostgreSQL")
-        sides = [Side(target) for target in targets]
+        sides = [Side(target, arguments.texts) for target in targets]
         lines = []
         for query in queries:
             lines.append(Line(query.mapper, query.name, *map(lowest, measure_rounds(query, sides, arguments.rounds))))
