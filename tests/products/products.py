@@ -22,7 +22,6 @@ from pathlib import Path
 from loadtest.target import foreign_environment
 
 PROGRAMS = Path(__file__).parent
-CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "boreal-tests"
 SECONDS_MAX = 1200.0
 
 
@@ -108,8 +107,9 @@ def environment(product: Product) -> Path:
     Raises:
         subprocess.CalledProcessError: The installation failed.
     """
+    cache = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "boreal-tests"
     packages = hashlib.sha256(" ".join(product.packages).encode()).hexdigest()[:8]
-    directory = CACHE / f"{product.name}-{packages}"
+    directory = cache / f"{product.name}-{packages}"
     installed = directory / "installed"
     if installed.exists():
         return directory
