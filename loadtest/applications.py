@@ -148,7 +148,7 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=3, help="rounds per query; the lowest time is reported")
     parser.add_argument("--only", default="", help="run only queries whose names contain this text")
     parser.add_argument("--directory", type=Path, help="keep the data here and reuse it in the next run")
-    parser.add_argument("--texts", choices=ENDINGS, default="same", help="how the texts of a query's repetitions differ")
+    parser.add_argument("--texts", choices=ENDINGS, default="same", help="how a query's repetitions differ")
     parser.add_argument("--boreal-alone", action="store_true")
     parser.add_argument(
         "--against",

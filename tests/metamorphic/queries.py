@@ -259,7 +259,7 @@ class Queries:
     def lookup(self, scope: Scope, column: Column) -> str:
         """Return an equality that an index on the column can answer: with a value, several values or a subquery."""
         left, kind = column
-        values = [self.value(kind) for _ in range(self.pick(2, 3, 4, 7))]
+        values = [self.value(kind) for _ in range(self.pick(2, 3, 4, 7, 9, 12))]
         sql = self.weighted(
             (1, lambda: f"{left} = {values[0]}"),
             (2, lambda: f"{left} in ({', '.join(values)})"),

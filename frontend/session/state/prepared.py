@@ -16,6 +16,7 @@ from frontend.gateway.plan_cache import PLANNABLE, PlannedStatement
 from frontend.session.state import as_of
 from frontend.session.state.clock import postgres_now
 from frontend.sql.parser import ast
+from frontend.sql.parser.fingerprint import without_comments
 from frontend.types.encodings import binary_recoder, recoder_for
 from frontend.types.registry import binary_decoder, text_decoder
 from frontend.wire.codec import messages
@@ -48,6 +49,7 @@ class PreparedStatement:
     Attributes:
         sql: The text, as shown in pg_prepared_statements.
         node: The syntax tree; None for an empty query.
+        lacks_comments: `node` was parsed from the text without its comments, so its positions are not those of `sql`.
         declared: Parameter type OIDs as declared by the client (0 for unspecified).
         parameters: Parameter type OIDs as resolved.
         planned: The plan of a query or DML statement, valid for the plan cache scope in `validity`.
@@ -57,8 +59,8 @@ class PreparedStatement:
     """
 
     __slots__ = (
-        "declared", "described_columns", "encoders", "from_sql", "name", "node", "parameters", "planned", "prepared_us",
-        "sql", "validity", "values",
+        "declared", "described_columns", "encoders", "from_sql", "lacks_comments", "name", "node", "parameters",
+        "planned", "prepared_us", "sql", "validity", "values",
     )  # fmt: skip
 
     def __init__(
@@ -73,6 +75,7 @@ class PreparedStatement:
         self.name = name
         self.sql = sql
         self.node = node
+        self.lacks_comments = False
         self.declared = tuple(declared)
         self.parameters: tuple[int, ...] = ()
         self.planned: PlannedStatement | None = None
@@ -127,7 +130,10 @@ class Statements:
             if statement is not None:
                 self.by_name[name] = statement
                 return statement
-        parsed = self._gateway.parse(sql)
+        text = without_comments(sql)
+        if text is not sql and not self._gateway.is_planned(self._context, text, parameter_types):
+            text = sql  # Planning may report a position.
+        parsed = self._gateway.parse(text)
         if len(parsed) > 1:
             raise SqlError("42601", "cannot insert multiple commands into a prepared statement")
         node = parsed[0].statement if parsed else None
@@ -138,6 +144,7 @@ class Statements:
         if node is not None and self._block.status == "E" and not ast.is_transaction_exit(node):
             raise in_failed_transaction()
         self.plan_first(statement)
+        statement.lacks_comments = text is not sql
         self.by_name[name] = statement
         return statement
 
@@ -202,7 +209,7 @@ class Statements:
             )
             raise SqlError("0A000", "cached plan must not change result type", routine=_REVALIDATION)
         node = statement.node
-        if node is LONG:
+        if node is LONG or statement.lacks_comments:
             node = self._gateway.parse(statement.sql)[0].statement
         if isinstance(node, ast.AsOfQuery):
             return self._plan_as_of(statement, node)

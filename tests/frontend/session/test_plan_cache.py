@@ -1,0 +1,97 @@
+"""A cached plan outlasts DDL that does not concern it, and no other. See also tests/compat/sql/cached_plans.sql.
+
+Method: a node runs in this process, so that the tests can see whether a statement is bound again.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+import psycopg
+import pytest
+
+from tests.metamorphic.test_switches import TracedNode
+
+SCHEMA = """
+create role clerk; create role auditor;
+create type mood as enum ('sad', 'glad');
+create table parent (id serial primary key, name text unique check (name <> ''), feeling mood default 'glad');
+create table child (id int generated always as identity primary key, parent int references parent on delete cascade);
+create index on child (parent);
+create view named as select id, name from parent;
+create function touch() returns trigger language plpgsql as $$ begin return new; end $$;
+create trigger touch before update on parent for each row execute function touch();
+insert into parent (name) values ('one'), ('two');
+"""
+UNRELATED = "create table unrelated (id serial primary key); alter table unrelated add x int; drop table unrelated"
+
+
+@pytest.fixture(scope="module")
+def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[TracedNode]:
+    traced = TracedNode(str(tmp_path_factory.mktemp("plans")))
+    traced.connection.execute(SCHEMA)
+    yield traced
+    traced.close()
+
+
+@pytest.mark.parametrize(
+    "sql",
+    [
+        "select * from named join child on parent = named.id where name > 'a' order by 1 limit 5",
+        "insert into parent (name) values (gen_random_uuid()) returning id",
+        "insert into child (parent) values (1)",
+        "update parent set feeling = 'sad' where name = 'two'",
+        "delete from parent where id = 1000",
+    ],
+)
+def test_a_plan_outlasts_ddl_on_another_table(node: TracedNode, sql: str) -> None:
+    for _ in range(3):  # New statistics discard all plans, but the small tables get them at most once.
+        node.run(sql, UNRELATED)
+        if "Gateway._plan" not in node.run(f"{sql} /* another comment */")[1]:
+            return
+    pytest.fail("the statement was planned again each time")
+
+
+@pytest.mark.parametrize(
+    ("allow", "forbid"),
+    [
+        ("grant select on parent to clerk", "revoke select on parent from clerk"),
+        ("grant select on parent to auditor; grant auditor to clerk", "revoke auditor from clerk"),
+        ("alter table parent owner to clerk", "alter table parent owner to postgres"),
+        ("alter role clerk superuser", "alter role clerk nosuperuser"),
+        ("grant select on parent to clerk", "alter table parent enable row level security"),
+        ("grant select on parent to clerk", "revoke usage on schema public from public"),
+    ],
+)
+@pytest.mark.parametrize("prepare", [False, True])
+def test_a_plan_does_not_outlast_its_privileges(node: TracedNode, allow: str, forbid: str, prepare: bool) -> None:
+    def visible() -> bool:
+        try:
+            return bool(clerk.execute("select name from public.parent where id = 1", prepare=prepare).fetchall())
+        except psycopg.errors.InsufficientPrivilege:
+            return False
+
+    with psycopg.connect(node.connection.info.dsn, autocommit=True) as clerk:
+        clerk.execute("set role clerk")
+        node.run(allow)
+        try:
+            assert visible()
+            node.run(UNRELATED)
+            assert visible()
+            node.run(forbid)
+            assert not visible()
+        finally:
+            node.run(
+                "revoke all on parent from clerk, auditor; alter table parent disable row level security;"
+                "grant usage on schema public to public"
+            )
+
+
+def test_an_error_has_its_position_in_the_text_with_comments(node: TracedNode) -> None:
+    node.run("create table gone (a int, b int)")
+    for comment in ("", "/* a comment */ "):
+        node.connection.execute(f"{comment}select a from gone where b = 1".encode(), prepare=True)
+    node.run("alter table gone drop b")
+    with pytest.raises(psycopg.errors.UndefinedColumn) as raised:
+        node.connection.execute("/* a comment */ select a from gone where b = 1", prepare=True)
+    assert raised.value.diag.statement_position == "42"
