@@ -122,6 +122,7 @@ def _preload() -> None:
     names = list(_MODULES)
     for package in _PACKAGES:
         names += [each.name for each in pkgutil.walk_packages(importlib.import_module(package).__path__, f"{package}.")]
+    names.remove("frontend.columnar.process")  # it imports DuckDB, which must not be in a process that forks
     for name in names:
         with contextlib.suppress(ModuleNotFoundError):  # it needs an extra, which the node reports on first use
             importlib.import_module(name)

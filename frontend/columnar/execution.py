@@ -21,7 +21,7 @@ from frontend.columnar.messages import Answer
 from frontend.columnar.store import ColumnStore, Credit, Question
 from frontend.settings.settings import ANALYTICS
 from frontend.sql.compiler.plan import CompiledPlan, compile_plan
-from frontend.sql.executor.state import Batch, ExecutionState, Sleep
+from frontend.sql.executor.state import Batch, ExecutionState, Sleep, size_of
 from frontend.sql.plan import logical, walk
 from frontend.sql.plan.value_identity import identity
 from frontend.transaction.dpu import ACCESS_BYTES_MIN
@@ -43,12 +43,14 @@ TIME_FACTOR = 30
 """DuckDB may use this many times what the row engine has used or the columns should cost, and at least a second."""
 PAUSE_SECONDS = 60.0
 """How long a statement stays in the row engine after DuckDB has failed on it."""
+KEPT_PARAMETER_BYTES_MAX = 64 << 10
 
 _UTC = ("UTC", "Etc/UTC", "GMT")
 _FAILURES = {
     "overflow": "a number is too large",
     "error": "DuckDB has raised an error",
     "time": "DuckDB has taken too long",
+    "busy": "DuckDB is running too many queries",
     "memory": "analytics_bytes_max is too small",
     "size": "the result is too large",
     "values": "a column has values that DuckDB cannot represent",
@@ -125,7 +127,8 @@ class ColumnarPlan:
                         found, answer = yield from self._ask(state, found, seconds_max, is_forced)
                         if not answer.failure:
                             break
-                        patience, is_forced = seconds_max if answer.failure == "time" else math.inf, False
+                        again = {"time": worked + seconds_max, "busy": 2 * worked + LONG_SECONDS}
+                        patience, is_forced = again.get(answer.failure, math.inf), False
                     if held:
                         has_returned = True
                         yield held
@@ -188,11 +191,11 @@ class ColumnarPlan:
 
         is_utc, is_wide = state.context.time_zone in _UTC, self._is_wide
         key = identity(tuple(state.parameters)), is_forced, is_utc, is_wide, state.context.catalog.version
-        if (last := self._last) is not None and last[0] == key:
+        if (last := self._last) is not None and last[0] == key and last[1].is_valid(state):
             return last[1]
         rows_min = 0 if is_forced else ROWS_MIN
         found = split(self._bound, state, self._statistics, rows_min=rows_min, is_wide=is_wide, is_utc=is_utc)
-        self._last = (key, found) if found.is_reusable else None
+        self._last = (key, found) if size_of(state.parameters) <= KEPT_PARAMETER_BYTES_MAX else None
         return found
 
     def _ask(
@@ -209,7 +212,7 @@ class ColumnarPlan:
             state.context.notice("00000", "the query uses columns", severity="DEBUG")
         else:
             _refuse(state, _FAILURES[answer.failure])
-            if answer.failure not in ("snapshot", "unavailable", "time"):
+            if answer.failure not in ("snapshot", "unavailable", "time", "busy"):
                 self._paused_until = monotonic() + PAUSE_SECONDS
         return found, answer
 

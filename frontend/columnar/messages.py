@@ -20,7 +20,7 @@ Version = tuple[int, bytes, bytes]
 """(commit timestamp, row key without its prefix, stored row or b"" for a deletion)"""
 
 
-class ColumnFormat(msgspec.Struct, frozen=True, array_like=True):
+class ColumnFormat(msgspec.Struct, frozen=True):
     """How the stored values of one column become those of the DuckDB column `a<number>`.
 
     Attributes:
@@ -36,7 +36,7 @@ class ColumnFormat(msgspec.Struct, frozen=True, array_like=True):
     missing: bytes | None = None
 
 
-class _Message(msgspec.Struct, array_like=True, tag=True):
+class _Message(msgspec.Struct, tag=True):
     pass
 
 
@@ -82,7 +82,7 @@ class Cancel(_Message):
     number: int
 
 
-Failure = Literal["", "overflow", "error", "time", "memory", "size", "values", "snapshot", "unavailable"]
+Failure = Literal["", "overflow", "error", "time", "busy", "memory", "size", "values", "snapshot", "unavailable"]
 
 
 class Answer(_Message):

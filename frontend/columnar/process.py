@@ -32,8 +32,8 @@ from frontend.columnar.macros import MACROS
 from frontend.columnar.messages import Answer, ColumnFormat, Failure, Query
 
 NEVER = 2**63 - 1
-QUERIES_MAX = 8
-"""Further queries wait. Each runs on one thread, so that its CPU time can be metered."""
+QUERIES_MAX = 16
+"""Further queries are refused for now, so that none waits behind long ones. Each runs on one thread."""
 TABLES_SHARE = 0.7
 """The part of the memory that tables may fill. The rest is for the queries."""
 RESULT_BYTES_MAX = 32 << 20
@@ -121,6 +121,8 @@ class Server:
 
     def _handle(self, request: messages.Request) -> None:
         match request:
+            case Query() if len(self._running) >= QUERIES_MAX:
+                self._send(Answer(request.number, "busy"))
             case Query():
                 running = self._running[request.number] = _Running(self._database.cursor())
                 tables = {storage: self._tables.get(storage) for storage in request.columns}

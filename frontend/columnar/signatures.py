@@ -115,7 +115,7 @@ def string(text: str) -> Sql:
 
 def number(value: int, kind: str = "INTEGER") -> Sql:
     """Build an integer of a given type. A literal's type would depend on its value."""
-    return cast(string(str(value)), kind)
+    return exp.Literal.number(value) if kind == "INTEGER" and value >= 0 else cast(string(str(value)), kind)
 
 
 def ten_to(exponent: int) -> Sql:

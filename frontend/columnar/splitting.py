@@ -6,8 +6,8 @@ bound plan ──parameters as constants, rewrites──▶ the largest translat
 
 from __future__ import annotations
 
-from collections.abc import Set
-from dataclasses import dataclass, replace
+from collections.abc import Callable, Hashable, Set
+from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Any
 
 from frontend.columnar.formats import TableUse
@@ -20,6 +20,7 @@ from frontend.sql.compiler.plan import CompiledPlan, compile_plan
 from frontend.sql.compiler.row_functions import start_values
 from frontend.sql.plan import logical, walk
 from frontend.sql.plan.physical import ColumnarScan
+from frontend.sql.plan.value_identity import identity
 from frontend.sql.planner.cost import Estimates
 from frontend.sql.planner.optimizer import plan
 from frontend.sql.planner.rewrite import rewrite
@@ -31,6 +32,8 @@ if TYPE_CHECKING:
 PLAN_NODES_MAX = 5000
 RETURNED_SHARE_MAX = 0.1
 """A subplan that neither groups nor limits stays in the row engine if it returns more than this share of its input."""
+
+_Compute = Callable[["ExecutionState"], tuple[Any, ...]]
 
 _BY_ID = (logical.Filter, logical.Sort, logical.Limit, logical.Join, logical.Window, logical.Project, logical.Aggregate)
 """Nodes that read only those columns of their inputs which they refer to or pass on."""
@@ -45,7 +48,7 @@ class Split:
         types: The type OIDs of each statement's columns.
         scans: The tables that the statements read, once for each scan.
         rest: The plan for the row engine. Its parameters are the results of the statements.
-        is_reusable: No stable expression, such as now(), has been replaced by its value.
+        assumed: For each stable expression, such as current_date, a function for its value, and the value that it had.
     """
 
     statements: list[str]
@@ -54,7 +57,11 @@ class Split:
     is_wide: bool
     rest: CompiledPlan | None = None
     reason: str = ""
-    is_reusable: bool = True
+    assumed: list[tuple[_Compute, Hashable]] = field(default_factory=list)
+
+    def is_valid(self, state: ExecutionState) -> bool:
+        """Check whether the stable expressions have the same values in another execution."""
+        return all(identity(_computed(compute, state)) == value for compute, value in self.assumed)
 
 
 def split(
@@ -149,12 +156,20 @@ class _Splitter:
         return read >= self._rows_min and (is_reducing or self.estimates.rows(node) <= read * RETURNED_SHARE_MAX)
 
     def _evaluate(self, expression: logical.Expression) -> Any:
-        self.found.is_reusable = False
-        try:
-            return start_values([expression])(self._state)[0]
-        except (SqlError, ValueTooLarge) as error:
-            raise Unproven("an expression that fails") from error
+        compute = start_values([expression])
+        values = _computed(compute, self._state)
+        self.found.assumed.append((compute, identity(values)))
+        if values is None:
+            raise Unproven("an expression that fails")
+        return values[0]
 
 
-OPTIONAL.add(_Splitter._evaluate)
+def _computed(compute: _Compute, state: ExecutionState) -> tuple[Any, ...] | None:
+    try:
+        return compute(state)
+    except (SqlError, ValueTooLarge):  # Only the row engine knows whether the statement needs the value.
+        return None
+
+
+OPTIONAL.add(_computed)
 PLANNING.add(split)

@@ -44,7 +44,7 @@ if TYPE_CHECKING:
 
 # Measured CPU times, for the choice between rows and columns.
 START_SECONDS = 0.3
-LOAD_ROW_SECONDS, LOAD_VALUE_SECONDS = 2e-6, 0.25e-6
+LOAD_ROW_SECONDS, LOAD_VALUE_SECONDS = 2e-6, 0.35e-6
 QUERY_SECONDS, SCAN_ROW_SECONDS = 0.01, 2e-8
 
 FETCH_ROWS = 512
@@ -246,10 +246,12 @@ class ColumnStore:
         columns = {use.storage: [form.number for form in use.formats] for use in _merged(question.scans)}
         self._send(messages.Query(number, question.snapshot, columns, question.statements, question.cpu_seconds_max))
         try:
-            await asyncio.wait([answer], timeout=SILENT_SECONDS_MAX + 10 * question.cpu_seconds_max)
+            await asyncio.wait([answer], timeout=SILENT_SECONDS_MAX + 30 * question.cpu_seconds_max)
         finally:
             if not answer.done():
                 self._send(messages.Cancel(number))
+        if not answer.done():
+            self._lose("does not answer")
         found: Answer = answer.result() if answer.done() else Answer(failure="unavailable")
         return found
 

@@ -39,7 +39,7 @@ from frontend.sql.planner.probes import is_known_at_start
 from frontend.types import oids
 from frontend.types.collators import Collator
 
-NODES_MAX = 50_000
+NODES_MAX = 20_000
 """The limit on a statement's size after DuckDB has expanded its macros."""
 
 _ALL_ROWS = 2**61
@@ -156,7 +156,9 @@ class Translator:
         items = []
         for column in columns:
             value = self._values[column.id]
-            if column.type == oids.NUMERIC:
+            if column.type == oids.NUMERIC and value.shown is None:
+                items.append(binary(exp.DPipe, cast(value.sql, "VARCHAR"), string(f"E-{value.scale}")))
+            elif column.type == oids.NUMERIC:
                 items.append(call("numeric_text", value.sql, number(value.scale), value.display))
             else:
                 items.append(signatures.padded(value) if column.type == oids.BPCHAR else value.sql)

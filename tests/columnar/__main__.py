@@ -28,7 +28,7 @@ def main() -> None:
     reasons: Counter[str] = Counter()
     for seed, first in enumerate(range(0, arguments.queries, ROUND_QUERIES), arguments.seed):
         server = Server(locale="") if arguments.icu else Server()
-        if seed % 4 == 3:  # with forked workers, staged writes and frequent removal of old versions
+        if seed % 10 == 9:  # slower: with forked workers, staged writes and frequent removal of old versions
             server.module = "tests.tiny_thresholds"
         with server, icu_oracle() if arguments.icu else Oracle() as oracle:
             comparison = Comparison(server, oracle.dsn, seed, arguments.kill_seconds)

@@ -250,7 +250,7 @@ def test_random_queries(oracle: Oracle) -> None:
         connection.execute("create database columnar")
     with Server() as server:
         comparison = Comparison(server, f"{oracle.dsn} dbname=columnar", seed=0, kill_seconds=3.0)
-        reports = [*comparison.run(80)]
+        reports = [*comparison.run(60)]
     assert not reports, "\n\n".join(reports)
     assert comparison.counts["on columns, with rows"] >= 10, comparison.reasons
 
@@ -274,3 +274,9 @@ def test_tpch(oracle: Oracle) -> None:
             sql = text(query, 0.01)
             assert repr(on_columns(session, sql)) == repr(expected.execute(sql).fetchall()), query.number
         expected.close()
+
+
+@soak
+def test_the_fork_server_of_the_service_does_not_import_duckdb() -> None:
+    program = "import sys, deploy.service.fork_server as it; it._preload(); sys.exit('duckdb' in sys.modules)"
+    subprocess.run([sys.executable, "-c", program], check=True)

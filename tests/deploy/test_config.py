@@ -95,6 +95,7 @@ WRONG_VALUES = {
     "superuser_reserved_connections": -1,
     "authentication_seconds": 0,
     "cache_bytes": "much",
+    "analytics_bytes_max": -1,
     "copies_max": -1,
     "copy_bytes_max": 0,
     "slice_ms_max": -1,

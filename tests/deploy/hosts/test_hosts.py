@@ -375,5 +375,5 @@ def test_status_says_when_there_is_no_backup(backed_up: Inventory) -> None:
     assert "2026-01-31T12:00:00Z" in last
 
 
-def test_the_package_has_what_backups_need() -> None:
-    assert {"obstore", "pyrage"} <= {requirement.partition("=")[0] for requirement in package._requirements()}
+def test_the_package_has_what_backups_and_analytics_need() -> None:
+    assert {"duckdb", "obstore", "pyrage"} <= {requirement.partition("=")[0] for requirement in package._requirements()}
