@@ -100,6 +100,13 @@ class Switches:
         invariant_hoisting: compute an expression once per execution. It has no columns and is not volatile, and the
             statement does not call set_config.
         precompiled_patterns: compile a LIKE pattern or regular expression with the plan. It is a valid constant.
+        prepared_operands: the contained operand of jsonb's @> and <@ is parsed once per execution, and documents that
+            lack a fragment of its text are rejected unparsed. It has no columns and is not volatile; the text of jsonb
+            is canonical.
+        jsonb_text_search: find a member of a jsonb object by searching for its key. The text is canonical, and the text
+            before the match is a whole number of members.
+        merged_frames: a sliding window frame is merged from two partial aggregates. The aggregate is exactly
+            associative, which sums of floats are not; no EXCLUDE.
         top_n_sort: a sort under a LIMIT drops rows that cannot be among the first. No WITH TIES.
         numeric_cache: reuse decoded values of a numeric column. Equal stored forms decode to identical values.
         in_place_arrays: PL/pgSQL assigns an array element without copying the array. It has one dimension, and only the
@@ -129,6 +136,7 @@ class Switches:
         index_pages: keep key ranges of an index in pages, with the same rule for every key in the page.
         column_pages: keep the columns that full scans read in pages, with the same rule. The transaction has not
             written the table.
+        wide_columns: those pages also keep columns of long values. The table has at most half of the cache.
         batched_reads: read the rows of several index entries in key order with one iterator. No large transaction is
             being applied, and the snapshot is recent. A stateless gateway also computes a batch of rows ahead and
             fetches what they need in one round trip, unless a volatile function could show the changed order. Its scans
@@ -215,6 +223,9 @@ class Switches:
     hashed_lists: bool = True
     invariant_hoisting: bool = True
     precompiled_patterns: bool = True
+    prepared_operands: bool = True
+    jsonb_text_search: bool = True
+    merged_frames: bool = True
     top_n_sort: bool = True
     numeric_cache: bool = True
     in_place_arrays: bool = True
@@ -236,6 +247,7 @@ class Switches:
     range_cache: bool = True
     index_pages: bool = True
     column_pages: bool = True
+    wide_columns: bool = True
     batched_reads: bool = True
     tombstone_skip: bool = True
     row_hints: bool = True

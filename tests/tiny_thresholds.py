@@ -38,6 +38,7 @@ CONSTANTS: dict[str, dict[str, float]] = {
     "frontend.sql.executor.row_hints": {"PAUSE_READS": 1},
     "frontend.sql.executor.sorting": {"SORT_RUN": 16, "MERGE_CHUNK": 4, "RUNS_MAX": 4},
     "frontend.sql.executor.spilling": {"CHUNK_ROWS_MAX": 8, "RECENT_MAX": 4},
+    "frontend.sql.executor.windows": {"OVERLAP_ROWS_MIN": 1},
     "frontend.sql.parser.bulk_values": {"ROWS_MIN": 2},
     "frontend.sql.planner.cost": {"SMALL_ROWS": 4.0},
     "frontend.sql.planner.joins": {"FEW_RELATIONS": 2, "SEARCHED_COST_MIN": 0.0},

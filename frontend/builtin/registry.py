@@ -24,8 +24,9 @@ The compiler and the executor follow these conventions:
   * VARIADIC "any" functions (concat, format, json_build_object, num_nulls, ...) receive separate arguments. With an
     explicit VARIADIC array, a NULL array gives NULL. Otherwise its elements are passed as separate arguments and
     `argument_types` ends with the element type, once. Implementations repeat the last type as needed.
-  * An accumulator may define `remove(*arguments)`, the inverse of `add`, for sliding window frames. Without it, the
-    executor recomputes each frame.
+  * An accumulator may define `remove(*arguments)`, the inverse of `add`, for sliding window frames. Or it may define
+    `merge(other)`, which has exactly the effect of adding the rows of another accumulator after its own. With neither,
+    the executor recomputes each frame.
   * Ordered-set aggregates (percentile_*, mode) receive rows sorted by the ORDER BY of WITHIN GROUP. Only the aggregated
     arguments are passed to `add`, and rows with a NULL in them are skipped. The direct arguments are passed to
     `result(*direct)`.
@@ -67,6 +68,10 @@ class ScalarImplementation:
     that `call` would raise. The compiler then emits the ordinary call, so the error is raised only if the call is
     executed.
 
+    `prepare` is (index, function), for a strict function of two arguments. If the argument at that index is the same
+    for all rows, the plan passes it to the function once per execution. The result is an equivalent function of the
+    other argument alone.
+
     `blocking` marks a function that waits, such as pg_sleep. Such a function is a generator that yields the number of
     seconds to wait and returns the result. The executor waits without blocking the event loop and closes the generator
     if the statement is canceled.
@@ -79,6 +84,7 @@ class ScalarImplementation:
     typed: bool = False  # For polymorphic functions: also pass the keywords `argument_types` (OIDs) and `result_type`.
     precompile: Callable[..., Callable[[Any], Any]] | None = None
     blocking: bool = False
+    prepare: tuple[int, Callable[[Any], Callable[[Any], Any]]] | None = None
 
     @property
     def may_return_null(self) -> bool:
@@ -213,6 +219,7 @@ def scalar(
     typed: bool = False,
     precompile: Callable[..., Callable[[Any], Any]] | None = None,
     blocking: bool = False,
+    prepare: tuple[int, Callable[[Any], Callable[[Any], Any]]] | None = None,
 ) -> Callable[[Function], Function]:
     """Register the decorated function as the implementation of each signature, e.g. "lower(text)".
 
@@ -223,10 +230,13 @@ def scalar(
         typed: Also pass the keywords `argument_types` (OIDs) and `result_type`.
         precompile: Takes all arguments but the first, if constant, and returns a function of the first alone.
         blocking: The function is a generator that yields seconds to wait and returns its result.
+        prepare: The index of one of two arguments, and a function that takes it and returns a function of the other.
     """
 
     def register(function: Function) -> Function:
-        implementation = ScalarImplementation(function, inline, names or {}, context, typed, precompile, blocking)
+        implementation = ScalarImplementation(
+            function, inline, names or {}, context, typed, precompile, blocking, prepare
+        )
         for signature in signatures:
             _register_once(SCALARS, signature, implementation)
         return function

@@ -14,6 +14,7 @@ import re
 import struct
 from collections.abc import Sequence
 from decimal import Decimal
+from functools import lru_cache
 from typing import Any
 
 from frontend.errors import SqlError
@@ -31,6 +32,8 @@ EXACT = decimal.Context(
     Emax=decimal.MAX_EMAX,
     traps=[],
 )
+_multiply = EXACT.multiply
+_ZERO = Decimal(0)
 NAN = Decimal("NaN")
 INFINITY = Decimal("Infinity")
 NEGATIVE_INFINITY = Decimal("-Infinity")
@@ -96,12 +99,18 @@ def normalize(value: Decimal) -> Decimal:
 
 def scale_of(value: Decimal) -> int:
     """Return the number of digits after the decimal point of a finite value."""
-    return -value.as_tuple().exponent  # type: ignore[operator]
+    return -_multiply(value, _ZERO).adjusted()  # A zero keeps the exponent; `as_tuple` takes four times as long.
+
+
+@lru_cache(maxsize=256)
+def unit_of_scale(scale: int) -> Decimal:
+    """Return 10 ** -scale, as the argument for `Decimal.quantize`."""
+    return Decimal((0, (1,), -scale))
 
 
 def round_to_scale(value: Decimal, scale: int) -> Decimal:
     """Round half away from zero to `scale` decimal places. A negative `scale` rounds before the point."""
-    rounded = value.quantize(Decimal((0, (1,), -scale)), rounding=decimal.ROUND_HALF_UP, context=EXACT)
+    rounded = value.quantize(unit_of_scale(scale), None, EXACT)
     if scale < 0:
         rounded = rounded.quantize(Decimal(1), context=EXACT)
     return rounded if rounded else rounded.copy_abs()
@@ -301,9 +310,6 @@ def numeric_key(value: Decimal) -> tuple[bool, Decimal]:
 def numeric_hash_key(value: Decimal) -> Any:
     """Return a hash key under which NaN equals NaN. All other values are their own keys."""
     return "NaN" if value.is_nan() else value
-
-
-_ZERO = Decimal(0)
 
 
 def _input(text: str, typmod: int, context: Context) -> Decimal:

@@ -19,6 +19,7 @@ from loadtest.application_queries import QUERIES, Query
 from loadtest.applications import Side
 from loadtest.compare import SCRIPTS, run
 from loadtest.datasets import Connection, connect
+from loadtest.operators import EVENT_TABLE
 from loadtest.target import Target
 from loadtest.tpch_queries import TPCH_QUERIES, text
 
@@ -160,6 +161,7 @@ _PARTITIONS = (
 )
 _ONE_PARTITION = "SELECT id FROM visit WHERE product_id = {product}"
 
+_EVENTS = f"DROP TABLE IF EXISTS event; {EVENT_TABLE.format(rows=2000)}"
 _REVIEWS = "CREATE TABLE copied (id bigint NOT NULL, rating int, body text)"
 _FILL = "INSERT INTO copied SELECT id, rating, body FROM review"
 
@@ -304,6 +306,13 @@ WORKLOADS: dict[str, Workload] = {
         "filter on `now() - interval`", "SELECT count(*) FROM review WHERE created_at > now() - interval '30 days'"
     ),
     "precompiled_patterns": sql("search with LIKE '%…%'", "SELECT count(*) FROM customer WHERE email LIKE '%4711%'"),
+    "prepared_operands": sql(
+        "@> over 2,000 documents", """SELECT count(*) FROM event WHERE doc @> '{ "type": "buy" }'""", _EVENTS
+    ),
+    "jsonb_text_search": sql("->> over 2,000 documents", "SELECT count(doc ->> 'type') FROM event", _EVENTS),
+    "merged_frames": sql(
+        "moving average of 30 prices", "SELECT avg(price) OVER (ORDER BY id ROWS 29 PRECEDING) FROM product"
+    ),
     "top_n_sort": sql("ten best of 20,000 rows", "SELECT * FROM article ORDER BY score DESC, title LIMIT 10"),
     "numeric_cache": sql(
         "sums of quantities and discounts", "SELECT sum(l_quantity), sum(l_discount) FROM tpch.lineitem"
@@ -351,6 +360,7 @@ WORKLOADS: dict[str, Workload] = {
     "range_cache": APPLICATIONS["latest order of each customer, Subquery"],
     "index_pages": APPLICATIONS["orders of a week"],
     "column_pages": TPCH[6],
+    "wide_columns": sql("? over 2,000 documents", "SELECT count(*) FROM event WHERE doc ? 'coupon'", _EVENTS),
     "batched_reads": APPLICATIONS["orders of a week"],
     "tombstone_skip": sql(
         "job queue: poll for the oldest job after 2,000 were done",
@@ -393,13 +403,13 @@ SHARED_NODES = (
     "subquery_joins outer_join_reduction limit_pushdown list_scans top_n_sort transitive_equalities "
     "write_only_buffers clustered_keys exclusion_neighbors",
     "deduplicated_semi_joins implied_conditions early_stop join_search bulk_inserts",
-    "parameterized_subplans row_hints unique_joins",
+    "parameterized_subplans row_hints unique_joins wide_columns",
     "primary_key_scans hash_joins partition_pruning",
     "index_scans constant_folding skipped_rechecks in_place_arrays",
-    "ordered_scans invariant_hoisting",
+    "ordered_scans invariant_hoisting jsonb_text_search",
     "join_reordering literal_lifting recent_writes",
-    "range_cache column_pages",
-    "index_joins plan_variants",
+    "range_cache column_pages merged_frames",
+    "index_joins plan_variants prepared_operands",
 )
 """Groups of switches that are off on one node together. No switch affects the workload of another one in its group.
 

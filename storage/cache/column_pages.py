@@ -38,9 +38,16 @@ from storage.cache.pages import (
 from storage.cache.read_cache import CachedStore
 from storage.encoding.keys import PREFIX_LENGTH
 from storage.encoding.rows import decode_stored
+from storage.optimizations import ENABLED
 from storage.store import Scan
 
 Row = tuple[Any, ...]
+
+WIDE_COLUMN_BYTES_MAX = 1 << 20
+"""Size limit for a wide column of a page, which is one above `COLUMN_BYTES_MAX`, as most jsonb columns are."""
+
+WIDE_SHARE_MAX = 0.5
+"""Wide columns are cached only while their table has less than this share of the cache, which leaves room for others."""
 
 
 def size_of(pairs: Iterable[tuple[bytes, bytes]]) -> int:
@@ -226,7 +233,7 @@ class ColumnScan:
         """Reread the rows of a cached page and add the missing columns to it."""
         cache = self._store.cache
         scan = self._store.dedicated_scan(page.low, page.high, self.snapshot)
-        pairs = scan.fetch(page.count + 1)
+        pairs = scan.fetch(2 * PAGE_ROWS)  # more than the page has, even if long values count as several rows
         columns = columns_of(self._decode(pairs), self._places, self._added)
         if scan.done:
             packed = self._packed(columns, page) or {}
@@ -242,13 +249,17 @@ class ColumnScan:
         return zip(*columns, strict=True)
 
     def _packed(self, columns: list[list[Any]], page: Page) -> dict[int, bytes] | None:
-        """Pack the columns that the page lacks and that all its rows store; return None if one is too large."""
+        """Pack the columns that the page lacks and that all its rows store; return None if they are too large."""
         packed = {
             place: pack(column)
             for place, column in zip(self._places, columns, strict=True)
             if place < page.widths[0] and place not in page.columns
         }
-        return None if max(map(len, packed.values()), default=0) > COLUMN_BYTES_MAX else packed
+        size = max(map(len, packed.values()), default=0)
+        if size <= COLUMN_BYTES_MAX:
+            return packed
+        is_within_share = self._pages.bytes + size <= self._store.cache.column_bytes_max * WIDE_SHARE_MAX
+        return packed if size <= WIDE_COLUMN_BYTES_MAX and is_within_share and ENABLED.wide_columns else None
 
 
 class ReadAhead:

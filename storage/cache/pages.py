@@ -14,7 +14,7 @@ import msgspec
 PAGE_ROWS = 256
 
 COLUMN_BYTES_MAX = 64 << 10
-"""Size limit for one packed column of a page, so that long values are not cached."""
+"""Size limit for one packed column of a page. `storage.cache.column_pages` allows some wider ones."""
 
 PAGE_BYTES = 500
 """Python's memory overhead for a page, excluding its columns."""

@@ -96,6 +96,7 @@ CHANGES_CODE = {
     "hashed_lists": "select a in (1, 2, 3, 5, 8) from u",
     "invariant_hoisting": "select a + length(current_setting('timezone')) from u",
     "precompiled_patterns": "select id from t where s like '%123'",
+    "prepared_operands": "select id from u where jsonb_build_array(a, b) @> '[1]'",
     "top_n_sort": "select b from t order by b limit 2",
     "numeric_cache": "select sum(n) from t",
 }
@@ -143,6 +144,15 @@ WITNESSES = {
         "create or replace function squares() returns int[] language plpgsql as $$ declare a int[]; b int[]; begin"
         " for i in 1..4 loop b := a; a[i] := i * i; a[1] := i; end loop; return a || b; end $$",
         "select squares()",
+    ),
+    "jsonb_text_search": ("not members", "select id from u where jsonb_build_object(a, b) ?| array['1', '7']"),
+    "merged_frames": ("_Overlaps.accumulator", "select id, max(b) over (order by id rows 9 preceding) from c"),
+    "wide_columns": (
+        "ColumnScan._known",
+        "drop table if exists wide",
+        "create table wide as select repeat('x', 300) || i as body from generate_series(1, 250) i",
+        "select max(body) from wide",
+        "select min(body) from wide",
     ),
     "plan_variants": ("_Variants._choose", "select id from t where %s::int is null or id = 5"),
     "custom_plans": ("_with_constants", "select count(*) from t x join t y on x.b < y.b where x.id + %s < 0"),

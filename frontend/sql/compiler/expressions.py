@@ -205,6 +205,10 @@ class Expressions:
         """
         if not self._lazy and (self.in_scan_filter or not _is_stable(expression)):
             return self.function.hoist(code)
+        return self._on_first_use(code)
+
+    def _on_first_use(self, code: str) -> str:
+        """Return source that computes `code` when it is first reached, and reuses the value afterward."""
         cell = self.function.cell()
         return f"({cell}[0] if {cell} else {self.module.bind(values.keep_first, 'keep_first')}({cell}, {code}))"
 
@@ -249,6 +253,16 @@ class Expressions:
                 lambda codes: "(" + instantiate(function, inline, names, codes) + ")",
                 [found.count(str(place)) for place in range(count)],
             )
+        if implementation.prepare is not None and ENABLED.prepared_operands and function.kind != "plain":
+            place, prepare = implementation.prepare
+            if isinstance(expression.arguments[place], logical.Constant) or self._invariant(
+                expression.arguments[place]
+            ):
+                prepared = self.module.bind(prepare, "prepare")
+                return (lambda codes: f"{self._on_first_use(f'{prepared}({codes[place]})')}({codes[1 - place]})"), [
+                    1,
+                    1,
+                ]
         made = self._precompiled(expression, implementation)
         if made is not None:
             return (lambda codes: f"{made}({codes[0]})"), [1] * count

@@ -6,14 +6,14 @@ The generated code collects each row as (partition key, order key, row, call arg
 the rows and computes the results. Frames are half-open index ranges.
 
 Aggregates over frames are computed incrementally. A growing frame adds rows to one accumulator. A sliding frame uses
-the accumulator's `remove` method if it has one, and is otherwise recomputed from its rows. Frames with EXCLUDE are
-recomputed for each row. Other frames that are the same for consecutive rows are computed once.
+the accumulator's `remove` or `merge` method (`_Overlaps`) if it has one, and is otherwise recomputed from its rows.
+Frames with EXCLUDE are recomputed for each row. Other frames that are the same for consecutive rows are computed once.
 """
 
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Generator, Sequence
+from collections.abc import Callable, Generator, Sequence
 from dataclasses import replace
 from functools import partial
 from operator import itemgetter
@@ -25,6 +25,7 @@ from frontend.sql.executor.sorting import SortOrder, sort_rows
 from frontend.sql.executor.window_offsets import check_offset
 from frontend.sql.executor.window_plans import FrameSpecification, WindowCallPlan, WindowPlan
 from frontend.sql.executor.window_streams import compute_on_disk
+from storage.optimizations import ENABLED
 
 if TYPE_CHECKING:
     from frontend.evaluation.context import Context
@@ -299,6 +300,47 @@ def _included(
     return list(range(start, end))
 
 
+OVERLAP_ROWS_MIN = 6  # Fewer rows are faster to add again.
+
+
+class _Overlaps:
+    """Aggregates the rows that a sliding frame shares with the previous one, in amortized constant time per row.
+
+    This is the two-stack queue (Tangwongsan, Hirzel and Schneider, "Low-Latency Sliding-Window Aggregation in
+    Worst-Case Constant Time", DEBS 2017). The rows are split at a middle row. Each row before it has an accumulator
+    for the rows from there to the middle, and all later rows share one. A range is a merge of two accumulators, so no
+    row is ever subtracted. When the frame's start reaches the middle, the frame's end becomes the new middle.
+    """
+
+    def __init__(self, create: Callable[[], Any], taken: list[tuple[Any, ...]], keep: list[bool] | None) -> None:
+        self._create, self._taken, self._keep = create, taken, keep
+        self._front: list[Any] = []  # Item i has the i + 1 rows before the middle.
+        self._back = create()  # The rows from the middle to `_end`.
+        self._middle = self._end = 0
+
+    def accumulator(self, start: int, end: int) -> Any:
+        """Return an accumulator that has the rows from `start` to just before `end`. The caller may add to it."""
+        front, taken, keep = self._front, self._taken, self._keep
+        if not 0 < self._middle - start <= len(front) or end < self._end:
+            front.clear()
+            for place in range(end - 1, start - 1, -1):
+                suffix = self._create()
+                if keep is None or keep[place]:
+                    suffix.add(*taken[place])
+                if front:
+                    suffix.merge(front[-1])
+                front.append(suffix)
+            self._back, self._middle, self._end = self._create(), end, end
+        for place in range(self._end, end):
+            if keep is None or keep[place]:
+                self._back.add(*taken[place])
+        self._end = end
+        del front[self._middle - start :]
+        accumulator = front.pop()
+        accumulator.merge(self._back)
+        return accumulator
+
+
 def _aggregate(
     plan: WindowPlan,
     call: WindowCallPlan,
@@ -331,6 +373,8 @@ def _aggregate(
         return values
     accumulator = create()
     removes = hasattr(accumulator, "remove")
+    merges = hasattr(accumulator, "merge") and size > OVERLAP_ROWS_MIN and ENABLED.merged_frames
+    overlaps = _Overlaps(create, taken, keep) if merges else None
     low = high = 0
     current: Any = None
     known = False
@@ -339,7 +383,10 @@ def _aggregate(
         if known and start == low and end == high:
             values.append(current)
             continue
-        if start < low or end < high or (start > low and not removes) or start >= high:
+        if overlaps is not None and low < start <= high - OVERLAP_ROWS_MIN and high <= end:
+            accumulator, low = overlaps.accumulator(start, high), start
+            work += 3
+        elif start < low or end < high or (start > low and not removes) or start >= high:
             accumulator, low, high = create(), start, start
         while low < start:
             if keep is None or keep[low]:

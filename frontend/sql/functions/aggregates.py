@@ -13,14 +13,15 @@ The most used aggregates (count, sum and avg of integers, min and max of types t
 row.
 
 Integer accumulators implement `remove`, which a sliding window frame uses to drop a row. Numeric sums do not, because
-the scale of the sum depends on the rows in the frame. Float sums do not, because subtraction does not exactly undo
-addition.
+the scale of the sum depends on the rows in the frame; like min and max, they implement `merge`. Float sums implement
+neither, because their rounding depends on the order of the additions.
 """
 
 from __future__ import annotations
 
 import operator
 import struct
+from abc import ABC, abstractmethod
 from collections.abc import Callable
 from decimal import Decimal
 from functools import partial
@@ -155,6 +156,10 @@ class _NumericSum:
     def add(self, value: Decimal) -> None:
         self.total = add_exactly(self.total, value)
         self.count += 1
+
+    def merge(self, other: _NumericSum) -> None:
+        self.total = add_exactly(self.total, other.total)
+        self.count += other.count
 
 
 @aggregate(
@@ -296,6 +301,24 @@ _KEYED_ORDERS = {
 }
 
 
+class _OneValue(ABC):
+    """An associative aggregate whose state is one value of its argument's type, which is also its result."""
+
+    def __init__(self) -> None:
+        self.value: Any = None
+
+    @abstractmethod
+    def add(self, value: Any) -> None:
+        """Accumulate a value that is not NULL."""
+
+    def merge(self, other: _OneValue) -> None:
+        if other.value is not None:
+            self.add(other.value)
+
+    def result(self) -> Any:
+        return self.value
+
+
 def _signatures(name: str, types: tuple[str, ...]) -> list[str]:
     return [f"{name}({type_name})" for type_name in types]
 
@@ -304,54 +327,39 @@ def _signatures(name: str, types: tuple[str, ...]) -> list[str]:
     *_signatures("min", _PYTHON_ORDERS),
     inline=("None", "{s} = {0} if {s} is None or {0} < {s} else {s}", "{s}"),
 )
-class Minimum:
+class Minimum(_OneValue):
     """min over types whose values Python orders as PostgreSQL does."""
-
-    def __init__(self) -> None:
-        self.value: Any = None
 
     def add(self, value: Any) -> None:
         if self.value is None or value < self.value:
             self.value = value
-
-    def result(self) -> Any:
-        return self.value
 
 
 @aggregate(
     *_signatures("max", _PYTHON_ORDERS),
     inline=("None", "{s} = {0} if {s} is None or {0} > {s} else {s}", "{s}"),
 )
-class Maximum:
+class Maximum(_OneValue):
     """max over types whose values Python orders as PostgreSQL does."""
-
-    def __init__(self) -> None:
-        self.value: Any = None
 
     def add(self, value: Any) -> None:
         if self.value is None or value > self.value:
             self.value = value
 
-    def result(self) -> Any:
-        return self.value
 
-
-class KeyedExtreme:
+class KeyedExtreme(_OneValue):
     """min or max by the type's sort key. Among equal values the last one wins, which affects a numeric's scale."""
 
     def __init__(self, key: Callable[[Any], Any], better: Callable[[Any, Any], bool]) -> None:
         self.key = key
         self.better = better
-        self.value: Any = None
+        super().__init__()
         self.value_key: Any = None
 
     def add(self, value: Any) -> None:
         key = self.key(value)
         if self.value is None or not self.better(self.value_key, key):
             self.value, self.value_key = value, key
-
-    def result(self) -> Any:
-        return self.value
 
 
 def _same(value: Any) -> Any:
@@ -371,18 +379,12 @@ for _type in (*_KEYED_ORDERS, "anyarray"):
 
 
 @aggregate("any_value(anyelement)", inline=("None", "{s} = {0} if {s} is None else {s}", "{s}"))
-class AnyValue:
+class AnyValue(_OneValue):
     """any_value: the first value that is not NULL."""
-
-    def __init__(self) -> None:
-        self.value: Any = None
 
     def add(self, value: Any) -> None:
         if self.value is None:
             self.value = value
-
-    def result(self) -> Any:
-        return self.value
 
 
 # ── booleans and bits ───────────────────────────────────────────────────────────────────────────────────────────────
@@ -418,18 +420,15 @@ class AnyTrue(_Booleans):
         return self.true_count > 0 if self.count else None
 
 
-class Folded:
-    """An aggregate that folds its input from left to right with the binary function `combine`."""
+class Folded(_OneValue):
+    """An aggregate that folds its input with the associative binary function `combine`."""
 
     def __init__(self, combine: Callable[[Any, Any], Any]) -> None:
         self.combine = combine
-        self.value: Any = None
+        super().__init__()
 
     def add(self, value: Any) -> None:
         self.value = value if self.value is None else self.combine(self.value, value)
-
-    def result(self) -> Any:
-        return self.value
 
 
 _INTEGERS = ("int2", "int4", "int8")

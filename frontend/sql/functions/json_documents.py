@@ -8,7 +8,8 @@ serialize the result as canonical text. Construction from SQL values is in `json
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
+from itertools import islice
 from typing import Any
 
 from frontend.builtin.registry import scalar, set_returning
@@ -18,18 +19,23 @@ from frontend.sql.functions.json_scanning import (
     as_text,
     descend,
     element,
+    element_start,
     elements,
     kind_of,
     member,
+    member_start,
     members,
     path_index,
+    path_start,
     readable,
-    same_value,
+    text_at,
+    value_at,
     values_of,
 )
 from frontend.sql.functions.size_limits import check_result_size
 from frontend.types.arrays import flatten
 from frontend.types.json_types import JsonNumber, dump_json, key_order, parse_json
+from storage.optimizations import ENABLED
 
 
 def _invalid_parameter(message: str) -> SqlError:
@@ -41,22 +47,22 @@ def _invalid_parameter(message: str) -> SqlError:
 
 @scalar("json_object_field(json,text)")
 def json_object_field(document: str, key: str) -> str | None:
-    return member(readable(document), key, unique=False)
+    return member(readable(document), key)
 
 
 @scalar("jsonb_object_field(jsonb,text)")
 def jsonb_object_field(document: str, key: str) -> str | None:
-    return member(document, key, unique=True)
+    return value_at(document, member_start(document, 0, key))
 
 
 @scalar("json_object_field_text(json,text)")
 def json_object_field_text(document: str, key: str) -> str | None:
-    return as_text(member(readable(document), key, unique=False))
+    return as_text(member(readable(document), key))
 
 
 @scalar("jsonb_object_field_text(jsonb,text)")
 def jsonb_object_field_text(document: str, key: str) -> str | None:
-    return as_text(member(document, key, unique=True))
+    return text_at(document, member_start(document, 0, key))
 
 
 @scalar("json_array_element(json,int4)")
@@ -74,7 +80,7 @@ def jsonb_array_element(document: str, index: int) -> str | None:
     """Return an array element. As in PostgreSQL, a scalar document counts as an array of one element."""
     if document[0] not in "{[":
         return document if index in (0, -1) else None
-    return element(document, index)
+    return value_at(document, element_start(document, 0, index)) if document[0] == "[" else None
 
 
 @scalar("jsonb_array_element_text(jsonb,int4)")
@@ -84,12 +90,12 @@ def jsonb_array_element_text(document: str, index: int) -> str | None:
 
 @scalar("json_extract_path(json,_text)")
 def json_extract_path(document: str, path: list[str | None]) -> str | None:
-    return descend(readable(document).strip(" \t\n\r"), path, unique=False)
+    return descend(readable(document).strip(" \t\n\r"), path)
 
 
 @scalar("jsonb_extract_path(jsonb,_text)")
 def jsonb_extract_path(document: str, path: list[str | None]) -> str | None:
-    return descend(document, path, unique=True)
+    return value_at(document, path_start(document, path))
 
 
 @scalar("json_extract_path_text(json,_text)")
@@ -99,7 +105,7 @@ def json_extract_path_text(document: str, path: list[str | None]) -> str | None:
 
 @scalar("jsonb_extract_path_text(jsonb,_text)")
 def jsonb_extract_path_text(document: str, path: list[str | None]) -> str | None:
-    return as_text(descend(document, path, unique=True))
+    return text_at(document, path_start(document, path))
 
 
 scalar("json_typeof(json)", "jsonb_typeof(jsonb)")(kind_of)
@@ -211,34 +217,60 @@ def jsonb_array_elements_text(document: str) -> Iterable[str | None]:
 def _contains(whole: Any, part: Any) -> bool:
     if isinstance(part, dict):
         return isinstance(whole, dict) and all(
-            key in whole and _contains_value(whole[key], value) for key, value in part.items()
+            key in whole and _contains(whole[key], value) for key, value in part.items()
         )
     if isinstance(part, list):
-        return isinstance(whole, list) and all(
-            any(_contains_value(candidate, wanted) for candidate in whole) for wanted in part
-        )
-    return same_value(whole, part)
+        return isinstance(whole, list) and all(any(_contains(each, wanted) for each in whole) for wanted in part)
+    return type(whole) is type(part) and bool(whole == part)  # In Python, true equals 1.
 
 
-def _contains_value(whole: Any, part: Any) -> bool:
-    if isinstance(part, (dict, list)):
-        return _contains(whole, part)
-    return same_value(whole, part)
+def _document_contains(whole: Any, part: Any) -> bool:
+    """Check containment at the top level, where an array also contains a scalar that is one of its elements."""
+    return _contains(whole, [part] if isinstance(whole, list) and not isinstance(part, (dict, list)) else part)
 
 
-@scalar("jsonb_contains(jsonb,jsonb)")
-def jsonb_contains(document: str, part: str) -> bool:
-    """Implement `@>`: check whether `document` contains every member and element of `part`.
+_SEARCHES_MAX = 8
+"""With more keys or fragments than this, reading a document once is faster than searching it for each."""
 
-    As a special case, a top-level array contains a scalar that is one of its elements.
+_STRING = r'"[^"\\]*(?:\\.[^"\\]*)*"'
+_FRAGMENT = re.compile(rf"((?:{_STRING}: )?(?:{_STRING}|true|false|null|-?[0-9]+|[\[{{]))(?:\.[0-9]+)?")
+"""A scalar or an opening bracket, with its key if it has one. A fraction is left out, because 1.0 equals 1."""
+
+
+def _containment_test(part: str) -> Callable[[str], bool]:
+    """Return a function that computes `document @> part`, for many documents.
+
+    A document that contains `part` has all its fragments as substrings, so most others are rejected without being
+    parsed. Of the remaining objects, only the members that `part` names are parsed.
     """
-    whole, wanted = values_of(document), values_of(part)
-    if isinstance(whole, list) and not isinstance(wanted, (dict, list)):
-        return any(same_value(candidate, wanted) for candidate in whole)
-    return _contains(whole, wanted)
+    wanted = values_of(part)
+    found = dict.fromkeys([match[1] for match in islice(_FRAGMENT.finditer(part), 8 * _SEARCHES_MAX)])
+    fragments = [each for each in found if each[-1] not in "[{"] or [*found]
+    fragments = sorted(fragments, key=len, reverse=True)[:_SEARCHES_MAX]
+    by_member = isinstance(wanted, dict) and 0 < len(wanted) <= _SEARCHES_MAX
+
+    def test(document: str) -> bool:
+        for fragment in fragments:
+            if fragment not in document:
+                return False
+        if not by_member:
+            return _document_contains(values_of(document), wanted)
+        for key, value in wanted.items():
+            start = member_start(document, 0, key)
+            if start < 0 or not _contains(values_of(document, start), value):
+                return False
+        return True
+
+    return test
 
 
-@scalar("jsonb_contained(jsonb,jsonb)")
+@scalar("jsonb_contains(jsonb,jsonb)", prepare=(1, _containment_test))
+def jsonb_contains(document: str, part: str) -> bool:
+    """Implement `@>`: check whether `document` contains every member and element of `part`."""
+    return _document_contains(values_of(document), values_of(part))
+
+
+@scalar("jsonb_contained(jsonb,jsonb)", prepare=(0, _containment_test))
 def jsonb_contained(part: str, document: str) -> bool:
     return jsonb_contains(document, part)
 
@@ -255,19 +287,29 @@ def _top_strings(document: str) -> set[str]:
 
 @scalar("jsonb_exists(jsonb,text)")
 def jsonb_exists(document: str, key: str) -> bool:
-    return key in _top_strings(document)
+    return member_start(document, 0, key) >= 0 if document[0] == "{" else key in _top_strings(document)
+
+
+def _any_or_all(decisive: bool, document: str, keys: list[Any]) -> bool:
+    """Return `decisive` if `document ? key` is that for one of the keys that are not NULL, and else its opposite."""
+    if keys and isinstance(keys[0], list):
+        keys = [*flatten(keys)]
+    is_searched = document[0] == "{" and len(keys) <= _SEARCHES_MAX and ENABLED.jsonb_text_search
+    strings = None if is_searched else _top_strings(document)
+    for key in keys:
+        if key is not None and decisive == (member_start(document, 0, key) >= 0 if strings is None else key in strings):
+            return decisive
+    return not decisive
 
 
 @scalar("jsonb_exists_any(jsonb,_text)")
 def jsonb_exists_any(document: str, keys: list[str | None]) -> bool:
-    strings = _top_strings(document)
-    return any(key in strings for key in flatten(keys) if key is not None)
+    return _any_or_all(True, document, keys)
 
 
 @scalar("jsonb_exists_all(jsonb,_text)")
 def jsonb_exists_all(document: str, keys: list[str | None]) -> bool:
-    strings = _top_strings(document)
-    return all(key in strings for key in flatten(keys) if key is not None)
+    return _any_or_all(False, document, keys)
 
 
 # ── changing ────────────────────────────────────────────────────────────────────────────────────────────────────────

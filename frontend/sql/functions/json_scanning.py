@@ -3,6 +3,8 @@
 `->` on a stored document needs a single member, as written. Python's C scanner can skip a value and report where it
 ends, so the members of an object or array are scanned at C speed and returned as slices of the text. This preserves the
 original text of json, and a slice of canonical jsonb text is itself canonical. Nothing is serialized again.
+
+Hot path: `member_start`. Guarded by `python -m loadtest.operators`.
 """
 
 from __future__ import annotations
@@ -11,12 +13,15 @@ import re
 from collections.abc import Iterator
 from decimal import Decimal
 from json import JSONDecoder, decoder
+from json.encoder import encode_basestring
 from typing import Any
 
-from frontend.sql.functions.numeric_division import EXACT
+import msgspec
+
 from frontend.types.arrays import flatten
 from frontend.types.integers import saturating_int
 from frontend.types.json_types import parse_json
+from storage.optimizations import ENABLED
 
 Span = tuple[int, int]
 
@@ -99,14 +104,11 @@ def elements(text: str) -> Iterator[Span]:
             place = _after_space(text, place + 1)
 
 
-def member(text: str, key: str, *, unique: bool) -> str | None:
+def member(text: str, key: str) -> str | None:
     """Return the JSON text of the value for `key`, or None if it is missing or `text` is not an object.
 
-    If the key is duplicated, the last member wins. `unique` means that `text` is jsonb, whose keys are unique and whose
-    separators are canonical, so only keys and values need to be scanned.
+    If the key is duplicated, the last member wins.
     """
-    if unique:
-        return _canonical_member(text, key)
     if kind_of(text) != "object":
         return None
     found: str | None = None
@@ -114,22 +116,6 @@ def member(text: str, key: str, *, unique: bool) -> str | None:
         if name == key:
             found = text[start:end]
     return found
-
-
-def _canonical_member(text: str, key: str) -> str | None:
-    if text[0] != "{":
-        return None
-    place = 1
-    while text[place] != "}":
-        name, place = _string(text, place + 1)
-        place += 2  # ": "
-        _, end = _skip(text, place)
-        if name == key:
-            return text[place:end]
-        if text[end] == "}":
-            return None
-        place = end + 2  # ", "
-    return None
 
 
 def element(text: str, index: int) -> str | None:
@@ -162,13 +148,15 @@ _INTEGER = re.compile(r"[ \t\n\v\f\r]*[+-]?[0-9]+\Z")
 
 def path_index(step: str) -> int | None:
     """Parse a path element as an array index. Return None if it is not a valid int4."""
+    if len(step) < 10 and step.isdigit() and step.isascii():
+        return int(step)
     if not _INTEGER.match(step):
         return None
     index = saturating_int(step)
     return index if -(2**31) <= index < 2**31 else None
 
 
-def descend(text: str, path: list[str | None], *, unique: bool) -> str | None:
+def descend(text: str, path: list[str | None]) -> str | None:
     """Return the value at a path of keys and indexes, or None if it is missing or a path element is NULL."""
     current: str | None = text
     for step in flatten(path) if path and isinstance(path[0], list) else path:
@@ -176,7 +164,7 @@ def descend(text: str, path: list[str | None], *, unique: bool) -> str | None:
             return None
         kind = kind_of(current)
         if kind == "object":
-            current = member(current, step, unique=unique)
+            current = member(current, step)
         elif kind == "array":
             index = path_index(step)
             current = None if index is None else element(current, index)
@@ -185,24 +173,100 @@ def descend(text: str, path: list[str | None], *, unique: bool) -> str | None:
     return current
 
 
-def _number(text: str) -> Decimal:
-    return EXACT.create_decimal(text)
+# ── offsets in canonical jsonb text ─────────────────────────────────────────────────────────────────────────────────
+
+MISSING = -1
+"""The offset of a value that does not exist."""
+
+_OCCURRENCES_MAX = 3  # Each check reads the object from its start, so checking all would take quadratic time.
+_validate = msgspec.json.Decoder(msgspec.Raw).decode
 
 
-_VALUES = JSONDecoder(parse_int=_number, parse_float=_number)
+def member_start(text: str, start: int, key: str) -> int:
+    """Return the offset of the value for `key` in the object at offset `start` of jsonb `text`, or `MISSING`.
+
+    Canonical text has one spelling for each key, so a substring search finds every candidate. A candidate may be in a
+    nested object, in a string, or beyond the object's end. It is a member exactly if the text before it is a valid
+    object once a brace is appended. msgspec checks that without building values, at about 1 ns per byte.
+    """
+    if text[start] != "{":
+        return MISSING
+    if ENABLED.jsonb_text_search:
+        label = f"{encode_basestring(key)}: "
+        place = text.find(label, start)
+        checked = 0
+        while place > start + 1 and checked < _OCCURRENCES_MAX:
+            if text[place - 2 : place] == ", ":
+                try:
+                    _validate(text[start : place - 2] + "}")
+                    return place + len(label)
+                except msgspec.DecodeError:
+                    pass  # The candidate is not a member of this object.
+            checked += 1
+            place = text.find(label, place + 1)
+        if place <= start + 1:
+            return MISSING if place < 0 else place + len(label)
+    place = start + 1
+    while text[place] != "}":
+        name, place = _scanstring(text, place + 1, False)
+        place += 2  # ": "
+        if name == key:
+            return place
+        _, place = _skip(text, place)
+        if text[place] == ",":
+            place += 2
+    return MISSING
 
 
-def values_of(text: str) -> Any:
-    """Parse a document into dict, list, str, bool, None and Decimal, for comparison only, not for output."""
-    return _VALUES.decode(text)
+def element_start(text: str, start: int, index: int) -> int:
+    """Return the offset of an element of the array at offset `start` of jsonb `text`, or `MISSING`.
+
+    `index` is 0-based, and a negative index counts from the end.
+    """
+    starts: list[int] = []
+    place = start + 1
+    while text[place] != "]":
+        if len(starts) == index:
+            return place
+        starts.append(place)
+        _, place = _skip(text, place)
+        if text[place] == ",":
+            place += 2
+    return starts[index] if -len(starts) <= index < 0 else MISSING
 
 
-def same_value(left: Any, right: Any) -> bool:
-    """Check whether two results of `values_of` are equal. Unlike in Python, true does not equal 1."""
-    if type(left) is not type(right):
-        return False
-    if isinstance(left, dict):
-        return left.keys() == right.keys() and all(same_value(value, right[key]) for key, value in left.items())
-    if isinstance(left, list):
-        return len(left) == len(right) and all(map(same_value, left, right))
-    return bool(left == right)
+def path_start(text: str, path: list[str | None]) -> int:
+    """Return the offset of the value at a path of keys and indexes in jsonb `text`, or `MISSING`."""
+    start = 0
+    for step in flatten(path) if path and isinstance(path[0], list) else path:
+        if step is None or start < 0:
+            return MISSING
+        if text[start] == "[":
+            index = path_index(step)
+            start = MISSING if index is None else element_start(text, start, index)
+        else:
+            start = member_start(text, start, step)
+    return start
+
+
+def value_at(text: str, start: int) -> str | None:
+    """Return the text of the value at offset `start` of jsonb `text`, or None for `MISSING`."""
+    return None if start < 0 else text[start : _skip(text, start)[1]]
+
+
+def text_at(text: str, start: int) -> str | None:
+    """Return `as_text` of the value at offset `start` of jsonb `text`, or None for `MISSING`."""
+    if start < 0:
+        return None
+    value, end = _skip(text, start)
+    return value if value is None or type(value) is str else text[start:end]
+
+
+# ── values for comparison ───────────────────────────────────────────────────────────────────────────────────────────
+
+_VALUES = JSONDecoder(parse_int=Decimal, parse_float=Decimal).scan_once  # type: ignore[attr-defined]
+
+
+def values_of(text: str, start: int = 0) -> Any:
+    """Parse the value at offset `start` into dict, list, str, bool, None and Decimal, for comparison, not output."""
+    return _VALUES(text, start)[0]

@@ -7,8 +7,12 @@ scale is visible in the results of avg, variance and stddev, so Boreal must choo
 
 from __future__ import annotations
 
-from decimal import MAX_EMAX, MIN_EMIN, ROUND_HALF_UP, Context, Decimal
+from collections.abc import Callable
+from decimal import MAX_EMAX, MIN_EMIN, ROUND_DOWN, ROUND_HALF_UP, Context, Decimal
+from functools import lru_cache
 from math import isqrt
+
+from frontend.types.numeric import round_to_scale, scale_of
 
 SIGNIFICANT_DIGITS_MIN = 16
 DISPLAY_SCALE_MAX = 1000
@@ -20,39 +24,23 @@ add_exactly = EXACT.add
 NAN = Decimal("NaN")
 
 
-def scale_of(number: Decimal) -> int:
-    """Return the number of digits after the decimal point, including trailing zeros."""
-    exponent = number.as_tuple().exponent
-    return max(0, -exponent) if isinstance(exponent, int) else 0
-
-
-def _leading_digit(number: Decimal) -> tuple[int, int]:
-    """Return (weight as a power of 10,000, value) of the first nonzero base-10,000 digit, or (0, 0) for zero."""
-    if not number:
-        return 0, 0
-    adjusted = number.adjusted()
-    weight = adjusted // BASE_DIGITS
-    count = adjusted - BASE_DIGITS * weight + 1
-    digits = number.as_tuple().digits[:count]
-    value = 0
-    for digit in digits:
-        value = value * 10 + digit
-    return weight, value * 10 ** (count - len(digits))
+def _leading_digit(number: Decimal, weight: int) -> int:
+    """Return the first base-10,000 digit of a number with that weight (a power of 10,000), without its sign."""
+    return abs(int(number.scaleb(-BASE_DIGITS * weight, EXACT) if weight else number))
 
 
 def quotient_scale(dividend: Decimal, divisor: Decimal) -> int:
     """Return the display scale that PostgreSQL chooses for `dividend / divisor` (select_div_scale)."""
-    dividend_weight, dividend_digit = _leading_digit(dividend)
-    divisor_weight, divisor_digit = _leading_digit(divisor)
-    weight = dividend_weight - divisor_weight
-    if dividend_digit <= divisor_digit:
+    divisor_weight, divisor_length = divmod(divisor.adjusted(), BASE_DIGITS)
+    weight, length = divmod(dividend.adjusted(), BASE_DIGITS) if dividend else (0, -1)
+    # The first digits in base 10,000 need to be computed only if they have the same number of decimal digits.
+    if length < divisor_length or (
+        length == divisor_length and _leading_digit(dividend, weight) <= _leading_digit(divisor, divisor_weight)
+    ):
         weight -= 1
-    scale = SIGNIFICANT_DIGITS_MIN - weight * BASE_DIGITS
-    return min(max(scale, scale_of(dividend), scale_of(divisor), 0), DISPLAY_SCALE_MAX)
-
-
-def _as_integer(number: Decimal, scale: int) -> int:
-    return int(EXACT.scaleb(number, scale))
+    scale = SIGNIFICANT_DIGITS_MIN - (weight - divisor_weight) * BASE_DIGITS
+    scale = max(scale, scale_of(dividend), scale_of(divisor), 0)
+    return scale if scale < DISPLAY_SCALE_MAX else DISPLAY_SCALE_MAX
 
 
 def from_scaled_integer(value: int, scale: int) -> Decimal:
@@ -60,15 +48,16 @@ def from_scaled_integer(value: int, scale: int) -> Decimal:
     return EXACT.scaleb(Decimal(value), -scale)
 
 
+@lru_cache(maxsize=128)
+def _truncating_division(digits: int) -> Callable[[Decimal, Decimal], Decimal]:
+    return Context(prec=max(digits, 1), rounding=ROUND_DOWN, Emin=MIN_EMIN, Emax=MAX_EMAX, traps=[]).divide
+
+
 def divide(dividend: Decimal, divisor: Decimal, scale: int) -> Decimal:
-    """Divide finite numbers, rounding half away from zero to `scale` places. `divisor` must be positive."""
-    common = max(scale_of(dividend), scale_of(divisor))
-    numerator = _as_integer(dividend, common) * 10**scale
-    denominator = _as_integer(divisor, common)
-    quotient, remainder = divmod(abs(numerator), denominator)
-    if 2 * remainder >= denominator:
-        quotient += 1
-    return from_scaled_integer(-quotient if numerator < 0 else quotient, scale)
+    """Divide finite numbers, rounding half away from zero to `scale` places. `divisor` must not be zero."""
+    # Only the first digit beyond `scale` decides the rounding, so the later ones may be cut off.
+    digits = dividend.adjusted() - divisor.adjusted() + scale + 2
+    return round_to_scale(_truncating_division(digits)(dividend, divisor), scale)
 
 
 def average(total: Decimal, count: int) -> Decimal:

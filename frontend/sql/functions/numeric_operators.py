@@ -28,6 +28,7 @@ from frontend.types.numeric import (
     numeric_overflow,
     round_to_scale,
     scale_of,
+    unit_of_scale,
 )
 
 ZERO, ONE = Decimal(0), Decimal(1)
@@ -110,21 +111,13 @@ def _divide_special(left: Decimal, right: Decimal) -> Decimal:
     return ZERO
 
 
-def quotient(left: Decimal, right: Decimal, scale: int) -> Decimal:
-    """Divide finite numbers and round to `scale` places. `right` must not be zero."""
-    if right < 0:
-        left, right = left.copy_negate(), right.copy_negate()
-    result = divide(left, right, scale)
-    return result if result else result.copy_abs()
-
-
 @scalar("numeric_div(numeric,numeric)")
 def numeric_divide(left: Decimal, right: Decimal) -> Decimal:
     if not (left.is_finite() and right.is_finite()):
         return _divide_special(left, right)
     if not right:
         raise division_by_zero()
-    return _finish(quotient(left, right, quotient_scale(left, right)))
+    return _finish(divide(left, right, quotient_scale(left, right)))
 
 
 @scalar("numeric_div_trunc(numeric,numeric)", "div(numeric,numeric)")
@@ -195,8 +188,9 @@ def numeric_round_whole(value: Decimal) -> Decimal:
 def numeric_round(value: Decimal, scale: int) -> Decimal:
     if not value.is_finite():
         return value
-    # Rounding one place beyond the largest number already gives 0.
-    scale = min(max(scale, -INTEGER_DIGITS_MAX - 1), SCALE_MAX)
+    if not 0 <= scale <= SCALE_MAX:
+        # Rounding one place beyond the largest number already gives 0.
+        scale = min(max(scale, -INTEGER_DIGITS_MAX - 1), SCALE_MAX)
     return _finish(round_to_scale(value, scale))
 
 
@@ -210,7 +204,7 @@ def numeric_truncate(value: Decimal, scale: int) -> Decimal:
     if not value.is_finite():
         return value
     scale = min(max(scale, -INTEGER_DIGITS_MAX), SCALE_MAX)
-    result = value.quantize(Decimal((0, (1,), -scale)), rounding=ROUND_DOWN, context=EXACT)
+    result = value.quantize(unit_of_scale(scale), ROUND_DOWN, EXACT)
     if scale < 0:
         result = result.quantize(ONE, context=EXACT)
     return _finish(result)
@@ -451,7 +445,7 @@ def _whole_power(base: Decimal, exponent: int, exponent_scale: int) -> Decimal:
     if exponent == 0:
         return round_to_scale(ONE, scale)
     if exponent == -1:
-        return _finish(quotient(ONE, base, scale))
+        return _finish(divide(ONE, base, scale))
     context = _precise(max(int(estimate), 0) + scale + 20)
     return _finish(round_to_scale(context.power(base, Decimal(exponent)), scale))
 

@@ -58,6 +58,11 @@ class NumericVariance:
         self.total = add_exactly(self.total, value)
         self.squares = add_exactly(self.squares, EXACT.multiply(value, value))
 
+    def merge(self, other: NumericVariance) -> None:
+        self.count += other.count
+        self.total = add_exactly(self.total, other.total)
+        self.squares = add_exactly(self.squares, other.squares)
+
     def result(self) -> Decimal | None:
         return variance(self.count, self.total, self.squares, sample=self.sample, root=self.root)
 

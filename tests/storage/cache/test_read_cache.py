@@ -105,7 +105,7 @@ def test_reads_are_right_whatever_was_read_before(
         for module, name, value in (
             (recent_writes, "KEYS_MAX", 3), (recent_writes, "EVENT_WRITES_MAX", 3), (read_cache, "EVENT_WRITES_MAX", 3),
             (column_pages, "PAGE_ROWS", 2), (index_pages, "PAGE_ROWS", 2), (mvcc, "NEAR_ROWS", 1),
-            (column_pages, "COLUMN_BYTES_MAX", 60),
+            (column_pages, "COLUMN_BYTES_MAX", 30), (column_pages, "WIDE_COLUMN_BYTES_MAX", 60),
         ):  # fmt: skip
             patch.setattr(module, name, value)
         view = StorageView(Path(directory) / "view", cache_bytes=1 << 20, write_buffer_bytes=1 << 20)
