@@ -91,15 +91,20 @@ def load(connection: Connection) -> None:
     connection.execute("VACUUM ANALYZE")
 
 
-def run_transactions(target: Target, count: int, seed: int) -> Times:
-    """Run sysbench's transaction `count` times. Return its mean CPU time and latency in ms."""
+def run_script(target: Target, count: int, seed: int) -> str:
+    """Run sysbench's transaction `count` times, and return pgbench's output."""
     with tempfile.NamedTemporaryFile("w", suffix=".sql") as script:
         Path(script.name).write_text(OLTP_READ_WRITE)
-        before = cpu_time_seconds(target.process)
         options = ("-n", "-M", "prepared", "-f", script.name, "-t", str(count), f"--random-seed={seed}")
-        output = run("pgbench", target, *options)
-        wait_until_idle(target)  # PostgreSQL's backend must have exited, and Boreal's background work counts
-        return Times((cpu_time_seconds(target.process) - before) * 1000 / count, 1000 / rate_of(output))
+        return run("pgbench", target, *options)
+
+
+def run_transactions(target: Target, count: int, seed: int) -> Times:
+    """Run sysbench's transaction `count` times. Return its mean CPU time and latency in ms."""
+    before = cpu_time_seconds(target.process)
+    output = run_script(target, count, seed)
+    wait_until_idle(target)  # PostgreSQL's backend must have exited, and Boreal's background work counts
+    return Times((cpu_time_seconds(target.process) - before) * 1000 / count, 1000 / rate_of(output))
 
 
 def main() -> None:

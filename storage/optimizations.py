@@ -134,6 +134,8 @@ class Switches:
             older than the cached version. A stateless gateway keeps every row that it reads by key.
         range_cache: keep the first entries of short key ranges, with the same rule for every key in the range.
         index_pages: keep key ranges of an index in pages, with the same rule for every key in the page.
+        row_pages: keep short ranges of a table's rows in pages. A write is applied to its page, and the reader's
+            snapshot is not older than the last such write.
         column_pages: keep the columns that full scans read in pages, with the same rule. The transaction has not
             written the table.
         wide_columns: those pages also keep columns of long values. The table has at most half of the cache.
@@ -246,6 +248,7 @@ class Switches:
     row_cache: bool = True
     range_cache: bool = True
     index_pages: bool = True
+    row_pages: bool = True
     column_pages: bool = True
     wide_columns: bool = True
     batched_reads: bool = True

@@ -48,6 +48,7 @@ CONSTANTS: dict[str, dict[str, float]] = {
     "storage.cache.tombstone_skip": {"DELETED_MIN": 1, "STARTS_MAX": 2},
     "storage.mvcc.store": {"NEAR_ROWS": 3, "ITERATOR_EVENTS_MAX": 5},
     "storage.cache.pages": {"PAGE_ROWS": 6},
+    "storage.cache.row_pages": {"ROWS_MIN": 1},
     "storage.cache.read_cache": {"EVENT_WRITES_MAX": 20},
     "storage.cache.recent_writes": {"KEYS_MAX": 30},
     "storage.mvcc.scans": {"TOMBSTONE_LIMIT": 8, "SKIP_LIMIT": 2},

@@ -19,7 +19,7 @@ from loadtest.application_queries import QUERIES, Query
 from loadtest.applications import Side
 from loadtest.compare import SCRIPTS, run
 from loadtest.datasets import Connection, connect
-from loadtest.operators import EVENT_TABLE
+from loadtest.operators import EVENT_TABLE, SYSBENCH_TABLE, run_script
 from loadtest.target import Target
 from loadtest.tpch_queries import TPCH_QUERIES, text
 
@@ -359,6 +359,11 @@ WORKLOADS: dict[str, Workload] = {
     "row_cache": APPLICATIONS["order list with two joins"],
     "range_cache": APPLICATIONS["latest order of each customer, Subquery"],
     "index_pages": APPLICATIONS["orders of a week"],
+    "row_pages": Workload(
+        "100 transactions of sysbench's oltp_read_write",
+        lambda side, chance: run_script(side.target, 100, chance.getrandbits(30)),
+        SYSBENCH_TABLE,
+    ),
     "column_pages": TPCH[6],
     "wide_columns": sql("? over 2,000 documents", "SELECT count(*) FROM event WHERE doc ? 'coupon'", _EVENTS),
     "batched_reads": APPLICATIONS["orders of a week"],

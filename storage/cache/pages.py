@@ -1,6 +1,7 @@
 """Cache pages: a few hundred consecutive rows or index entries, packed column by column.
 
 `storage.cache.column_pages` uses them for tables, and `storage.cache.index_pages` for index key ranges.
+`storage.cache.row_pages` has pages of whole rows, which are not packed.
 """
 
 from __future__ import annotations
@@ -18,6 +19,9 @@ COLUMN_BYTES_MAX = 64 << 10
 
 PAGE_BYTES = 500
 """Python's memory overhead for a page, excluding its columns."""
+
+ROW_BYTES = 90
+"""Python's memory overhead for a row in a `RowPage`, excluding its key and value."""
 
 AFTER_VERSIONS = b"\xff" * 9
 """Appended to a key, gives a bound that sorts after all versions of that key."""
@@ -55,6 +59,38 @@ class Page:
     def bytes(self) -> int:
         """Return the estimated memory use of the page in bytes."""
         return PAGE_BYTES + sum(map(len, self.columns.values()))
+
+
+class RowPage(Page):
+    """The cached whole rows of one key range. They are not packed, so that a write can change one in place.
+
+    Attributes:
+        keys, values: Those of the rows, in key order.
+    """
+
+    __slots__ = ("keys", "values")
+
+    def __init__(self, low: bytes, high: bytes, since: int, pairs: Sequence[tuple[bytes, bytes]]) -> None:
+        super().__init__(low, high, since, len(pairs))
+        self.keys = [key for key, _ in pairs]
+        self.values = [value for _, value in pairs]
+
+    def write(self, key: bytes, value: bytes, commit_ts: int) -> int:
+        """Insert, replace or (if `value` is empty) delete a row, and return the growth in bytes.
+
+        The page is then valid only from `commit_ts`.
+        """
+        keys, values = self.keys, self.values
+        place = bisect_left(keys, key)
+        growth = 0
+        if place < len(keys) and keys[place] == key:
+            growth -= len(keys.pop(place)) + len(values.pop(place)) + ROW_BYTES
+        if value:
+            keys.insert(place, key)
+            values.insert(place, value)
+            growth += len(key) + len(value) + ROW_BYTES
+        self.since = commit_ts
+        return growth
 
 
 class Pages:

@@ -13,6 +13,7 @@ Readers at older snapshots must not use it:
 - A row is cached only if it is not among the recent versions (`storage.cache.recent_writes`). It has then not been
   written since `known_since`, and is valid for that snapshot and all later ones.
 - A range records the commit timestamp from which it is valid.
+- A page of rows (`storage.cache.row_pages`) is not invalidated. It takes the write, and is valid from that commit on.
 
 Staged writes become visible without passing through `applied`, so publishing them empties the cache (`clear`).
 
@@ -26,11 +27,12 @@ tests/storage/bench_storage.py.
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections.abc import Sequence
 from typing import Any, NamedTuple, Protocol
 
 from journal.event import Event
-from storage.cache.pages import Page, Pages, UnfinishedScan
+from storage.cache.pages import PAGE_BYTES, PAGE_ROWS, ROW_BYTES, Page, Pages, RowPage, UnfinishedScan
 from storage.cache.tombstone_skip import FirstLiveKeys
 from storage.encoding import keys
 from storage.optimizations import ENABLED
@@ -79,14 +81,16 @@ class TableCache:
     Attributes:
         rows: Maps a key without version suffix to its value.
         ranges: One dict for forward scans and one for reverse scans, each keyed by the range's lower bound.
+        pages: The pages of whole rows, or None until there is one.
     """
 
-    __slots__ = ("lengths", "ranges", "rows")
+    __slots__ = ("lengths", "pages", "ranges", "rows")
 
     def __init__(self) -> None:
         self.rows: dict[bytes, bytes] = {}
         self.ranges: tuple[dict[bytes, CachedRange], dict[bytes, CachedRange]] = ({}, {})
         self.lengths: tuple[int, ...] = ()
+        self.pages: Pages | None = None
 
     def forget(self, key: bytes) -> None:
         """Invalidate the cached row for a written key and every cached range that contains the key."""
@@ -163,6 +167,44 @@ class ReadCache:
         table_cache.ranges[reverse][low] = found
         self._count(sum([len(key) + len(value) + ITEM_BYTES for key, value in found.pairs]) + RANGE_BYTES)
 
+    def keep_rows(self, low: bytes, high: bytes, since: int, pairs: list[tuple[bytes, bytes]]) -> None:
+        """Cache the newest rows of a key range, as far as no page has them yet.
+
+        Pages are added only while the cache is less than half full, so that they do not evict the rows of joins.
+        A refused page still counts a little, so that the cache starts anew after many of them and does not keep ranges
+        that are no longer read.
+        """
+        if self.is_worker:
+            return
+        if 2 * self._bytes >= self.bytes_max:
+            self._count(PAGE_BYTES)
+            return
+        table_cache = self.of(low)
+        pages = table_cache.pages = table_cache.pages or Pages()
+        size = 0
+        while low < high:
+            page = pages.at(low)
+            if page is None:
+                end = pages.start_after(low, high)
+                start, stop = bisect_left(pairs, (low,)), bisect_left(pairs, (end,))
+                page = RowPage(low, end, since, pairs[start:stop])
+                sizes = [*map(len, page.values)]
+                if max(sizes, default=0) > VALUE_BYTES_MAX:
+                    break
+                pages.put(page)
+                size += PAGE_BYTES + sum(sizes) + sum(map(len, page.keys)) + ROW_BYTES * len(sizes)
+            low = page.high
+        self._count(size)
+
+    def _write_to_page(self, pages: Pages, key: bytes, value: bytes, event: Event) -> None:
+        page = pages.at(key)
+        if not isinstance(page, RowPage):
+            return
+        if event.more or event.part or len(value) > VALUE_BYTES_MAX or len(page.keys) > 2 * PAGE_ROWS:
+            pages.forget(key)
+        else:
+            self._count(page.write(key, value, event.commit_ts))
+
     def _count(self, size: int) -> None:
         self._bytes += size
         if self._bytes > self.bytes_max:
@@ -191,6 +233,8 @@ class ReadCache:
 
     def _discard(self, table_cache: TableCache) -> None:
         self._freed += [items for items in (table_cache.rows, *table_cache.ranges) if items]
+        if table_cache.pages is not None:
+            self._freed.append(table_cache.pages.evict())
 
     # ── columns ────────────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -240,7 +284,7 @@ class ReadCache:
             self._forget_table(table)
 
     def applied(self, events: Sequence[Event]) -> None:
-        """Invalidate the entries that these events or event parts have written. Hot path."""
+        """Invalidate or update the entries that these events or event parts have written. Hot path."""
         places, tables = self._places, self._tables
         if not places and not tables:
             return
@@ -253,11 +297,13 @@ class ReadCache:
                         self._discard(places.pop(place))
                     self._forget_table(place)
                 continue
-            for key, _, _ in writes:
+            for key, value, _ in writes:
                 place = key[:length]
                 table_cache = places.get(place)
                 if table_cache is not None:
                     table_cache.forget(key)
+                    if table_cache.pages is not None:
+                        self._write_to_page(table_cache.pages, key, value, event)
                 pages = tables.get(place)
                 if pages is not None:
                     self.column_bytes -= pages.forget(key)

@@ -27,6 +27,7 @@ from storage.cache.index_pages import EntryScan
 from storage.cache.pages import AFTER_VERSIONS
 from storage.cache.read_cache import CachedRange, ReadCache
 from storage.cache.recent_writes import RecentVersions
+from storage.cache.row_pages import RangeScan
 from storage.cache.tombstone_skip import FirstLiveKeys
 from storage.catalog.objects import FIRST_USER_STORAGE_ID
 from storage.encoding import keys
@@ -289,6 +290,13 @@ class VersionedStore:
 
     def scan(self, low: bytes, high: bytes, snapshot: int, *, reverse: bool = False) -> AnyScan:
         """Start a scan of the visible (key, value) pairs with low <= key < high, in key order or in reverse."""
+        place = low[: keys.PREFIX_LENGTH]
+        if place.endswith(_ROWS) and not reverse and ENABLED.row_pages and _is_row_range(place, low, high):
+            return RangeScan(self, low, high, snapshot)
+        return self.scan_without_row_pages(low, high, snapshot, reverse=reverse)
+
+    def scan_without_row_pages(self, low: bytes, high: bytes, snapshot: int, *, reverse: bool = False) -> AnyScan:
+        """Start the same scan as `scan`, but neither use nor fill the pages of `storage.cache.row_pages`."""
         if self.layers or snapshot < self.archived_us or (not reverse and low in self.first_live_keys.starts):
             return self.dedicated_scan(low, high, snapshot, reverse=reverse)
         return SharedIteratorScan(self, low, high, snapshot, reverse=reverse)
@@ -345,6 +353,15 @@ class VersionedStore:
             staged = LayerScan(database, layer, recent, low, high or SENTINEL, snapshot, reverse=reverse)
             scan = MergedScan(scan, staged, reverse=reverse)
         return scan
+
+
+def _is_row_range(place: bytes, low: bytes, high: bytes) -> bool:
+    """Check whether a range is within the user table `place`, and is not all keys with some prefix.
+
+    Those are whole tables, or the rows of one parent, which have caches of their own.
+    """
+    is_in_table = len(place) == keys.PREFIX_LENGTH and place >= _TABLES and low < high <= keys.successor(place)
+    return is_in_table and high != keys.successor(low)
 
 
 def _is_unknown(storage: int, snapshot: int) -> int | None:

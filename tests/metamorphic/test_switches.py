@@ -135,6 +135,7 @@ WITNESSES = {
     "row_cache": ("ReadCache._count", "select id, b from unread where id in (1, 2)"),
     "range_cache": ("ReadCache._count", "select 1 from c where a = 1 limit 1"),
     "index_pages": ("EntryScan.fetch", "select b from c where a = 1"),
+    "row_pages": ("ReadCache.keep_rows", "select b from t where id between 101 and 200"),
     "column_pages": ("ColumnScan.fetch", "select sum(b) from c"),
     "batched_reads": ("VersionedStore._get_ascending", "select b from c where a = 1"),
     "row_hints": ("row_finder", "select b from c where id = 1"),

@@ -20,7 +20,7 @@ from typing import Any
 import pytest
 
 from journal.event import Event, Write, WriteKind
-from storage.cache import column_pages, index_pages, read_cache, recent_writes, tombstone_skip
+from storage.cache import column_pages, index_pages, read_cache, recent_writes, row_pages, tombstone_skip
 from storage.encoding import keys
 from storage.encoding.rows import decode_stored, encode_row
 from storage.mvcc import logical_sizes, scans, staged_writes
@@ -39,6 +39,7 @@ TINY = (
     (recent_writes, "KEYS_MAX", 4), (recent_writes, "EVENT_WRITES_MAX", 5), (read_cache, "EVENT_WRITES_MAX", 5),
     (tombstone_skip, "EVENT_WRITES_MAX", 12), (tombstone_skip, "DELETED_MIN", 1), (tombstone_skip, "STARTS_MAX", 3),
     (column_pages, "PAGE_ROWS", 2), (index_pages, "PAGE_ROWS", 2), (staged_writes, "ROWS_PER_STEP", 2),
+    (row_pages, "ROWS_MIN", 0),
     (mvcc, "NEAR_ROWS", 3), (scans, "SKIP_LIMIT", 2), (scans, "TOMBSTONE_LIMIT", 2),
     (logical_sizes, "KEYS_PER_STEP", 1),
 )  # fmt: skip

@@ -39,7 +39,7 @@ SCHEMA = f"""
     CREATE TABLE child (id int PRIMARY KEY, parent int REFERENCES t);
     CREATE TABLE small (id int PRIMARY KEY); INSERT INTO small VALUES (1), (2);
     CREATE EXTENSION pg_stat_statements"""
-CACHES = "recent_writes,row_cache,range_cache,index_pages,column_pages,batched_reads,row_hints,row_counts"
+CACHES = "recent_writes,row_cache,range_cache,index_pages,row_pages,column_pages,batched_reads,row_hints,row_counts"
 NODES = {
     "cached": {},
     "uncached": {"optimizations_off": f"{CACHES},tombstone_skip,bulk_unique_checks,plan_cache,optimistic_execution"},

@@ -12,6 +12,7 @@ from __future__ import annotations
 import tempfile
 from collections.abc import Iterator
 from pathlib import Path
+from random import Random
 from typing import Any
 
 import pytest
@@ -19,7 +20,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from journal.event import Event, WriteKind
-from storage.cache import column_pages, index_pages, read_cache, recent_writes
+from storage.cache import column_pages, index_pages, read_cache, recent_writes, row_pages
 from storage.encoding import keys
 from storage.encoding.rows import decode_stored, encode_row
 from storage.mvcc import store as mvcc
@@ -106,6 +107,7 @@ def test_reads_are_right_whatever_was_read_before(
             (recent_writes, "KEYS_MAX", 3), (recent_writes, "EVENT_WRITES_MAX", 3), (read_cache, "EVENT_WRITES_MAX", 3),
             (column_pages, "PAGE_ROWS", 2), (index_pages, "PAGE_ROWS", 2), (mvcc, "NEAR_ROWS", 1),
             (column_pages, "COLUMN_BYTES_MAX", 30), (column_pages, "WIDE_COLUMN_BYTES_MAX", 60),
+            (row_pages, "ROWS_MIN", 0),
         ):  # fmt: skip
             patch.setattr(module, name, value)
         view = StorageView(Path(directory) / "view", cache_bytes=1 << 20, write_buffer_bytes=1 << 20)
@@ -159,6 +161,41 @@ def test_cached_reads_do_not_access_rocksdb(tmp_path: Path, monkeypatch: pytest.
     expected[KEYS[0]] = ROWS[2]
     del expected[KEYS[9]]
     read_all(view.store, reads, expected, 20)
+    view.close()
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_row_pages_follow_writes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, seed: int) -> None:
+    """Overlapping ranges are read between and across writes, also at older snapshots, and mostly from the pages."""
+    monkeypatch.setattr(row_pages, "ROWS_MIN", 3)
+    monkeypatch.setattr(read_cache, "PAGE_ROWS", 8)
+    chance = Random(seed)
+    table = [PLACES[0] + bytes([number]) for number in range(1, 61)]
+    view = StorageView(tmp_path / "view")
+    view.store.cache.bytes_max = 8000 if seed == 3 else 1 << 20
+    versions: Versions = {}
+    begun: list[Iterator[None]] = []
+    misses: list[object] = []
+    uncached = VersionedStore.scan_without_row_pages
+    monkeypatch.setattr(VersionedStore, "scan_without_row_pages", lambda *given: misses.append(0) or uncached(*given))
+    for position in range(1, 400):
+        parts = 2 if chance.random() < 0.02 else 1
+        written = chance.sample(table, 2 * parts)
+        for part in range(parts):
+            values = [chance.choice([b"", b"%d" % position, b"%d" % -position] * 50 + [b"x" * 5000]) for _ in range(2)]
+            changes = [(written.pop(), value, int(WriteKind.UPDATE if value else WriteKind.DELETE)) for value in values]
+            more = part < parts - 1
+            view.apply([Event(position, position * 10, position, (0, "", ""), [], [], part, more, [], False, changes)])
+            for key, value, _ in changes:
+                versions.setdefault(key, []).append((position * 10, value))
+            for _ in range(5):
+                snapshot = max(view.snapshot - chance.choice([0] * 9 + [30]), 0)
+                low = chance.randrange(45)
+                read = ("range", table[low], table[low + chance.randint(2, 15)], False, chance.choice([4, 40, 40, 40]))
+                begun.append(reading(view.store, read, seen(versions, snapshot), snapshot))
+                begun = [each for each in begun if chance.random() < 0.1 or next(each, each) is None]
+    assert seed == 3 or len(misses) < 1000  # of 2,000 scans
+    begun.clear()
     view.close()
 
 
