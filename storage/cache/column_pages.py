@@ -47,7 +47,7 @@ WIDE_COLUMN_BYTES_MAX = 1 << 20
 """Size limit for a wide column of a page, which is one above `COLUMN_BYTES_MAX`, as most jsonb columns are."""
 
 WIDE_SHARE_MAX = 0.5
-"""Wide columns are cached only while their table has less than this share of the cache, which leaves room for others."""
+"""Wide columns are cached only while their table has less than this share of the cache."""
 
 
 def size_of(pairs: Iterable[tuple[bytes, bytes]]) -> int:

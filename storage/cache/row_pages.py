@@ -1,9 +1,9 @@
 """An in-memory cache of short key ranges of a table's rows, which writes update instead of invalidating.
 
 Reading 100 rows by primary key from RocksDB costs 1 µs per row. After a write, it also needs the buffered events
-written and a new iterator. Such a scan therefore keeps its rows in pages (`storage.cache.pages.RowPage`), where the next
-one finds them at 0.05 µs per row. `storage.cache.read_cache` applies each write to its page. If writes
-invalidated pages, a table that is both read by range and updated would gain nothing.
+written and a new iterator. Such a scan therefore keeps its rows in pages (`storage.cache.pages.RowPage`), where the
+next one finds them without RocksDB. `storage.cache.read_cache` applies each write to its page. If writes invalidated
+pages, a table that is both read by range and updated would gain nothing.
 
 Hot path. Guarded by `python -m loadtest.operators`.
 """

@@ -24,8 +24,8 @@ database. `storage.catalog.databases` holds the catalogs of all databases. The r
 from __future__ import annotations
 
 import builtins
-from collections.abc import Iterable, Mapping, Sequence
-from typing import Any, TypeVar
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from typing import Any, TypeVar, cast
 
 from storage.catalog import type_oids
 from storage.catalog.objects import (
@@ -48,6 +48,7 @@ from storage.catalog.objects import (
 )
 
 Member = TypeVar("Member", bound=SchemaMember)
+Derived = TypeVar("Derived")
 
 _OFTEN_CHANGED = Relation | Schema | Database | None
 
@@ -66,7 +67,7 @@ class Catalog:
 
     __slots__ = (
         "_by_name", "_publication_by_name", "_role_by_name", "_row_types", "_schema_by_name", "_type_by_name",
-        "_members", "database_oid", "extensions", "objects", "temporary_schema", "version",
+        "_derived", "_members", "database_oid", "extensions", "objects", "temporary_schema", "version",
     )  # fmt: skip
 
     def __init__(self, objects: dict[int, CatalogObject], version: int, database_oid: int = DATABASE_OID) -> None:
@@ -82,6 +83,7 @@ class Catalog:
         self._type_by_name: dict[tuple[int, str], UserType] = {}
         self._members: dict[builtins.type, dict[tuple[int, str], list[Any]]] = {}
         self._row_types: dict[int, Table | View] | None = None
+        self._derived: dict[Callable[[Catalog], Any], Any] = {}
         self.extensions: dict[str, Extension] = {}
         for item in objects.values():
             if isinstance(item, Schema):
@@ -122,7 +124,7 @@ class Catalog:
         new = Catalog.__new__(Catalog)
         for name in Catalog.__slots__:
             setattr(new, name, getattr(self, name))
-        new.objects, new.version, new._row_types = objects, version, None
+        new.objects, new.version, new._row_types, new._derived = objects, version, None, {}
         new._by_name = by_name = dict(self._by_name)
         for old in former.values():
             if isinstance(old, Relation):
@@ -227,6 +229,12 @@ class Catalog:
                     found[item.type] = found[item.array_type or item.type] = item
             self._row_types = found
         return self._row_types.get(oid)
+
+    def derived(self, compute: Callable[[Catalog], Derived]) -> Derived:
+        """Return `compute(self)`, which is computed once for this catalog. Callers must not modify it."""
+        if compute not in self._derived:
+            self._derived[compute] = compute(self)
+        return cast(Derived, self._derived[compute])
 
     def table(self, oid: int) -> Table:
         """Return the table with this OID. Raises KeyError if there is none."""

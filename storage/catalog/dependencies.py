@@ -10,7 +10,7 @@ the whole catalog. No caller has to know what it depends on, so a new feature ca
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from typing import Any, TypeVar
 
 from storage import optimizations
@@ -74,6 +74,10 @@ class RecordingCatalog(Catalog):
     def relation_of_type(self, oid: int) -> Table | View | None:
         found = self.dependencies.by_type[oid] = self._catalog.relation_of_type(oid)
         return found
+
+    def derived(self, compute: Callable[[Catalog], Value]) -> Value:
+        self.dependencies.is_everything = True
+        return self._catalog.derived(compute)
 
     def __enter__(self) -> RecordingCatalog:
         return self

@@ -742,15 +742,23 @@ def _following(match: _Match, shape: KeyShape, position: int) -> tuple[logical.E
 # ── virtual relations ───────────────────────────────────────────────────────────────────────────────────────────────
 
 
+def is_category(scan: logical.VirtualScan, position: int) -> bool:
+    """Check whether many rows of a system relation share each value of a column, such as a kind or a schema."""
+    name, type_oid, _ = scan.relation.columns[position]
+    return type_oid == oids.CHAR or name.endswith(("classid", "classoid", "namespace", "schema", "schemaname"))
+
+
 def virtual_key(scan: logical.VirtualScan, conditions: Sequence[logical.Expression]) -> VirtualPath | None:
     """Return a path that looks up a virtual relation by one column, or None. The condition is rechecked.
 
     Columns that identify an object are preferred, because the relation then computes only that object's rows.
+    Categories come last.
     """
     if not scan.relation.is_indexed or not ENABLED.catalog_lookups:
         return None
     own, keys = walk.produced_columns(scan), scan.relation.lookup_keys
-    for column, position in sorted(zip(scan.columns, scan.positions, strict=True), key=lambda at: at[1] not in keys):
+    columns = zip(scan.columns, scan.positions, strict=True)
+    for column, position in sorted(columns, key=lambda at: (at[1] not in keys, is_category(scan, at[1]))):
         key = logical.ColumnRef(type=column.type, typmod=column.typmod, id=column.id)
         matches = [match for each in conditions if (match := _match(each, key, own) or _match_name(each, key, own))]
         for match in matches:

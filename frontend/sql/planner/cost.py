@@ -47,6 +47,7 @@ from frontend.sql.planner.access_paths import (
     SelectivityEstimator,
     conjunction,
     has_subquery,
+    is_category,
     shapes,
     stripped,
 )
@@ -489,7 +490,7 @@ class Estimates(SelectivityEstimator):
         if isinstance(node, logical.Values):
             return float(len(node.rows)) if not node.repeated else REPEATED_ROWS
         if isinstance(node, logical.VirtualScan) and isinstance(node.path, VirtualPath) and node.path.key is not None:
-            return LOOKUP_ROWS
+            return FUNCTION_ROWS / 2 if is_category(node, node.path.key[0]) else LOOKUP_ROWS
         if isinstance(node, logical.FunctionScan):
             return self._function_rows(node.calls[0], FUNCTION_ROWS)
         if isinstance(node, logical.VirtualScan):

@@ -45,9 +45,11 @@ from frontend.sql.text_search import objects as text_search
 from frontend.types import oids
 from frontend.types.arrays import flatten
 from frontend.types.registry import is_known_type, type_by_oid
+from storage.catalog.catalog import Catalog
 from storage.catalog.objects import (
     READ_ALL_STATS_ROLE_OID,
     AnyView,
+    Constraint,
     Database,
     Domain,
     Extension,
@@ -72,12 +74,17 @@ from storage.encoding.records import Record, record_class
 
 @scalar("pg_get_constraintdef(oid)", "pg_get_constraintdef(oid,bool)", context=True)
 def pg_get_constraintdef(context: Context, oid: int, pretty: bool = False) -> str | None:
-    for item in context.catalog.objects.values():
-        if isinstance(item, Table | Domain):
-            for constraint in item.all_constraints if isinstance(item, Table) else item.constraints:
-                if constraint.oid == oid:
-                    return object_ddl.constraint_definition(context, item, constraint, readable=pretty)
-    return None
+    found = context.catalog.derived(_constraints_by_oid).get(oid)
+    return None if found is None else object_ddl.constraint_definition(context, *found, readable=pretty)
+
+
+def _constraints_by_oid(catalog: Catalog) -> dict[int, tuple[Table | Domain, Constraint]]:
+    return {
+        constraint.oid: (item, constraint)
+        for item in reversed(catalog.objects.values())
+        if isinstance(item, Table | Domain)
+        for constraint in (item.all_constraints if isinstance(item, Table) else item.constraints)
+    }
 
 
 @scalar("pg_get_indexdef(oid)", context=True)
@@ -151,14 +158,16 @@ def pg_get_serial_sequence(context: Context, table: str, column: str) -> str | N
     if item is None or found is None:
         name = object_names.split_name(table)[-1]
         raise SqlError("42703", f'column "{column}" of relation "{name}" does not exist')
-    for sequence in catalog.objects.values():
-        if (
-            isinstance(sequence, Sequence)
-            and sequence.owned_by_table == item.oid
-            and sequence.owned_by_column == found.number
-        ):
-            return f"{quote_identifier(object_ddl.schema_name(catalog, sequence))}.{quote_identifier(sequence.name)}"
-    return None
+    sequence = catalog.derived(_sequences_by_column).get((item.oid, found.number))
+    if sequence is None:
+        return None
+    return f"{quote_identifier(object_ddl.schema_name(catalog, sequence))}.{quote_identifier(sequence.name)}"
+
+
+def _sequences_by_column(catalog: Catalog) -> dict[tuple[int, int], Sequence]:
+    """Return the first sequence that each (table OID, attribute number) owns."""
+    sequences = [item for item in catalog.objects.values() if isinstance(item, Sequence)]
+    return {(item.owned_by_table, item.owned_by_column): item for item in reversed(sequences)}
 
 
 @scalar("gin_clean_pending_list(regclass)", context=True)

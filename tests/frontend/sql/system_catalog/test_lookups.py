@@ -71,6 +71,24 @@ def test_name_conditions_of_drivers_and_psql_use_a_lookup(node: Server, conditio
         assert connection.execute(query).fetchall() == [("oid",), ("amname",), ("amhandler",), ("amtype",)]
 
 
+@pytest.mark.parametrize(
+    ("query", "avoided"),
+    [
+        ("SELECT objid FROM pg_depend WHERE classid = 1259 AND refobjid = 5", "classid"),
+        (
+            "SELECT conname FROM pg_constraint c JOIN pg_class t ON c.conrelid = t.oid"
+            " WHERE c.contype = 'f' AND t.relname = 'pg_am'",
+            "contype",
+        ),
+    ],
+)
+def test_one_object_is_not_looked_up_by_its_category(node: Server, query: str, avoided: str) -> None:
+    with node.connect() as connection:
+        plan = str(connection.execute(f"EXPLAIN {query}").fetchall())
+    assert "Index Cond" in plan
+    assert f"Index Cond: ({avoided} = " not in plan
+
+
 def test_cached_rows_reflect_the_current_search_path(node: Server) -> None:
     query = "SELECT column_default FROM information_schema.columns WHERE table_name = 'counted'"
     with node.connect() as connection:
