@@ -49,11 +49,11 @@ _LITERALS = re.compile(
     r"""(?<=[0-9])(?<![\w$.].)[0-9]*(?:\.[0-9]+)?(?:[eE][+-]?[0-9]+)?(?![\w.$])))"""
 )
 # Matches constructs in a key that prevent lifting: unmatched quotes, comments, a second statement, non-ASCII
-# characters. A string marker after a word character or & is a prefixed string, and one after another string marker may
-# be a continuation.
+# characters. A string marker after a word character or & is a prefixed string, unless two letters precede it, as in
+# TypeORM's ELSE'FALSE'. One after another string marker may be a continuation.
 _UNUSUAL = re.compile(
     r"""['$\\\x80-\U0010ffff\-/;&\0](?:(?<=['$\\\x80-\U0010ffff])|(?<=-)-|(?<=/)\*|(?<=;)\s*[^\s;]|"""
-    r"""(?<=&)(?:"|\0s)|(?<=\0)s(?:(?<=\w\0s)|\s*\0s))"""
+    r"""(?<=&)(?:"|\0s)|(?<=\0)s(?:(?<=\w\0s)(?<![a-zA-Z]{2}\0s)|\s*\0s))"""
 )
 
 _QUOTED_OR_COMMENT = re.compile(r"""('[^']*'|"[^"]*"|--[^\n\r]*|/\*.*?\*/)""", re.DOTALL)

@@ -257,3 +257,8 @@ def test_fingerprinting_and_parsing_are_fast() -> None:
     assert mean < 8 * unit, f"{mean:.1f} µs, of {unit:.1f}"
     point = best_us(lambda: parse(PGBENCH[0]))
     assert point < 100 * unit, f"{point:.0f} µs, of {unit:.1f}"
+
+
+def test_string_directly_after_a_keyword_is_lifted() -> None:
+    assert fingerprint("select case when a then'x' else'y' end")[1] == ["x", "y"]
+    assert fingerprint("select case when a then e'x' end")[1] is None
