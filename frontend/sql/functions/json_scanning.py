@@ -208,7 +208,7 @@ def member_start(text: str, start: int, key: str) -> int:
             return MISSING if place < 0 else place + len(label)
     place = start + 1
     while text[place] != "}":
-        name, place = _scanstring(text, place + 1, False)
+        name, place = _string(text, place + 1)
         place += 2  # ": "
         if name == key:
             return place

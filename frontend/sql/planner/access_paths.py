@@ -745,7 +745,7 @@ def _following(match: _Match, shape: KeyShape, position: int) -> tuple[logical.E
 def is_category(scan: logical.VirtualScan, position: int) -> bool:
     """Check whether many rows of a system relation share each value of a column, such as a kind or a schema."""
     name, type_oid, _ = scan.relation.columns[position]
-    return type_oid == oids.CHAR or name.endswith(("classid", "classoid", "namespace", "schema", "schemaname"))
+    return bool(type_oid == oids.CHAR or name.endswith(("classid", "classoid", "namespace", "schema", "schemaname")))
 
 
 def virtual_key(scan: logical.VirtualScan, conditions: Sequence[logical.Expression]) -> VirtualPath | None:

@@ -81,7 +81,7 @@ def pg_get_constraintdef(context: Context, oid: int, pretty: bool = False) -> st
 def _constraints_by_oid(catalog: Catalog) -> dict[int, tuple[Table | Domain, Constraint]]:
     return {
         constraint.oid: (item, constraint)
-        for item in reversed(catalog.objects.values())
+        for item in catalog.objects.values()
         if isinstance(item, Table | Domain)
         for constraint in (item.all_constraints if isinstance(item, Table) else item.constraints)
     }
