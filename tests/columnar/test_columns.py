@@ -158,7 +158,10 @@ def test_privileges_and_row_security_apply(session: Session) -> None:
     assert on_columns(session, "select count(*), min(id) from t") == [(100, 1)]
     session.execute("set my.digit = 2")
     assert on_columns(session, "select count(*), min(id) from t") == [(100, 2)]
-    # Falling back to the row engine would reveal that a hidden row has the id 7.
+    # Falling back to the row engine would reveal that a hidden row has the id 7. DuckDB would join after filtering.
+    session.execute("reset role; create table allowed as select id from t where id % 10 = 2")
+    session.execute("grant select on allowed to analyst; alter policy own on t using (id in (table allowed))")
+    session.execute("set role analyst")
     assert on_columns(session, "select count(*) from t where 1 / (id - 7) = 0") == [(100,)]
 
 
