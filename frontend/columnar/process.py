@@ -317,7 +317,7 @@ def _scaled(texts: Sequence[str | None], scale: int) -> Sequence[str | int | Non
     """Return stored numerics, which must all have this display scale, times 10 ** scale, as integers or digits."""
     encoded = _to_json(texts)
     fraction = rb"\.\d{%d}" % scale if scale else b""
-    if re.fullmatch(rb'\[(?:(?:"-?\d{1,%d}%s"|null),?)*+\]' % (max(18 - scale, 1), fraction), encoded):
+    if not re.search(rb'[\[,]"(?!-?\d{1,%d}%s")' % (max(18 - scale, 1), fraction), encoded):
         digits: list[str | None] = msgspec.json.decode(encoded.replace(b".", b""))
         return digits
     values, scales = zip(*[_split(text, scale) for text in texts], strict=True)

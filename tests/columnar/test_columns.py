@@ -163,6 +163,12 @@ def test_privileges_and_row_security_apply(session: Session) -> None:
     session.execute("grant select on allowed to analyst; alter policy own on t using (id in (table allowed))")
     session.execute("set role analyst")
     assert on_columns(session, "select count(*) from t where 1 / (id - 7) = 0") == [(100,)]
+    assert on_columns(session, "select count(*) from t where (case id when 7 then 1e9 end)::smallint is null") == [
+        (100,)
+    ]
+    assert on_columns(session, "select count(*) from t where (case id when 7 then 1e17 end) * 1e17 * 1e17 is null") == [
+        (100,)
+    ]
 
 
 def test_parameters_cursors_and_copy(session: Session) -> None:
