@@ -52,6 +52,8 @@ class Server:
         dsn: Connection string for psycopg. Other clients use `port`.
         settings: Node settings by name. `optimizations_off` defaults to the variable `OPTIMIZATIONS_OFF`. `locale`
             defaults to the variable `TEST_LOCALE`, or else to C, which the oracle has. "" is the node's own default.
+            `analytics_bytes_max` is too small for columns by default, except with tiny thresholds, because elapsed CPU
+            time would decide whether a test of the row engine exercises it.
         environment: Additional environment variables for the process.
         module: The module to run; `tests.tiny_thresholds` if the variable `TINY_THRESHOLDS` is set.
         checkout: The source tree to run from.
@@ -111,6 +113,8 @@ class Server:
         settings = {f"BOREAL_{name.upper()}": value for name, value in self.settings.items()}
         if self.checkout == Path(__file__).parent.parent:  # an older build may not know the setting
             settings.setdefault("BOREAL_CHECK_PLANS", "true")
+            if self.module != "tests.tiny_thresholds":
+                settings.setdefault("BOREAL_ANALYTICS_BYTES_MAX", "1")
             settings.setdefault("BOREAL_LOCALE", os.environ.get("TEST_LOCALE", "C"))
         self.directory.mkdir(parents=True, exist_ok=True)
         with self.log.open("ab") as log:

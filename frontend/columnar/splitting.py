@@ -76,7 +76,7 @@ def split(
     """Divide a query for the parameters of one execution.
 
     Args:
-        rows_min: A subplan must read this many rows. With 0, every translatable one is taken.
+        rows_min: A subplan must read this many rows. With 0, any is taken that does more than scan a table.
         is_wide, is_utc: See `Translator`.
     """
     nodes = [*walk.walk(bound.plan)]
@@ -145,9 +145,12 @@ class _Splitter:
         )
 
     def _is_worthwhile(self, node: logical.Plan) -> bool:
-        scans = [item for item in walk.walk(node) if isinstance(item, logical.Scan | logical.PartitionedScan)]
-        if not scans or not self._rows_min:
-            return bool(scans)
+        plans = [item for item in walk.walk(node) if isinstance(item, logical.Plan)]
+        scans = [item for item in plans if isinstance(item, logical.Scan | logical.PartitionedScan)]
+        if not scans or all(isinstance(item, logical.Project) or item is scans[0] for item in plans):
+            return False
+        if not self._rows_min:
+            return True
         read = sum(map(self.estimates.rows, scans))
         top = node
         while isinstance(top, logical.Project | logical.Filter | logical.Sort | logical.With):

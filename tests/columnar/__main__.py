@@ -27,7 +27,7 @@ def main() -> None:
     counts: Counter[str] = Counter()
     reasons: Counter[str] = Counter()
     for seed, first in enumerate(range(0, arguments.queries, ROUND_QUERIES), arguments.seed):
-        server = Server(locale="") if arguments.icu else Server()
+        server = Server(analytics_bytes_max="0", locale="" if arguments.icu else "C")
         if seed % 10 == 9:  # slower: with forked workers, staged writes and frequent removal of old versions
             server.module = "tests.tiny_thresholds"
         with server, icu_oracle() if arguments.icu else Oracle() as oracle:

@@ -35,7 +35,7 @@ ENDLESS = "select count(*) from t a, t b, t c, t d where (a.id + b.id + c.id) % 
 
 @pytest.fixture(scope="module")
 def server() -> Iterator[Server]:
-    with Server(locale="", conflict_window_seconds="1") as server:
+    with Server(analytics_bytes_max="0", locale="", conflict_window_seconds="1") as server:
         yield server
         assert "Traceback" not in server.log.read_text()
 
@@ -257,7 +257,7 @@ def test_erasure_stops_the_process(server: Server, session: Session) -> None:
 def test_random_queries(oracle: Oracle) -> None:
     with psycopg.connect(oracle.dsn, autocommit=True) as connection:
         connection.execute("create database columnar")
-    with Server() as server:
+    with Server(analytics_bytes_max="0") as server:
         comparison = Comparison(server, f"{oracle.dsn} dbname=columnar", seed=0, kill_seconds=3.0)
         reports = [*comparison.run(60)]
     assert not reports, "\n\n".join(reports)
@@ -274,7 +274,7 @@ def test_many_random_queries() -> None:
 def test_tpch(oracle: Oracle) -> None:
     with psycopg.connect(oracle.dsn, autocommit=True) as connection:
         connection.execute("create database columnar_tpch")
-    with Server() as server, closing(Session(server.dsn)) as session:
+    with Server(analytics_bytes_max="0") as server, closing(Session(server.dsn)) as session:
         expected = Session(f"{oracle.dsn} dbname=columnar_tpch", is_boreal=False)
         for each in (session, expected):
             tpch.load(each.connection, 0.01)
