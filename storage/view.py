@@ -269,7 +269,7 @@ class StorageView:
             counts = self._stored_row_counts()
             is_uncounted = not counts and self.frontier.position > 0 and not seed  # from a release without row counts
             self._row_counts = RowCounts(counts)
-            self.layers = StagedWrites(self._database, self._is_known)
+            self.layers = StagedWrites(self._database, options, self._is_known)
             self._sizes = VersionBytes(self._database, (META_KEY, HORIZON_KEY, version_archive.RECORD_KEY))
             commit_ts = self.frontier.commit_ts
             self._garbage = GarbageCollector(self._database, self.layers, self._row_counts, self._sizes, commit_ts)

@@ -32,7 +32,7 @@ CONSTANTS: dict[str, dict[str, float]] = {
     "frontend.sql.compiler.scans": {"CHUNK": 7, "INDEX_CHUNK": 5, "READ_AHEAD_ROWS": 1, "FIRST_CHUNK": 1},
     "frontend.sql.compiler.codegen": {"WORK_MAX": 16},
     "frontend.sql.ddl.table_rewrite": {"CHUNK_ROWS": 5, "PRESENT_MAX": 3},
-    "frontend.sql.ddl.sorted_writes": {"RUN_LENGTH": 16, "SORTED_MAX": 100},
+    "frontend.sql.ddl.sorted_writes": {"RUN_LENGTH": 16, "BLOCKS_PER_RUN": 4, "RUNS_MAX": 6, "SORTED_BYTES_MAX": 8192},
     "frontend.sql.executor.gin": {"CHUNK_ENTRIES": 4},
     "frontend.sql.executor.operators": {"MEMO_ENTRIES_MAX": 4},
     "frontend.sql.executor.row_hints": {"PAUSE_READS": 1},

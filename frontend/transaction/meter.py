@@ -130,7 +130,12 @@ class Meter:
 
     def count_writes(self, sizes: list[int]) -> None:
         """Count rows and index entries of these sizes as written."""
-        self.written += sum([size if size > ACCESS_BYTES_MIN else ACCESS_BYTES_MIN for size in sizes])
+        self.written += metered_bytes(sizes)
+
+
+def metered_bytes(sizes: list[int]) -> int:
+    """Return the bytes that are counted for writing rows and index entries of these sizes."""
+    return sum([size if size > ACCESS_BYTES_MIN else ACCESS_BYTES_MIN for size in sizes])
 
 
 UNMETERED = Meter()

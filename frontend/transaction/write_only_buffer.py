@@ -16,10 +16,13 @@ RocksDB (`storage.local.write_spill`), as readable rows require, would take seve
 from __future__ import annotations
 
 import os
+from array import array
 from collections.abc import Iterator, MutableMapping
+from itertools import accumulate
 from typing import IO, TYPE_CHECKING, Protocol
 
 from frontend.transaction.limits import disk_errors, transaction_too_large
+from frontend.transaction.meter import metered_bytes
 from journal.event import Write, decode_writes
 from journal.proposals.large_transaction import PackedWrites, pack
 
@@ -36,22 +39,81 @@ A larger chunk would not stay in the CPU cache from one pass to the next.
 """
 
 
+class SpillableList:
+    """A list of byte strings that can move to a file. Methods raise OSError if access to the file fails."""
+
+    __slots__ = ("_ends", "_file", "_items")
+
+    def __init__(self) -> None:
+        self._items: list[bytes] = []
+        self._file: IO[bytes] | None = None
+        self._ends = array("Q", [0])  # 0, then the end offset of each item in the file
+
+    def __len__(self) -> int:
+        return len(self._items) + len(self._ends) - 1
+
+    def __getitem__(self, number: int) -> bytes:
+        if self._file is None:
+            return self._items[number]
+        start, end = self._ends[number], self._ends[number + 1]
+        item = os.pread(self._file.fileno(), end - start, start)
+        if len(item) < end - start:
+            raise OSError("unexpected end of the transaction's spill file")
+        return item
+
+    @property
+    def is_in_file(self) -> bool:
+        """Check whether the items are stored in a file."""
+        return self._file is not None
+
+    def move_to(self, file: IO[bytes]) -> None:
+        """Store all existing and future items in `file`, which must be private."""
+        moved = SpillableList()  # A failure must not lose items, because the statement may be rolled back.
+        moved._file = file
+        for item in self._items:
+            moved.extend([item])
+        self._items, self._file, self._ends = [], file, moved._ends
+
+    def extend(self, items: list[bytes]) -> None:
+        """Append items."""
+        if self._file is None:
+            self._items += items
+            return
+        start = end = self._ends[-1]
+        data = memoryview(b"".join(items))
+        while data:
+            written = os.pwrite(self._file.fileno(), data, end)
+            end += written
+            data = data[written:]
+        self._ends.extend([start + offset for offset in accumulate(map(len, items))])
+
+    def truncate(self, count: int) -> None:
+        """Discard all items but the first `count`."""
+        del self._items[count:]
+        del self._ends[count + 1 :]
+
+    def close(self) -> None:
+        """Close the file, if there is one."""
+        if self._file is not None:
+            self._file.close()
+
+
 class WriteOnlyBuffer:
     """One transaction's writes that are never read before COMMIT.
 
     Attributes:
-        chunks: The encoded chunks. Those that are stored in the file have an empty payload here.
+        chunks: The encoded chunks, without their payloads.
+        payloads: The payload of each chunk.
         rows: The writes added since the last chunk, which are too few to fill one.
     """
 
-    __slots__ = ("_ends", "_file", "_size", "chunks", "rows")
+    __slots__ = ("_size", "chunks", "payloads", "rows")
 
     def __init__(self) -> None:
         self.chunks: list[PackedWrites] = []
+        self.payloads = SpillableList()
         self.rows: list[Write] = []
         self._size = 0  # Total bytes of the keys and values in `rows`
-        self._file: IO[bytes] | None = None
-        self._ends: list[int] = []  # End offset of each chunk in the file
 
     def __bool__(self) -> bool:
         return bool(self.chunks or self.rows)
@@ -63,15 +125,24 @@ class WriteOnlyBuffer:
         if self._size >= CHUNK_BYTES or len(self.rows) >= CHUNK_WRITES:
             self._pack()
 
+    def add_chunk(self, chunk: PackedWrites) -> None:
+        """Append writes that are already encoded. Raise OSError if writing to the file fails."""
+        if self.rows:
+            self._pack()
+        self._append(chunk)
+
+    def _append(self, chunk: PackedWrites) -> None:
+        self.payloads.extend([chunk.packed])
+        self.chunks.append(chunk._replace(packed=b""))
+
     def _pack(self) -> None:
-        piece = pack(self.rows)
-        self.chunks.append(piece if self._file is None else self._stored(piece))
+        self._append(pack(self.rows))
         self.rows, self._size = [], 0
 
     def all_chunks(self) -> Iterator[PackedWrites]:
         """Yield all writes as encoded chunks for the journal. Raise OSError if reading the file fails."""
-        for number in range(len(self.chunks)):
-            yield self._chunk(number)
+        for number, chunk in enumerate(self.chunks):
+            yield chunk._replace(packed=self.payloads[number])
         if self.rows:
             yield pack(self.rows)
 
@@ -80,37 +151,14 @@ class WriteOnlyBuffer:
         for piece in self.all_chunks():
             yield decode_writes(piece.packed)
 
-    # ── on disk ────────────────────────────────────────────────────────────────────────────────────────────────────
-
     @property
     def is_in_file(self) -> bool:
         """Check whether chunks are stored in a file."""
-        return self._file is not None
+        return self.payloads.is_in_file
 
     def move_to(self, file: IO[bytes]) -> None:
         """Store all existing and future chunks in `file`, which must be private. Raise OSError if writing fails."""
-        self._file = file
-        self.chunks = [self._stored(piece) for piece in self.chunks]
-
-    def _stored(self, piece: PackedWrites) -> PackedWrites:
-        assert self._file is not None
-        start = self._ends[-1] if self._ends else 0
-        data = memoryview(piece.packed)
-        while data:
-            written = os.pwrite(self._file.fileno(), data, start)
-            start += written
-            data = data[written:]
-        self._ends.append(start)
-        return piece._replace(packed=b"")
-
-    def _chunk(self, number: int) -> PackedWrites:
-        if self._file is None:
-            return self.chunks[number]
-        start, end = self._ends[number - 1] if number else 0, self._ends[number]
-        packed = os.pread(self._file.fileno(), end - start, start)
-        if len(packed) < end - start:
-            raise OSError("unexpected end of the transaction's spill file")
-        return self.chunks[number]._replace(packed=packed)
+        self.payloads.move_to(file)
 
     # ── rollback ───────────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -122,9 +170,9 @@ class WriteOnlyBuffer:
         """Discard all writes added since `mark`. Raise OSError if reading the file fails."""
         pieces_count, rows_count = mark
         if len(self.chunks) > pieces_count:  # The next chunk starts with the rows that were pending at the mark.
-            self.rows = decode_writes(self._chunk(pieces_count).packed) if rows_count else []
+            self.rows = decode_writes(self.payloads[pieces_count]) if rows_count else []
             del self.chunks[pieces_count:]
-            del self._ends[pieces_count:]
+            self.payloads.truncate(pieces_count)
         del self.rows[rows_count:]
         self._size = sum([len(key) + len(value) for key, value, _ in self.rows])
 
@@ -153,25 +201,42 @@ def put_write_only(transaction: WriteOnlyOwner, writes: list[Write]) -> bool:
     Raises:
         SqlError: 54000 if the transaction size limit is exceeded; 53100 if writing to disk fails.
     """
-    unread, overflow = transaction.write_only, transaction.overflow
+    unread = transaction.write_only
     if unread is None:
         return False
     sizes = [len(key) + len(value) for key, value, _ in writes]
     size = sum(sizes)
+    with disk_errors():
+        if not _make_room(transaction, unread, size, metered_bytes(sizes)):
+            return False
+        unread.add(writes, size)
+    return True
+
+
+def put_packed(transaction: WriteOnlyOwner, chunk: PackedWrites, size: int, metered: int) -> bool:
+    """Do the same as `put_write_only` for encoded writes of `size` bytes, which are metered as `metered` bytes."""
+    unread = transaction.write_only
+    with disk_errors():
+        if unread is None or not _make_room(transaction, unread, size, metered):
+            return False
+        unread.add_chunk(chunk)
+    return True
+
+
+def _make_room(transaction: WriteOnlyOwner, unread: WriteOnlyBuffer, size: int, metered: int) -> bool:
+    """Count writes that are about to be added, or return False if there is no room for them."""
+    overflow = transaction.overflow
     if transaction.bytes + size > transaction.bytes_max and not unread.is_in_file:
         if overflow is None or not overflow.is_open:
             return False
-        with disk_errors():
-            overflow.require_room(transaction.bytes)
-            unread.move_to(overflow.new_file())
-    transaction.meter.count_writes(sizes)
+        overflow.require_room(transaction.bytes)
+        unread.move_to(overflow.new_file())
+    transaction.meter.written += metered
     transaction.bytes += size
     if overflow is not None and transaction.bytes > overflow.bytes_max:
         raise transaction_too_large(transaction.bytes, overflow.bytes_max)
-    with disk_errors():
-        if overflow is not None and unread.is_in_file:
-            overflow.require_room(size)
-        unread.add(writes, size)
+    if overflow is not None and unread.is_in_file:
+        overflow.require_room(size)
     return True
 
 

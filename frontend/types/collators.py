@@ -118,7 +118,7 @@ class Collator:
         key: Callable[[str], bytes] = value_encoder(oids.TEXT)
         if self._name:
             weights = self._icu.getSortKey
-            key = (lambda text: b"%b%b\0" % (weights(text), text.encode())) if self.locale.is_deterministic else weights
+            key = (lambda text: weights(text) + text.encode() + b"\0") if self.locale.is_deterministic else weights
         if not self.locale.folding:
             return key
         lower = character_type(self.locale.folding).lower

@@ -40,6 +40,7 @@ import struct
 from collections.abc import Callable, Sequence
 from decimal import Decimal
 from itertools import zip_longest
+from operator import lt
 from typing import Any, NamedTuple, Protocol
 
 from storage.catalog.objects import Locale
@@ -74,6 +75,11 @@ def successor(key: bytes) -> bytes:
     """Return the smallest key greater than every key that starts with `key`, or b"" if there is none."""
     trimmed = key.rstrip(b"\xff")
     return trimmed[:-1] + bytes((trimmed[-1] + 1,)) if trimmed else b""
+
+
+def is_ascending(keys: Sequence[bytes]) -> bool:
+    """Check whether each key is greater than the one before it."""
+    return all(map(lt, keys, keys[1:]))
 
 
 def _encode_int16(value: int) -> bytes:

@@ -226,6 +226,11 @@ def tally_of(writes: Sequence[Write]) -> Counter[bytes]:
     return Counter([key[:_STORAGE_BYTES] + kinds[kind] for key, _, kind in writes if kinds[kind]])
 
 
+def tally_of_kinds(key: bytes, kinds: Sequence[int]) -> Counter[bytes]:
+    """Return the same as `tally_of` for writes of these kinds to the storage id with which `key` begins."""
+    return Counter({key[:_STORAGE_BYTES] + _KIND_BYTES[kind]: kinds.count(kind) for kind in _ROWS_ADDED.keys() & kinds})
+
+
 def tally_of_summary(writes: Sequence[Write]) -> Counter[bytes]:
     """Return the same as `tally_of`, where a write (storage id, count, kind) stands for that many writes."""
     tally = tally_of([write for write in writes if len(write[0]) > _STORAGE_BYTES])

@@ -21,6 +21,8 @@ can. Such rows are written directly to their final keys with timestamp 0, and ne
                             ├── publish        record: prefix ──▶ commit timestamp, the true version of the rows
                             └── abort or crash: the whole key range is deleted
 
+Keys that arrive in ascending order bypass the memtable (`storage.mvcc.sorted_loads`).
+
 If two regions create the same object concurrently, one transaction gets a conflict. The first to arrive loads the
 prefix directly, and the other's rows go to a layer. If the second one commits, the prefix is cleared before its first
 row is written there (`evict_direct_loads`).
@@ -30,22 +32,32 @@ from __future__ import annotations
 
 import struct
 from collections import Counter, defaultdict
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Container, Iterable, Iterator
 from itertools import chain, islice
 from typing import Any
 
 import msgspec
-from rocksdict import WriteBatch
+from rocksdict import Options, WriteBatch
 
 from journal.event import Event, Write, WriteKind
 from journal.value_chunks import ChunkAssembler
 from storage.catalog.objects import CATALOG_STORAGE_ID, FIRST_USER_STORAGE_ID
 from storage.encoding import keys
-from storage.encoding.versions import DIRECT_LOAD_SUFFIX, SENTINEL, damage, inverted, key_of, write_batch
-from storage.mvcc.logical_sizes import Sizes, add_bytes
-from storage.mvcc.row_counts import tally_of
+from storage.encoding.versions import (
+    DIRECT_LOAD_SUFFIX,
+    SENTINEL,
+    VERSION_LENGTH,
+    damage,
+    inverted,
+    key_of,
+    write_batch,
+)
+from storage.mvcc.logical_sizes import Sizes, add_bytes, total_of
+from storage.mvcc.row_counts import tally_of, tally_of_kinds
 from storage.mvcc.scans import StagedLayer
+from storage.mvcc.sorted_loads import SortedLoad, delete_unfinished
 from storage.mvcc.store import VersionedStore
+from storage.optimizations import ENABLED
 
 QUEUE_PREFIX = keys.prefix(0, 1)
 LAYERS_PREFIX = keys.prefix(0, 4)
@@ -82,7 +94,7 @@ decode_keys = msgspec.msgpack.Decoder(list[bytes]).decode
 class _Staged:
     """The staged writes of one uncommitted transaction."""
 
-    __slots__ = ("catalog", "has_layer", "is_in_place", "joiner", "prefix", "sizes", "tally")
+    __slots__ = ("catalog", "has_layer", "is_in_place", "joiner", "load", "prefix", "sizes", "tally")
 
     def __init__(self, number: int) -> None:
         self.prefix = _prefix(number)
@@ -92,6 +104,19 @@ class _Staged:
         self.sizes: defaultdict[bytes, int] = defaultdict(int)  # see storage.mvcc.logical_sizes
         self.is_in_place: dict[bytes, bool] = {}  # by table or index prefix: whether the transaction loads it directly
         self.has_layer = False  # some rows went to the layer
+        self.load: SortedLoad | None = None  # has the latest writes, if they ascend
+
+    def end_load(self) -> None:
+        """Make the database have all writes so far."""
+        if self.load is not None:
+            self.load.finish()
+            self.load = None
+
+    def discard_load(self, places: Container[bytes]) -> None:
+        """Discard the writes that the database does not have yet, if they are under one of these key prefixes."""
+        if self.load is not None and self.load.place in places:
+            self.load.discard()
+            self.load = None
 
     def direct_loads(self) -> list[bytes]:
         """Return the key prefixes that the transaction loads directly."""
@@ -106,7 +131,7 @@ class StagedWrites:
     direct load).
 
     Args:
-        database: The RocksDB handle.
+        database, options: The RocksDB handle, and the options with which it was opened.
         is_known: Checks whether a key prefix is that of a table or index that readers can reach.
 
     Attributes:
@@ -114,8 +139,9 @@ class StagedWrites:
         direct_loaders: Maps each directly loaded prefix to the id of the uncommitted transaction that is loading it.
     """
 
-    def __init__(self, database: Any, is_known: Callable[[bytes], bool]) -> None:
+    def __init__(self, database: Any, options: Options, is_known: Callable[[bytes], bool]) -> None:
         self._database = database
+        self._options = options
         self._is_known = is_known
         self.direct_loaders: dict[bytes, int] = {}
         self._staged: dict[int, _Staged] = {}  # by transaction id
@@ -126,8 +152,6 @@ class StagedWrites:
 
     def stage(self, txid: int, writes: list[Write]) -> None:
         """Store a batch of a large uncommitted transaction's writes, invisible to readers until `publish`."""
-        batch = WriteBatch(raw_mode=True)
-        put = batch.put
         staged = self._staged.get(txid)
         if staged is None:
             self._count += 1
@@ -135,6 +159,11 @@ class StagedWrites:
         prefix = staged.prefix
         is_in_place = staged.is_in_place
         whole = staged.joiner.join(writes)
+        if not whole or (ENABLED.sorted_loads and self._stage_sorted(staged, whole)):
+            return
+        staged.end_load()
+        batch = WriteBatch(raw_mode=True)
+        put = batch.put
         places = {key[: keys.PREFIX_LENGTH] for key, _, _ in whole}
         for place in places - is_in_place.keys():
             is_in_place[place] = self._reserve_direct_load(place, txid, batch)
@@ -143,7 +172,7 @@ class StagedWrites:
         if _CATALOG_PREFIX not in places and not any(in_place):  # common case: writes to an existing table
             for key, value, kind in whole:
                 put(prefix + key, value + kinds[kind])
-            staged.has_layer = bool(whole) or staged.has_layer
+            staged.has_layer = True
         elif all(in_place):
             for key, value, _ in whole:
                 if value:
@@ -155,6 +184,24 @@ class StagedWrites:
         staged.tally.update(tally_of(whole))
         add_bytes(staged.sizes, whole)
         write_batch(self._database, batch)
+
+    def _stage_sorted(self, staged: _Staged, writes: list[Write]) -> bool:
+        """Store the writes and return True if they are ascending rows or entries of one direct load."""
+        place = writes[0][0][: keys.PREFIX_LENGTH]
+        if not (staged.is_in_place.get(place) and writes[-1][0].startswith(place)):
+            return False
+        written, values, kinds = zip(*writes, strict=True)
+        stored = [key + DIRECT_LOAD_SUFFIX for key in written]
+        if not (all(values) and keys.is_ascending(stored)):
+            return False
+        if staged.load is None or staged.load.place != place or stored[0] <= staged.load.greatest:
+            staged.end_load()
+            staged.load = SortedLoad(self._database, self._options, place)
+        size = sum(map(len, stored)) + sum(map(len, values))
+        staged.load.add(stored, values, size)
+        staged.tally.update(tally_of_kinds(place, kinds))
+        staged.sizes[place] += total_of(len(stored), size - VERSION_LENGTH * len(stored))
+        return True
 
     def _put_each(self, writes: list[Write], staged: _Staged, batch: WriteBatch) -> None:
         """Route each write by its key prefix: to its final key, to the catalog writes or to the layer."""
@@ -209,7 +256,9 @@ class StagedWrites:
         loaded = [place for place in places if place in self.direct_loaders]
         if loaded:
             for place in loaded:
-                self._staged[self.direct_loaders[place]].is_in_place[place] = False
+                staged = self._staged[self.direct_loaders[place]]
+                staged.is_in_place[place] = False
+                staged.discard_load([place])
             batch = WriteBatch(raw_mode=True)
             self._clear(loaded, batch)
             write_batch(self._database, batch)
@@ -221,6 +270,7 @@ class StagedWrites:
         """
         staged = self._staged.pop(txid, None)
         if staged is not None:
+            staged.discard_load(staged.is_in_place)
             batch = WriteBatch(raw_mode=True)
             batch.delete_range(staged.prefix, keys.successor(staged.prefix))
             self._clear(staged.direct_loads(), batch)
@@ -271,6 +321,7 @@ class StagedWrites:
                 caller must write both atomically with the record that `event` has been applied.
         """
         staged = self._staged.pop(event.txid)
+        staged.end_load()
         prefix = staged.prefix
         last = staged.joiner.join(event.writes)
         loaded = staged.direct_loads()
@@ -356,6 +407,7 @@ class StagedWrites:
         Rows that were not visible yet are deleted; if their transaction did commit, its event is delivered again. The
         caller must `move` the others to their final keys before anything is read or staged.
         """
+        delete_unfinished(self._database)
         batch = WriteBatch(raw_mode=True)
         for stored, value in self._database.items(from_key=DIRECT_LOADS_PREFIX):
             if not stored.startswith(DIRECT_LOADS_PREFIX):

@@ -1,35 +1,51 @@
-"""Writes new rows and index entries in key order.
+"""Writes new rows and index entries in key order, by an external merge sort.
 
-    a few thousand ──sort──▶ run ┐
-    a few thousand ──sort──▶ run ┼─▶ a chunk of each run, up to the same key ──sort──▶ Transaction.put_new
-    …                            ┘
+    a few thousand ──sort──▶ run ┐                    ┌─▶ the transaction
+    a few thousand ──sort──▶ run ┼─▶ merge by blocks ─┤
+    …                            ┘                    └─▶ one long run in a file, when memory is full
 
-RocksDB accepts sorted keys in an eighth of the time that it needs for the same keys in any other order: 0.4 µs instead
-of 3.3 µs for an index entry on text. No step sorts more than a few thousand keys, so that other sessions can run in
+A storage view stores sorted keys several times faster than others (`storage.mvcc.sorted_loads`), and in sorted keys
+every duplicate is next to its twin. No step sorts more than a few thousand keys, so that other sessions can run in
 between.
+
+A run is a sequence of encoded blocks. Python objects would take three times the memory, and after a merge each pass
+over them would miss the CPU cache, which costs more than decoding them again. If all writes arrive in key order, as
+those of a serial column do, the blocks are the journal's chunks and are never decoded.
+
+Hot path, per row of an index build. Guarded by loadtest/bulk.py.
 """
 
 from __future__ import annotations
 
-from bisect import bisect_left
-from collections.abc import Iterator
-from operator import itemgetter
+import heapq
+from bisect import bisect_right
+from collections import deque
+from collections.abc import Iterable, Iterator
+from itertools import chain, compress
+from operator import eq, itemgetter
 from typing import TYPE_CHECKING
 
-from frontend.transaction.limits import disk_errors
-from frontend.transaction.write_only_buffer import make_readable, put_write_only
+from frontend.transaction.limits import disk_errors, transaction_too_large
+from frontend.transaction.meter import metered_bytes
+from frontend.transaction.write_only_buffer import CHUNK_BYTES, SpillableList, put_packed, put_write_only
+from journal.event import Write, decode_writes, encode_writes
+from journal.proposals.large_transaction import PackedWrites, pack
+from storage.encoding.keys import is_ascending
 
 if TYPE_CHECKING:
-    from frontend.sql.compiler.row_writer import NewWrite
     from frontend.transaction.transaction import Transaction
+    from storage.local.write_spill import Overflow
 
 RUN_LENGTH = 4096
-SORTED_MAX = 250_000
-"""Maximum number of writes buffered in memory before a flush. Each flushed group is sorted separately."""
+BLOCKS_PER_RUN = 64
+RUNS_MAX = 256
+"""Maximum number of runs in memory. A merge keeps about one decoded block of each."""
 
 SORTED_BYTES_MAX = 64 << 20
-KEYS_MAX = 1_000_000
-"""Maximum number of keys held in memory for duplicate detection: about 100 MB."""
+"""Maximum size of the keys and values of the runs in memory."""
+
+Block = tuple[bytes, bytes | int]
+"""(first key, encoded writes in key order or their number in the file)"""
 
 _key = itemgetter(0)
 
@@ -37,7 +53,7 @@ _key = itemgetter(0)
 class DuplicateKey(Exception):
     """Two writes have the same key. `others` maps key to value for the writes in the same chunk."""
 
-    def __init__(self, write: NewWrite, others: list[NewWrite]) -> None:
+    def __init__(self, write: Write, others: list[Write]) -> None:
         super().__init__()
         self.write = write
         self.others = {key: value for key, value, _ in others}
@@ -55,99 +71,135 @@ class SortedWrites:
         self._transaction = transaction
         self._is_unread = is_unread
         self._may_collide = may_collide
-        self._runs: list[list[NewWrite]] = []
-        self._run: list[NewWrite] = []
-        self._count = self._bytes = 0
-        self._written_count = 0
-        self._greatest = b""  # The greatest key written so far.
-        # Keys in the write-only buffer that later writes may collide with. None as long as each group sorts after all
-        # earlier groups, as when the rows are already in the order of the new key.
-        self._unread_keys: set[bytes] | None = None
+        self._pending: list[Write] = []  # The writes of the next run.
+        self._sizes: list[int] = []  # The size of each of them.
+        self._runs: list[deque[Block]] = []
+        self._spilled_runs: list[range] = []  # Numbers in `_file`, in which each block follows its first key.
+        self._file = SpillableList()
+        self._bytes = self._bytes_in_runs = self._bytes_spilled = 0
+        self._greatest = b""
+        # While the keys ascend, for each block: (its chunk without the payload, size, metered size).
+        self._chunks: list[tuple[PackedWrites, int, int]] | None = []
 
-    def add(self, writes: list[NewWrite]) -> Iterator[None]:
+    def add(self, writes: list[Write]) -> Iterator[None]:
         """Add a few hundred writes. Yield periodically so that other sessions can run.
 
         Raises:
-            DuplicateKey: A key has already been written.
+            SqlError: 54000 if the transaction size limit is exceeded; 53100 if writing to disk fails.
         """
-        self._run += writes
-        self._bytes += sum([len(value) for _, value, _ in writes])
-        if len(self._run) >= RUN_LENGTH:
-            self._end_run()
-            if self._count >= SORTED_MAX or self._bytes >= SORTED_BYTES_MAX:
-                yield from self.write(is_last=False)
+        sizes = [len(key) + len(value) for key, value, _ in writes]
+        self._pending += writes
+        self._sizes += sizes
+        self._bytes += sum(sizes)
+        if len(self._pending) < RUN_LENGTH and self._bytes - self._bytes_in_runs < CHUNK_BYTES:
+            return
+        transaction, overflow = self._transaction, self._transaction.overflow
+        limit = transaction.bytes_max if overflow is None else overflow.bytes_max
+        if transaction.bytes + self._bytes > limit:
+            raise transaction_too_large(transaction.bytes + self._bytes, limit)
+        self._end_run()
+        is_full = len(self._runs) >= RUNS_MAX or self._bytes - self._bytes_spilled >= SORTED_BYTES_MAX
+        if is_full and overflow is not None:
+            with disk_errors():
+                yield from self._spill(overflow)
 
     def _end_run(self) -> None:
-        self._run.sort(key=_key)
-        self._runs.append(self._run)
-        self._count += len(self._run)
-        self._run = []
+        writes, sizes = self._pending, self._sizes
+        self._pending, self._sizes, self._bytes_in_runs = [], [], self._bytes
+        if not writes:
+            return
+        if self._chunks is None or not is_ascending([self._greatest, *map(_key, writes)]):
+            self._chunks = None
+            writes.sort(key=_key)
+            self._runs.append(deque(_blocks_of(writes)))
+            return
+        chunk = pack(writes)
+        self._chunks.append((chunk._replace(packed=b""), sum(sizes), metered_bytes(sizes)))
+        self._greatest = writes[-1][0]
+        self._runs = self._runs or [deque()]
+        self._runs[0].append((writes[0][0], chunk.packed))
 
-    def write(self, *, is_last: bool = True) -> Iterator[None]:
-        """Add the buffered writes to the transaction in key order. Yield periodically so that other sessions can run.
+    def _spill(self, overflow: Overflow) -> Iterator[None]:
+        """Replace the runs in memory with one run in the file."""
+        file, start = self._file, len(self._file)
+        overflow.require_room(self._bytes - self._bytes_spilled)
+        if not file.is_in_file:
+            file.move_to(overflow.new_file())
+        runs, self._runs, self._bytes_spilled = self._runs, [], self._bytes
+        steps = map(_blocks_of, self._merge(map(_drain, runs))) if self._chunks is None else zip(_drain(runs[0]))
+        for blocks in steps:
+            file.extend([self._load(part) for block in blocks for part in block])
+            yield
+        self._spilled_runs.append(range(start, len(file), 2))
 
-        Args:
-            is_last: No more writes will follow, so these keys need not be remembered for duplicate detection.
+    def _load(self, stored: bytes | int) -> bytes:
+        return self._file[stored] if isinstance(stored, int) else stored
+
+    def _merge(self, runs: Iterable[Iterable[Block]]) -> Iterator[list[Write]]:
+        """Yield the writes of all runs in key order, at most `RUN_LENGTH` at a time and possibly none."""
+        pool: list[Write] = []
+        count = size = 0  # Added to the pool since it was last sorted.
+        for first, stored in heapq.merge(*runs, key=_key):
+            if count >= RUN_LENGTH or size >= CHUNK_BYTES:
+                pool.sort(key=_key)  # The parts are already sorted, so this is a merge.
+                end = bisect_right(pool, first, key=_key)  # No remaining block has a smaller key.
+                yield from _slices(pool[:end], RUN_LENGTH) or [[]]
+                del pool[:end]
+                count = size = 0
+            packed = self._load(stored)
+            writes = decode_writes(packed)
+            pool += writes
+            count += len(writes)
+            size += len(packed)
+        pool.sort(key=_key)
+        yield from _slices(pool, RUN_LENGTH)
+
+    def write(self) -> Iterator[None]:
+        """Add all writes to the transaction in key order. Yield periodically so that other sessions can run.
 
         Raises:
-            DuplicateKey: A key has already been written.
+            DuplicateKey: Two writes have the same key.
+            SqlError: 54000 if the transaction size limit is exceeded; 53100 if disk access fails.
         """
         self._end_run()
-        runs, self._runs = self._runs, []
-        places = [0] * len(runs)
-        step = min(max(1, self._count // RUN_LENGTH), RUN_LENGTH)
-        keys = sorted([key for run in runs for key, _, _ in run[::step]])
-        count, self._count, self._bytes = self._count, 0, 0
-        greatest = self._greatest
-        for bound in (*keys[RUN_LENGTH // step :: RUN_LENGTH // step], None):
-            chunk: list[NewWrite] = []
-            for number, run in enumerate(runs):
-                place = places[number]
-                end = places[number] = len(run) if bound is None else bisect_left(run, (bound,), place)
-                chunk += run[place:end]
-            chunk.sort(key=_key)  # The parts are already sorted, so this is a merge.
-            if chunk:
-                if self._may_collide:
-                    if chunk[0][0] <= self._greatest:
-                        yield from self._load_written_keys()
-                    self._check(chunk)
-                self._put(chunk, is_last=is_last)
-                greatest = max(greatest, chunk[-1][0])
-            yield
-        self._written_count += count
-        self._greatest = greatest
-
-    def _load_written_keys(self) -> Iterator[None]:
-        """Make all keys written so far visible to `_check`."""
-        unread = self._transaction.write_only
-        if unread is None or not self._is_unread:
-            return  # The keys are in the transaction's write buffer.
-        if self._written_count > KEYS_MAX:
-            self._is_unread = False
-            self._unread_keys = None
-            yield from make_readable(self._transaction)
-        elif self._unread_keys is None:
-            self._unread_keys = set()
-            with disk_errors():
-                for writes in unread.written():
-                    self._unread_keys.update([key for key, _, _ in writes])
+        runs: list[Iterable[Block]] = [((self._file[at], at + 1) for at in run) for run in self._spilled_runs]
+        runs += map(_drain, self._runs)
+        with disk_errors():
+            if self._chunks is not None and len(self._chunks) > 1:  # A single one may fit into the proposal.
+                for (_, stored), (chunk, size, metered) in zip(chain(*runs), self._chunks, strict=True):
+                    whole = chunk._replace(packed=self._load(stored))
+                    if not (self._is_unread and put_packed(self._transaction, whole, size, metered)):
+                        self._put(decode_writes(whole.packed))
                     yield
+                return
+            last = b""
+            for writes in self._merge(runs):
+                if self._may_collide:
+                    keys = [last, *map(_key, writes)]
+                    for again in compress(writes, map(eq, keys, keys[1:])):
+                        raise DuplicateKey(again, writes)
+                    last = keys[-1]
+                self._put(writes)
+                yield
 
-    def _check(self, chunk: list[NewWrite]) -> None:
-        keys = {key for key, _, _ in chunk}
-        again = None
-        if len(keys) < len(chunk):
-            again = next(write for write, other in zip(chunk[1:], chunk, strict=False) if write[0] == other[0])
-        elif chunk[0][0] <= self._greatest:
-            unread, written = self._unread_keys or (), self._transaction.writes
-            if not (keys.isdisjoint(unread) and written.keys().isdisjoint(keys)):
-                again = next(write for write in chunk if write[0] in unread or write[0] in written)
-        if again is not None:
-            raise DuplicateKey(again, chunk)
+    def _put(self, writes: list[Write]) -> None:
+        if not (self._is_unread and put_write_only(self._transaction, writes)):
+            self._transaction.put_new({key: (value, kind) for key, value, kind in writes}, is_private=True)
 
-    def _put(self, chunk: list[NewWrite], *, is_last: bool) -> None:
-        transaction = self._transaction
-        if not (self._is_unread and put_write_only(transaction, chunk)):
-            transaction.put_new({key: (value, kind) for key, value, kind in chunk}, is_private=True)
-        elif self._unread_keys is not None and not is_last:
-            self._unread_keys.update([key for key, _, _ in chunk])
+    def close(self) -> None:
+        """Delete the file, if there is one."""
+        self._file.close()
+
+
+def _slices(writes: list[Write], length: int) -> list[list[Write]]:
+    return [writes[start : start + length] for start in range(0, len(writes), length)]
+
+
+def _blocks_of(writes: list[Write]) -> list[Block]:
+    return [(some[0][0], encode_writes(some)) for some in _slices(writes, len(writes) // BLOCKS_PER_RUN + 1)]
+
+
+def _drain(run: deque[Block]) -> Iterator[Block]:
+    """Yield the blocks of a run and remove them, so that a merge frees as much memory as its result takes."""
+    while run:
+        yield run.popleft()

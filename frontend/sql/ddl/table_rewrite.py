@@ -186,6 +186,8 @@ def _write_scanned(
         row_key = keys.prefix(after.storage, 0) + value
         stored = value if index.holds_rows else duplicate.others.get(row_key) or transaction.get(row_key)
         raise not_unique(environment, after, index, table_decoder(after.columns)(stored or b"")) from None
+    finally:
+        writes.close()
 
 
 def _check_distinct(environment: DdlEnvironment, table: Table, index: Index) -> Work:
