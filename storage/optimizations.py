@@ -117,8 +117,8 @@ class Switches:
             constraints are validated.
         write_only_buffers: COPY and index builds pack their writes eagerly. The transaction ends with the statement,
             which does not read them, and their keys are distinct.
-        sorted_loads: a storage view writes the keys of a large transaction to SST files and ingests them. They ascend,
-            and belong to one table or index that the transaction creates.
+        sorted_loads: a storage view writes the keys of a large transaction to SST files and ingests them. They ascend
+            within one table or index, and none is deleted.
         clustered_keys: store rows under their primary key instead of a row id. The table is empty or is being
             rewritten.
         late_keys: a primary key added to a table with rows is a separate index, so that the table is not rewritten. The

@@ -1,14 +1,14 @@
-"""Sorted loads: ascending keys of a new table or index are written to SST files, which RocksDB ingests.
+"""Sorted loads: the ascending keys of a large transaction are written to SST files, which RocksDB ingests.
 
     ascending keys ──▶ memtable ──256 kB: flush──▶ memtable ──the flush has ended──▶ file ──16 MB, or the end──▶ ingest
 
 A file costs half as much as the memtable and its flush, and it has no keys of other tables, so a compaction seldom has
 to rewrite it. Ingesting one blocks the event loop for a few fsyncs, which is why small loads stay in the memtable.
 
-An ingested file is durable at once, and may thus outlive earlier writes that were still in the memtable. One of these
-matters: the record that makes a restart delete an uncommitted direct load (`storage.mvcc.staged_writes`). The first
-file is therefore begun only after a flush. That flush also removes all overlapping keys from the memtable, for which
-RocksDB would otherwise make the ingestion wait.
+An ingested file is durable at once, and may thus outlive earlier writes that were still in the memtable, such as the
+record that makes a restart delete an uncommitted direct load (`storage.mvcc.staged_writes`). The first file is
+therefore begun only after a flush. That flush also removes all overlapping keys from the memtable, for which RocksDB
+would otherwise make the ingestion wait.
 """
 
 from __future__ import annotations
@@ -31,31 +31,38 @@ FILE_BYTES_MAX = 16 << 20
 _EXTENSION = ".load"
 
 
-class SortedLoad:
-    """A sequence of ascending keys under a prefix that an uncommitted transaction loads directly.
+class SortedLoader:
+    """Writes batches of ascending keys. A *load* is a sequence of batches that ascend under one key prefix.
 
-    All methods raise NodeFatal if writing fails.
+    Keys may be missing from the database until `finish`. All methods raise NodeFatal if writing fails.
 
     Args:
-        database, options: The RocksDB handle, which already has the record of the direct load, and its options.
-        place: The key prefix of the table or index.
+        database, options: The RocksDB handle, and the options with which it was opened.
+        name: Distinguishes this loader's file from those of the database's other loaders.
 
     Attributes:
-        greatest: The last stored key.
+        place: The key prefix of the current load, or b"" if there is none.
     """
 
-    def __init__(self, database: Any, options: Options, place: bytes) -> None:
-        self.place = self.greatest = place
+    def __init__(self, database: Any, options: Options, name: str) -> None:
         self._database = database
         self._options = options
-        self._path = Path(database.path()) / f"{place.hex()}{_EXTENSION}"
+        self._path = Path(database.path()) / f"{name}{_EXTENSION}"
         self._writer: Any = None
+        self.place = self._greatest = b""
         self._bytes = 0  # since the beginning of the load, and later of the file
-        self._has_asked_for_flush = self._is_flushed = False
+        self._is_flushing = self._is_flushed = False
 
-    def add(self, stored: Sequence[bytes], values: Sequence[bytes], size: int) -> None:
-        """Write ascending keys above `greatest`, with their version suffixes. Keys and values total `size` bytes."""
-        self.greatest = stored[-1]
+    @property
+    def has_pending(self) -> bool:
+        """Check whether some added keys are still missing from the database."""
+        return self._writer is not None
+
+    def add(self, place: bytes, stored: Sequence[bytes], values: Sequence[bytes]) -> int:
+        """Write ascending keys that begin with `place`, and return the total size of the keys and values."""
+        if place != self.place or stored[0] <= self._greatest:
+            self.finish()
+        self.place, self._greatest = place, stored[-1]
         try:
             if self._writer is None and self._may_use_files():
                 self._writer, self._bytes = SstFileWriter(self._options), 0
@@ -68,38 +75,43 @@ class SortedLoad:
                 deque(map(self._writer.__setitem__, stored, values), 0)
         except Exception as error:  # rocksdict raises plain Exception for all errors
             raise failure(self._path.parent, error) from error
+        size = sum(map(len, stored)) + sum(map(len, values))
         self._bytes += size
-        if self._bytes >= FILE_BYTES_MAX:
-            self.finish()
+        if self._writer is not None and self._bytes >= FILE_BYTES_MAX:
+            self._ingest()
+        return size
 
     def _may_use_files(self) -> bool:
-        if self._has_asked_for_flush:
-            self._is_flushed = self._is_flushed or not self._database.property_int_value(
-                "rocksdb.num-immutable-mem-table"
-            )
-        elif self._bytes >= LOAD_BYTES_MIN:
+        if self._is_flushing and not self._database.property_int_value("rocksdb.num-immutable-mem-table"):
+            self._is_flushing, self._is_flushed = False, True
+        elif not (self._is_flushing or self._is_flushed) and self._bytes >= LOAD_BYTES_MIN:
             self._database.flush(wait=False)
-            self._has_asked_for_flush = True
+            self._is_flushing = True
         return self._is_flushed
 
-    def finish(self) -> None:
-        """Make all added keys part of the database."""
+    def _ingest(self) -> None:
         writer, self._writer = self._writer, None
-        if writer is not None:
-            options = IngestExternalFileOptions()
-            options.set_move_files(True)
-            try:
-                writer.finish()
-                self._database.ingest_external_file([str(self._path)], options)
-            except Exception as error:
-                raise failure(self._path.parent, error) from error
+        options = IngestExternalFileOptions()
+        options.set_move_files(True)
+        try:
+            writer.finish()
+            self._database.ingest_external_file([str(self._path)], options)
+        except Exception as error:
+            raise failure(self._path.parent, error) from error
+
+    def finish(self) -> None:
+        """End the current load, and make all its keys part of the database."""
+        if self._writer is not None:
+            self._ingest()
+        self.discard()
 
     def discard(self) -> None:
-        """Delete the keys that are not yet part of the database."""
+        """End the current load, and delete those of its keys that are not yet part of the database."""
+        self.place, self._bytes, self._is_flushing, self._is_flushed = b"", 0, False, False
         if self._writer is not None:
             self._writer = None
             try:
-                self._path.unlink(missing_ok=True)
+                self._path.unlink()
             except OSError as error:
                 raise failure(self._path.parent, error) from error
 

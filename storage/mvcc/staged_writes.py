@@ -13,6 +13,8 @@ same as with ordinary writes, and older versions are never touched.
 A crash loses nothing. When the storage view is opened, the remaining rows of published layers are moved and unpublished
 layers are deleted. If such a transaction did commit, its event is delivered again with all its writes.
 
+Keys that ascend bypass the memtable, both when they are staged and when they are moved (`storage.mvcc.sorted_loads`).
+
 **Direct loads.** Most large transactions fill a key prefix that they created themselves: a new, truncated or rewritten
 table, or a new index. No reader can reach that prefix until the event adds it to the catalog, and older snapshots never
 can. Such rows are written directly to their final keys with timestamp 0, and need not be moved:
@@ -20,8 +22,6 @@ can. Such rows are written directly to their final keys with timestamp 0, and ne
     fragments ──stage──▶ key + timestamp 0     record: prefix ──▶ 0
                             ├── publish        record: prefix ──▶ commit timestamp, the true version of the rows
                             └── abort or crash: the whole key range is deleted
-
-Keys that arrive in ascending order bypass the memtable (`storage.mvcc.sorted_loads`).
 
 If two regions create the same object concurrently, one transaction gets a conflict. The first to arrive loads the
 prefix directly, and the other's rows go to a layer. If the second one commits, the prefix is cleared before its first
@@ -32,7 +32,7 @@ from __future__ import annotations
 
 import struct
 from collections import Counter, defaultdict
-from collections.abc import Callable, Container, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from itertools import chain, islice
 from typing import Any
 
@@ -43,19 +43,11 @@ from journal.event import Event, Write, WriteKind
 from journal.value_chunks import ChunkAssembler
 from storage.catalog.objects import CATALOG_STORAGE_ID, FIRST_USER_STORAGE_ID
 from storage.encoding import keys
-from storage.encoding.versions import (
-    DIRECT_LOAD_SUFFIX,
-    SENTINEL,
-    VERSION_LENGTH,
-    damage,
-    inverted,
-    key_of,
-    write_batch,
-)
+from storage.encoding.versions import DIRECT_LOAD_SUFFIX, SENTINEL, damage, inverted, key_of, write_batch
 from storage.mvcc.logical_sizes import Sizes, add_bytes, total_of
 from storage.mvcc.row_counts import tally_of, tally_of_kinds
 from storage.mvcc.scans import StagedLayer
-from storage.mvcc.sorted_loads import SortedLoad, delete_unfinished
+from storage.mvcc.sorted_loads import SortedLoader, delete_unfinished
 from storage.mvcc.store import VersionedStore
 from storage.optimizations import ENABLED
 
@@ -94,9 +86,9 @@ decode_keys = msgspec.msgpack.Decoder(list[bytes]).decode
 class _Staged:
     """The staged writes of one uncommitted transaction."""
 
-    __slots__ = ("catalog", "has_layer", "is_in_place", "joiner", "load", "prefix", "sizes", "tally")
+    __slots__ = ("catalog", "has_layer", "is_in_place", "joiner", "loader", "prefix", "sizes", "tally")
 
-    def __init__(self, number: int) -> None:
+    def __init__(self, number: int, loader: SortedLoader) -> None:
         self.prefix = _prefix(number)
         self.joiner = ChunkAssembler()
         self.catalog: list[Write] = []  # not staged: catalog reads do not consult layers
@@ -104,19 +96,7 @@ class _Staged:
         self.sizes: defaultdict[bytes, int] = defaultdict(int)  # see storage.mvcc.logical_sizes
         self.is_in_place: dict[bytes, bool] = {}  # by table or index prefix: whether the transaction loads it directly
         self.has_layer = False  # some rows went to the layer
-        self.load: SortedLoad | None = None  # has the latest writes, if they ascend
-
-    def end_load(self) -> None:
-        """Make the database have all writes so far."""
-        if self.load is not None:
-            self.load.finish()
-            self.load = None
-
-    def discard_load(self, places: Container[bytes]) -> None:
-        """Discard the writes that the database does not have yet, if they are under one of these key prefixes."""
-        if self.load is not None and self.load.place in places:
-            self.load.discard()
-            self.load = None
+        self.loader = loader  # has the latest writes, if they ascend
 
     def direct_loads(self) -> list[bytes]:
         """Return the key prefixes that the transaction loads directly."""
@@ -148,6 +128,7 @@ class StagedWrites:
         self._count = 0
         self._moving: Any = None  # an iterator over the oldest layer
         self._moved = 0
+        self._mover = SortedLoader(database, options, "move")
         self.store = VersionedStore(database)
 
     def stage(self, txid: int, writes: list[Write]) -> None:
@@ -155,13 +136,14 @@ class StagedWrites:
         staged = self._staged.get(txid)
         if staged is None:
             self._count += 1
-            staged = self._staged[txid] = _Staged(self._count)
+            loader = SortedLoader(self._database, self._options, str(self._count))
+            staged = self._staged[txid] = _Staged(self._count, loader)
         prefix = staged.prefix
         is_in_place = staged.is_in_place
         whole = staged.joiner.join(writes)
         if not whole or (ENABLED.sorted_loads and self._stage_sorted(staged, whole)):
             return
-        staged.end_load()
+        staged.loader.finish()
         batch = WriteBatch(raw_mode=True)
         put = batch.put
         places = {key[: keys.PREFIX_LENGTH] for key, _, _ in whole}
@@ -186,21 +168,23 @@ class StagedWrites:
         write_batch(self._database, batch)
 
     def _stage_sorted(self, staged: _Staged, writes: list[Write]) -> bool:
-        """Store the writes and return True if they are ascending rows or entries of one direct load."""
+        """Store the writes and return True if they are ascending rows or entries of one table or index."""
         place = writes[0][0][: keys.PREFIX_LENGTH]
-        if not (staged.is_in_place.get(place) and writes[-1][0].startswith(place)):
+        if place < _FIRST_USER_PREFIX or place not in staged.is_in_place or not writes[-1][0].startswith(place):
             return False
         written, values, kinds = zip(*writes, strict=True)
-        stored = [key + DIRECT_LOAD_SUFFIX for key in written]
+        is_in_place = staged.is_in_place[place]
+        prefix, suffix = (b"", DIRECT_LOAD_SUFFIX) if is_in_place else (staged.prefix, b"")
+        stored = [prefix + key + suffix for key in written]
         if not (all(values) and keys.is_ascending(stored)):
             return False
-        if staged.load is None or staged.load.place != place or stored[0] <= staged.load.greatest:
-            staged.end_load()
-            staged.load = SortedLoad(self._database, self._options, place)
-        size = sum(map(len, stored)) + sum(map(len, values))
-        staged.load.add(stored, values, size)
+        added = len(prefix) + len(suffix)  # bytes per write that its logical size does not count
+        if not is_in_place:
+            values, added = tuple([value + _KIND_BYTES[kind] for _, value, kind in writes]), added + 1
+            staged.has_layer = True
+        size = staged.loader.add(prefix + place, stored, values)
         staged.tally.update(tally_of_kinds(place, kinds))
-        staged.sizes[place] += total_of(len(stored), size - VERSION_LENGTH * len(stored))
+        staged.sizes[place] += total_of(len(stored), size - added * len(stored))
         return True
 
     def _put_each(self, writes: list[Write], staged: _Staged, batch: WriteBatch) -> None:
@@ -258,7 +242,8 @@ class StagedWrites:
             for place in loaded:
                 staged = self._staged[self.direct_loaders[place]]
                 staged.is_in_place[place] = False
-                staged.discard_load([place])
+                if staged.loader.place == place:
+                    staged.loader.discard()
             batch = WriteBatch(raw_mode=True)
             self._clear(loaded, batch)
             write_batch(self._database, batch)
@@ -270,7 +255,7 @@ class StagedWrites:
         """
         staged = self._staged.pop(txid, None)
         if staged is not None:
-            staged.discard_load(staged.is_in_place)
+            staged.loader.discard()
             batch = WriteBatch(raw_mode=True)
             batch.delete_range(staged.prefix, keys.successor(staged.prefix))
             self._clear(staged.direct_loads(), batch)
@@ -321,7 +306,7 @@ class StagedWrites:
                 caller must write both atomically with the record that `event` has been applied.
         """
         staged = self._staged.pop(event.txid)
-        staged.end_load()
+        staged.loader.finish()
         prefix = staged.prefix
         last = staged.joiner.join(event.writes)
         loaded = staged.direct_loads()
@@ -362,6 +347,11 @@ class StagedWrites:
         if self._moving is None:
             self._moving = self._database.items(from_key=layer.prefix)
             self._moved = 0
+        pairs = list(islice(self._moving, ROWS_PER_STEP))
+        if ENABLED.sorted_loads and self._move_sorted(layer, pairs):
+            self._moved += 1
+            return len(self.store.layers)
+        self._mover.finish()
         length = len(layer.prefix)
         suffix = inverted(layer.commit_ts)
         batch = WriteBatch(raw_mode=True)
@@ -369,7 +359,7 @@ class StagedWrites:
         rows = 0
         end = layer.prefix + SENTINEL
         is_done = False
-        for stored, value in islice(self._moving, ROWS_PER_STEP):
+        for stored, value in pairs:
             rows += 1
             if stored == end:
                 is_done = True
@@ -400,6 +390,27 @@ class StagedWrites:
             self.store.written_since_publish.clear()
         self.store.release()
         return len(self.store.layers)
+
+    def _move_sorted(self, layer: StagedLayer, pairs: list[tuple[bytes, bytes]]) -> bool:
+        """Move these pairs of a layer and return True if they are new keys of one table or index that is idle.
+
+        Ingesting a file has to wait for a flush if later events have written into its key range.
+        """
+        if len(pairs) < ROWS_PER_STEP:
+            return False
+        length, last = len(layer.prefix), pairs[-1][0]
+        place = last[length : length + keys.PREFIX_LENGTH]
+        is_one_place = pairs[0][0].startswith(layer.prefix + place) and last < layer.prefix + SENTINEL
+        if not is_one_place or place < _FIRST_USER_PREFIX or place[:4] in self.store.written_since_publish:
+            return False
+        if any(SUPERSEDING[kind] for kind in {value[-1] for _, value in pairs}):
+            return False
+        suffix = inverted(layer.commit_ts)
+        stored = [key[length:] + suffix for key, _ in pairs]
+        self._mover.add(place, stored, [value[:-1] for _, value in pairs])
+        if not self._mover.has_pending:
+            layer.moved_to = last[length:]
+        return True
 
     def recover(self) -> None:
         """Finish or discard the writes of large transactions that a crash or shutdown interrupted.
@@ -461,6 +472,8 @@ class StagedWrites:
         """
         self._moving = None
         self.store.layers = ()
+        for loader in (self._mover, *[staged.loader for staged in self._staged.values()]):
+            loader.discard()
         self.evict([*self.direct_loaders])
 
 
