@@ -132,7 +132,7 @@ class Fragment(msgspec.Struct, array_like=True, gc=False):
             conflict window, in log time, all its fragments are dropped.
         number: Sequence number 0, 1, 2 … without gaps.
         writes_count: Number of writes in `packed`.
-        keys_count: Number of writes and locks that the adjudicator checks.
+        keys_count: Number of writes and locks that count toward the limit for a bulk transaction.
         relations: The pairs that a bulk transaction is checked by: (4-byte relation prefix, strongest `LockStrength`
             that this fragment's writes and locks request in that relation). If whole keys are listed instead of a
             prefix, they are the only keys of that relation that the transaction accesses.

@@ -31,7 +31,8 @@ class PackedWrites(NamedTuple):
     """One batch of a large transaction's writes, encoded, with a summary for the conflict check.
 
     Attributes:
-        keys_count: Number of writes and locks that are checked for conflicts.
+        keys_count: Number of writes and locks that are checked for conflicts. The sender may also count writes
+            that need no check, if no other transaction can have read their key range.
         relations: (key prefix of the relation, strongest LockStrength) for each relation with such keys.
     """
 

@@ -28,8 +28,9 @@ from typing import TYPE_CHECKING
 from frontend.transaction.limits import disk_errors, transaction_too_large
 from frontend.transaction.meter import metered_bytes
 from frontend.transaction.write_only_buffer import CHUNK_BYTES, SpillableList, put_packed, put_write_only
+from journal.adjudication.adjudicator import relations_of
 from journal.event import Write, decode_writes, encode_writes
-from journal.proposals.large_transaction import PackedWrites, pack
+from journal.proposals.large_transaction import PackedWrites
 from storage.encoding.keys import is_ascending
 
 if TYPE_CHECKING:
@@ -47,7 +48,7 @@ SORTED_BYTES_MAX = 64 << 20
 Block = tuple[bytes, bytes | int]
 """(first key, encoded writes in key order or their number in the file)"""
 
-_key = itemgetter(0)
+_key, _kind = itemgetter(0), itemgetter(2)
 
 
 class DuplicateKey(Exception):
@@ -61,6 +62,8 @@ class DuplicateKey(Exception):
 
 class SortedWrites:
     """Collects writes to keys that no other transaction can see, and adds them to a transaction in key order.
+
+    All keys must have the same storage id.
 
     Args:
         is_unread: The statement does not read the writes again (`frontend.transaction.write_only_buffer`).
@@ -87,7 +90,7 @@ class SortedWrites:
         Raises:
             SqlError: 54000 if the transaction size limit is exceeded; 53100 if writing to disk fails.
         """
-        sizes = [len(key) + len(value) for key, value, _ in writes]
+        sizes = _sizes_of(writes)
         self._pending += writes
         self._sizes += sizes
         self._bytes += sum(sizes)
@@ -113,7 +116,7 @@ class SortedWrites:
             writes.sort(key=_key)
             self._runs.append(deque(_blocks_of(writes)))
             return
-        chunk = pack(writes)
+        chunk = _chunk_of(writes)
         self._chunks.append((chunk._replace(packed=b""), sum(sizes), metered_bytes(sizes)))
         self._greatest = writes[-1][0]
         self._runs = self._runs or [deque()]
@@ -136,14 +139,14 @@ class SortedWrites:
         return self._file[stored] if isinstance(stored, int) else stored
 
     def _merge(self, runs: Iterable[Iterable[Block]]) -> Iterator[list[Write]]:
-        """Yield the writes of all runs in key order, at most `RUN_LENGTH` at a time and possibly none."""
+        """Yield the writes of all runs in key order, about `RUN_LENGTH` at a time and possibly none."""
         pool: list[Write] = []
         count = size = 0  # Added to the pool since it was last sorted.
         for first, stored in heapq.merge(*runs, key=_key):
             if count >= RUN_LENGTH or size >= CHUNK_BYTES:
                 pool.sort(key=_key)  # The parts are already sorted, so this is a merge.
                 end = bisect_right(pool, first, key=_key)  # No remaining block has a smaller key.
-                yield from _slices(pool[:end], RUN_LENGTH) or [[]]
+                yield from _slices(pool[:end], RUN_LENGTH * 3 // 2) or [[]]
                 del pool[:end]
                 count = size = 0
             packed = self._load(stored)
@@ -161,34 +164,55 @@ class SortedWrites:
             DuplicateKey: Two writes have the same key.
             SqlError: 54000 if the transaction size limit is exceeded; 53100 if disk access fails.
         """
+        is_small = not self._bytes_in_runs  # The writes may then fit into the proposal itself.
         self._end_run()
         runs: list[Iterable[Block]] = [((self._file[at], at + 1) for at in run) for run in self._spilled_runs]
         runs += map(_drain, self._runs)
+        transaction, last = self._transaction, b""
+        may_pack = self._is_unread and not is_small and transaction.write_only is not None
         with disk_errors():
-            if self._chunks is not None and len(self._chunks) > 1:  # A single one may fit into the proposal.
+            if may_pack and self._chunks is not None:
                 for (_, stored), (chunk, size, metered) in zip(chain(*runs), self._chunks, strict=True):
-                    whole = chunk._replace(packed=self._load(stored))
-                    if not (self._is_unread and put_packed(self._transaction, whole, size, metered)):
-                        self._put(decode_writes(whole.packed))
+                    self._put_packed(chunk._replace(packed=self._load(stored)), size, metered)
                     yield
                 return
-            last = b""
             for writes in self._merge(runs):
                 if self._may_collide:
                     keys = [last, *map(_key, writes)]
                     for again in compress(writes, map(eq, keys, keys[1:])):
                         raise DuplicateKey(again, writes)
                     last = keys[-1]
-                self._put(writes)
+                if may_pack and writes:
+                    sizes = _sizes_of(writes)
+                    self._put_packed(_chunk_of(writes), sum(sizes), metered_bytes(sizes))
+                elif not (self._is_unread and put_write_only(transaction, writes)):
+                    self._put_readable(writes)
                 yield
 
-    def _put(self, writes: list[Write]) -> None:
-        if not (self._is_unread and put_write_only(self._transaction, writes)):
-            self._transaction.put_new({key: (value, kind) for key, value, kind in writes}, is_private=True)
+    def _put_packed(self, chunk: PackedWrites, size: int, metered: int) -> None:
+        if not put_packed(self._transaction, chunk, size, metered):
+            self._put_readable(decode_writes(chunk.packed))
+
+    def _put_readable(self, writes: list[Write]) -> None:
+        self._transaction.put_new({key: (value, kind) for key, value, kind in writes}, is_private=True)
 
     def close(self) -> None:
         """Delete the file, if there is one."""
         self._file.close()
+
+
+def _sizes_of(writes: list[Write]) -> list[int]:
+    return [len(key) + len(value) for key, value, _ in writes]
+
+
+def _chunk_of(writes: list[Write]) -> PackedWrites:
+    """Encode writes to one storage id for the journal, and count all their keys as checked for conflicts.
+
+    Many keys then make a bulk transaction, whose keys no member decodes or keeps for the conflict window. They would
+    only be compared with the ranges that SERIALIZABLE transactions have read, and no earlier snapshot can read them.
+    """
+    _, relations = relations_of([(writes[0][0], b"", kind) for kind in set(map(_kind, writes))], ())
+    return PackedWrites(encode_writes(writes), len(writes), len(writes), relations)
 
 
 def _slices(writes: list[Write], length: int) -> list[list[Write]]:
