@@ -14,6 +14,20 @@ from deploy.cli.main import main
 from frontend.session.state.limits import Limits
 
 CONSTANTS: dict[str, dict[str, float]] = {
+    # Every query goes to DuckDB if it can, and waits for its columns.
+    "frontend.columnar.execution": {
+        "ROWS_MIN": 0,
+        "LONG_SECONDS": 0.0,
+        "HEAD_START_SECONDS": 0.0,
+        "PAUSE_SECONDS": 0.0,
+    },
+    "frontend.columnar.store": {
+        **dict.fromkeys(["START_SECONDS", "LOAD_ROW_SECONDS", "LOAD_VALUE_SECONDS", "QUERY_SECONDS"], 0.0),
+        "SCAN_ROW_SECONDS": 0.0,
+        "FETCH_ROWS": 7,
+        "MESSAGE_ROWS": 50,
+        "CHANGES_MIN": 20,
+    },
     "frontend.gateway.plan_cache": {"PLANS_MAX": 8},
     "frontend.gateway.plan_variants": {"CUSTOM_COST_MIN": 300.0},
     "frontend.gateway.node_state": {"LARGE_TRANSACTION_WRITES": 200, "FRAGMENT_BYTES": 4096, "PARSED_TEXT_MAX": 200},
@@ -31,7 +45,7 @@ CONSTANTS: dict[str, dict[str, float]] = {
     "frontend.sql.compiler.relations": {"VALUES_CODE_MAX": 2},
     "frontend.sql.compiler.scans": {"CHUNK": 7, "INDEX_CHUNK": 5, "READ_AHEAD_ROWS": 1, "FIRST_CHUNK": 1},
     "frontend.sql.compiler.codegen": {"WORK_MAX": 16},
-    "frontend.sql.ddl.table_rewrite": {"CHUNK_ROWS": 5, "PRESENT_MAX": 3},
+    "frontend.sql.ddl.table_rewrite": {"CHUNK_ROWS": 5, "PRESENT_MAX": 3, "PARENT_LOCKS_MAX": 3},
     "frontend.sql.ddl.sorted_writes": {"RUN_LENGTH": 16, "BLOCKS_PER_RUN": 4, "RUNS_MAX": 6, "SORTED_BYTES_MAX": 8192},
     "frontend.sql.executor.gin": {"CHUNK_ENTRIES": 4},
     "frontend.sql.executor.operators": {"MEMO_ENTRIES_MAX": 4},
@@ -49,6 +63,7 @@ CONSTANTS: dict[str, dict[str, float]] = {
     "storage.cache.pages": {"PAGE_ROWS": 6},
     "storage.cache.read_cache": {"EVENT_WRITES_MAX": 20},
     "storage.cache.recent_writes": {"KEYS_MAX": 30},
+    "storage.mvcc.sorted_loads": {"LOAD_BYTES_MIN": 8192, "FILE_BYTES_MAX": 65536},
     "storage.mvcc.scans": {"TOMBSTONE_LIMIT": 8, "SKIP_LIMIT": 2},
 }
 """By module. A constant that no longer exists stops the node from starting."""

@@ -38,7 +38,8 @@ PREEMPTIBLE = frozenset(
         "frontend.errors", "frontend.evaluation.context", "frontend.evaluation.large_values",
         "frontend.evaluation.routines", "frontend.evaluation.system_information",
         "frontend.settings", "frontend.sql", "frontend.types",
-        "storage.catalog.catalog", "storage.catalog.objects", "storage.catalog.type_oids",
+        "storage.catalog.catalog", "storage.catalog.dependencies", "storage.catalog.objects",
+        "storage.catalog.type_oids",
         "storage.encoding.ascii_case", "storage.encoding.keys", "storage.encoding.records", "storage.encoding.rows",
         # Measuring sizes. The functions that write are called only by the storage view, which is not preemptible.
         "storage.encoding.versions", "storage.mvcc.logical_sizes",
@@ -58,6 +59,9 @@ PREEMPTIBLE = frozenset(
         "frontend.sql.explain.plans", "frontend.wire.client_encoding", "frontend.wire.codec.copy_binary",
         "frontend.wire.codec.copy_in", "frontend.wire.codec.copy_options", "frontend.wire.codec.copy_out",
         "frontend.wire.codec.messages", "frontend.wire.codec.row_encoder",
+        # The choice between rows and columns. It only reads the state of the `ColumnStore`, and asks it to change.
+        "frontend.columnar.execution", "frontend.columnar.formats", "frontend.columnar.signatures",
+        "frontend.columnar.splitting", "frontend.columnar.translation",
         # sys.journal, sys.conflicts and sys.undo_sql.
         "frontend.stream.changes", "frontend.stream.conflicts", "frontend.stream.decoder",
         "frontend.stream.journal_table", "frontend.stream.relations", "frontend.stream.undo",

@@ -13,6 +13,7 @@ would otherwise make the ingestion wait.
 
 from __future__ import annotations
 
+import os
 from collections import deque
 from collections.abc import Sequence
 from pathlib import Path
@@ -29,6 +30,7 @@ FILE_BYTES_MAX = 16 << 20
 """Size of the keys and values, before compression, at which a file is ingested."""
 
 _EXTENSION = ".load"
+_READ_AHEAD_BYTES = 128 << 10  # Linux may ignore the rest of a larger request
 
 
 class SortedLoader:
@@ -65,8 +67,9 @@ class SortedLoader:
         self.place, self._greatest = place, stored[-1]
         try:
             if self._writer is None and self._may_use_files():
-                self._writer, self._bytes = SstFileWriter(self._options), 0
-                self._writer.open(str(self._path))
+                writer = SstFileWriter(self._options)
+                writer.open(str(self._path))
+                self._writer, self._bytes = writer, 0
             if self._writer is None:
                 batch = WriteBatch(raw_mode=True)
                 deque(map(batch.put, stored, values), 0)
@@ -95,6 +98,7 @@ class SortedLoader:
         options.set_move_files(True)
         try:
             writer.finish()
+            _read_ahead(self._path)
             self._database.ingest_external_file([str(self._path)], options)
         except Exception as error:
             raise failure(self._path.parent, error) from error
@@ -114,6 +118,14 @@ class SortedLoader:
                 self._path.unlink()
             except OSError as error:
                 raise failure(self._path.parent, error) from error
+
+
+def _read_ahead(path: Path) -> None:
+    """Ask Linux to read a file into its cache, from which `SstFileWriter` has removed it. Reads would block on it."""
+    if hasattr(os, "posix_fadvise"):
+        with path.open("rb") as file:
+            for offset in range(0, path.stat().st_size, _READ_AHEAD_BYTES):
+                os.posix_fadvise(file.fileno(), offset, _READ_AHEAD_BYTES, os.POSIX_FADV_WILLNEED)
 
 
 def delete_unfinished(database: Any) -> None:

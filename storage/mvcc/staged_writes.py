@@ -305,8 +305,8 @@ class StagedWrites:
             (the transaction's remaining writes, (key, value) bookkeeping records that locate the stored rows). The
                 caller must write both atomically with the record that `event` has been applied.
         """
+        self._staged[event.txid].loader.finish()
         staged = self._staged.pop(event.txid)
-        staged.loader.finish()
         prefix = staged.prefix
         last = staged.joiner.join(event.writes)
         loaded = staged.direct_loads()
@@ -407,6 +407,8 @@ class StagedWrites:
             return False
         suffix = inverted(layer.commit_ts)
         stored = [key[length:] + suffix for key, _ in pairs]
+        if not keys.is_ascending(stored):  # a key is a prefix of the next one
+            return False
         self._mover.add(place, stored, [value[:-1] for _, value in pairs])
         if not self._mover.has_pending:
             layer.moved_to = last[length:]
