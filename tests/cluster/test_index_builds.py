@@ -1,7 +1,8 @@
-"""CREATE INDEX and ADD PRIMARY KEY on real nodes, with enough rows for ingested files and bulk transactions.
+"""CREATE INDEX and ADD PRIMARY KEY on real nodes, with enough rows for ingested files.
 
-Method: a member with all tables, and a storage node behind a second gateway, both store the same journal. An index must
-give the same rows as a scan, on both, after concurrent writes and after a kill; `boreal verify` compares with a replay.
+Method: after concurrent writes and after a kill, an index must give the same rows as a scan, and `boreal verify` must
+find the storage view equal to a replay. The soak has enough rows for bulk transactions, and also builds through a
+stateless gateway, for a storage node and a member with all tables.
 """
 
 from __future__ import annotations
@@ -16,9 +17,9 @@ import pytest
 
 from journal.settings import BULK_KEYS_MAX_DEFAULT
 from tests.server import ScaleOut, Server
-from tests.soak import needs_full_node, soak
+from tests.soak import SOAK, needs_full_node, soak
 
-ROWS = BULK_KEYS_MAX_DEFAULT + 1000
+ROWS = BULK_KEYS_MAX_DEFAULT + 1000 if SOAK else 25_000
 TABLE = f"""
 create table t (id int, name text);
 insert into t select i, 'customer ' || i * 7919 % 1000003 from generate_series(1, {ROWS}) i
@@ -28,10 +29,14 @@ insert into t select i, 'customer ' || i * 7919 % 1000003 from generate_series(1
 def assert_index_is_complete(server: Server, column: str) -> None:
     with server.connect() as connection:
         expected = sorted(connection.execute(f"select {column}, id from t".encode()).fetchall())
-        connection.execute("set enable_sort = off; set enable_seqscan = off")
-        ordered = f"select {column}, id from t order by {column}"
-        assert "Index" in str(connection.execute(f"explain {ordered}".encode()).fetchall())
-        assert connection.execute(ordered.encode()).fetchall() == expected
+        query = f"select {column}, id from t where {column} > %s order by {column} limit 500"
+        found: list[tuple[object, ...]] = []
+        after: object = "" if column == "name" else -ROWS
+        assert "Index" in str(connection.execute(f"explain {query}".encode(), [after]).fetchall())
+        while page := connection.execute(query.encode(), [after]).fetchall():
+            found += page
+            after = page[-1][0]
+        assert found == expected
 
 
 def build_beside_a_writer(builder: Server, writer: Server) -> None:

@@ -131,7 +131,7 @@ WITNESSES = {
     "sorted_loads": (
         "SortedLoader.add",
         "drop table if exists loaded",
-        "create table loaded as select i from generate_series(1, 5000) i",
+        "create table loaded as select i from generate_series(1, 12000) i",
         "select count(*), sum(i) from loaded",
     ),
     "clustered_keys": ("not row_finder", "truncate c", "select b from c where id = 1"),
