@@ -36,6 +36,7 @@ nav:
       - docs/guides/monitor.md
       - docs/guides/disk-space.md
       - docs/guides/usage.md
+      - docs/guides/from-postgresql.md
       - docs/guides/backups.md
       - docs/guides/lost-cluster.md
       - docs/guides/upgrade.md

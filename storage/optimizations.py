@@ -102,8 +102,8 @@ class Switches:
         precompiled_patterns: compile a LIKE pattern or regular expression with the plan. It is a valid constant.
         top_n_sort: a sort under a LIMIT drops rows that cannot be among the first. No WITH TIES.
         numeric_cache: reuse decoded values of a numeric column. Equal stored forms decode to identical values.
-        in_place_arrays: PL/pgSQL assigns an array element without copying the array. It has one dimension, and only the
-            variable refers to it.
+        in_place_arrays: PL/pgSQL assigns or appends array elements without copying the array. It has one dimension, and
+            only the variable refers to it.
         spilling: sorts, hash tables and row sets continue on disk beyond work_mem. Their values can be serialized. Off,
             they fail with 53200 beyond 512 MB.
         bulk_inserts: INSERT and COPY store rows in batches. No ON CONFLICT or RETURNING needs single rows.

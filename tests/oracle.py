@@ -13,7 +13,7 @@ from frontend.settings.settings import SERVER_VERSION, SERVER_VERSION_NUM
 from loadtest.postgresql import PostgresServer as Oracle
 from loadtest.postgresql import client
 
-__all__ = ["Oracle", "client", "icu_oracle", "in_our_release", "needs_icu"]
+__all__ = ["Oracle", "client", "icu_oracle", "in_our_release", "needs_icu", "oracle_with_extensions"]
 
 _WITH_ICU = (
     [Path(os.environ["ICU_POSTGRESQL"])]
@@ -27,6 +27,11 @@ needs_icu = pytest.mark.skipif(not _WITH_ICU, reason="needs Debian's PostgreSQL,
 def icu_oracle() -> Oracle:
     """Return a PostgreSQL with the ICU locale en-US. The wheel's has no ICU, so this is the system's."""
     return Oracle(installed=_WITH_ICU[-1], icu_locale="en-US")
+
+
+def oracle_with_extensions() -> Oracle:
+    """Return the system's PostgreSQL with the locale C. Unlike the wheel's, it has the contrib extensions."""
+    return Oracle(installed=_WITH_ICU[-1])
 
 
 @cache

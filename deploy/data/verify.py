@@ -165,7 +165,7 @@ def _integrity_lines(integrity: Integrity) -> Iterator[str]:
         if group_count > NAMED_MAX:
             yield ": ".join([*group, f"{group_count - NAMED_MAX} more"])
     for name in integrity.skipped:
-        yield f"{name}: not checked, because its value depends on a session"
+        yield f"{name}: not checked, because it calls a user-defined function or one that is not immutable"
     if count:
         yield 'See "Repairing violations" in docs/guides/troubleshoot.md.'
 

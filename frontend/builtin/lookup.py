@@ -114,7 +114,10 @@ def may_call_routine(catalog: Catalog, text: str | None) -> bool:
     if text is None or not routines:
         return False
     texts = [text]
-    if _CAST_TO_USER_TYPE.search(text):  # The type may be, or contain, a domain.
+    is_cast = _CAST_TO_USER_TYPE.search(text) or any(
+        f".{quote_identifier(each.name)}(" in text for each in catalog.types
+    )
+    if is_cast:  # The type may be, or contain, a domain.
         domains = [item for item in catalog.objects.values() if isinstance(item, Domain)]
         texts += [check.expression or "" for domain in domains for check in domain.constraints]
     return any(f".{quote_identifier(routine.name)}(" in each for routine in routines for each in texts)

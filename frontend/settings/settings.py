@@ -39,6 +39,7 @@ from frontend.types.encodings import find_encoding
 from frontend.types.integers import saturating_int
 from frontend.types.json_types import canonical_jsonb
 from frontend.types.zones import find_zone
+from storage.encoding.ascii_case import lower_ascii
 
 SERVER_VERSION = "16.14"
 SERVER_VERSION_NUM = "160014"
@@ -368,13 +369,13 @@ def _conflicting_styles(value: str) -> SqlError:
 def split_identifiers(text: str) -> list[str] | None:
     """Split a comma-separated list of identifiers, such as search_path. Return None if it is malformed.
 
-    Unquoted identifiers are folded to lower case.
+    The ASCII letters of unquoted identifiers are folded to lower case, as in SQL.
     """
     names: list[str] = []
     place = 0
     while found := _IDENTIFIER.match(text, place):
         quoted, plain = found["quoted"], found["plain"]
-        names.append(plain.lower() if quoted is None else quoted[1:-1].replace('""', '"'))
+        names.append(lower_ascii(plain) if quoted is None else quoted[1:-1].replace('""', '"'))
         place = found.end()
         if found["more"] is None:
             return names if place == len(text) else None

@@ -71,17 +71,23 @@ class CharacterType:
 
     def __init__(self, name: str, *, is_icu: bool) -> None:
         self.name, self._is_icu = name, is_icu
-        language = re.split("[-_.@]", name)[0]
+        self._has_dotless_i = re.split("[-_.@]", name)[0] in _DOTTED_I
         self.lower: Callable[[str], str] = lower_ascii
         self.upper: Callable[[str], str] = upper_ascii
         if is_c_utf8(name):
             self.lower = lambda text: text.lower() if text.isascii() else "".join(map(icu().Char.tolower, text))
             self.upper = lambda text: text.upper() if text.isascii() else "".join(map(icu().Char.toupper, text))
-        elif language in _DOTTED_I:
+        elif self._has_dotless_i:
             self.lower, self.upper = _case_map("toLower", name), _case_map("toUpper", name)
         elif not is_c(name):
             self.lower = lambda text: text.lower() if text.isascii() else _case_map("toLower", name)(text)
             self.upper = lambda text: text.upper() if text.isascii() else _case_map("toUpper", name)(text)
+
+    def lower_each(self, text: str) -> str:
+        """Convert a text to lowercase character by character, as the C library does for text search."""
+        if is_c(self.name):
+            return lower_ascii(text)
+        return (text.replace("I", "ı") if self._has_dotless_i else text).replace("İ", "i").replace("Σ", "σ").lower()
 
     def casefold(self, text: str) -> str:
         """Convert a text to a form in which case makes no difference."""

@@ -40,7 +40,8 @@ def pattern_trigrams(pattern: str) -> set[str]:
             begins = word.start() > 0 or place == 0
             ends = word.end() < len(text) or place == len(segments) - 1
             found.update(groups_of(("  " if begins else "") + word[0] + (" " if ends else "")))
-    return found
+    # The lowercase form of Σ depends on its neighbors, which a wildcard hides.
+    return {group for group in found if "σ" not in group and "ς" not in group}
 
 
 def _literal_segments(pattern: str) -> list[str]:

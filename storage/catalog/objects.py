@@ -859,6 +859,7 @@ class Routine(SchemaMember, frozen=True, kw_only=True, tag="routine"):
         body: The source text. An aggregate has none.
         is_standard_body: The body is RETURN or BEGIN ATOMIC, in which all names are schema-qualified.
         depends_on, column_uses: The objects and the (relation OID, attribute number) pairs that such a body uses.
+        constraint_uses: The OIDs of the constraints that it needs for GROUP BY or names in ON CONFLICT.
         volatility, parallel: As in pg_proc. `parallel`, `cost`, `rows` and `is_leakproof` are kept for display only.
         settings: The SET clauses, as (name, value).
         support: An aggregate's functions, as (option, pg_proc OID), such as ("sfunc", 177).
@@ -875,6 +876,7 @@ class Routine(SchemaMember, frozen=True, kw_only=True, tag="routine"):
     is_standard_body: bool = False
     depends_on: tuple[int, ...] = ()
     column_uses: tuple[tuple[int, int], ...] = ()
+    constraint_uses: tuple[int, ...] = ()
     volatility: Literal["i", "s", "v"] = "v"
     is_strict: bool = False
     is_security_definer: bool = False

@@ -7,12 +7,15 @@ none installed.
 from __future__ import annotations
 
 import random
+import re
 from collections.abc import Iterator
+from contextlib import nullcontext
 
 import psycopg
 import pytest
 
 from tests.compat.test_pg_dump import run
+from tests.oracle import needs_icu, oracle_with_extensions
 from tests.server import Server
 from tests.soak import soak
 
@@ -77,6 +80,7 @@ ANSWERS = {
     "hstore_to_json_loose('a=>1,b=>t,c=>1.5x')": '{"a": 1, "b": true, "c": "1.5x"}',
     "(SELECT string_agg(key || value, ',') FROM each('a=>1,b=>2'::hstore))": "a1,b2",
     "(SELECT hstore(r) FROM (SELECT 1 AS a, NULL AS b) r)": '"a"=>"1", "b"=>NULL',
+    "(hstore(''), hstore('a=>1') -> 'a', ltree('a.b'), citext('A') = 'a')": '("",1,a.b,t)',
     "pg_typeof(lower('A'::citext)) || ' ' || pg_typeof(coalesce('a'::citext, 'b'))": "text citext",
 }
 
@@ -168,6 +172,56 @@ WHEN i % 50 = 0 THEN ' Ärger_über%' ELSE '' END
     assert "Bitmap Heap Scan on t" in str(plan)
     with pytest.raises(psycopg.errors.DependentObjectsStillExist):
         session.execute("DROP EXTENSION pg_trgm")
+
+
+def test_trigram_index_finds_a_sigma_inside_a_word(session: Connection) -> None:
+    session.execute("CREATE TABLE t AS SELECT i::text AS a FROM generate_series(1, 500) i UNION SELECT 'ΚΟΣΜΟΣ'")
+    session.execute("CREATE INDEX ON t USING gin (a gin_trgm_ops); ANALYZE t")
+    assert "Bitmap" in str(session.execute("EXPLAIN SELECT a FROM t WHERE a LIKE 'ΚΟΣ%'").fetchall())
+    assert session.execute("SELECT a FROM t WHERE a LIKE 'ΚΟΣ%'").fetchall() == [("ΚΟΣΜΟΣ",)]
+
+
+def test_every_member_of_an_extension_has_a_description(session: Connection) -> None:
+    query = "SELECT classid, objid FROM pg_depend WHERE deptype = 'e' AND pg_describe_object(classid, objid, 0) IS NULL"
+    assert session.execute(query).fetchall() == []
+
+
+CASELESS_TESTS = (
+    "e = 'AB'", "e LIKE 'a%'", "NOT (e NOT LIKE 'a!b' ESCAPE '!')", "e SIMILAR TO 'a_'", "e IN ('AB', 'q')",
+    "NOT (e NOT IN ('AB', 'q'))", "e IN (f, 'q')", "e IN (SELECT 'AB'::citext)", "NOT (e NOT IN (SELECT 'AB'::citext))",
+    "e BETWEEN 'aa' AND 'ac'", "NOT (e NOT BETWEEN SYMMETRIC 'ac' AND 'aa')", "(e, 1) = (f, 1)",
+    "(e, 1) IN ((f, 1), (f, 2))", "true IN (e LIKE 'a%', e IN ('x', 'y'))",
+)  # fmt: skip
+"""Conditions that hold for e = 'Ab' and f = 'aB' only with the operators of citext."""
+
+
+@pytest.mark.parametrize("target", ["boreal", pytest.param("postgresql", marks=[soak, needs_icu])])
+def test_a_dump_keeps_the_operators_of_citext(boreal: Server, target: str) -> None:
+    """A dump has an empty search path, under which PostgreSQL would silently use the operators of text."""
+    listed, options = ", ".join(CASELESS_TESTS), ("--quiet", "--set=ON_ERROR_STOP=1", "--no-align", "--tuples-only")
+    script = f"""CREATE DATABASE caseless; \\connect caseless
+        CREATE EXTENSION citext; CREATE EXTENSION hstore;
+        CREATE DOMAIN yes AS bool DEFAULT ('a'::citext = 'A');
+        CREATE TABLE m (e citext CHECK (trim(e) <> '' AND e LIKE 'a%'), f citext, y yes, EXCLUDE (e WITH =));
+        INSERT INTO m VALUES ('Ab', 'aB');
+        CREATE VIEW v AS SELECT ARRAY[{listed}] AS a, hstore('') AS h FROM m ORDER BY e USING <;
+        CREATE FUNCTION f(e citext, f citext, d bool = 'a'::citext = 'A') RETURNS bool[] RETURN ARRAY[d, {listed}];
+        CREATE FUNCTION same(e citext, f citext) RETURNS bool RETURN e = f;
+        CREATE TABLE keyed (id int PRIMARY KEY, k int CONSTRAINT uq UNIQUE);
+        CREATE PROCEDURE p() BEGIN ATOMIC
+            INSERT INTO keyed VALUES (1) ON CONFLICT ON CONSTRAINT uq DO NOTHING;
+            INSERT INTO keyed VALUES (1) ON CONFLICT (id) DO NOTHING;
+        END;"""
+    run("psql", boreal, *options, script=script)
+    dumped = run("pg_dump", boreal, f"--dbname={boreal.dsn} dbname=caseless")
+    run("psql", boreal, "--command=DROP DATABASE caseless WITH (FORCE)")
+    assert not re.findall(r"\b(?:e|f|citext)\)? (?:NOT )?(?:[=<>]|LIKE|SIMILAR|IN|BETWEEN|WITH =|USING <).*", dumped)
+    check = """INSERT INTO m (e) VALUES ('AC') RETURNING y; CALL p();
+        SELECT true = ALL (a || f('Ab', 'aB') || same('a', 'A')) FROM v LIMIT 1;"""
+    script = f"CREATE DATABASE caseless; \\connect caseless\n{dumped}\nRESET search_path; {check}"
+    with oracle_with_extensions() if target == "postgresql" else nullcontext(boreal) as server:
+        assert run("psql", server, *options, script=script).split() == ["t", "t"]
+        run("psql", server, "--command=DROP DATABASE caseless WITH (FORCE)")
 
 
 def test_gin_index_on_hstore(session: Connection) -> None:

@@ -91,6 +91,25 @@ def test_all_letters_have_case(connection: Connection) -> None:
         connection.execute("DROP TABLE users")
 
 
+def test_the_locale_of_the_database_applies_to_types_without_a_collation(node: Server, connection: Connection) -> None:
+    matches = r"""SELECT '"Äpfel"'::jsonb @@ '$ like_regex "^ä" flag "i"', '"ü"'::jsonb @? '$ ? (@ like_regex "\\w")',
+        jsonb_path_query_tz('"é"', '$ like_regex "[[:alpha:]]"'), jsonb_path_match('"é"', '$ like_regex "\\W"')"""
+    assert connection.execute(matches).fetchone() == (True, True, True, False)
+    connection.execute("CREATE DATABASE turkish TEMPLATE template0 LOCALE 'tr_TR.UTF-8'")
+    query = "SELECT to_tsvector('simple', 'IŞIK İP')::text, ts_lexize('simple', 'I'), 'IŞIK'::ltree ~ 'ışık@'"
+    with node.connect(dbname="turkish") as turkish:
+        for each in (connection, turkish):
+            each.execute("CREATE EXTENSION ltree")
+        assert turkish.execute(query).fetchone() == ("'ip':2 'ışık':1", ["ı"], True)
+    assert connection.execute(query).fetchone() == ("'ip':2 'işik':1", ["i"], False)
+    connection.execute("DROP EXTENSION ltree")
+
+
+def test_a_record_field_compares_by_its_collation(connection: Connection) -> None:
+    connection.execute("""DO $$ DECLARE r record; BEGIN SELECT * INTO r FROM many WHERE k = 'é1000';
+        ASSERT r.caseless = 'ü1000' AND r.s <> 'é1000'; END $$""")
+
+
 def test_a_nondeterministic_collation_decides_equality(connection: Connection) -> None:
     words = "(SELECT k COLLATE caseless AS k FROM words)"
     assert column(connection, f"SELECT count(*) FROM {words} w GROUP BY k HAVING count(*) > 1") == [2]

@@ -1,7 +1,8 @@
 """The pgvector extension gives the results of pgvector.
 
 The expected values were computed by pgvector 0.7.4. The oracle has pgvector too, but its build needs CPU instructions
-that some machines lack.
+that some machines lack, and it crashes the server there. So no test may load it into the shared oracle. The soak checks
+the expected values on another PostgreSQL, if ICU_POSTGRESQL names one with pgvector, such as conda-forge's.
 """
 
 from __future__ import annotations
@@ -18,8 +19,9 @@ import psycopg
 import pytest
 
 from tests.compat.test_pg_dump import run
-from tests.oracle import client
+from tests.oracle import client, needs_icu, oracle_with_extensions
 from tests.server import Server
+from tests.soak import soak
 
 Connection = psycopg.Connection[Any]
 
@@ -80,6 +82,17 @@ def test_expressions(session: Connection) -> None:
     expected = RESULTS | ERRORS
     assert {text: outcome(session, f"SELECT ({text})::text") for text in expected} == expected
     assert outcome(session, "SELECT '{1:1}/2'::sparsevec") == "0A000"
+
+
+@soak
+@needs_icu
+def test_the_expected_values_are_those_of_pgvector() -> None:
+    with oracle_with_extensions() as server, psycopg.connect(server.dsn, autocommit=True) as connection:
+        if not outcome(connection, "SELECT count(*) FROM pg_available_extensions WHERE name = 'vector'"):
+            pytest.skip("needs a PostgreSQL with pgvector in ICU_POSTGRESQL")
+        connection.execute("CREATE EXTENSION vector")
+        expected = RESULTS | ERRORS
+        assert {text: outcome(connection, f"SELECT ({text})::text") for text in expected} == expected
 
 
 def test_binary_format(session: Connection) -> None:

@@ -115,6 +115,11 @@ REFUSED: dict[str, list[str]] = {
     "B-tree and hash indexes on `tsvector`, `tsquery` and `vector`": [
         "CREATE INDEX ON page_t (to_tsvector('simple', 'a' || a::text))"
     ],
+    "`pg_identify_object()` and the other functions for object addresses, except `pg_describe_object()`": [
+        "SELECT pg_identify_object('pg_class'::regclass, 'page_t'::regclass, 0)",
+        "SELECT pg_identify_object_as_address('pg_class'::regclass, 'page_t'::regclass, 0)",
+        "SELECT pg_get_object_address('table', '{page_t}', '{}')",
+    ],
     "Rules": ["CREATE RULE page_r AS ON INSERT TO page_t DO INSTEAD NOTHING"],
     "`pg_reload_conf()`, `pg_stat_reset()` and similar functions": [
         "SELECT pg_reload_conf()",

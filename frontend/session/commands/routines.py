@@ -33,6 +33,7 @@ from frontend.session.state.clock import postgres_now
 from frontend.session.state.prepared import PreparedStatement
 from frontend.session.state.retry import conflict_behind, is_region_conflict
 from frontend.session.state.transaction_block import INTERNAL_SAVEPOINT, MODES
+from frontend.sql.binder.collations import field_collations
 from frontend.sql.dsql.checks import check_syntax
 from frontend.sql.executor.spilling import count_of, spill_rows
 from frontend.sql.executor.state import ExecutionState
@@ -632,7 +633,8 @@ def _as_steps(run: Callable[[], Value]) -> Generator[Signal, None, Value]:
 
 
 def _record_class(columns: Sequence[Column]) -> type[Record]:
-    return record_class(tuple([column.type for column in columns]), tuple([column.name for column in columns]))
+    types, names = tuple([column.type for column in columns]), tuple([column.name for column in columns])
+    return record_class(types, names, field_collations(columns))
 
 
 def _matches(conditions: frozenset[str], code: str) -> bool:

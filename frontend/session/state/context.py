@@ -394,7 +394,10 @@ class SessionContext:
                 require_settable(self.principal, name)
                 if self.is_read_only_session:
                     read_only.require_harmless(name, value, is_rollback_only=self.is_rollback_only)
-                stack.enter_context(self.settings.overridden(name, value))
+                is_configuration = name == "default_text_search_config"
+                stack.enter_context(
+                    self.settings.overridden(name, configuration_setting(self, value) if is_configuration else value)
+                )
             yield
 
     def check_setting(self, name: str, value: str | None) -> None:
@@ -402,6 +405,11 @@ class SessionContext:
         settings = self.settings
         if value is not None:
             settings.normalize(name, value)
+            if name.lower() == "default_text_search_config":
+                try:
+                    configuration_setting(self, value)
+                except SqlError:  # As in PostgreSQL, it may be created before the setting is used.
+                    self.notice("42704", f'text search configuration "{value}" does not exist')
         elif "." not in name:
             settings.show(name)
 

@@ -270,7 +270,7 @@ class Grouping:
         if any(source.use(number).id not in grouped for number in key.columns):
             return None
         if not self.query.binding.view_depth:
-            self.query.binding.grouped_keys.add(key.oid)
+            self.query.binding.constraints.add(key.oid)
         column = self.query.new_column(source.column_name(attribute), expression)
         self._added[expression.id] = column
         self.keys.append(replace(expression, position=0))

@@ -219,11 +219,11 @@ def _function_style_cast(
     The call is a cast if the argument is an untyped literal or converts without a cast function. The caller has found
     no function that matches exactly.
     """
-    target = binding.types.lookup(names[-1:], ("pg_catalog",)) if names[-2:-1] in ([], ["pg_catalog"]) else None
-    if target is None or binding.types.fact(target).kind == "p":
+    target = binding.types.lookup(names, binding.search_path)
+    if target is None or binding.types.is_row(target) or binding.types.fact(target).kind == "p":
         return None
     if argument.type != oids.UNKNOWN:
-        path = cast_path(binding, argument.type, target, "e")
+        path = cast_path(binding, binding.types.base(argument.type)[0], binding.types.base(target)[0], "e")
         if path is None or path.method not in ("binary", "io"):
             return None
         if path.method == "io" and binding.types.is_row(argument.type) and binding.types.category(target) == "S":

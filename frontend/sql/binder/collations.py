@@ -110,6 +110,12 @@ def collation_of_column(binding: StatementBinding, column: logical.Column) -> in
     return derive(binding, logical.ColumnRef(type=column.type, id=column.id)).oid
 
 
+def field_collations(fields: Iterable[logical.Column]) -> tuple[int, ...]:
+    """Return the `Record.collations` of a row with these fields."""
+    found = tuple([0 if field.collation in (CONFLICT, DEFAULT_COLLATION) else field.collation for field in fields])
+    return found if any(found) else ()
+
+
 def inherit(
     binding: StatementBinding, column: logical.Column, values: Sequence[logical.Expression], *, is_call: bool = False
 ) -> logical.Column:
@@ -223,6 +229,8 @@ def collated_call(
     `operands` are the call's arguments, or the values for which those are placeholders.
     """
     collator = collator_for(binding, operands)
+    if call.signature.startswith("ltree."):  # The type has no collation, but its patterns can ignore case.
+        collator = _collator(binding, oids.TEXT, DEFAULT_COLLATION)
     if collator is None:
         return call
     kind = call.arguments[0].type

@@ -110,6 +110,7 @@ def _infer(
             raise SqlError("42809", "ON CONFLICT DO UPDATE not supported with exclusion constraints")
         for number in constraint.columns:
             privileges.select(number)
+        query.binding.constraints.add(constraint.oid)
         return (constraint.index,), ()
     ids = by_number(table, target.row_ids)
     query.namespace = [row_namespace(query, name, table.columns, ids, schema, table, privileges)]
@@ -156,7 +157,7 @@ def _infer(
         if (promised := _implies(predicate, bound.predicate)) is not None
     ]
     found = tuple([oid for oid, promised in promising if not promised])
-    if found:
+    if found or not query.binding.row_security:  # A definition needs no index yet: a dump creates that later.
         return found, ()
     query.binding.compare_as_written((tuple(keys), predicate))
     if not promising:

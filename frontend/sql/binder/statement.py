@@ -181,8 +181,8 @@ class StatementBinding:
         collations: The collation of each column, by id. A column that is not listed has that of its type.
         common_table: The innermost WITH query whose text is being bound, or None.
         functions: The pg_proc OIDs of all functions that the statement calls.
-        grouped_keys: OIDs of the primary keys that the statement groups by in order to reference ungrouped columns.
-            Keys used inside views are excluded.
+        constraints: OIDs of the primary keys that the statement groups by in order to reference ungrouped columns, and
+            of the constraints that it names in ON CONFLICT. Keys used inside views are excluded.
         row_fields: (relation OID, attribute number) of the columns that the statement reads from values of a relation's
             row type, such as function results. Those read inside views are excluded.
         row_security: Whether policies and view restrictions apply. False when a definition is only being inspected.
@@ -230,7 +230,7 @@ class StatementBinding:
         self.common_table: CommonTableEntry | None = None
         self._privileges: list[tuple[RequiredPrivileges, CommonTableEntry | None]] = []
         self.functions: set[int] = set()
-        self.grouped_keys: set[int] = set()
+        self.constraints: set[int] = set()
         self.row_fields: set[tuple[int, int]] = set()
         self.row_security = True
         self.securing: list[int] = []

@@ -334,7 +334,8 @@ class Types:
     def resolve(self, node: ast.TypeName, search_path: Sequence[str]) -> tuple[int, int]:
         """Resolve a type name to (type OID, typmod). Raise 42704 if the type does not exist."""
         if node.percent_type:
-            return self._column_type(node, search_path)
+            column = self.referenced_column(node, search_path)
+            return column.type, column.typmod
         oid = self.lookup(node.names, search_path)
         written = ".".join(node.names)
         if oid is None and _is_catalog_type(node.names):
@@ -371,13 +372,13 @@ class Types:
             raise unsupported(f'the type "{".".join(names)}" of the system catalog')
         raise SqlError("42P01", f'relation "{".".join(names)}" does not exist')
 
-    def _column_type(self, node: ast.TypeName, search_path: Sequence[str]) -> tuple[int, int]:
-        """Resolve `table.column%TYPE`."""
+    def referenced_column(self, node: ast.TypeName, search_path: Sequence[str]) -> logical.Column:
+        """Return the column of `table.column%TYPE`. Raise 42P01, 42703 or 42704 if there is none."""
         if len(node.names) < 2:
             raise SqlError("42704", f'variable "{node.names[0]}" does not exist')
         for field in self.relation_fields(node.names[:-1], search_path):
             if field.name == node.names[-1]:
-                return field.type, field.typmod
+                return field
         raise SqlError("42703", f'column "{node.names[-1]}" of relation "{node.names[-2]}" does not exist')
 
     def modifier(self, oid: int, node: ast.TypeName) -> int:

@@ -184,7 +184,7 @@ def view_target(
         if isinstance(value, logical.ColumnRef) and value.id in numbers:
             attributes[column.name] = numbers[value.id]
             own.setdefault(numbers[value.id], column.number)
-    if not attributes and command != "DELETE":
+    if not attributes and command not in ("DELETE", ""):
         raise _not_updatable(view, command, "Views that have no updatable columns")
     item = NamespaceItem(alias, columns, None, schema=schema, relation_oid=view.oid)
     return WrittenView(item, condition, attributes, barrier, ((privileges, own), *levels), checks)

@@ -84,7 +84,14 @@ def refuse_unstorable(types: Types, type_oid: int, position: int = 0) -> None:
     """Raise 0A000 if a table cannot store values of the type."""
     # For a table's row type, `Column.fields` does not describe how to decode the values.
     of_rows = types.is_row(types.element(type_oid) or type_oid) and not is_user_type(type_oid)
-    if of_rows or (type_oid in pg_type_rows() and not is_supported(type_oid)):
+    if of_rows:
+        hint = "Use a composite type (CREATE TYPE … AS), or jsonb."
+        raise unsupported(
+            f"storing values of the row type {types.name(type_oid)} of a table or view",
+            position=position or None,
+            hint=hint,
+        )
+    if type_oid in pg_type_rows() and not is_supported(type_oid):
         raise unsupported(f"type {types.name(type_oid)}", position=position or None)
 
 

@@ -63,7 +63,6 @@ from storage.catalog.objects import (
     Table,
     TextSearchConfiguration,
     Trigger,
-    UserMultirange,
     UserRange,
     UserType,
     View,
@@ -361,7 +360,9 @@ class Removal:
         used = catalog.objects.get(item.oid) if item.kind in ("member", "relation", "type") else None
         for routine in catalog.all_members(Routine):
             if used is None:
-                is_user = (item.oid, item.part) in routine.column_uses if item.kind == "column" else False
+                is_user = (item.kind == "column" and (item.oid, item.part) in routine.column_uses) or (
+                    item.kind == "constraint" and item.part in routine.constraint_uses
+                )
             else:
                 kinds = [routine.type, *[each.type for each in routine.parameters], *dict(routine.state_types).values()]
                 owners = [catalog.user_type(oid) or catalog.relation_of_type(oid) for oid in kinds]
@@ -438,8 +439,7 @@ class Removal:
         record = self.catalog.user_type(oid)
         assert record is not None
         yield from self._naming(record)
-        if isinstance(record, UserRange | UserMultirange):
-            yield from self._calling(record)
+        yield from self._calling(record)
 
         def is_of_type(column: Column) -> bool:
             return not column.dropped and self.catalog.user_type(column.type) is record
@@ -470,7 +470,7 @@ class Removal:
                 yield user
 
     def _calling(self, called: Routine | UserType) -> Iterator[DropTarget]:
-        """Yield the objects whose stored text calls a routine, or the constructor of a range type."""
+        """Yield the objects whose stored text calls a routine, or a type as a constructor or cast."""
         objects = self.catalog.objects
         for caller, trees in callers(self.catalog).get((objects[called.schema].name, called.name), {}).items():
             if any(calls_of(self.environment, called, objects[caller.oid], tree) for tree in trees):

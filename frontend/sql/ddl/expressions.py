@@ -276,5 +276,5 @@ def bind_view(environment: DdlEnvironment, query: ast.Select) -> BoundView:
         )
         for column in plan.columns
     )
-    keys = tuple(sorted(binding.grouped_keys))
+    keys = tuple(sorted(binding.constraints))
     return BoundView(deparse_query(tree), columns, tuple(relations), tuple(sorted(uses)), keys)

@@ -386,7 +386,9 @@ def _check_indexable(types: Types, type_oid: int, method: IndexMethod) -> None:
             ),
         )
     if not keys.is_indexable(type_oid) and (method in ("btree", "hash") or form_of(type_oid) not in _SEARCH_TYPES):
-        raise unsupported(f"an index on values of type {types.name(type_oid)}")
+        hint = "To search it with @@, create the index USING gin." if form_of(type_oid) == oids.TSVECTOR else None
+        shown = "B-tree" if method == "btree" else method
+        raise unsupported(f"a {shown} index on values of type {types.name(type_oid)}", hint=hint)
 
 
 def _operator_class(
@@ -401,7 +403,7 @@ def _operator_class(
         return None
     name = element.opclass[-1]
     if element.opclass_options and method in ("gist", "brin"):
-        raise unsupported("parameters of an operator class")
+        raise unsupported(f'a parameter of the operator class "{name}"', hint="Omit the parameters in parentheses.")
     if name in TRIGRAM_CLASSES and TRIGRAM_CLASSES[name][0] == method and "pg_trgm" in extensions:
         if not is_binary_coercible(type_oid, oids.TEXT):
             raise SqlError("42804", f'operator class "{name}" does not accept data type {types.name(type_oid)}')

@@ -21,7 +21,7 @@ from frontend.errors import SqlError, unsupported
 from frontend.sql.ddl import collations, databases, names, policies, publications, text_search, triggers, user_types
 from frontend.sql.ddl.environment import as_generator
 from frontend.sql.ddl.roles import check_role_name, require_administrator
-from frontend.sql.ddl.routine_calls import refuse_if_used
+from frontend.sql.ddl.routine_calls import mentions, refuse_if_used
 from frontend.sql.ddl.sequences import regclass_literal, regclass_literals, renamed_in
 from frontend.sql.ddl.view_text import spell_out_joins
 from frontend.sql.deparse.statements import deparse_query
@@ -148,7 +148,7 @@ def _move(environment: DdlEnvironment, before: Relation, after: Relation) -> Non
                 changes[view.oid] = msgspec.structs.replace(view, query=text)
     if isinstance(before, Index) and before.constraint:
         table = draft.catalog.table(before.table)
-        changes[table.oid] = _with_constraint_name(table, before.constraint, after.name)
+        changes[table.oid] = _with_constraint_name(environment, table, before.constraint, after.name)
     literal = regclass_literal(environment, before)
     draft.apply(changes)
     if isinstance(before, Table | View):
@@ -193,8 +193,10 @@ def _rename_own_column(environment: DdlEnvironment, found: Table | View, column:
     use = found.oid, column.number
     refuse_if_used(
         environment,
-        "renaming a column of a relation",
-        lambda each: found.oid in each.depends_on or use in each.column_uses,
+        "renaming a column from or to a name",
+        lambda each: (
+            use in each.column_uses or (found.oid in each.depends_on and mentions(each, column.name, new_name))
+        ),
     )
     for view in environment.draft.catalog.objects.values():
         if isinstance(view, AnyView) and use in view.column_uses and _reads_field(environment, view, found, column):
@@ -311,7 +313,9 @@ def _rename_constraint(environment: DdlEnvironment, node: ast.Rename) -> str:
         raise SqlError("42710", f'constraint "{node.new_name}" for relation "{found.name}" already exists')
     if triggers.change_constraint(environment, found, old, name=node.new_name):
         return "ALTER TABLE"
-    changes: dict[int, CatalogObject] = {found.oid: _with_constraint_name(found, constraint.oid, node.new_name)}
+    changes: dict[int, CatalogObject] = {
+        found.oid: _with_constraint_name(environment, found, constraint.oid, node.new_name)
+    }
     if constraint.kind == "c" and constraint.parent:
         raise SqlError("42P16", f'cannot rename inherited constraint "{old}"')
     for child in subtree(environment.draft.catalog, found)[1:] if constraint.kind == "c" else ():
@@ -319,7 +323,9 @@ def _rename_constraint(environment: DdlEnvironment, node: ast.Rename) -> str:
             raise SqlError("42P16", f'inherited constraint "{old}" must be renamed in child tables too')
         if any(item.name == node.new_name for item in child.constraints):
             raise SqlError("42710", f'constraint "{node.new_name}" for relation "{child.name}" already exists')
-        changes[child.oid] = _with_constraint_name(child, names.require_constraint(child, old).oid, node.new_name)
+        changes[child.oid] = _with_constraint_name(
+            environment, child, names.require_constraint(child, old).oid, node.new_name
+        )
     if constraint.kind in "pux":
         if environment.draft.catalog.relation(found.schema, node.new_name) is not None:
             raise names.duplicate_relation(node.new_name)
@@ -329,7 +335,11 @@ def _rename_constraint(environment: DdlEnvironment, node: ast.Rename) -> str:
     return "ALTER TABLE"
 
 
-def _with_constraint_name(table: Table, oid: int, name: str) -> Table:
+def _with_constraint_name(environment: DdlEnvironment, table: Table, oid: int, name: str) -> Table:
+    old = next(each.name for each in table.constraints if each.oid == oid)
+    refuse_if_used(
+        environment, "renaming a constraint", lambda each: oid in each.constraint_uses and mentions(each, old)
+    )
     renamed = [
         msgspec.structs.replace(constraint, name=name) if constraint.oid == oid else constraint
         for constraint in table.constraints

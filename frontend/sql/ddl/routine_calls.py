@@ -5,6 +5,7 @@ Stored text names a routine by schema and name. If that name is overloaded, bind
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING
@@ -33,8 +34,6 @@ from storage.catalog.objects import (
     ExtendedStatistics,
     Index,
     Routine,
-    UserMultirange,
-    UserRange,
     UserType,
 )
 
@@ -99,7 +98,7 @@ def require_no_capture(environment: DdlEnvironment, routine: Routine) -> None:
 def calls_of(
     environment: DdlEnvironment, called: Routine | UserType, holder: CatalogObject, tree: ast.Node
 ) -> list[ast.FunctionCall]:
-    """Return the calls of a routine, or of a range type's constructor, in a stored text of `holder`.
+    """Return the calls of a routine, or of a type as a constructor or cast, in a stored text of `holder`.
 
     In case of doubt, include the calls of its overloads.
     """
@@ -107,13 +106,12 @@ def calls_of(
     name = [catalog.objects[called.schema].name, called.name]
     calls = [node for node in walk(tree) if isinstance(node, ast.FunctionCall) and node.names == name]
     made = catalog.type(called.schema, called.name)
-    ranges = [made] if isinstance(made, UserRange | UserMultirange) else []
-    if not calls or len(catalog.members(Routine, called.schema, called.name)) + len(ranges) == 1:
+    if not calls or len(catalog.members(Routine, called.schema, called.name)) + (made is not None) == 1:
         return calls
     binding = _new_binding(environment, STORED_PATH, holder if isinstance(holder, Routine) else None)
     is_complete = _bind_as_owner(binding, holder, tree) is None
     resolved = binding.spelling.routines if binding.spelling else {}
-    otherwise = ranges[0].oid if ranges and is_complete else called.oid
+    otherwise = made.oid if made is not None and is_complete else called.oid
     return [call for call in calls if resolved.get(call.position, (otherwise,))[0] == called.oid]
 
 
@@ -140,6 +138,7 @@ def with_qualified_body(environment: DdlEnvironment, routine: Routine) -> Routin
     """Return a routine whose SQL-standard body is independent of the search path, with the objects that it uses."""
     catalog, path = environment.draft.catalog, environment.context.search_path
     statements, used, columns = parse_standard_body(routine.body), set[int](), set[tuple[int, int]]()
+    constraints: set[int] = set()
     for statement in statements:
         if not isinstance(statement, ast.Select | ast.Insert | ast.Update | ast.Delete):
             name = "MERGE" if isinstance(statement, ast.Merge) else "a utility statement"
@@ -160,6 +159,7 @@ def with_qualified_body(environment: DdlEnvironment, routine: Routine) -> Routin
         used |= {
             oid for kind, oid in binding.spelling.literals.values() if kind == oids.REGCLASS and oid in catalog.objects
         }
+        constraints |= binding.constraints
         columns |= binding.row_fields | {
             (source.table.oid, number)
             for source, number in binding.provenance.values()
@@ -170,7 +170,18 @@ def with_qualified_body(environment: DdlEnvironment, routine: Routine) -> Routin
         }
     environment.draft.rely_on(*used)
     body = body_text(statements, is_return=routine.body[:6].lower() == "return")
-    return replace(routine, body=body, depends_on=tuple(sorted(used)), column_uses=tuple(sorted(columns)))
+    return replace(
+        routine,
+        body=body,
+        depends_on=tuple(sorted(used)),
+        column_uses=tuple(sorted(columns)),
+        constraint_uses=tuple(sorted(constraints)),
+    )
+
+
+def mentions(routine: Routine, *names: str) -> bool:
+    """Check whether any of the names occurs as a word in a routine's stored body, with whatever meaning."""
+    return any(re.search(rf"(?<!\w){re.escape(quote_identifier(name))}(?!\w)", routine.body) for name in names)
 
 
 def refuse_if_used(environment: DdlEnvironment, what: str, is_used: Callable[[Routine], bool]) -> None:

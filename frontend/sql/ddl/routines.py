@@ -299,21 +299,21 @@ def _check_body(environment: DdlEnvironment, routine: Routine, position: int) ->
     from frontend.sql.routines.bodies import validate
 
     context = environment.context
-    try:
-        if routine.is_standard_body:
+    if not (routine.is_standard_body or parse_boolean(context.get_setting("check_function_bodies") or "")):
+        return
+    with context.overridden(() if routine.is_standard_body else routine.settings):
+        try:
             validate(context, routine)
-            environment.draft.put(routine_calls.with_qualified_body(environment, routine))
-        elif parse_boolean(context.get_setting("check_function_bodies") or ""):
-            with context.overridden(routine.settings):
-                validate(context, routine)
-    except SqlError as error:
-        if error.position is not None and position:
-            error.position += position - 1
-        elif error.position is not None:
-            error.internal_query, error.internal_position, error.position = routine.body, error.position, None
-        elif routine.language == "sql":
-            error.context = f'SQL function "{routine.name}"'
-        raise
+            if routine.is_standard_body:
+                environment.draft.put(routine_calls.with_qualified_body(environment, routine))
+        except SqlError as error:
+            if error.position is not None and position:
+                error.position += position - 1
+            elif error.position is not None:
+                error.internal_query, error.internal_position, error.position = routine.body, error.position, None
+            elif routine.language == "sql":
+                error.context = f'SQL function "{routine.name}"'
+            raise
 
 
 # ── existing routines ───────────────────────────────────────────────────────────────────────────────────────────────

@@ -31,6 +31,7 @@ from frontend.sql.ddl.extended_statistics import copy_statistics
 from frontend.sql.ddl.options import TABLE_OPTIONS, checked_options, without_oids
 from frontend.sql.ddl.sequences import owned_sequence
 from frontend.sql.ddl.table_rewrite import RowSink
+from frontend.sql.deparse.stored_text import parsed_expression
 from frontend.sql.parser import ast
 from frontend.types import oids
 from frontend.types.collations import key_locale, with_version
@@ -291,9 +292,9 @@ def _copy_index(
     numbers = tuple(mapping[part.number] if part.number else 0 for part in index.key)
     elements = [
         indexes.element_of(table.columns[number - 1].name)
-        if number
-        else ast.IndexElement(expression=ast.ColumnReference(names=["expr"]))
-        for number in numbers
+        if part.expression is None
+        else ast.IndexElement(expression=parsed_expression(part.expression))
+        for part, number in zip(index.key, numbers, strict=True)
     ]
     including = [indexes.element_of(table.columns[mapping[number] - 1].name) for number in index.include]
     label = "pkey" if index.primary else "excl" if index.operators else "key" if owner is not None else "idx"

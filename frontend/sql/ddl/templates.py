@@ -51,7 +51,7 @@ OID_FIELDS: Final = frozenset(
         "array_type", "clustered_on", "column_uses", "constraint", "depends_on", "foreign_table", "grouped_keys",
         "index", "indexes", "multirange", "oid", "owned_by_table", "parent", "range", "referenced_by", "relation",
         "relations", "replica_index", "schema", "sequence", "subtype", "table", "type",
-        "collation", "mappings", "state_types", "support", "disabled_constraints", "function",
+        "collation", "mappings", "state_types", "support", "disabled_constraints", "function", "constraint_uses",
     }
 )  # fmt: skip
 """Fields of catalog records (and nested records) that hold OIDs of objects in the same database.

@@ -85,7 +85,7 @@ def create(environment: DdlEnvironment, node: ast.CreateTextSearch) -> str:
     item: TextSearchObject
     if KINDS[node.kind] is TextSearchDictionary:
         template = _template(environment, options.pop("template", None))
-        lexizer(template, options, is_unicode=False)
+        lexizer(template, options)
         item = TextSearchDictionary(**common, template=template, options=options)
     else:
         item = TextSearchConfiguration(**common, mappings=_first_mappings(environment, options))
@@ -138,7 +138,7 @@ def alter_dictionary(environment: DdlEnvironment, node: ast.AlterTextSearchDicti
     named = {option.name.lower() for option in node.options}
     options = {name: value for name, value in item.options.items() if name not in named}
     options |= _option_values([option for option in node.options if option.value is not None])
-    lexizer(item.template, options, is_unicode=False)
+    lexizer(item.template, options)
     environment.draft.put(replace(item, options=options))
     return "ALTER TEXT SEARCH DICTIONARY"
 

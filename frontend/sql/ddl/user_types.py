@@ -18,7 +18,7 @@ from frontend.errors import SqlError, unsupported
 from frontend.sql.binder.types import Types
 from frontend.sql.ddl import names
 from frontend.sql.ddl.default_privileges import initial_acl
-from frontend.sql.ddl.dependencies import DropTarget, Removal
+from frontend.sql.ddl.dependencies import DropTarget, Removal, callers
 from frontend.sql.ddl.environment import as_generator
 from frontend.sql.ddl.routine_calls import calls_moved
 from frontend.sql.ddl.stored_texts import edited
@@ -279,9 +279,10 @@ def move(environment: DdlEnvironment, oid: int, schema: Schema) -> None:
 def _move(environment: DdlEnvironment, before: UserType, after: UserType) -> None:
     catalog = environment.draft.catalog
     old, new = [catalog.objects[before.schema].name, before.name], [catalog.objects[after.schema].name, after.name]
-    if isinstance(before, UserRange | UserMultirange):
-        if catalog.members(Routine, after.schema, after.name):  # It would take over the constructor's calls.
-            raise unsupported(f'giving a range type the name of the function "{after.name}"')
+    is_range = isinstance(before, UserRange | UserMultirange)
+    if is_range or (old[0], old[1]) in callers(catalog):
+        if catalog.members(Routine, after.schema, after.name):  # It would take over the calls of the type's name.
+            raise unsupported(f'giving a {"range " * is_range}type the name of the function "{after.name}"')
         calls_moved(environment, before, new)
     type_moved(environment, old, new)
     environment.draft.put(after)

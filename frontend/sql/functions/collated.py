@@ -34,7 +34,9 @@ from frontend.types.character_types import CharacterType, character_type
 from frontend.types.collators import INDETERMINATE, Collator
 
 # The functions of these modules are looked up below.
-for _module in ("arrays", "citext", "mathematics", "ordered_aggregates", "pattern_matching", "strings"):
+for _module in (
+    "arrays", "citext", "json_paths", "ltree", "mathematics", "ordered_aggregates", "pattern_matching", "strings",
+):  # fmt: skip
     import_module(f"frontend.sql.functions.{_module}")
 
 Specialize = Callable[[str, Collator, int], Any]
@@ -43,7 +45,7 @@ _SIGNATURES: dict[str, list[str]] = {}
 for _signature in (*SCALARS, *SET_RETURNING, *AGGREGATES):
     _SIGNATURES.setdefault(_signature.partition("(")[0], []).append(_signature)
 
-_FIRST_TYPES = ("(text", "(bpchar", "(name", "(citext", "(any", "(record", "(jsonb,")
+_FIRST_TYPES = ("(text", "(bpchar", "(name", "(citext", "(any", "(record", "(jsonb,", "(ltree", "(lquery", "(_lquery")
 _RANGES = ("(anyrange", "(anymultirange", "(anyenum")
 
 
@@ -241,9 +243,12 @@ for _signature in ("substring(text,text)", "substring(text,text,text)"):
     COLLATED[_signature] = partial(_regular_expression, _signature)
 
 
-@_collated("citext.strpos", "citext.translate")
+@_collated(
+    "citext.strpos", "citext.translate", *[name for name in _SIGNATURES if name.startswith("jsonb_path_")],
+    "ltree.ltq_regex", "ltree.ltq_rregex", "ltree.lt_q_regex", "ltree.lt_q_rregex",
+)  # fmt: skip
 @_by_character_type("substring searches")
-def _caseless_search(signature: str, ctype: CharacterType) -> Any:
+def _search(signature: str, ctype: CharacterType) -> Any:
     return _with_keywords(signature, ctype=ctype)
 
 

@@ -26,6 +26,7 @@ from frontend.sql.functions.date_parsing import parse_exactly
 from frontend.sql.functions.regular_expressions import Flags, compile_expression
 from frontend.sql.functions.size_limits import check_result_size
 from frontend.types import oids
+from frontend.types.character_types import ASCII, CharacterType
 from frontend.types.datetime_types import timetz_key
 from frontend.types.floats import parse_float8
 from frontend.types.json_types import JsonNumber, dump_json, parse_json
@@ -67,6 +68,7 @@ class _Scope(NamedTuple):
 
     Attributes:
         session: Provides the time zone. None in the functions without _tz, which must not depend on it.
+        ctype: The case mapping and character classes of the database's locale, for like_regex.
         object_ids: The id that .keyvalue() has given to each object, and the object, by its Python identity.
         current, last: The values of @ and last.
         is_lenient: Structural errors yield nothing: in lax mode, and after `.**`.
@@ -75,6 +77,7 @@ class _Scope(NamedTuple):
     root: Any
     variables: dict[str, Any]
     session: Context | None
+    ctype: CharacterType
     object_ids: dict[int, tuple[int, Any]]
     is_lax: bool
     is_lenient: bool
@@ -271,7 +274,7 @@ def _truth(node: Node, scope: _Scope) -> bool | None:
             return _exists(parts[0], scope)
         items = _operands(parts[0], scope)
         if kind == "like_regex":
-            test, others = partial(_matches_pattern, parts[2]), [parts[1]]
+            test, others = partial(_matches_pattern, parts[2], scope.ctype), [parts[1]]
         elif kind == "starts with":
             test, others = _starts_with, list(_items(parts[1], scope))
         else:
@@ -300,10 +303,12 @@ def _starts_with(whole: Any, start: Any) -> bool | None:
     return whole.startswith(start) if type(whole) is type(start) is str else None
 
 
-def _matches_pattern(flags: str, item: Any, pattern: str) -> bool | None:
+def _matches_pattern(flags: str, ctype: CharacterType, item: Any, pattern: str) -> bool | None:
     if type(item) is not str:
         return None
-    options = Flags("i" in flags, newline_any="s" not in flags, newline_anchors="m" in flags, literal="q" in flags)
+    options = Flags(
+        "i" in flags, newline_any="s" not in flags, newline_anchors="m" in flags, literal="q" in flags, ctype=ctype
+    )
     return compile_expression(pattern, options).matches(item)
 
 
@@ -338,14 +343,16 @@ def _comparable(item: _Datetime, other: int, session: Context | None) -> Any:
 # ── functions ───────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def _begin(session: Context | None, document: str, path: str, variables: str) -> tuple[Node, _Scope]:
+def _begin(
+    session: Context | None, document: str, path: str, variables: str, ctype: CharacterType
+) -> tuple[Node, _Scope]:
     if not variables.startswith("{"):
         detail = 'Jsonpath parameters should be encoded as key-value pairs of "vars" object.'
         raise SqlError("22023", '"vars" argument is not an object', detail=detail)
     check_value_size(len(document))
     is_lax, root = parse_path(path)
     named = {} if variables == "{}" else parse_json(variables)
-    return root, _Scope(parse_json(document), named, session, {}, is_lax, is_lax)
+    return root, _Scope(parse_json(document), named, session, ctype, {}, is_lax, is_lax)
 
 
 def _json_text(item: Any) -> str:
@@ -361,34 +368,44 @@ def _json_text(item: Any) -> str:
     return f'"{text.replace(" ", "T")}{zone}{era}"'
 
 
-def query(session: Context | None, document: str, path: str, variables: str, is_silent: bool) -> list[str]:
+def query(
+    session: Context | None, document: str, path: str, variables: str, is_silent: bool, *, ctype: CharacterType = ASCII
+) -> list[str]:
     """Return the items of a path as jsonb. A silent call returns those before the first error."""
     found = []
     size = 0
     with suppress(*[_PathError] * is_silent):
-        for item in _items(*_begin(session, document, path, variables)):
+        for item in _items(*_begin(session, document, path, variables, ctype)):
             found.append(_json_text(item))
             size += len(found[-1])
             check_result_size(size)
     return found
 
 
-def query_array(session: Context | None, document: str, path: str, variables: str, is_silent: bool) -> str:
-    return f"[{', '.join(query(session, document, path, variables, is_silent))}]"
+def query_array(
+    session: Context | None, document: str, path: str, variables: str, is_silent: bool, *, ctype: CharacterType = ASCII
+) -> str:
+    return f"[{', '.join(query(session, document, path, variables, is_silent, ctype=ctype))}]"
 
 
-def query_first(session: Context | None, document: str, path: str, variables: str, is_silent: bool) -> str | None:
-    return next(iter(query(session, document, path, variables, is_silent)), None)
+def query_first(
+    session: Context | None, document: str, path: str, variables: str, is_silent: bool, *, ctype: CharacterType = ASCII
+) -> str | None:
+    return next(iter(query(session, document, path, variables, is_silent, ctype=ctype)), None)
 
 
-def exists(session: Context | None, document: str, path: str, variables: str, is_silent: bool) -> bool | None:
+def exists(
+    session: Context | None, document: str, path: str, variables: str, is_silent: bool, *, ctype: CharacterType = ASCII
+) -> bool | None:
     with suppress(*[_PathError] * is_silent):
-        return _exists(*_begin(session, document, path, variables))
+        return _exists(*_begin(session, document, path, variables, ctype))
     return None
 
 
-def match(session: Context | None, document: str, path: str, variables: str, is_silent: bool) -> bool | None:
-    found = query(session, document, path, variables, is_silent)
+def match(
+    session: Context | None, document: str, path: str, variables: str, is_silent: bool, *, ctype: CharacterType = ASCII
+) -> bool | None:
+    found = query(session, document, path, variables, is_silent, ctype=ctype)
     if found not in (["true"], ["false"], ["null"]) and not is_silent:
         raise SqlError("22038", "single boolean result is expected")
     return found == ["true"] if found in (["true"], ["false"]) else None
@@ -397,8 +414,8 @@ def match(session: Context | None, document: str, path: str, variables: str, is_
 def _register(function: Callable[..., Any]) -> None:
     register: Callable[..., Any] = set_returning if function is query else scalar
 
-    def without_zone(*arguments: Any) -> Any | None:
-        return function(None, *arguments)
+    def without_zone(*arguments: Any, ctype: CharacterType = ASCII) -> Any | None:
+        return function(None, *arguments, ctype=ctype)
 
     register(f"jsonb_path_{function.__name__}(jsonb,jsonpath,jsonb,bool)")(without_zone)
     register(f"jsonb_path_{function.__name__}_tz(jsonb,jsonpath,jsonb,bool)", context=True)(function)
@@ -409,10 +426,10 @@ for _function in (query, query_array, query_first, exists, match):
 
 
 @scalar("jsonb_path_exists_opr(jsonb,jsonpath)")
-def exists_operator(document: str, path: str) -> bool | None:
-    return exists(None, document, path, "{}", True)
+def exists_operator(document: str, path: str, *, ctype: CharacterType = ASCII) -> bool | None:
+    return exists(None, document, path, "{}", True, ctype=ctype)
 
 
 @scalar("jsonb_path_match_opr(jsonb,jsonpath)")
-def match_operator(document: str, path: str) -> bool | None:
-    return match(None, document, path, "{}", True)
+def match_operator(document: str, path: str, *, ctype: CharacterType = ASCII) -> bool | None:
+    return match(None, document, path, "{}", True, ctype=ctype)

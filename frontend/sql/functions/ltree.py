@@ -8,6 +8,7 @@ from typing import Any
 from frontend.builtin.extensions import LTREE_COMPARISONS
 from frontend.builtin.registry import scalar
 from frontend.errors import SqlError
+from frontend.types.character_types import ASCII, CharacterType
 from frontend.types.lquery import levels_of
 from frontend.types.ltree import SEPARATOR, labels_of, parse, path_of, text_of
 
@@ -69,7 +70,7 @@ scalar("ltree.ltree_textadd(text,ltree)")(lambda text, value: concatenate(parse(
 
 
 @scalar("ltree.ltq_regex(ltree,lquery)")
-def matches(value: str, pattern: str) -> bool:
+def matches(value: str, pattern: str, *, ctype: CharacterType = ASCII) -> bool:
     """Check whether the pattern matches the whole path. This takes one pass over the labels for each of its items."""
     labels = labels_of(value)
     ends = [0]  # the numbers of labels that the items so far can match, in ascending order
@@ -78,16 +79,16 @@ def matches(value: str, pattern: str) -> bool:
         for start in starts:
             run_end = max(run_end, start)
             while run_end < min(start + high, len(labels)) and (
-                not choices or any(_label_matches(labels[run_end], *each) for each in choices) != is_negated
+                not choices or any(_label_matches(labels[run_end], *each, ctype) for each in choices) != is_negated
             ):
                 run_end += 1
             ends += range(max(start + low, ends[-1] + 1 if ends else 0), run_end + 1)
     return len(labels) in ends
 
 
-def _label_matches(label: str, word: str, modifiers: str) -> bool:
+def _label_matches(label: str, word: str, modifiers: str, ctype: CharacterType) -> bool:
     if "@" in modifiers:
-        label, word = label.lower(), word.lower()
+        label, word = ctype.lower(label), ctype.lower(word)
     test = str.startswith if "*" in modifiers else str.__eq__
     if "%" not in modifiers:
         return test(label, word)
@@ -95,13 +96,15 @@ def _label_matches(label: str, word: str, modifiers: str) -> bool:
 
 
 @scalar("ltree.lt_q_regex(ltree,_lquery)")
-def matches_any(value: str, patterns: list[Any]) -> bool:
+def matches_any(value: str, patterns: list[Any], *, ctype: CharacterType = ASCII) -> bool:
     if patterns and isinstance(patterns[0], list):
         raise SqlError("2202E", "array must be one-dimensional")
     if None in patterns:
         raise SqlError("22004", "array must not contain nulls")
-    return any(matches(value, pattern) for pattern in patterns)
+    return any(matches(value, pattern, ctype=ctype) for pattern in patterns)
 
 
-scalar("ltree.ltq_rregex(lquery,ltree)")(lambda pattern, value: matches(value, pattern))
-scalar("ltree.lt_q_rregex(_lquery,ltree)")(lambda patterns, value: matches_any(value, patterns))
+scalar("ltree.ltq_rregex(lquery,ltree)")(lambda pattern, value, ctype=ASCII: matches(value, pattern, ctype=ctype))
+scalar("ltree.lt_q_rregex(_lquery,ltree)")(
+    lambda patterns, value, ctype=ASCII: matches_any(value, patterns, ctype=ctype)
+)

@@ -413,7 +413,7 @@ def parse(context: Context, parser: int | str, text: str) -> list[tuple[int, str
 @scalar("ts_lexize(regdictionary,text)", context=True)
 def lexize(context: Context, oid: int, token: str) -> list[str] | None:
     dictionary = objects.require_oid(context.catalog, TextSearchDictionary, oid)
-    found = lexizer(dictionary.template, dictionary.options, analysis.has_unicode_classes(context.catalog))(token)
+    found = lexizer(dictionary.template, dictionary.options, analysis.ctype_of(context.catalog))(token)
     return None if found is None else [found] if found else []
 
 

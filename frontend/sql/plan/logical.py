@@ -260,11 +260,12 @@ class ArrayConstructor(Expression):
 class RowConstructor(Expression):
     """ROW(...) or a whole-row reference, represented as a tuple at run time.
 
-    `names` are the field names, used by to_json and `(row).field`.
+    `names` are the field names, used by to_json and `(row).field`. `collations` is as in `Record`.
     """
 
     fields: tuple[Expression, ...]
     names: tuple[str, ...] = ()
+    collations: tuple[int, ...] = ()
 
 
 @plan_node

@@ -7,11 +7,13 @@ converted field by field, with NULL for missing fields.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
 from frontend.errors import SqlError
 from frontend.sql.binder.assignments import assign_part
 from frontend.sql.binder.coercion import coerce, coerce_to
+from frontend.sql.binder.collations import derive, field_collations
 from frontend.sql.binder.expressions import bind_index, field_at
 from frontend.sql.binder.types import Types
 from frontend.sql.binder.variables import fields_of, find_field, parameter_value
@@ -39,7 +41,7 @@ def assigned(query: Query, value: logical.Expression, type_oid: int, typmod: int
     if type_oid == oids.RECORD:
         if value != NULL and not types.is_row(value.type):
             raise SqlError("42804", "cannot assign non-composite value to a record variable")
-        return value
+        return _with_collations(query, value)
     fields = types.fields(type_oid)
     if fields is not None and types.is_row(value.type) and types.base(value.type)[0] != types.base(type_oid)[0]:
         return by_fields(query, value, lambda values: assigned_row(query, values, type_oid))
@@ -49,6 +51,19 @@ def assigned(query: Query, value: logical.Expression, type_oid: int, typmod: int
         converted = coerce_to(binding, _through_text(query, value, types.plain(type_oid)), type_oid, typmod, "a")
     assert converted is not None
     return converted
+
+
+def _with_collations(query: Query, row: logical.Expression) -> logical.Expression:
+    """Return a row whose value carries the collations of its fields, as that of a record variable must."""
+    binding = query.binding
+    shape = binding.types.shape_of(row, binding.shapes)
+    if shape is None or (row.type == oids.RECORD and not isinstance(row, logical.RowConstructor)):
+        return row
+    pairs = zip(shape, field_values(query, row), strict=True)
+    fields = [replace(field, collation=derive(binding, value).oid) for field, value in pairs]
+    if not field_collations(fields):
+        return row
+    return by_fields(query, row, lambda values: new_row(query, values, fields, oids.RECORD))
 
 
 def _through_text(query: Query, value: logical.Expression, target: int) -> logical.Expression:
@@ -95,8 +110,9 @@ def by_fields(
 
 def new_row(query: Query, values: Sequence[logical.Expression], fields: Fields, type_oid: int) -> logical.Expression:
     """Build a row of a composite type, a domain over one or `record`, from values that have the fields' types."""
-    names = tuple([field.name for field in fields])
-    row = logical.RowConstructor(type=query.binding.types.base(type_oid)[0], fields=tuple(values), names=names)
+    names, base = tuple([field.name for field in fields]), query.binding.types.base(type_oid)[0]
+    collations = field_collations(fields) if base == oids.RECORD else ()
+    row = logical.RowConstructor(type=base, fields=tuple(values), names=names, collations=collations)
     return coerce(query.binding, row, type_oid, "a")
 
 

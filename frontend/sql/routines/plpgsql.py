@@ -20,6 +20,7 @@ from dataclasses import replace
 from sys import getrefcount
 from typing import TYPE_CHECKING, Any, Literal
 
+from frontend.builtin.lookup import is_routine
 from frontend.errors import SqlError
 from frontend.sql.binder.statement import Query
 from frontend.sql.binder.types import POLYMORPHIC
@@ -37,7 +38,7 @@ from frontend.sql.routines.stack import PLACES
 from frontend.sql.system_catalog import registry
 from frontend.sql.system_catalog.members import member_name
 from frontend.types import oids
-from frontend.types.collations import require_collation
+from frontend.types.collations import DEFAULT_COLLATION, require_collation
 from frontend.types.user_types import checked_in_domain
 from storage.optimizations import ENABLED
 
@@ -55,6 +56,7 @@ TRIGGER_VARIABLES = {
 """The variables of a trigger function, which are its arguments in this order, and their types."""
 
 _WRITES = (ast.Insert, ast.Update, ast.Delete, ast.Merge)
+_APPENDS = ("array_append", "array_cat")
 _WRONG_QUERY = "structure of query does not match function result type"
 
 
@@ -105,19 +107,19 @@ def _variable_columns(
     columns: list[logical.Column] = []
     for variable in body.variables:
         if variable.number < len(types.parameters):
-            type_oid, typmod = types.parameters[variable.number].type, -1
+            column = types.variable(variable.name, types.parameters[variable.number].type)
         elif variable.type is None:
-            type_oid, typmod = declared[variable.name], -1
+            column = types.variable(variable.name, declared[variable.name])
         else:
             try:
-                type_oid, typmod = _declared_type(context, types, variable, columns)
+                column = _declared(context, types, variable, columns)
             except SqlError as error:
                 if error.position is None:
                     error.context = f'compilation of PL/pgSQL function "{routine.name}" near line {variable.line}'
                 raise
+        type_oid = column.type
         if variable.is_scalar and types.binding.types.is_row(type_oid):
             raise SqlError("42601", f'"{variable.name}" is not a scalar variable')
-        column = types.variable(variable.name, type_oid, typmod)
         if variable.name == tree.CASE_OPERAND:  # Its field inherits the call's collation like a variable.
             column = replace(column, collation=types.collation)
         if variable.collation is not None:
@@ -130,9 +132,9 @@ def _variable_columns(
     return columns
 
 
-def _declared_type(
+def _declared(
     context: Context, call: CallTypes, variable: tree.Variable, columns: Sequence[logical.Column]
-) -> tuple[int, int]:
+) -> logical.Column:
     types, path, node = call.binding.types, context.search_path, variable.type
     assert node is not None
     if variable.type_of is not None:
@@ -141,21 +143,30 @@ def _declared_type(
             [each for each in types.fields(column.type) or () if [each.name] == list(fields)] if fields else [column]
         )
         if found:
-            return found[0].type, found[0].typmod
+            return _like(variable, found[0])
     names = node.names if variable.is_row_type else node.names[:-1] if node.percent_type else []
     systems = [registry.find(schema, names[-1]) for schema in names[-2:-1] or path] if names else []
     for system in filter(None, systems):
         if variable.is_row_type:
-            return oids.RECORD, -1
-        return next(
-            ((oid, typmod) for name, oid, typmod in system.columns if name == node.names[-1]), None
-        ) or types.resolve(node, path)
+            return call.variable(variable.name, oids.RECORD)
+        for name, type_oid, typmod in system.columns:
+            if name == node.names[-1]:
+                return call.variable(variable.name, type_oid, typmod)
+    if node.percent_type:
+        return _like(variable, types.referenced_column(node, path))
     if variable.is_row_type:
         types.relation_fields(names, path)
     type_oid, typmod = types.resolve(node, path)
     if types.fact(type_oid).kind == "p" and type_oid != oids.RECORD:
         raise SqlError("0A000", f'variable "{variable.name}" has pseudo-type {types.name(type_oid)}')
-    return type_oid, typmod
+    return call.variable(variable.name, type_oid, typmod)
+
+
+def _like(variable: tree.Variable, source: logical.Column) -> logical.Column:
+    """Describe a variable that is declared with %TYPE, which copies the collation as well."""
+    return replace(
+        source, name=variable.name, collation=0 if source.collation == DEFAULT_COLLATION else source.collation
+    )
 
 
 class _Loop:
@@ -293,18 +304,29 @@ class _Compiler:
         if len(target.steps) == 1 and subscripts and self.assign_element(target.variable, subscripts[0], sql):
             return
 
-        def finish(query: Query, value: logical.Expression) -> logical.Expression:
-            return conversions.stored(query, [target], [value])[0]
+        variable = target.variable
+        may_append = not target.steps and self.in_place_element(variable) and _may_append(sql)
 
-        self.set(
-            target.variable, self.evaluated(sites.Evaluation(self.layout, sql, finish, [target.variable], subscripts))
-        )
+        def finish(query: Query, value: logical.Expression) -> logical.Expression:
+            whole = conversions.stored(query, [target], [value])[0]
+            return _addition(whole) if may_append else whole
+
+        code = self.evaluated(sites.Evaluation(self.layout, sql, finish, [variable], subscripts))
+        if may_append:
+            self.line(f"new = {code}")
+            name = f"v{variable.number}"
+            code = self.call(statements.with_addition, self.call(getrefcount, name), name, "new")
+        self.set(variable, code)
+
+    def in_place_element(self, variable: tree.Variable) -> int:
+        """Return the element type of a variable if it is an array that may be changed in place, or else 0."""
+        type_oid, types = self.layout.columns[variable.number].type, self.types.binding.types
+        return types.element(type_oid) if types.base(type_oid)[0] == type_oid and ENABLED.in_place_arrays else 0
 
     def assign_element(self, variable: tree.Variable, subscripts: Sequence[ast.Index], sql: tree.Sql) -> bool:
         """Emit `array[i] := value` so that it does not copy the array each time. Return False for any other form."""
-        column, types, index = self.layout.columns[variable.number], self.types.binding.types, subscripts[0]
-        element = types.element(column.type) if types.base(column.type)[0] == column.type else 0
-        if not element or len(subscripts) > 1 or index.slice or index.upper is None or not ENABLED.in_place_arrays:
+        column, element, index = self.layout.columns[variable.number], self.in_place_element(variable), subscripts[0]
+        if not element or len(subscripts) > 1 or index.slice or index.upper is None:
             return False
         number = self.typed(replace(sql, statement=ast.Select(targets=[ast.Target(index.upper)])), oids.INT4)
         value = self.value(sql, lambda query, value: conversions.assigned(query, value, element, column.typmod))
@@ -612,6 +634,22 @@ class _Compiler:
 
     def end_transaction(self, node: tree.EndTransaction) -> None:
         self.line(f"session.end_transaction({node.kind == 'COMMIT'}, {node.chains})")
+
+
+def _may_append(sql: tree.Sql) -> bool:
+    node = sites.only_expression(sql.statement)
+    return node.names[-1] in _APPENDS if isinstance(node, ast.FunctionCall) else isinstance(node, ast.Operator)
+
+
+def _addition(value: logical.Expression) -> logical.Expression:
+    """Replace a call that appends to the site's first variable by the pair that `with_addition` takes."""
+    match value:
+        case logical.Call(arguments=(logical.ParameterRef(number=1), added)) if not is_routine(value.proc_oid):
+            name = value.signature.partition("(")[0]
+            if name in _APPENDS:
+                is_element = logical.Constant(type=oids.BOOL, value=name == "array_append")
+                return logical.RowConstructor(type=oids.RECORD, fields=(is_element, added))
+    return value
 
 
 def _returned_row(query: Query, value: logical.Expression) -> logical.Expression:

@@ -130,10 +130,11 @@ class Layout(NamedTuple):
 
 
 def record_fields(value: tuple[Any, ...]) -> tuple[logical.Column, ...]:
-    """Return the names and types of a record's fields."""
+    """Return the names, types and collations of a record's fields."""
     types = field_types(value)
     names = getattr(value, "names", ()) or [f"f{place}" for place in range(1, len(types) + 1)]
-    return tuple([logical.Column(id=0, name=name, type=oid) for name, oid in zip(names, types, strict=True)])
+    fields = zip(names, types, getattr(value, "collations", ()) or [0] * len(types), strict=True)
+    return tuple([logical.Column(id=0, name=name, type=oid, collation=collation) for name, oid, collation in fields])
 
 
 class Site:

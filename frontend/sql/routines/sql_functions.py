@@ -10,7 +10,7 @@ from frontend.errors import SqlError
 from frontend.evaluation.safepoints import STATEMENT_METHODS
 from frontend.sql import binder
 from frontend.sql.binder.coercion import can_coerce, coerce_to
-from frontend.sql.binder.statement import Query, Variables, reference
+from frontend.sql.binder.statement import Query, StatementBinding, Variables, reference
 from frontend.sql.binder.types import Types
 from frontend.sql.parser import ast
 from frontend.sql.parser.ast.plpgsql import Namespace, Sql, Variable
@@ -78,9 +78,9 @@ def validate(context: Context, routine: Routine, types: CallTypes) -> None:
         bound = None
         if query.is_planned:
             variables = query.binder_variables(None)
-            bound = binder.bind(
-                query.node, context.catalog, context.search_path, (), registry, context, variables=variables
-            )
+            binding = StatementBinding(context.catalog, context.search_path, registry, context, variables=variables)
+            binding.row_security = False
+            bound = binder.bind_statement(binding, query.node)
     if types.result == oids.VOID:
         return
     level = Query(types.binding)

@@ -12,6 +12,8 @@ from frontend.errors import SqlError
 from frontend.settings.settings import parse_boolean
 from frontend.sql.binder.types import Types
 from frontend.sql.executor.array_assignment import assign_element
+from frontend.sql.functions.arrays import array_append, array_cat
+from frontend.sql.functions.size_limits import check_element_count
 from frontend.sql.functions.text_output import output_text
 from frontend.sql.parser import ast
 from frontend.sql.parser.ast import plpgsql as tree
@@ -120,6 +122,23 @@ def with_element(references: int, array: Any, number: int | None, value: Any) ->
         return assign_element(array, (number,), value)
     assert number is not None
     array[number - 1 : number] = (value,)
+    return array
+
+
+def with_addition(references: int, array: Any, new: Any) -> Any:
+    """Return the result of an assignment that may append to `array`, which is copied as in `with_element`.
+
+    Args:
+        new: (True, an element to append), (False, an array to append), or else the result itself.
+    """
+    if not isinstance(new, tuple):
+        return new
+    is_element, value = new
+    added = [value] if is_element else value
+    if references != _UNSHARED or not array or not added or list in (type(array[0]), type(added[0])):
+        return array_append(array, value) if is_element else array_cat(array, value)
+    check_element_count(len(array) + len(added))
+    array += added
     return array
 
 

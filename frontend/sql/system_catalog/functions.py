@@ -7,6 +7,7 @@ module.
 from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterator
+from functools import partial
 from typing import Any, cast
 
 from frontend.access.acl import access_of
@@ -28,7 +29,11 @@ from frontend.sql.system_catalog.relations import (
     BOUND_PREFIX,
     CLASS_OID,
     CONSTRAINT_OID,
+    NAMESPACE_OID,
+    OPERATOR_CLASS_OID,
+    OPERATOR_FAMILY_OID,
     POLICY_OID,
+    PROC_OID,
     PUBLICATION_NAMESPACE_OID,
     PUBLICATION_REL_OID,
     REWRITE_OID,
@@ -38,8 +43,10 @@ from frontend.sql.system_catalog.relations import (
     default_oid,
     rule_oid,
 )
+from frontend.sql.system_catalog.routines import LANGUAGE_CLASS_OID
 from frontend.sql.system_catalog.sizes import database_size, table_sizes
 from frontend.sql.system_catalog.statistics import analyze_count, postgres_time
+from frontend.sql.system_catalog.text_search import TEMPLATE_CLASS_OID
 from frontend.sql.system_catalog.updatability import is_updatable, writable_columns
 from frontend.sql.text_search import objects as text_search
 from frontend.types import oids
@@ -55,7 +62,7 @@ from storage.catalog.objects import (
     MaterializedView,
     Publication,
     Role,
-    Routine,
+    SchemaMember,
     Sequence,
     Table,
     TextSearchConfiguration,
@@ -507,6 +514,10 @@ def pg_describe_object(context: Context, class_oid: int, oid: int, part: int) ->
         return describe_entry(context, oid)
     if class_oid in _PARTS:
         return next((text for found, text in _PARTS[class_oid](context) if found == oid), None)
+    if class_oid in _NAMED:
+        kind, to_text = _NAMED[class_oid]
+        name = to_text(oid, context)
+        return None if name is None else f"{kind} {name}"
     searched = text_search.by_oid(context.catalog, TextSearchConfiguration, oid) or text_search.by_oid(
         context.catalog, TextSearchDictionary, oid
     )
@@ -521,13 +532,13 @@ def pg_describe_object(context: Context, class_oid: int, oid: int, part: int) ->
         return f"role {item.name}"
     if isinstance(item, Database | Publication | Extension):
         return f"{type(item).__name__.lower()} {item.name}"
-    if isinstance(item, Routine):
-        return f"function {member_name(context.catalog, item, context.search_path)}"
+    if isinstance(item, SchemaMember):
+        return f"{item.kind_name} {member_name(context.catalog, item, context.search_path)}"
     if isinstance(item, UserType):
         return f"type {object_ddl.type_text(context, oid)}"
     name = object_names.relation_to_text(oid, context)
     if name is None:
-        return f"schema {item.name}"
+        return None
     if part and isinstance(item, AnyView | Table):
         return f"column {item.columns[part - 1].name} of {object_kind(item)} {name}"
     return f"{object_kind(item)} {name}"
@@ -583,6 +594,26 @@ def _types(context: Context) -> Iterator[tuple[int, str]]:
         yield oid, text
         yield array, f"{text}[]"
 
+
+def _listed(relation_name: str, oid: int, context: Context) -> str | None:
+    """Return the name in the row of a system relation with this OID, and any access method, or None."""
+    relation = registry.find("pg_catalog", relation_name)
+    assert relation is not None
+    row = next((row for row in relation.rows(context) if row[0] == oid), None)
+    if row is None or isinstance(row[1], str):
+        return None if row is None else quote_identifier(row[1])
+    return f"{quote_identifier(row[2])} for access method {_listed('pg_am', row[1], context)}"
+
+
+_NAMED: dict[int, tuple[str, Callable[[int, Context], str | None]]] = {
+    PROC_OID: ("function", object_names.procedure_to_text),
+    NAMESPACE_OID: ("schema", object_names.schema_to_text),
+    LANGUAGE_CLASS_OID: ("language", partial(_listed, "pg_language")),
+    OPERATOR_CLASS_OID: ("operator class", partial(_listed, "pg_opclass")),
+    OPERATOR_FAMILY_OID: ("operator family", partial(_listed, "pg_opfamily")),
+    TEMPLATE_CLASS_OID: ("text search template", partial(_listed, "pg_ts_template")),
+}
+"""For objects that may be built in: by system relation, their kind and a function from an OID to a name."""
 
 _PARTS: dict[int, Callable[[Context], Iterator[tuple[int, str]]]] = {
     CONSTRAINT_OID: _constraints,

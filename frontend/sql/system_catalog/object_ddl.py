@@ -14,9 +14,10 @@ from frontend.access.acl import HISTORY
 from frontend.builtin.extensions import EXTENSIONS
 from frontend.builtin.keywords import quote_identifier, quote_literal
 from frontend.builtin.lookup import functions_named
+from frontend.sql.deparse.statements import deparse_expression, is_call
 from frontend.sql.deparse.stored_text import parsed_expression, walk
 from frontend.sql.parser.ast import FunctionCall, Node, TableItem
-from frontend.sql.system_catalog.operator_schemas import qualify_operators, with_qualified_operators
+from frontend.sql.system_catalog.operator_schemas import operator_text, qualify_operators, with_qualified_operators
 from frontend.sql.text_search import objects as text_search
 from frontend.types.collations import written_collation
 from storage.catalog.catalog import Catalog
@@ -43,7 +44,6 @@ if TYPE_CHECKING:
 _ACTIONS = {"a": "", "r": "RESTRICT", "c": "CASCADE", "n": "SET NULL", "d": "SET DEFAULT"}
 _REGCLASS = re.compile(r"'((?:[^']|'')*)'::regclass")
 _NAME_PART = re.compile(r'"((?:[^"]|"")*)"|([^".]+)')
-_FUNCTION_CALL = re.compile(r'[a-z_"][\w".]*\(.*\)\Z', re.IGNORECASE | re.DOTALL)
 
 
 def schema_name(catalog: Catalog, item: Relation | UserType) -> str:
@@ -112,12 +112,12 @@ def expression_text(context: Context, text: str, holder: object = None) -> str:
     This applies to types, regclass constants and functions.
 
     Args:
-        holder: The relation or domain that the expression belongs to. If given, extension operators get the schemas
+        holder: The relation or domain whose columns the expression uses, if any. Extension operators get the schemas
             that the search path makes necessary.
     """
     catalog = context.catalog
-    if catalog.extensions and isinstance(holder, Table | View | Domain):
-        text = with_qualified_operators(context, text, holder)
+    if catalog.extensions:
+        text = with_qualified_operators(context, text, holder if isinstance(holder, Table | View | Domain) else None)
     if "." in text and (
         catalog.extensions or catalog.has_members(Routine) or any(isinstance(item, UserRange) for item in catalog.types)
     ):
@@ -242,7 +242,7 @@ def constraint_definition(
 
 def _exclusion_definition(context: Context, table: Table, index: Index, *, readable: bool) -> str:
     parts = [
-        f"{key_definition(context, table, part, readable=readable)} WITH {operator}"
+        f"{key_definition(context, table, part, readable=readable)} WITH {operator_text(context, operator, part.type)}"
         for part, operator in zip(index.key, index.operators, strict=True)
     ]
     text = f"EXCLUDE USING {index.method} ({', '.join(parts)})"
@@ -260,7 +260,6 @@ def _exclusion_definition(context: Context, table: Table, index: Index, *, reada
 def _stands_alone(text: str) -> bool:
     """Check whether a stored condition is a single column or function call."""
     from frontend.sql.binder.stored_expressions import parse_stored
-    from frontend.sql.deparse.statements import is_call
     from frontend.sql.parser import ast
 
     node = parse_stored(text)
@@ -275,7 +274,6 @@ def parenthesised(text: str) -> str:
 def pretty(text: str) -> str:
     """Return a stored expression without redundant parentheses, as PostgreSQL's pretty-printing does."""
     from frontend.sql.binder.stored_expressions import parse_stored
-    from frontend.sql.deparse.statements import deparse_expression
 
     return deparse_expression(parse_stored(text), pretty=True)
 
@@ -329,7 +327,7 @@ def _key_text(context: Context, table: Table, part: KeyPart, *, readable: bool =
     text = expression_text(context, part.expression, table)
     if readable:
         text = pretty(text)
-    return text if _FUNCTION_CALL.match(text) and not text.startswith("(") else f"({text})"
+    return text if is_call(parsed_expression(part.expression)) else f"({text})"
 
 
 def _operator_class_text(context: Context, name: str) -> str:

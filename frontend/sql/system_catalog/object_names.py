@@ -22,6 +22,7 @@ from frontend.types.collations import collation_by_oid, require_collation, writt
 from frontend.types.reg_types import set_name_resolver
 from frontend.types.registry import format_type, is_known_type, type_by_name
 from storage.catalog.objects import CompositeType, Relation, Role, Schema
+from storage.encoding.ascii_case import lower_ascii
 
 
 def split_name(text: str) -> list[str]:
@@ -47,7 +48,7 @@ def split_name(text: str) -> list[str]:
             begin = place
             while place < length and text[place] != "." and not text[place].isspace():
                 place += 1
-            part = text[begin:place].lower()
+            part = lower_ascii(text[begin:place])
         if not part:
             raise SqlError("42602", "invalid name syntax")
         parts.append(part)

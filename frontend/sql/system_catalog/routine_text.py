@@ -20,7 +20,7 @@ from frontend.sql.parser.statements import parse_expression, parse_standard_body
 from frontend.sql.plan import logical
 from frontend.sql.plan.walk import expressions_of
 from frontend.sql.system_catalog.object_ddl import remove_visible_schemas, shortened
-from frontend.sql.system_catalog.operator_schemas import Inspection
+from frontend.sql.system_catalog.operator_schemas import Inspection, qualify_operators
 
 if TYPE_CHECKING:
     from frontend.evaluation.context import Context
@@ -36,6 +36,7 @@ def standard_body(context: Context, routine: Routine) -> str:
     """Return the text of a RETURN or BEGIN ATOMIC body, for the session's search path."""
     statements = parse_standard_body(routine.body)
     for statement in statements:
+        qualify_operators(context, statement, variables=_parameters(routine, statement))
         with suppress(SqlError):  # A definition that can no longer be bound must still be printed.
             _Speller(context, routine, statement).spell_out(statement)
         remove_visible_schemas(context, statement)
@@ -83,7 +84,6 @@ class _Speller:
 
     def spell_out(self, statement: ast.Statement) -> None:
         """Edit the statement in place."""
-        self._binding.add_schemas(statement)
         for reference, qualifier, _ in self._spelling.columns:
             reference.names = [qualifier, reference.names[-1]]
         if isinstance(statement, ast.Select):

@@ -201,6 +201,8 @@ def routine_dependencies(catalog: Catalog) -> Iterator[Row]:
         for oid in (*item.depends_on, *dict(item.support).values()):
             if oid in catalog.objects:
                 yield (PROC_OID, item.oid, 0, class_of(catalog.objects[oid]), oid, 0, "n")
+        for oid in item.constraint_uses:
+            yield (PROC_OID, item.oid, 0, CONSTRAINT_OID, oid, 0, "n")
         call = f"{quote_identifier(catalog.objects[item.schema].name)}.{quote_identifier(item.name)}("
         for kind, oid in dict.fromkeys([(kind, oid) for kind, oid, text in texts if call in text]):
             yield (kind, oid, 0, PROC_OID, item.oid, 0, "n")

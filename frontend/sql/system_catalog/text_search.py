@@ -19,7 +19,7 @@ from frontend.types.reg_types import set_name_resolver
 from storage.catalog.catalog import Catalog
 from storage.catalog.objects import PG_CATALOG_OID, TextSearchConfiguration, TextSearchDictionary
 
-_DICTIONARY_CLASS, _TEMPLATE_CLASS = 3600, 3764
+_DICTIONARY_CLASS, TEMPLATE_CLASS_OID = 3600, 3764
 
 
 def _all(context: Context, kind: type[Kind]) -> list[Kind]:
@@ -72,7 +72,7 @@ def text_search_dependencies(catalog: Catalog) -> Iterator[Row]:
     """Yield the pg_depend rows of text search objects."""
     if (extension := catalog.extensions.get("unaccent")) is not None:
         yield (_DICTIONARY_CLASS, UNACCENT_OID, 0, EXTENSION_OID, extension.oid, 0, "e")
-        yield (_TEMPLATE_CLASS, TEMPLATES["unaccent"], 0, EXTENSION_OID, extension.oid, 0, "e")
+        yield (TEMPLATE_CLASS_OID, TEMPLATES["unaccent"], 0, EXTENSION_OID, extension.oid, 0, "e")
     for item in objects.outside_pg_catalog(catalog):
         own = (class_of(item), item.oid, 0)
         yield (*own, NAMESPACE_OID, item.schema, 0, "n")
@@ -80,7 +80,7 @@ def text_search_dependencies(catalog: Catalog) -> Iterator[Row]:
             for oid in sorted(item.dictionaries - objects.built_in().keys()):
                 yield (*own, _DICTIONARY_CLASS, oid, 0, "n")
         elif item.template == "unaccent":
-            yield (*own, _TEMPLATE_CLASS, TEMPLATES["unaccent"], 0, "n")
+            yield (*own, TEMPLATE_CLASS_OID, TEMPLATES["unaccent"], 0, "n")
 
 
 def configuration_setting(context: Context, value: str) -> str:

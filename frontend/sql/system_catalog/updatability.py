@@ -17,11 +17,17 @@ def is_updatable(context: Context, view: View, operation: str, with_triggers: bo
     """Check whether the view accepts "INSERT", "UPDATE" or "DELETE", optionally by means of INSTEAD OF triggers."""
     if with_triggers and view.has_instead_trigger(operation):
         return True
-    return bool(writable_columns(context, view, operation if with_triggers else ""))
+    columns = _columns(context, view, operation if with_triggers else "")
+    return columns is not None and (bool(columns) or operation == "DELETE")
 
 
-def writable_columns(context: Context, view: View, operation: str = "") -> frozenset[str]:
-    """Return the names of the view's columns that map to base table columns; empty if it is not updatable.
+def writable_columns(context: Context, view: View) -> frozenset[str]:
+    """Return the names of the view's columns that map to base table columns; empty if it is not updatable."""
+    return _columns(context, view, "") or frozenset()
+
+
+def _columns(context: Context, view: View, operation: str) -> frozenset[str] | None:
+    """Return the `writable_columns`, or None if the view's query is not automatically updatable.
 
     An underlying view counts as a table if it has an INSTEAD OF trigger for `operation`.
     """
@@ -44,4 +50,4 @@ def writable_columns(context: Context, view: View, operation: str = "") -> froze
         required = binding.require(view, "", query)  # No rows are read or written, so no privileges are required.
         return frozenset(view_target(query, view, view.name, None, operation, row_ids, make, required).attributes)
     except SqlError:
-        return frozenset()
+        return None

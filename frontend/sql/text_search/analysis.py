@@ -14,7 +14,7 @@ from frontend.sql.text_search import objects
 from frontend.sql.text_search.dictionaries import Lexize, lexizer
 from frontend.sql.text_search.objects import TokenType
 from frontend.types import tsquery, tsvector
-from frontend.types.character_types import is_c
+from frontend.types.character_types import CharacterType, character_type, is_c
 from frontend.types.tsquery import AND, NOT, OR, PHRASE, Node, Operation, Term, Token
 from frontend.types.tsvector import LEXEME_BYTES_MAX, OCCURRENCES_MAX, POSITION_MAX
 from storage.catalog.catalog import Catalog
@@ -33,6 +33,11 @@ def parser() -> ModuleType:
     return import_module("frontend.sql.text_search.parser")
 
 
+def ctype_of(catalog: Catalog) -> CharacterType:
+    """Return the database's LC_CTYPE, which text search uses even if the database has an ICU locale."""
+    return character_type(catalog.database.locale.ctype)
+
+
 def has_unicode_classes(catalog: Catalog) -> bool:
     """Check whether the database's locale defines letters and their case by Unicode."""
     return not is_c(catalog.database.locale.ctype)
@@ -41,12 +46,12 @@ def has_unicode_classes(catalog: Catalog) -> bool:
 class Analyzer(dict[str, bytes | None]):
     """A configuration that is ready for use. As a dictionary, it caches the `lexeme` of words that are all letters."""
 
-    def __init__(self, mappings: tuple[tuple[int, tuple[_Definition, ...]], ...], is_unicode: bool) -> None:
+    def __init__(self, mappings: tuple[tuple[int, tuple[_Definition, ...]], ...], ctype: CharacterType) -> None:
         super().__init__()
-        self.is_unicode = is_unicode
+        self.is_unicode = not is_c(ctype.name)
         self._parser = parser()
         functions = {
-            oid: (oid, lexizer(template, dict(options), is_unicode), template == "unaccent")
+            oid: (oid, lexizer(template, dict(options), ctype), template == "unaccent")
             for oid, template, options in {each for _, definitions in mappings for each in definitions}
         }
         self.dictionaries: dict[int, list[tuple[int, Lexize, bool]]] = {
@@ -112,7 +117,7 @@ def analyzer(catalog: Catalog, configuration: int) -> Analyzer:
 
     record = objects.require_oid(catalog, TextSearchConfiguration, configuration)
     mappings = tuple([(kind, tuple(map(definition, dictionaries))) for kind, dictionaries in record.mappings])
-    return _shared_analyzer(mappings, has_unicode_classes(catalog))
+    return _shared_analyzer(mappings, ctype_of(catalog))
 
 
 def to_tsvector(context: Context, configuration: int, texts: Iterable[str], *, is_continuous: bool = False) -> bytes:

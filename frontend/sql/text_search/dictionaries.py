@@ -15,7 +15,7 @@ from importlib.util import find_spec
 
 from frontend.errors import SqlError, unsupported
 from frontend.sql.text_search.objects import LANGUAGES, WITH_STOP_WORDS
-from storage.encoding.ascii_case import lower_ascii
+from frontend.types.character_types import ASCII, CharacterType
 
 Lexize = Callable[[str], str | None]
 """Returns a token's lexeme, "" for a stop word, or None if the dictionary does not know the token."""
@@ -29,11 +29,11 @@ _PARAMETERS = {
 _BOOLEANS = {"true": True, "on": True, "1": True, "false": False, "off": False, "0": False}
 
 
-def lexizer(template: str, options: Mapping[str, str], is_unicode: bool) -> Lexize:
+def lexizer(template: str, options: Mapping[str, str], ctype: CharacterType = ASCII) -> Lexize:
     """Return the function of a dictionary. Raises 22023 for invalid options and 0A000 for those that need a file.
 
     Args:
-        is_unicode: The database's locale has lower case for all letters, not only for ASCII.
+        ctype: The case mapping of the database's LC_CTYPE.
     """
     if template not in _PARAMETERS:
         raise unsupported(f"the text search template {template}", hint="Use simple, snowball or unaccent.")
@@ -53,7 +53,7 @@ def lexizer(template: str, options: Mapping[str, str], is_unicode: bool) -> Lexi
         raise SqlError("42601", "accept requires a Boolean value")
 
     def lexize(token: str) -> str | None:
-        word = _lower(token) if is_unicode else lower_ascii(token)
+        word = ctype.lower_each(token)
         if not word or word in stop_words:
             return ""
         if stem is not None and len(token.encode()) <= _STEMMED_BYTES_MAX:
@@ -61,11 +61,6 @@ def lexizer(template: str, options: Mapping[str, str], is_unicode: bool) -> Lexi
         return word if accepts else None
 
     return lexize
-
-
-def _lower(token: str) -> str:
-    """Convert to lower case character by character, as the C library does."""
-    return token.replace("İ", "i").replace("Σ", "σ").lower()
 
 
 def _stemmer(options: Mapping[str, str]) -> Callable[[str], str]:

@@ -13,3 +13,12 @@ SELECT pg_describe_object('pg_type'::regclass, oid, 0) FROM pg_type WHERE typnam
 SELECT pg_describe_object('pg_class'::regclass, attrelid, attnum) FROM pg_attribute WHERE attrelid IN ('d'::regclass, '"V"'::regclass, 'm'::regclass) AND attnum > 0 ORDER BY attrelid::regclass::text, attnum;
 SELECT pg_describe_object('pg_class'::regclass, oid, 0) FROM pg_class WHERE relnamespace = 'object_descriptions'::regnamespace ORDER BY 1;
 SELECT table_name, column_name, dependent_column FROM information_schema.column_column_usage ORDER BY 2;
+SELECT pg_describe_object(c::regclass, o, 0) FROM (VALUES ('pg_proc', 177), ('pg_opclass', 1978), ('pg_opfamily', 1976), ('pg_ts_template', 3727), ('pg_language', 14), ('pg_namespace', 11), ('pg_proc', 1)) v (c, o);
+CREATE TABLE word (a text, n int);
+CREATE INDEX ON word (lower(a));
+CREATE INDEX ON word ((length(a)::int8), (abs(n) + abs(n)));
+CREATE TABLE copied (LIKE word INCLUDING ALL);
+SELECT pg_get_indexdef(indexrelid, 0, true) FROM pg_index WHERE indrelid = 'copied'::regclass ORDER BY 1;
+CREATE VIEW computed AS SELECT n + 1 AS m FROM word;
+CREATE VIEW above AS SELECT m FROM computed;
+SELECT pg_relation_is_updatable('computed', false), pg_relation_is_updatable('above', true);

@@ -119,3 +119,18 @@ CREATE PROCEDURE repriced(what text, cost int) BEGIN ATOMIC
 CALL repriced('NAIL', 4);
 SELECT * FROM prices;
 CREATE VIEW writing AS WITH gone AS (DELETE FROM prices RETURNING 1) SELECT * FROM gone;
+-- a body depends on the constraints that it names or groups by, but not on an index that ON CONFLICT infers
+CREATE TABLE keyed (id int PRIMARY KEY, n text, k int CONSTRAINT uq UNIQUE, extra int);
+CREATE FUNCTION named() RETURNS void BEGIN ATOMIC INSERT INTO keyed VALUES (1) ON CONFLICT ON CONSTRAINT uq DO NOTHING; END;
+CREATE FUNCTION grouped() RETURNS SETOF text BEGIN ATOMIC SELECT n FROM keyed GROUP BY id; END;
+CREATE FUNCTION inferred() RETURNS void BEGIN ATOMIC INSERT INTO keyed VALUES (2) ON CONFLICT (n) DO NOTHING; END;
+DO $$ BEGIN PERFORM inferred(); EXCEPTION WHEN invalid_column_reference THEN RAISE NOTICE '%', SQLERRM; END $$;
+ALTER TABLE keyed DROP CONSTRAINT uq;
+ALTER TABLE keyed DROP CONSTRAINT keyed_pkey;
+ALTER TABLE keyed RENAME CONSTRAINT keyed_pkey TO main;
+ALTER TABLE keyed RENAME extra TO unused;
+ALTER TABLE keyed ADD UNIQUE (n);
+SELECT named(), inferred();
+SELECT count(*) FROM grouped();
+ALTER TABLE keyed DROP CONSTRAINT uq CASCADE;
+CREATE FUNCTION configured() RETURNS int LANGUAGE sql SET default_text_search_config = missing AS 'SELECT 1';

@@ -163,6 +163,26 @@ def parse_unsupported_alter(parser: Parser) -> ast.Statement:
     return refused
 
 
+def _cast_signature(parser: Parser) -> ast.FunctionSignature:
+    parser.expect("(")
+    source = parser.type_name()
+    parser.expect("as")
+    target = parser.type_name()
+    parser.expect(")")
+    return ast.FunctionSignature([], [source, target])
+
+
+def _operator_signature(parser: Parser) -> ast.FunctionSignature:
+    """Parse `name (left, right)`. A prefix operator, whose left type is NONE, has one argument."""
+    name = parser.operator_name()
+    parser.expect("(")
+    left = [] if parser.accept("none") else [parser.type_name()]
+    parser.expect(",")
+    right = parser.type_name()
+    parser.expect(")")
+    return ast.FunctionSignature([name.schema, name.name] if name.schema else [name.name], [*left, right])
+
+
 def parse_drop(parser: Parser) -> ast.Statement:
     """Parse DROP of any object except a database or role."""
     position = parser.position
@@ -175,6 +195,14 @@ def parse_drop(parser: Parser) -> ast.Statement:
         result.functions = [parse_function_signature(parser, aggregate=kind == "aggregate")]
         while parser.accept(","):
             result.functions.append(parse_function_signature(parser, aggregate=kind == "aggregate"))
+        result.cascade = parser.cascade()
+        return result
+    if parser.type == "cast" or (parser.type == "operator" and parser.ahead() not in ("class", "family")):
+        result = ast.Drop(parser.one_of("cast", "operator"), position=position)
+        result.if_exists = parser.if_exists()
+        result.functions = [_cast_signature(parser) if result.kind == "cast" else _operator_signature(parser)]
+        while result.kind == "operator" and parser.accept(","):
+            result.functions.append(_operator_signature(parser))
         result.cascade = parser.cascade()
         return result
     if parser.type in ("type", "domain"):
