@@ -82,7 +82,10 @@ REFUSED: dict[str, list[str]] = {
         "CREATE AGGREGATE page_a (int ORDER BY int) (SFUNC = int4pl, STYPE = int)",
         "DO $$ BEGIN COPY page_t TO STDOUT; END $$",
     ],
-    "User-defined operators and casts": [
+    "User-defined operators, operator classes and casts": [
+        "CREATE OPERATOR CLASS page_ops FOR TYPE int USING btree AS OPERATOR 1 <",
+        "DROP OPERATOR + (int, int)",
+        "DROP CAST (int AS int8)",
         "CREATE OPERATOR === (FUNCTION = int4eq, LEFTARG = int, RIGHTARG = int)",
         "CREATE CAST (int AS text) WITH INOUT",
     ],
@@ -98,9 +101,15 @@ REFUSED: dict[str, list[str]] = {
         "SELECT pg_ls_dir('.')",
     ],
     "Table inheritance": ["CREATE TABLE i () INHERITS (page_t)"],
-    "User-defined base types": ["CREATE TYPE b (INPUT = f, OUTPUT = g)"],
+    "User-defined base types, and direct calls of input and output functions such as `tsvectorout`": [
+        "CREATE TYPE b (INPUT = f, OUTPUT = g)",
+        "SELECT tsvectorout('a')",
+    ],
     "Columns of a table's row type": ["CREATE TABLE x (a page_t)"],
-    "Indexes on whole composite values": ["CREATE TYPE c1 AS (a int); CREATE TABLE x (a c1 PRIMARY KEY)"],
+    "Indexes and partition keys on whole composite values": [
+        "CREATE TYPE c1 AS (a int); CREATE TABLE x (a c1 PRIMARY KEY)",
+        "CREATE TYPE c1 AS (a int); CREATE TABLE x (a c1) PARTITION BY LIST (a)",
+    ],
     "Arrays of domains over arrays": ["CREATE DOMAIN d1 AS int[]; CREATE TABLE x (a d1[])"],
     "Extensions other than those [listed below](#extensions)": ["CREATE EXTENSION postgis", "CREATE EXTENSION cube"],
     "Large objects": ["SELECT lo_create(0)"],
