@@ -227,7 +227,7 @@ class Case:
             return False
         answer = self._ours[1].ask(f"BEGIN; SET LOCAL lock_timeout = 1; {sql}")
         self._ours[1].ask("ROLLBACK")
-        return answer.results != ["55P03"]
+        return answer.results != ["55P03"] and "caught 55P03" not in answer.notices
 
     def _without_waiting(self, sql: str) -> Answer:
         """Run a statement in PostgreSQL's second session, for which Boreal has not waited."""
