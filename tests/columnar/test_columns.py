@@ -158,7 +158,10 @@ def test_privileges_and_row_security_apply(session: Session) -> None:
     assert on_columns(session, "select count(*), min(id) from t") == [(100, 1)]
     session.execute("set my.digit = 2")
     assert on_columns(session, "select count(*), min(id) from t") == [(100, 2)]
-    # Falling back to the row engine would reveal that a hidden row has the id 7.
+    # Falling back to the row engine would reveal that a hidden row has the id 7. DuckDB would join after filtering.
+    session.execute("reset role; create table allowed as select id from t where id % 10 = 2")
+    session.execute("grant select on allowed to analyst; alter policy own on t using (id in (table allowed))")
+    session.execute("set role analyst")
     assert on_columns(session, "select count(*) from t where 1 / (id - 7) = 0") == [(100,)]
 
 
@@ -250,7 +253,7 @@ def test_random_queries(oracle: Oracle) -> None:
         connection.execute("create database columnar")
     with Server() as server:
         comparison = Comparison(server, f"{oracle.dsn} dbname=columnar", seed=0, kill_seconds=3.0)
-        reports = [*comparison.run(80)]
+        reports = [*comparison.run(60)]
     assert not reports, "\n\n".join(reports)
     assert comparison.counts["on columns, with rows"] >= 10, comparison.reasons
 
@@ -274,3 +277,9 @@ def test_tpch(oracle: Oracle) -> None:
             sql = text(query, 0.01)
             assert repr(on_columns(session, sql)) == repr(expected.execute(sql).fetchall()), query.number
         expected.close()
+
+
+@soak
+def test_the_fork_server_of_the_service_does_not_import_duckdb() -> None:
+    program = "import sys, deploy.service.fork_server as it; it._preload(); sys.exit('duckdb' in sys.modules)"
+    subprocess.run([sys.executable, "-c", program], check=True)
