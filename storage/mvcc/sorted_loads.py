@@ -5,7 +5,7 @@
 A file costs half as much as the memtable and its flush, and it has no keys of other tables, so a compaction seldom has
 to rewrite it. Ingesting one blocks the event loop for a few fsyncs, which is why small loads stay in the memtable.
 
-An ingested file is durable at once, and may thus outlive earlier writes that were still in the memtable, such as the
+An ingested file is durable immediately, and may outlive earlier writes that were still in the memtable, such as the
 record that makes a restart delete an uncommitted direct load (`storage.mvcc.staged_writes`). The first file is
 therefore begun only after a flush. That flush also removes all overlapping keys from the memtable, for which RocksDB
 would otherwise make the ingestion wait.

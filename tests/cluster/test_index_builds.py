@@ -39,7 +39,7 @@ def assert_index_is_complete(server: Server, column: str) -> None:
         assert found == expected
 
 
-def build_beside_a_writer(builder: Server, writer: Server) -> None:
+def build_with_a_writer(builder: Server, writer: Server) -> None:
     """Build the indexes of `TABLE`, while another session changes its rows."""
 
     def write() -> None:
@@ -82,7 +82,7 @@ def test_builds_survive_writers_and_a_kill(tmp_path: Path) -> None:
             if exists:
                 assert_index_is_complete(server, "name")
                 connection.execute("drop index killed")
-        build_beside_a_writer(server, server)
+        build_with_a_writer(server, server)
         assert_index_is_complete(server, "name")
         assert_index_is_complete(server, "id")
         assert server.stop() == 0
@@ -96,7 +96,7 @@ def test_every_node_gets_the_index(tmp_path: Path) -> None:
         member, gateway = cluster.members[0], cluster.gateways[0]
         with member.connect() as connection:
             connection.execute(TABLE)
-        build_beside_a_writer(gateway, member)
+        build_with_a_writer(gateway, member)
         for server in (member, gateway):
             assert_index_is_complete(server, "name")
             assert_index_is_complete(server, "id")
