@@ -392,6 +392,8 @@ class IndexBuilds:
 
         def done(verdict: Verdict) -> None:
             decided.append(verdict)
+            if verdict.committed:  # Sessions can see the batch before the next step runs, and must not meet its locks.
+                _locks_of(transaction).release(transaction)
             self._wake(work)
 
         self._node.propose(transaction, self._provenance(job), b"", done)

@@ -250,6 +250,7 @@ DIFFERENT: dict[str, tuple[str, Row, str]] = {
         " RETURNING w",
     ),
     "quoted names": ("INSERT INTO t (w) VALUES", lambda i: f'("lower"(\'A{i}\') COLLATE "C")', " RETURNING w"),
+    "an exponent without digits": ("INSERT INTO t (n) VALUES", lambda i: f"({i}{'e' if i == 50 else ''})", ""),
     "no end": ("INSERT INTO t (n) VALUES", lambda i: f"({i} + 1{'' if i == ROWS - 1 else ')'}", ""),
 }
 """Statements whose rows differ, or might differ, in more than their literals, and so are parsed row by row."""

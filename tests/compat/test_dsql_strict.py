@@ -191,7 +191,7 @@ def test_an_index_job_can_be_awaited_and_its_index_made_a_constraint(strict: Con
     with table(strict, "id int PRIMARY KEY, n int"):
         strict.execute("INSERT INTO w VALUES (1, 1)")
         assert one(strict, "CALL sys.wait_for_job(%s)", one(strict, "CREATE UNIQUE INDEX ASYNC u ON w (n)"))
-        strict.execute("ALTER TABLE w ADD CONSTRAINT u UNIQUE USING INDEX u")
+        strict.execute("ALTER TABLE w ADD CONSTRAINT u UNIQUE USING INDEX u")  # The job must not hold locks any more.
 
 
 def test_bare_numeric_is_rounded_to_six_places(strict: Connection, dsql: Connection) -> None:

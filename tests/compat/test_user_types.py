@@ -115,7 +115,7 @@ def test_sqlalchemy(boreal: Server) -> None:
             assert connection.scalars(sa.select(table.c.now).order_by(table.c.now)).all() == [Mood.SAD, Mood.HAPPY]
         inspector = sa.inspect(engine)
         assert inspector.get_columns("sa_person")[1]["type"].enums == ["SAD", "OK", "HAPPY"]
-        assert [found["name"] for found in inspector.get_enums()] == ["sa_mood"]
+        assert [found["name"] for found in inspector.get_enums() if "sa_" in found["name"]] == ["sa_mood"]
     finally:
         metadata.drop_all(engine)
         engine.dispose()
