@@ -109,8 +109,8 @@ class Switches:
             associative, which sums of floats are not; no EXCLUDE.
         top_n_sort: a sort under a LIMIT drops rows that cannot be among the first. No WITH TIES.
         numeric_cache: reuse decoded values of a numeric column. Equal stored forms decode to identical values.
-        in_place_arrays: PL/pgSQL assigns an array element without copying the array. It has one dimension, and only the
-            variable refers to it.
+        in_place_arrays: PL/pgSQL assigns or appends array elements without copying the array. It has one dimension, and
+            only the variable refers to it.
         spilling: sorts, hash tables and row sets continue on disk beyond work_mem. Their values can be serialized. Off,
             they fail with 53200 beyond 512 MB.
         bulk_inserts: INSERT and COPY store rows in batches. No ON CONFLICT or RETURNING needs single rows.
@@ -124,6 +124,8 @@ class Switches:
             constraints are validated.
         write_only_buffers: COPY and index builds pack their writes eagerly. The transaction ends with the statement,
             which does not read them, and their keys are distinct.
+        sorted_loads: a storage view writes the keys of a large transaction to SST files and ingests them. They ascend
+            within one table or index, and none is deleted.
         clustered_keys: store rows under their primary key instead of a row id. The table is empty or is being
             rewritten.
         late_keys: a primary key added to a table with rows is a separate index, so that the table is not rewritten. The
@@ -249,6 +251,7 @@ class Switches:
     exclusion_neighbors: bool = True
     narrow_updates: bool = True
     write_only_buffers: bool = True
+    sorted_loads: bool = True
     clustered_keys: bool = True
     late_keys: bool = True
 

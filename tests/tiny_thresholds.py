@@ -46,7 +46,7 @@ CONSTANTS: dict[str, dict[str, float]] = {
     "frontend.sql.compiler.scans": {"CHUNK": 7, "INDEX_CHUNK": 5, "READ_AHEAD_ROWS": 1, "FIRST_CHUNK": 1},
     "frontend.sql.compiler.codegen": {"WORK_MAX": 16},
     "frontend.sql.ddl.table_rewrite": {"CHUNK_ROWS": 5, "PRESENT_MAX": 3, "PARENT_LOCKS_MAX": 3},
-    "frontend.sql.ddl.sorted_writes": {"RUN_LENGTH": 16, "SORTED_MAX": 100},
+    "frontend.sql.ddl.sorted_writes": {"RUN_LENGTH": 16, "BLOCKS_PER_RUN": 4, "RUNS_MAX": 6, "SORTED_BYTES_MAX": 8192},
     "frontend.sql.executor.gin": {"CHUNK_ENTRIES": 4},
     "frontend.sql.executor.operators": {"MEMO_ENTRIES_MAX": 4},
     "frontend.sql.executor.row_hints": {"PAUSE_READS": 1},
@@ -65,6 +65,7 @@ CONSTANTS: dict[str, dict[str, float]] = {
     "storage.cache.row_pages": {"ROWS_MIN": 1},
     "storage.cache.read_cache": {"EVENT_WRITES_MAX": 20},
     "storage.cache.recent_writes": {"KEYS_MAX": 30},
+    "storage.mvcc.sorted_loads": {"LOAD_BYTES_MIN": 8192, "FILE_BYTES_MAX": 65536},
     "storage.mvcc.scans": {"TOMBSTONE_LIMIT": 8, "SKIP_LIMIT": 2},
 }
 """By module. A constant that no longer exists stops the node from starting."""

@@ -358,6 +358,13 @@ WORKLOADS: dict[str, Workload] = {
         "INSERT INTO profile SELECT id, 0, to_jsonb(c) FROM customer c WHERE id <= 1000",
     ),
     "write_only_buffers": _INDEX,
+    "sorted_loads": script(
+        "copy of 150,000 orders, then two indexes",
+        "CREATE TABLE loaded AS SELECT * FROM customer_order",
+        "ALTER TABLE loaded ADD PRIMARY KEY (id)",
+        "CREATE INDEX ON loaded (customer_id)",
+        "DROP TABLE loaded",
+    ),
     "clustered_keys": sql(
         "range of 100 primary keys",
         "SELECT sum(rating) FROM (SELECT rating FROM copied WHERE id > {customer} ORDER BY id LIMIT 100) q",

@@ -13,6 +13,8 @@ same as with ordinary writes, and older versions are never touched.
 A crash loses nothing. When the storage view is opened, the remaining rows of published layers are moved and unpublished
 layers are deleted. If such a transaction did commit, its event is delivered again with all its writes.
 
+Keys that ascend bypass the memtable, both when they are staged and when they are moved (`storage.mvcc.sorted_loads`).
+
 **Direct loads.** Most large transactions fill a key prefix that they created themselves: a new, truncated or rewritten
 table, or a new index. No reader can reach that prefix until the event adds it to the catalog, and older snapshots never
 can. Such rows are written directly to their final keys with timestamp 0, and need not be moved:
@@ -35,17 +37,19 @@ from itertools import chain, islice
 from typing import Any
 
 import msgspec
-from rocksdict import WriteBatch
+from rocksdict import Options, WriteBatch
 
 from journal.event import Event, Write, WriteKind
 from journal.value_chunks import ChunkAssembler
 from storage.catalog.objects import CATALOG_STORAGE_ID, FIRST_USER_STORAGE_ID
 from storage.encoding import keys
 from storage.encoding.versions import DIRECT_LOAD_SUFFIX, SENTINEL, damage, inverted, key_of, write_batch
-from storage.mvcc.logical_sizes import Sizes, add_bytes
-from storage.mvcc.row_counts import tally_of
+from storage.mvcc.logical_sizes import Sizes, add_bytes, total_of
+from storage.mvcc.row_counts import tally_of, tally_of_kinds
 from storage.mvcc.scans import StagedLayer
+from storage.mvcc.sorted_loads import SortedLoader, delete_unfinished
 from storage.mvcc.store import VersionedStore
+from storage.optimizations import ENABLED
 
 QUEUE_PREFIX = keys.prefix(0, 1)
 LAYERS_PREFIX = keys.prefix(0, 4)
@@ -82,9 +86,9 @@ decode_keys = msgspec.msgpack.Decoder(list[bytes]).decode
 class _Staged:
     """The staged writes of one uncommitted transaction."""
 
-    __slots__ = ("catalog", "has_layer", "is_in_place", "joiner", "prefix", "sizes", "tally")
+    __slots__ = ("catalog", "has_layer", "is_in_place", "joiner", "loader", "prefix", "sizes", "tally")
 
-    def __init__(self, number: int) -> None:
+    def __init__(self, number: int, loader: SortedLoader) -> None:
         self.prefix = _prefix(number)
         self.joiner = ChunkAssembler()
         self.catalog: list[Write] = []  # not staged: catalog reads do not consult layers
@@ -92,6 +96,7 @@ class _Staged:
         self.sizes: defaultdict[bytes, int] = defaultdict(int)  # see storage.mvcc.logical_sizes
         self.is_in_place: dict[bytes, bool] = {}  # by table or index prefix: whether the transaction loads it directly
         self.has_layer = False  # some rows went to the layer
+        self.loader = loader  # has the latest writes, if they ascend
 
     def direct_loads(self) -> list[bytes]:
         """Return the key prefixes that the transaction loads directly."""
@@ -106,7 +111,7 @@ class StagedWrites:
     direct load).
 
     Args:
-        database: The RocksDB handle.
+        database, options: The RocksDB handle, and the options with which it was opened.
         is_known: Checks whether a key prefix is that of a table or index that readers can reach.
 
     Attributes:
@@ -114,27 +119,33 @@ class StagedWrites:
         direct_loaders: Maps each directly loaded prefix to the id of the uncommitted transaction that is loading it.
     """
 
-    def __init__(self, database: Any, is_known: Callable[[bytes], bool]) -> None:
+    def __init__(self, database: Any, options: Options, is_known: Callable[[bytes], bool]) -> None:
         self._database = database
+        self._options = options
         self._is_known = is_known
         self.direct_loaders: dict[bytes, int] = {}
         self._staged: dict[int, _Staged] = {}  # by transaction id
         self._count = 0
         self._moving: Any = None  # an iterator over the oldest layer
         self._moved = 0
+        self._mover = SortedLoader(database, options, "move")
         self.store = VersionedStore(database)
 
     def stage(self, txid: int, writes: list[Write]) -> None:
         """Store a batch of a large uncommitted transaction's writes, invisible to readers until `publish`."""
-        batch = WriteBatch(raw_mode=True)
-        put = batch.put
         staged = self._staged.get(txid)
         if staged is None:
             self._count += 1
-            staged = self._staged[txid] = _Staged(self._count)
+            loader = SortedLoader(self._database, self._options, str(self._count))
+            staged = self._staged[txid] = _Staged(self._count, loader)
         prefix = staged.prefix
         is_in_place = staged.is_in_place
         whole = staged.joiner.join(writes)
+        if not whole or (ENABLED.sorted_loads and self._stage_sorted(staged, whole)):
+            return
+        staged.loader.finish()
+        batch = WriteBatch(raw_mode=True)
+        put = batch.put
         places = {key[: keys.PREFIX_LENGTH] for key, _, _ in whole}
         for place in places - is_in_place.keys():
             is_in_place[place] = self._reserve_direct_load(place, txid, batch)
@@ -143,7 +154,7 @@ class StagedWrites:
         if _CATALOG_PREFIX not in places and not any(in_place):  # common case: writes to an existing table
             for key, value, kind in whole:
                 put(prefix + key, value + kinds[kind])
-            staged.has_layer = bool(whole) or staged.has_layer
+            staged.has_layer = True
         elif all(in_place):
             for key, value, _ in whole:
                 if value:
@@ -155,6 +166,26 @@ class StagedWrites:
         staged.tally.update(tally_of(whole))
         add_bytes(staged.sizes, whole)
         write_batch(self._database, batch)
+
+    def _stage_sorted(self, staged: _Staged, writes: list[Write]) -> bool:
+        """Store the writes and return True if they are ascending rows or entries of one table or index."""
+        place = writes[0][0][: keys.PREFIX_LENGTH]
+        if place < _FIRST_USER_PREFIX or place not in staged.is_in_place or not writes[-1][0].startswith(place):
+            return False
+        written, values, kinds = zip(*writes, strict=True)
+        is_in_place = staged.is_in_place[place]
+        prefix, suffix = (b"", DIRECT_LOAD_SUFFIX) if is_in_place else (staged.prefix, b"")
+        stored = [prefix + key + suffix for key in written]
+        if not (all(values) and keys.is_ascending(stored)):
+            return False
+        added = len(prefix) + len(suffix)  # bytes per write that its logical size does not count
+        if not is_in_place:
+            values, added = tuple([value + _KIND_BYTES[kind] for _, value, kind in writes]), added + 1
+            staged.has_layer = True
+        size = staged.loader.add(prefix + place, stored, values)
+        staged.tally.update(tally_of_kinds(place, kinds))
+        staged.sizes[place] += total_of(len(stored), size - added * len(stored))
+        return True
 
     def _put_each(self, writes: list[Write], staged: _Staged, batch: WriteBatch) -> None:
         """Route each write by its key prefix: to its final key, to the catalog writes or to the layer."""
@@ -209,7 +240,10 @@ class StagedWrites:
         loaded = [place for place in places if place in self.direct_loaders]
         if loaded:
             for place in loaded:
-                self._staged[self.direct_loaders[place]].is_in_place[place] = False
+                staged = self._staged[self.direct_loaders[place]]
+                staged.is_in_place[place] = False
+                if staged.loader.place == place:
+                    staged.loader.discard()
             batch = WriteBatch(raw_mode=True)
             self._clear(loaded, batch)
             write_batch(self._database, batch)
@@ -221,6 +255,7 @@ class StagedWrites:
         """
         staged = self._staged.pop(txid, None)
         if staged is not None:
+            staged.loader.discard()
             batch = WriteBatch(raw_mode=True)
             batch.delete_range(staged.prefix, keys.successor(staged.prefix))
             self._clear(staged.direct_loads(), batch)
@@ -270,6 +305,7 @@ class StagedWrites:
             (the transaction's remaining writes, (key, value) bookkeeping records that locate the stored rows). The
                 caller must write both atomically with the record that `event` has been applied.
         """
+        self._staged[event.txid].loader.finish()
         staged = self._staged.pop(event.txid)
         prefix = staged.prefix
         last = staged.joiner.join(event.writes)
@@ -311,6 +347,11 @@ class StagedWrites:
         if self._moving is None:
             self._moving = self._database.items(from_key=layer.prefix)
             self._moved = 0
+        pairs = list(islice(self._moving, ROWS_PER_STEP))
+        if ENABLED.sorted_loads and self._move_sorted(layer, pairs):
+            self._moved += 1
+            return len(self.store.layers)
+        self._mover.finish()
         length = len(layer.prefix)
         suffix = inverted(layer.commit_ts)
         batch = WriteBatch(raw_mode=True)
@@ -318,7 +359,7 @@ class StagedWrites:
         rows = 0
         end = layer.prefix + SENTINEL
         is_done = False
-        for stored, value in islice(self._moving, ROWS_PER_STEP):
+        for stored, value in pairs:
             rows += 1
             if stored == end:
                 is_done = True
@@ -350,12 +391,36 @@ class StagedWrites:
         self.store.release()
         return len(self.store.layers)
 
+    def _move_sorted(self, layer: StagedLayer, pairs: list[tuple[bytes, bytes]]) -> bool:
+        """Move these pairs of a layer and return True if they are new keys of one table or index that is idle.
+
+        Ingesting a file has to wait for a flush if later events have written into its key range.
+        """
+        if len(pairs) < ROWS_PER_STEP:
+            return False
+        length, last = len(layer.prefix), pairs[-1][0]
+        place = last[length : length + keys.PREFIX_LENGTH]
+        is_one_place = pairs[0][0].startswith(layer.prefix + place) and last < layer.prefix + SENTINEL
+        if not is_one_place or place < _FIRST_USER_PREFIX or place[:4] in self.store.written_since_publish:
+            return False
+        if any(SUPERSEDING[kind] for kind in {value[-1] for _, value in pairs}):
+            return False
+        suffix = inverted(layer.commit_ts)
+        stored = [key[length:] + suffix for key, _ in pairs]
+        if not keys.is_ascending(stored):  # a key is a prefix of the next one
+            return False
+        self._mover.add(place, stored, [value[:-1] for _, value in pairs])
+        if not self._mover.has_pending:
+            layer.moved_to = last[length:]
+        return True
+
     def recover(self) -> None:
         """Finish or discard the writes of large transactions that a crash or shutdown interrupted.
 
         Rows that were not visible yet are deleted; if their transaction did commit, its event is delivered again. The
         caller must `move` the others to their final keys before anything is read or staged.
         """
+        delete_unfinished(self._database)
         batch = WriteBatch(raw_mode=True)
         for stored, value in self._database.items(from_key=DIRECT_LOADS_PREFIX):
             if not stored.startswith(DIRECT_LOADS_PREFIX):
@@ -409,6 +474,8 @@ class StagedWrites:
         """
         self._moving = None
         self.store.layers = ()
+        for loader in (self._mover, *[staged.loader for staged in self._staged.values()]):
+            loader.discard()
         self.evict([*self.direct_loaders])
 
 

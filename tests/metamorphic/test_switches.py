@@ -129,6 +129,12 @@ WITNESSES = {
     ),
     "narrow_updates": ("not old_suffix = key", "update c set b = 0 where id = 1"),
     "write_only_buffers": ("WriteOnlyBuffer.add", "create index on c (b)"),
+    "sorted_loads": (
+        "SortedLoader.add",
+        "drop table if exists loaded",
+        "create table loaded as select i from generate_series(1, 12000) i",
+        "select count(*), sum(i) from loaded",
+    ),
     "clustered_keys": ("not row_finder", "truncate c", "select b from c where id = 1"),
     "late_keys": ("not rewrite_rows", "alter table c drop constraint c_pkey", "alter table c add primary key (b)"),
     "recent_writes": ("not RecentVersions.forget", "update c set b = 0 where id = 1"),

@@ -23,7 +23,7 @@ from journal.event import Event, Write, WriteKind
 from storage.cache import column_pages, index_pages, read_cache, recent_writes, row_pages, tombstone_skip
 from storage.encoding import keys
 from storage.encoding.rows import decode_stored, encode_row
-from storage.mvcc import logical_sizes, scans, staged_writes
+from storage.mvcc import logical_sizes, scans, sorted_loads, staged_writes
 from storage.mvcc import store as mvcc
 from storage.store import Scan
 from storage.view import StorageView
@@ -169,6 +169,8 @@ def test_every_read_agrees_with_the_journal(seed: int, tmp_path: Path, monkeypat
     for module, name, value in TINY:
         monkeypatch.setattr(module, name, value)
     monkeypatch.setattr(StorageView, "_is_known", lambda view, prefix: True)
+    if seed % 4 == 3:  # an ingestion takes several fsyncs
+        monkeypatch.setattr(sorted_loads.SortedLoader, "_may_use_files", lambda loader: True)
     history = History(seed, tmp_path / "view")
     try:
         for _ in range(2500):

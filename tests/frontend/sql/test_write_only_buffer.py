@@ -1,7 +1,8 @@
 """The buffer for writes that are not read before COMMIT (`frontend.transaction.write_only_buffer`).
 
 Goal: a transaction proposes the same writes whether its rows and index entries are kept in its write dict or packed
-immediately into the write-only buffer. Duplicate keys are detected in both cases.
+immediately into the write-only buffer. Duplicate keys are detected in both cases, and the sort that precedes them
+(`frontend.sql.ddl.sorted_writes`) gives one ascending sequence, also through a file.
 
 Method: the same DDL statements run both ways, with tiny sort runs and chunks so that a small table produces many of
 them. Random operation sequences are compared with a plain list.
@@ -9,18 +10,24 @@ them. Random operation sequences are compared with a plain list.
 
 from __future__ import annotations
 
+from contextlib import closing
 from pathlib import Path
+from random import Random
 from tempfile import TemporaryFile
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from frontend.errors import SqlError
 from frontend.sql.ddl import sorted_writes, table_rewrite
+from frontend.sql.ddl.sorted_writes import DuplicateKey, SortedWrites
 from frontend.transaction import write_only_buffer
+from frontend.transaction.dpu import ACCESS_BYTES_MIN
+from frontend.transaction.meter import Meter
 from frontend.transaction.write_only_buffer import WriteOnlyBuffer
 from journal.event import Write, WriteKind, decode_writes
+from journal.proposals.large_transaction import pack
 from storage.catalog.objects import FIRST_USER_STORAGE_ID
 from storage.local.write_spill import Overflow
 from tests.frontend.sql.ddl_node import Node, TestSession
@@ -33,7 +40,9 @@ STORAGE_BYTES = 4
 def few_rows_each(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(table_rewrite, "CHUNK_ROWS", 10)
     monkeypatch.setattr(sorted_writes, "RUN_LENGTH", 16)
-    monkeypatch.setattr(sorted_writes, "SORTED_MAX", 100)
+    monkeypatch.setattr(sorted_writes, "BLOCKS_PER_RUN", 4)
+    monkeypatch.setattr(sorted_writes, "RUNS_MAX", 4)
+    monkeypatch.setattr(sorted_writes, "SORTED_BYTES_MAX", 2500)
     monkeypatch.setattr(write_only_buffer, "CHUNK_WRITES", 30)
 
 
@@ -96,23 +105,72 @@ def test_write_only_buffer_proposes_the_same_writes(node: Node, overflow: Overfl
     assert len(packed) == count
 
 
-def test_too_many_unique_keys_fall_back_to_the_normal_write_buffer(
-    node: Node, overflow: Overflow, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """Beyond `KEYS_MAX` keys, the transaction's normal write buffer tracks them, spilling to disk."""
-    packed = written(node, "create unique index on t (a)", is_unread=True)
-    monkeypatch.setattr(sorted_writes, "KEYS_MAX", 150)
+def test_unique_index_that_is_sorted_on_disk_stays_write_only(node: Node, overflow: Overflow) -> None:
+    packed = written(node, "create unique index on t (a)", is_unread=True, overflow=overflow)
     assert packed == written(node, "create unique index on t (a)", is_unread=False, overflow=overflow)
-    session = TestSession(node)
-    session.begin()
-    session.transaction.write_only = WriteOnlyBuffer()
-    session.transaction.overflow = overflow
-    session.execute("create unique index on t (a)")
-    assert session.transaction.write_only is None
-    assert len(session.transaction.writes) > ROWS
-    session.rollback()
     with pytest.raises(SqlError, match="twice"):
         written(node, "create unique index on t (twice)", is_unread=True, overflow=overflow)
+
+
+def test_sort_that_finds_no_disk_space_fails_the_statement(node: Node, tmp_path: Path) -> None:
+    with pytest.raises(SqlError) as error:
+        written(node, "create index on t (b)", is_unread=True, overflow=Overflow(tmp_path, 1 << 20, 1 << 20, 1 << 62))
+    assert error.value.sqlstate == "53100"
+
+
+@settings(deadline=None, max_examples=60, suppress_health_check=[HealthCheck.function_scoped_fixture])
+@given(
+    st.integers(0, 400),
+    st.sampled_from([0, 1, 30, 400]),
+    st.sampled_from(["readable", "unread", "unread, no disk"]),
+    st.booleans(),
+    st.randoms(use_true_random=True),
+)
+def test_sort_gives_ascending_keys_and_finds_any_duplicate(
+    node: Node, overflow: Overflow, count: int, disorder: int, way: str, has_duplicate: bool, chance: Random
+) -> None:
+    """Sort keys of which all but the last `disorder` ascend."""
+    numbers = [*range(count)]
+    if has_duplicate and count:
+        numbers.insert(at := chance.randrange(count), at)
+    for at in range(max(0, len(numbers) - disorder), len(numbers)):
+        other = chance.randrange(at + 1)
+        numbers[at], numbers[other] = numbers[other], numbers[at]
+    writes = [(b"\0\0\4\0\0\1%04d" % number, b"v%d" % number, int(WriteKind.ENTRY_PUT)) for number in numbers]
+    session = TestSession(node)
+    session.begin()
+    transaction = session.transaction
+    transaction.meter = Meter()
+    transaction.write_only = None if way == "readable" else WriteOnlyBuffer()
+    transaction.overflow = None if way == "unread, no disk" else overflow
+    with closing(SortedWrites(transaction, is_unread=True)) as sorter:
+        for start in range(0, len(writes), 7):
+            [*sorter.add(writes[start : start + 7])]
+        if has_duplicate and count:
+            with pytest.raises(DuplicateKey) as raised:
+                [*sorter.write()]
+            assert writes.count(raised.value.write) == 2
+            return
+        [*sorter.write()]
+    chunks = [*transaction.chunks(1000, 100)]
+    found = [write for chunk in chunks for write in (chunk if isinstance(chunk, list) else decode_writes(chunk.packed))]
+    assert found == sorted(writes)
+    assert transaction.bytes == sum([len(key + value) for key, value, _ in writes])
+    assert transaction.meter.written == count * ACCESS_BYTES_MIN
+
+
+@pytest.mark.parametrize("sql", ["create index on t (b)", "create unique index on t (a)"])
+def test_all_entries_count_toward_a_bulk_transaction_but_only_unique_ones_lock(node: Node, sql: str) -> None:
+    session = TestSession(node)
+    session.begin()
+    buffer = session.transaction.write_only = WriteOnlyBuffer()
+    session.execute(sql)
+    chunks = [*buffer.all_chunks()]
+    session.rollback()
+    assert sum([chunk.keys_count for chunk in chunks]) == ROWS
+    for chunk in chunks:
+        assert chunk.relations == pack(decode_writes(chunk.packed)).relations
+        assert bool(chunk.relations) == ("unique" in sql)
 
 
 def test_oversized_transaction_is_rejected(node: Node, tmp_path: Path) -> None:

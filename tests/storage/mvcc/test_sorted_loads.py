@@ -1,0 +1,171 @@
+"""Tests of sorted loads: ascending keys of a large transaction reach RocksDB as ingested files.
+
+Goal: an ingested file is durable before the writes that precede it in the memtable, and that must never show.
+
+Method: a transaction fills a new table (a direct load) or an existing one (a layer, whose rows are then moved), with
+tiny files. The test never flushes. A crash is a copy of the directory, which must then equal a replay of the events,
+both if the transaction commits and if another one takes its place.
+"""
+
+from __future__ import annotations
+
+import shutil
+import time
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
+
+import pytest
+from msgspec.structs import replace
+
+from journal.errors import NodeFatal
+from journal.event import Event, Write, WriteKind
+from storage.comparison import compare, replay
+from storage.mvcc import sorted_loads, staged_writes
+from storage.view import StorageView
+from tests.storage.mvcc.test_new_relations import ROWS, TABLE, is_empty, whole
+from tests.storage.test_view import catalog_event, event, scanned
+
+BATCH = 10
+
+
+@pytest.fixture(autouse=True)
+def tiny_files(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Make a load ask for a flush with its second batch, and ingest a file for every two batches after that."""
+    monkeypatch.setattr(sorted_loads, "LOAD_BYTES_MIN", 1)
+    monkeypatch.setattr(sorted_loads, "FILE_BYTES_MAX", 40 * BATCH)
+    monkeypatch.setattr(staged_writes, "ROWS_PER_STEP", BATCH)
+
+
+@pytest.fixture
+def view(tmp_path: Path) -> Iterator[StorageView]:
+    opened = StorageView(tmp_path / "view")
+    opened.written_database().set_options({"disable_auto_compactions": "true"})  # so that its files can be copied
+    yield opened
+    opened.close()
+
+
+def rows(numbers: range, value: bytes = b"row", kind: WriteKind = WriteKind.INSERT) -> list[Write]:
+    return [(ROWS + b"%04d" % number, value, int(kind)) for number in numbers]
+
+
+def wait_for_flush(view: StorageView) -> None:
+    while view.rocksdb_property("rocksdb.num-immutable-mem-table"):
+        time.sleep(0.001)
+
+
+def has_file(view: StorageView) -> bool:
+    return any(view.path.glob("*.load"))
+
+
+def stage(view: StorageView, txid: int, writes: list[Write]) -> None:
+    for start in range(0, len(writes), BATCH):
+        view.stage(txid, writes[start : start + BATCH])
+        wait_for_flush(view)
+
+
+def move(view: StorageView, steps: int) -> None:
+    for _ in range(steps):
+        view.move()
+        wait_for_flush(view)
+
+
+def publish(view: StorageView, item: Event) -> None:
+    view.publish(replace(item, writes=[], part=1))
+
+
+def assert_equals_replay(view: StorageView, events: list[Event], path: Path) -> None:
+    replayed = replay(events, path)
+    try:
+        assert scanned(view.store, view.snapshot) == scanned(replayed.store, replayed.snapshot)
+        assert compare(view, replayed) == []
+    finally:
+        replayed.close()
+
+
+def assert_recovers(view: StorageView, events: list[Event], path: Path) -> None:
+    """Check that what a crash would leave now equals a replay of `events`, once it has applied those that it lacks."""
+    path.mkdir()
+    for file in view.path.iterdir():
+        with suppress(FileNotFoundError):  # a MANIFEST that has just been replaced
+            shutil.copy(file, path)
+    after = StorageView(path)
+    try:
+        assert not has_file(after)
+        after.apply(events)
+        assert_equals_replay(after, events, path.with_suffix(".replay"))
+    finally:
+        after.close()
+
+
+@pytest.mark.parametrize("is_new", [True, False])
+def test_crash_at_each_stage_leaves_what_a_replay_gives(view: StorageView, tmp_path: Path, is_new: bool) -> None:
+    before = [] if is_new else [catalog_event(1, TABLE)]
+    load = whole(1, rows(range(200))) if is_new else event(2, rows(range(200)))
+    other = whole(1, rows(range(1), b"other")) if is_new else event(2, rows(range(1), b"other"))
+    view.apply(before)
+    stage(view, load.txid, load.writes[: 8 * BATCH])
+    assert has_file(view)
+    assert not scanned(view.store, view.snapshot) or is_new  # no catalog has the new table yet
+    assert_recovers(view, [*before, other], tmp_path / "aborted")
+    assert_recovers(view, [*before, load], tmp_path / "staging")
+    stage(view, load.txid, load.writes[8 * BATCH :])
+    publish(view, load)
+    assert not has_file(view)
+    assert_recovers(view, [*before, load], tmp_path / "published")
+    if not is_new:
+        move(view, 8)
+        assert has_file(view)
+        assert_recovers(view, [*before, load], tmp_path / "moving")
+        move(view, 20)
+    assert not view.store.layers
+    assert_equals_replay(view, [*before, load], tmp_path / "replay")
+
+
+def test_rows_can_be_read_and_changed_while_they_are_in_a_file(view: StorageView, tmp_path: Path) -> None:
+    changes = rows(range(70, 72), b"", WriteKind.DELETE) + rows(range(72, 74), b"new", WriteKind.UPDATE)
+    events = [catalog_event(1, TABLE), event(2, rows(range(200))), event(3, changes)]
+    loaded = [(key, value) for key, value, _ in events[1].writes]
+    view.apply(events[:1])
+    stage(view, 2, events[1].writes)
+    publish(view, events[1])
+    for _ in range(8):
+        move(view, 1)
+        assert scanned(view.store, 20) == loaded
+    assert has_file(view)
+    view.apply(events[2:])
+    while view.store.layers:
+        assert scanned(view.store, 20) == loaded
+        assert scanned(view.store, 30) == [*loaded[:70], *[(key, b"new") for key, _ in loaded[72:74]], *loaded[74:]]
+        move(view, 1)
+    assert_equals_replay(view, events, tmp_path / "replay")
+
+
+def test_later_writes_of_the_transaction_replace_those_in_its_file(view: StorageView) -> None:
+    load = whole(1, rows(range(79)))
+    stage(view, 1, load.writes)
+    assert has_file(view)
+    view.stage(1, rows(range(77, 78), b"again", WriteKind.UPDATE))
+    view.stage(1, rows(range(78, 79), b"", WriteKind.DELETE))
+    publish(view, load)
+    assert [value for _, value in scanned(view.store, 10)] == [b"row"] * 77 + [b"again"]
+
+
+@pytest.mark.parametrize("ending", ["abort", "another transaction wins"])
+def test_uncommitted_files_leave_no_trace(view: StorageView, tmp_path: Path, ending: str) -> None:
+    stage(view, 77, whole(1, rows(range(79), b"lost")).writes)
+    assert has_file(view)
+    if ending == "abort":
+        view.unstage(77)
+        assert is_empty(view)
+    winner = whole(1, rows(range(1)))
+    view.apply([winner])
+    assert not has_file(view)
+    view.unstage(77)
+    assert_equals_replay(view, [winner], tmp_path / "replay")
+
+
+def test_file_that_cannot_be_written_stops_the_node(view: StorageView) -> None:
+    (view.path / "1.load").mkdir()
+    with pytest.raises(NodeFatal, match=r"1\.load"):
+        stage(view, 1, whole(1, rows(range(79))).writes)
