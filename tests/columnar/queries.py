@@ -66,6 +66,7 @@ RULES = {
         "(not $bool)", "($same is {|not }null)", "($bool is {|not }{true|false|unknown})",
         "($same is {|not }distinct from $same)", "($same {|not }between #same and #same)",
         "($same {|not }in (#same, #same, {#same|$same}))", "($same = any (array[#same, #same]))",
+        "($same {|not }in (#same, #same, #same, #same, #same, #same, #same))",
         "({$text|$char} {|not }like '{a%|%a|_|a_|%b%|a\\_c|b\\%|a %|é_|%|a\\\\_%|__ %|%a%b}')", "($text ilike 'a%')",
     ],
 }  # fmt: skip
@@ -261,7 +262,7 @@ class Generator:
         named = ", ".join(f"{item} as c{place}" for place, item in enumerate(items))
         select = f"select {'distinct ' * self._chance(0.1)}{named} from {source}{rest}"
         if self._chance(0.25):
-            select += self._order(len(kinds)) + f" limit {self.random.choice([0, 1, 5, 20])}"
+            select += self._order(len(kinds)) + f" limit {self.random.choice([0, 1, 5, 20, 'all'])}"
             select += " offset 2" * self._chance(0.3)
         return select
 
