@@ -215,14 +215,14 @@ class ColumnStore:
         return answer
 
     def _credit(self, credit: Credit) -> None:
-        """Start loading tables in the background once the row engine has spent as much on them as that costs."""
+        """Start loading a table in the background once queries of its rows have used as much time as that costs."""
         if len(self._credits) > REMEMBERED_MAX:
             self._credits.clear()
         lacking = self.lacks(credit.scans)
-        for use in lacking:
-            self._credits[use.storage] = self._credits.get(use.storage, 0.0) + credit.cpu_seconds
-        if lacking and min(self._credits[use.storage] for use in lacking) >= self.price_seconds(lacking):
-            for use in lacking:
+        price = self.price_seconds(lacking)
+        for use in lacking if price < math.inf else ():
+            seconds = self._credits[use.storage] = self._credits.get(use.storage, 0.0) + credit.cpu_seconds
+            if seconds >= self.price_seconds([use]):
                 self._columns_for(use)
 
     def _provide(self, question: Question) -> list[_Columns | None]:
