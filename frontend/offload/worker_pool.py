@@ -212,6 +212,7 @@ class WorkerPool:
         overflow = transaction.overflow if transaction is not None else None
         spilled = overflow.prepare_fork() if overflow is not None else None
         used = mmap.mmap(-1, USED.size)
+        metered_seconds = session.tasks.meter.reading()[0]
         process, connection, kept = self._fork(session.view)
         if not process:
             try:
@@ -220,6 +221,7 @@ class WorkerPool:
                     session, connection, used, self._bytes_max, self.transaction_ids, (kept, spilled, self.running)
                 )
                 session.replies.worker_side = self.worker_side
+                session.tasks.meter.seconds = metered_seconds  # The CPU clocks of a new process start again at zero.
             except BaseException:
                 logger.exception("could not initialize a forked worker")
                 os._exit(1)
