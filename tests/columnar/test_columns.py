@@ -216,8 +216,9 @@ def test_the_work_of_duckdb_is_metered(session: Session) -> None:
 def test_the_cpu_time_of_a_statement_continues_in_a_forked_worker(session: Session) -> None:
     """Columns are built when queries have used enough CPU time, most of it in forked workers."""
     sql = "explain (analyze, verbose, format json) select count(*) from generate_series(1, 3000000) i where i % 7 = 0"
-    ((document,),) = session.execute(sql).fetchall()
-    assert document[0]["Statement DPU Estimate"]["Compute"] > 0.02  # type: ignore[index]
+    for _ in range(4):
+        ((document,),) = session.execute(sql).fetchall()
+        assert document[0]["Statement DPU Estimate"]["Compute"] > 0.02  # type: ignore[index]
 
 
 def test_columns_are_built_when_they_pay_and_end_with_the_node() -> None:
