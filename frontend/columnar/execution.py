@@ -32,6 +32,7 @@ from storage.optimizations import ENABLED
 if TYPE_CHECKING:
     from frontend.columnar.splitting import Split
     from frontend.sql.planner.statistics import TableStatistics
+    from storage.catalog.dependencies import CatalogDependencies
 
 ROWS_MIN = 50_000
 """Subplans over fewer rows are left to the row engine."""
@@ -80,10 +81,17 @@ def _decoder(types: tuple[int, ...]) -> Callable[[bytes], Batch]:
 class ColumnarPlan:
     """The part of a planned query that concerns columns. Like the plan, it is shared by sessions."""
 
-    __slots__ = ("_bound", "_is_wide", "_last", "_paused_until", "_statistics", "_store")
+    __slots__ = ("_bound", "_dependencies", "_is_wide", "_last", "_paused_until", "_statistics", "_store")
 
-    def __init__(self, bound: logical.BoundStatement, store: ColumnStore, statistics: TableStatistics) -> None:
+    def __init__(
+        self,
+        bound: logical.BoundStatement,
+        dependencies: CatalogDependencies,
+        store: ColumnStore,
+        statistics: TableStatistics,
+    ) -> None:
         self._bound = bound
+        self._dependencies = dependencies
         self._store = store
         self._statistics = statistics
         self._last: tuple[Hashable, Split] | None = None
@@ -171,6 +179,9 @@ class ColumnarPlan:
             return _refuse(state, "the extra boreal-db[analytics] is not installed")
         if reader.serializable:
             return _refuse(state, "the transaction is SERIALIZABLE")
+        # The rest is planned now. At a cursor's first FETCH, the catalog may have indexes that its snapshot lacks.
+        if not self._dependencies.hold(context.catalog):
+            return _refuse(state, "the schema has changed since the query began")
         found = self._divided(state, is_forced)
         if found.rest is None:
             return _refuse(state, f"no translation for {found.reason}" if found.reason else "no part would gain")

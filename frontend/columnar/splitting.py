@@ -24,6 +24,7 @@ from frontend.sql.plan.value_identity import identity
 from frontend.sql.planner.cost import Estimates
 from frontend.sql.planner.optimizer import plan
 from frontend.sql.planner.rewrite import rewrite
+from frontend.types import oids
 
 if TYPE_CHECKING:
     from frontend.sql.executor.state import ExecutionState
@@ -34,6 +35,9 @@ RETURNED_SHARE_MAX = 0.1
 """A subplan that neither groups nor limits stays in the row engine if it returns more than this share of its input."""
 
 _Compute = Callable[["ExecutionState"], tuple[Any, ...]]
+
+_SEAL = logical.Constant(type=oids.INT8, value=2**63)
+"""The count of the LIMIT that `_sealed` adds. No bigint has this value."""
 
 _BY_ID = (logical.Filter, logical.Sort, logical.Limit, logical.Join, logical.Window, logical.Project, logical.Aggregate)
 """Nodes that read only those columns of their inputs which they refer to or pass on."""
@@ -87,9 +91,7 @@ def split(
         isinstance(item, logical.Limit) and item.with_ties for item in nodes
     ):  # It needs its Sort in the row engine.
         return Split([], [], [], is_wide, reason="WITH TIES")
-    # Comparisons count as leakproof, so they must not overflow for a hidden row.
-    is_wide = is_wide or any(isinstance(item, logical.Filter) and item.security for item in nodes)
-    whole = rewrite(walk.with_constants(bound.plan, state.parameters))
+    whole = _unsealed(rewrite(_sealed(walk.with_constants(bound.plan, state.parameters))))
     splitter = _Splitter(state, Estimates(state.context.catalog, statistics), rows_min, is_wide, is_utc)
     splitter.estimates.learn(whole)
     rest, found = splitter.cut(whole, walk.produced_columns(whole)), splitter.found
@@ -99,6 +101,23 @@ def split(
         except SqlError as error:
             found.reason = error.message
     return found
+
+
+def _sealed(node: Any) -> Any:
+    """Put a LIMIT over each security barrier, so that `rewrite` moves no condition below it.
+
+    Even leakproof conditions must stay above. DuckDB fails on some valid values, such as an infinite date, and a user
+    who could choose the hidden rows that it computes with would learn their contents from whether it has failed.
+    """
+    node = walk.map_children(node, _sealed)
+    if isinstance(node, logical.Filter) and node.security:
+        return logical.Limit(columns=node.columns, input=node, count=_SEAL, offset=None)
+    return node
+
+
+def _unsealed(node: Any) -> Any:
+    node = walk.map_children(node, _unsealed)
+    return node.input if isinstance(node, logical.Limit) and node.count == _SEAL else node
 
 
 class _Splitter:

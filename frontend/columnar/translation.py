@@ -272,10 +272,11 @@ class Translator:
     def _Join(self, node: logical.Join, needed: Set[int]) -> Relation:
         require(not node.lateral and not walk.free_columns(node.right) & walk.produced_columns(node.left), "LATERAL")
         needed = needed | walk.references(node.condition)
-        left, right = (self._relation(side, needed).select for side in (node.left, node.right))
+        left, right = (self._relation(side, needed) for side in (node.left, node.right))
         condition = exp.true() if node.condition is None else self._value(node.condition).sql
-        join = exp.Join(this=exp.Subquery(this=right), on=condition, **_JOINS[node.kind])
-        return Relation(_select([exp.Star()], left, joins=[join]))
+        join = exp.Join(this=exp.Subquery(this=right.select), on=condition, **_JOINS[node.kind])
+        # Users expect the rows of a sorted view to stay in order, and IN and EXISTS in WHERE become joins.
+        return Relation(_select([exp.Star()], left.select, joins=[join]), left.order)
 
     def _Aggregate(self, node: logical.Aggregate, needed: Set[int]) -> Relation:
         require(node.grouping_sets is None and not node.groupings, "grouping sets")

@@ -599,7 +599,7 @@ class Gateway:
             return PlannedStatement(bound, refuse(plan(bound, catalog, self.statistics), reason, "55000", hint))
         planned = plan_statement(bound, catalog, self.statistics, is_remote=self.view.store.is_remote)
         if self.columns.is_enabled and not planned.compiled.inline and may_use_columns(bound):
-            planned.columnar = ColumnarPlan(bound, self.columns, self.statistics)
+            planned.columnar = ColumnarPlan(bound, catalog.dependencies, self.columns, self.statistics)
         return planned
 
     def plan_node(

@@ -171,6 +171,39 @@ def test_privileges_and_row_security_apply(session: Session) -> None:
     ]
 
 
+@pytest.mark.parametrize(
+    ("condition", "uses_columns"),
+    [("id in (select id from t where id <> 7)", True), ("extract(year from day) = 2020", False)],
+)
+def test_a_fallback_does_not_reveal_hidden_rows(session: Session, condition: str, uses_columns: bool) -> None:
+    """DuckDB cannot compute with an infinite date. Whether it tries must not depend on a guess about a hidden row."""
+    session.execute("alter table t add day date default '2020-01-01'")
+    session.execute("update t set day = 'infinity', n = 5 where id = 7")
+    on_columns(session, SUM)
+    session.execute(f"begin; create view v with (security_barrier) as select * from t where {condition}")
+    for guess in (4, 5):
+        assert session.execute(f"select count(*) from v where n = {guess} and day > now()").fetchall() == [(0,)]
+        assert session.used_columns == uses_columns
+
+
+def test_a_cursor_does_not_use_an_index_that_is_newer_than_its_snapshot(server: Server, session: Session) -> None:
+    session.execute("alter table t add doc jsonb default '0'; update t set n = id; create index t_n on t (n)")
+    session.execute("analyze t")
+    query = "select doc, (select count(*) from t where id % 2 = 0) from t where n = 5"
+    assert on_columns(session, query) == [(0, 500)]
+    session.execute(f"begin isolation level read committed; declare c cursor for {query}")
+    with closing(Session(server.dsn)) as other:
+        other.execute("reindex index t_n")
+    session.execute("select from t limit 1")
+    assert session.execute("fetch all from c").fetchall() == [(0, 500)]
+
+
+def test_a_sorted_subquery_stays_in_order_when_it_is_joined(session: Session) -> None:
+    ordered = "select id from (select id from t order by id desc) q"
+    for rest in ("where id in (select id from t where n = 1)", "left join t using (id)"):
+        assert on_columns(session, f"{ordered} {rest} limit 3") == [(1000,), (999,), (998,)]
+
+
 def test_parameters_cursors_and_copy(session: Session) -> None:
     on_columns(session, SUM)
     # A short query would end on the fast path of the extended protocol.
