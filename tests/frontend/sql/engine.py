@@ -30,6 +30,7 @@ from frontend.types.pg_type import pg_type_rows
 from frontend.types.registry import type_by_oid
 from journal.event import NO_PROVENANCE, Event
 from storage.catalog.catalog import Catalog
+from storage.catalog.dependencies import RecordingCatalog
 from storage.local.temporary_tables import TemporaryStore
 from storage.view import StorageView
 from tests.frontend.fake_context import FakeContext
@@ -118,10 +119,11 @@ class Engine:
             The compiled plan and the parameter values.
         """
         parsed = parse(sql, lift=True)[0]
-        bound = bind(
-            parsed.statement, self.catalog, ("public",), (), registry, self.context, lifted=parsed.lifted is not None
-        )
-        planned = plan_variants.plan_statement(bound, self.catalog, self.statistics)
+        with RecordingCatalog(self.catalog) as catalog:
+            bound = bind(
+                parsed.statement, catalog, ("public",), (), registry, self.context, lifted=parsed.lifted is not None
+            )
+            planned = plan_variants.plan_statement(bound, catalog, self.statistics)
         lifted = LiftedPlan(planned, parsed.lifted or (), parsed.fixed)
         _, literals = fingerprint(parsed.source)
         return planned.compiled, lifted.parameters(literals or (), self.context)

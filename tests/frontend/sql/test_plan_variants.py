@@ -21,6 +21,7 @@ from frontend.sql.binder import bind
 from frontend.sql.parser.statements import parse
 from frontend.sql.planner.optimizer import plan
 from frontend.sql.system_catalog import registry
+from storage.catalog.dependencies import RecordingCatalog
 from storage.catalog.objects import Table
 from tests.frontend.sql.engine import Engine
 from tests.frontend.sql.oracle_catalog import read_catalog
@@ -200,8 +201,9 @@ def test_few_plans_serve_all_values(oracle: Oracle, tmp_path: Path, monkeypatch:
     monkeypatch.setattr(plan_variants, "plan", counted)
 
     def planned(text: str) -> Any:
-        bound = bind(parse(text)[0].statement, engine.catalog, ("public",), (), registry, engine.context)
-        return plan_variants.plan_statement(bound, engine.catalog, engine.statistics)
+        with RecordingCatalog(engine.catalog) as catalog:
+            bound = bind(parse(text)[0].statement, catalog, ("public",), (), registry, engine.context)
+            return plan_variants.plan_statement(bound, catalog, engine.statistics)
 
     engine.begin()
     below = planned("SELECT count(*) FROM probed WHERE n <= $1")
