@@ -22,6 +22,7 @@ from frontend.sql.planner.statistics import ANALYZED_ROWS_MIN
 from frontend.transaction.transaction import Transaction
 from loadtest.application_queries import QUERIES, Query, Value
 from loadtest.shop import INDEXES, SCHEMA, TABLES, Shop, load
+from storage.cache.row_pages import RangeScan
 from storage.catalog.objects import Table
 from storage.mvcc import scans
 from storage.mvcc import store as mvcc
@@ -49,7 +50,7 @@ ROWS_READ_MAX = {
     "items with their products": 6,
     "orders by a customer's address": 34,
     "does a customer have orders": 1,
-    "customers with an order, Exists": 709,
+    "customers with an order, Exists": 750,
     "latest order of each customer, Subquery": 384,
     "products of a category by slug": 6,
     "orders of a customer": 32,
@@ -113,7 +114,7 @@ class Reads:
         patch.setattr(Transaction, "get_joined", counted_get)
         patch.setattr(mvcc.VersionedStore, "get_known", lambda *_: [])  # simulate empty caches
         patch.setattr(mvcc.VersionedStore, "get_each", counted_get_each)
-        for kind in (mvcc.SharedIteratorScan, scans.Scan, scans.ReverseScan):
+        for kind in (mvcc.SharedIteratorScan, RangeScan, scans.Scan, scans.ReverseScan):
             patch.setattr(kind, "fetch", self._counted(kind.fetch))
 
     def _counted(self, fetch: Any) -> Any:
