@@ -246,6 +246,7 @@ def test_the_work_of_duckdb_is_metered(session: Session) -> None:
     assert estimate["Read"] > explained(SUM)["Statement DPU Estimate"]["Read"]
 
 
+@soak
 def test_the_cpu_time_of_a_statement_continues_in_a_forked_worker(session: Session) -> None:
     """Columns are built when queries have used enough CPU time, most of it in forked workers."""
     sql = "explain (analyze, verbose, format json) select count(*) from generate_series(1, 3000000) i where i % 7 = 0"
