@@ -1,7 +1,7 @@
 """Call counts and execution times per statement, for pg_stat_statements.
 
-Statements that differ only in their literals share an entry. When there are `STATEMENTS_MAX` entries, the least
-executed 5% are evicted, as in PostgreSQL. Sessions report their statements only if `pg_stat_statements.track` is
+Statements that differ only in their literals or comments share an entry. When there are `STATEMENTS_MAX` entries, the
+least executed 5% are evicted, as in PostgreSQL. Sessions report their statements only if `pg_stat_statements.track` is
 enabled (`frontend.session.protocol.statement_timer`).
 """
 
@@ -31,6 +31,9 @@ LATEST_MAX = 1000
 KNOWN_MAX = 1000
 KNOWN_CHARACTERS_MAX = 4000
 """Limits of the cache from SQL text to entry, per role and database: number of texts and length of a text."""
+
+TOOL_MARKS = ("/* boreal console */ ", "/* boreal mcp */ ")
+"""The only comments that entries keep. The console and the MCP server use them to leave out their own statements."""
 
 _SAVED = ("text", "calls", "mean", "squares", "shortest", "longest", "cpu_seconds", "bytes_read", "bytes_written")
 _SavedTimings = tuple[str, int, float, float, float, float, float, int, int]
@@ -132,7 +135,8 @@ class StatementStatistics:
         return times
 
     def _times_of(self, role: int, database: int, sql: str) -> StatementTimings:
-        text = fingerprint(sql)[0]
+        mark = next(filter(sql.startswith, TOOL_MARKS), "")
+        text = mark + fingerprint(sql[len(mark) :])[0]
         key = _Key(role, database, text)
         times = self._times.get(key)
         if times is None:
