@@ -43,6 +43,9 @@ WITHOUT_EFFECTS = frozenset({
     "sys.current_session_id", "system_user",
     # The query that these run is checked when it is planned.
     "ts_rewrite", "ts_stat",
+    # These bind a parameter's default in order to print it, and do not evaluate it.
+    "pg_get_function_arg_default", "pg_get_function_arguments", "pg_get_function_identity_arguments",
+    "pg_get_functiondef",
     # Reading the state of the node. The functions named pg_stat_get_… belong here too.
     "pg_collation_actual_version", "pg_database_collation_actual_version",
     "pg_blocking_pids", "pg_control_checkpoint", "pg_control_system", "pg_current_wal_flush_lsn",

@@ -296,11 +296,18 @@ def test_erasure_stops_the_process(server: Server, session: Session) -> None:
     assert on_columns(session, SUM) == [(1000, 1000)]
 
 
-def test_random_queries(oracle: Oracle) -> None:
+@pytest.fixture
+def oracle_dsn(oracle: Oracle) -> Iterator[str]:
+    """Yield the DSN of a new database in PostgreSQL, and drop it afterwards."""
     with psycopg.connect(oracle.dsn, autocommit=True) as connection:
         connection.execute("create database columnar")
+        yield f"{oracle.dsn} dbname=columnar"
+        connection.execute("drop database columnar with (force)")
+
+
+def test_random_queries(oracle_dsn: str) -> None:
     with Server(analytics_bytes_max="0") as server:
-        comparison = Comparison(server, f"{oracle.dsn} dbname=columnar", seed=0, kill_seconds=3.0)
+        comparison = Comparison(server, oracle_dsn, seed=0, kill_seconds=3.0)
         reports = [*comparison.run(60)]
     assert not reports, "\n\n".join(reports)
     assert comparison.counts["on columns, with rows"] >= 10, comparison.reasons
@@ -313,11 +320,9 @@ def test_many_random_queries() -> None:
 
 
 @soak
-def test_tpch(oracle: Oracle) -> None:
-    with psycopg.connect(oracle.dsn, autocommit=True) as connection:
-        connection.execute("create database columnar_tpch")
+def test_tpch(oracle_dsn: str) -> None:
     with Server(analytics_bytes_max="0") as server, closing(Session(server.dsn)) as session:
-        expected = Session(f"{oracle.dsn} dbname=columnar_tpch", is_boreal=False)
+        expected = Session(oracle_dsn, is_boreal=False)
         for each in (session, expected):
             tpch.load(each.connection, 0.01)
             each.execute("analyze")

@@ -128,6 +128,7 @@ ODD_ZONES = (
     ),
 )  # fmt: skip
 DIFFERENT = {
+    "boreal.analytics": "PostgreSQL has none",
     "boreal.commit_failure_share": "PostgreSQL has none",
     "boreal.dpu_per_minute": "PostgreSQL has none",
     "boreal.metadata": "PostgreSQL has none",

@@ -35,7 +35,7 @@ def test_every_field_that_can_hold_a_node_is_traversed() -> None:
         if names.intersection(re.findall(r"\w+", str(field.type))) and field.name not in walk.child_fields(kind)
     }
     describing: set[tuple[type, str]] = {(physical.AccessPath, "conditions"), (physical.ColumnCondition, "condition")}
-    describing.add((logical.Append, "sorted_by"))
+    describing |= {(logical.Append, "sorted_by"), (physical.ColumnarScan, "plan")}
     compiled_separately = logical.WriteTarget, "triggers"
     assert skipped == {(logical.Constant, "value"), compiled_separately, *describing}
 
