@@ -140,8 +140,10 @@ class DiskSpace:
             if not samples or now - samples[-1][0] >= SAMPLE_SECONDS:
                 samples.append((now, self.room_bytes))
             most_bytes = min(self.reserve_bytes // 2, BALLAST_BYTES_MAX)
-            size = min(self.data_bytes() // BALLAST_BYTES_MIN * BALLAST_BYTES_MIN, most_bytes)
-            if size > self._ballast_bytes and self.free_bytes - size > self.reserve_bytes // 3:
+            # A full disk may have room for only a part. The space that deleting the file has freed must stay free.
+            spare_bytes = self.free_bytes - self.reserve_bytes // 2
+            size = min(min(self.data_bytes(), spare_bytes) // BALLAST_BYTES_MIN * BALLAST_BYTES_MIN, most_bytes)
+            if size > self._ballast_bytes:
                 await asyncio.to_thread(self._grow_ballast, size)
             await asyncio.sleep(CHECK_SECONDS)
 

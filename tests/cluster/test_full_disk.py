@@ -10,6 +10,7 @@ import contextlib
 import os
 import re
 import shutil
+import signal
 import subprocess
 import textwrap
 import time
@@ -228,7 +229,10 @@ def test_single_node(new_node: NewNode, tmp_path: Path) -> None:
     prepare(node)
     with node.connect() as connection:
         load.write(connection)
+    assert node.process is not None
+    node.process.send_signal(signal.SIGSTOP)  # It would flush if it saw the disk nearly full.
     other = fill_from_outside(node)  # a new node has no ballast file
+    node.process.send_signal(signal.SIGCONT)
     assert node.stop() == 0
     assert "the next start replays" in node.log.read_text()
     other.unlink()

@@ -106,3 +106,18 @@ def test_short_trend(usage: SimpleNamespace, tmp_path: Path, free_gb: int, secon
     disk = DiskSpace(tmp_path, None)
     disk._samples.extend([(0, disk.room_bytes + MB), (seconds, disk.room_bytes)])
     assert (disk.seconds_until_full is not None) == is_shown
+
+
+def test_a_full_disk_gets_the_part_of_the_ballast_that_fits(
+    usage: SimpleNamespace, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def sleep(_: float) -> None:
+        raise TimeoutError
+
+    monkeypatch.setattr(disk_space, "asyncio", SimpleNamespace(sleep=sleep, to_thread=asyncio.to_thread))
+    usage.total, usage.free = 96 * MB, 19 * MB
+    disk = DiskSpace(tmp_path, None)
+    disk.data_bytes = lambda: 70 * MB
+    with pytest.raises(TimeoutError):
+        asyncio.run(disk.run())
+    assert (tmp_path / "ballast").stat().st_size == 6 * MB
