@@ -27,6 +27,7 @@ CONSTANTS: dict[str, dict[str, float]] = {
         "FETCH_ROWS": 7,
         "MESSAGE_ROWS": 50,
         "CHANGES_MIN": 20,
+        "SAVE_SECONDS": 0.0,
     },
     "frontend.gateway.plan_cache": {"PLANS_MAX": 8},
     "frontend.gateway.plan_variants": {"CUSTOM_COST_MIN": 300.0},

@@ -42,6 +42,8 @@ WRITE_BEHIND_SECONDS = 0.001  # with one client, the next COMMIT has been sent t
 SUBSCRIBE_SECONDS_MAX = 60.0
 VIEW_NAME = "view"
 BASE_NAME = "base"
+COLUMNS_NAME = "columns"
+"""The directory of `frontend.columnar.files`."""
 _MARK = "view.damaged"
 
 
@@ -171,6 +173,7 @@ class ViewConsumer:
             _require_replicas(self.view)
             logger.warning("deleting this member's tables, which the storage nodes have")
         _remove_tables(self.view)
+        shutil.rmtree(self._directory / COLUMNS_NAME, ignore_errors=True)
         if base.exists():
             try:
                 _remove_tables_from(base)

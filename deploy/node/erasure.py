@@ -13,6 +13,7 @@ import asyncio
 import logging
 import os
 import re
+import shutil
 from collections.abc import AsyncGenerator
 from contextlib import aclosing, suppress
 from pathlib import Path
@@ -32,7 +33,7 @@ from deploy.data.erasure import (
     requested_us,
     save_finished,
 )
-from deploy.data.view_consumer import BASE_NAME
+from deploy.data.view_consumer import BASE_NAME, COLUMNS_NAME
 from deploy.data_directory import ASIDE_NAME
 from deploy.monitoring.status import utc_text
 from deploy.node.journal_part import JournalPart
@@ -136,6 +137,8 @@ class Eraser:
         if self._finished.erased_us < before_us:
             if self._sql is not None:
                 self._sql.erase(before_us)
+            with suppress(FileNotFoundError):  # A node that no longer serves SQL may have saved columns too.
+                shutil.rmtree(self._directory / COLUMNS_NAME)
             if self._member is not None:
                 await self._step("erasing the base snapshot", self._member.retention.erase_base(before_us), before_us)
             await self._step("checking for other copies", self._await_copies(), before_us)

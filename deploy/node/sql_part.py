@@ -21,6 +21,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from deploy import VERSION
 from deploy.config import Config, ConfigError
+from deploy.data.view_consumer import COLUMNS_NAME
 from deploy.monitoring.status import NodeStatus
 from deploy.node.auth_config import read_mappings, read_rules
 from deploy.node.context import load_module, naming
@@ -30,6 +31,7 @@ from deploy.node.memory import ANALYTICS_SHARE, PLAN_SHARE
 from deploy.node.socket_activation import end_when_idle, passed_socket, unix_socket_path
 from deploy.node.usage_saver import UsageSaver
 from frontend.access.memberships import LoggedIn
+from frontend.columnar.files import ColumnFiles
 from frontend.evaluation import large_values
 from frontend.evaluation.strong_reads import StrongReads
 from frontend.gateway.auto_analyze import AutoAnalyze, Cluster
@@ -223,6 +225,11 @@ class SqlPart(ABC):
         self.context.memory.relieve = partial(end_largest, gateway)
         self.context.memory.cache_ids, self.context.memory.shed = gateway.columns.process_ids, gateway.columns.shed
         self.context.closing.push_async_callback(gateway.columns.close)
+        if backend.stream is not None and not backend.view.store.is_remote:
+            disk = self.context.disk
+            gateway.columns.files = ColumnFiles(
+                directory / COLUMNS_NAME, backend.view, backend.stream.log, lambda: disk.room_bytes
+            )
         serve_activity(gateway)
         serve_lock_views(gateway)
         serve_lock_waits(gateway)
@@ -345,12 +352,13 @@ class SqlPart(ABC):
         await self._webhooks.run()
 
     async def _analyze(self, gateway: Gateway) -> None:
-        """Keep the planner's table statistics up to date."""
+        """Keep the planner's table statistics up to date, and delete saved columns that are not."""
         cluster = Cluster(gateway.journal, gateway.next_transaction_id, self.leads) if self.config.members else None
         analyst = AutoAnalyze(gateway.view, gateway.statistics, self._journal.lifetime.in_background, cluster)
         while True:
             await asyncio.sleep(ANALYZE_SECONDS)
             analyst.poll()
+            gateway.columns.sweep()
 
     async def _periodic_cleanup(self, gateway: Gateway) -> None:
         """Run periodic cleanup.
@@ -381,7 +389,7 @@ class SqlPart(ABC):
         """Discard the statistics, conflicts and columns that may have values from before a time. Raises OSError."""
         self.gateway.statistics.erase(before_us)
         self.gateway.conflicts.erase(before_us)
-        self.gateway.columns.stop()
+        self.gateway.columns.forget()
         self.gateway.statement_statistics.reset(0, 0, 0)  # the texts of DO blocks and DDL keep their literals
 
     def _keep_number(self) -> None:  # noqa: B027 - only a stateless gateway leases its number

@@ -13,11 +13,19 @@ import msgspec
 
 LENGTH = Struct(">Q")
 
+NEVER = 2**63 - 1
+"""The `until` of a version without a successor."""
+
 FREE_SCALE = 6
 """The decimal places that are kept of a numeric column without a declared scale."""
 
 Version = tuple[int, bytes, bytes]
 """(commit timestamp, row key without its prefix, stored row or b"" for a deletion)"""
+
+
+def version_bytes(version: Version) -> int:
+    """Estimate the memory that a version takes in the node."""
+    return 150 + len(version[1]) + len(version[2])
 
 
 class ColumnFormat(msgspec.Struct, frozen=True):
@@ -47,6 +55,13 @@ class Create(_Message):
     serial: int
     formats: list[ColumnFormat]
     since: int
+
+
+class Restore(_Message):
+    """Fill an empty table from a file in the process's directory, which a statement of `save_statement` has written."""
+
+    storage: int
+    name: str
 
 
 class Change(_Message):
@@ -94,6 +109,10 @@ class Answer(_Message):
     cpu_seconds: float = 0.0
 
 
+EVICTED = "analytics_bytes_max"
+"""The reason for which a table is dropped to make room for others."""
+
+
 class Dropped(_Message):
     """The process has dropped a table by itself, for lack of memory or after an error."""
 
@@ -101,8 +120,14 @@ class Dropped(_Message):
     reason: str
 
 
-Request = Create | Change | Compact | Drop | Query | Cancel
+Request = Create | Restore | Change | Compact | Drop | Query | Cancel
 Reply = Answer | Dropped
+
+
+def save_statement(storage: int, snapshot: int, name: str) -> str:
+    """Return the statement of a `Query` that writes a table's rows at a snapshot to a file."""
+    rows = f"SELECT * REPLACE ({NEVER} AS until) FROM t{storage} WHERE since <= {snapshot} AND until > {snapshot}"
+    return f"COPY ({rows}) TO '{name}' (FORMAT parquet, USE_TMP_FILE false)"
 
 
 def framed(message: Request | Reply) -> bytes:

@@ -5,7 +5,8 @@
 Each version of a row is a row of DuckDB's, with the commit timestamps `since` and `until` of itself and its successor.
 A snapshot is therefore a filter, and a change does not affect the queries that are running.
 
-DuckDB may neither read nor write files here. Its error messages quote values, so only their classes are reported.
+DuckDB may use no files but those in the directory of saved columns, which is the working directory. Its error messages
+quote values, so only their classes are reported.
 """
 
 from __future__ import annotations
@@ -29,9 +30,8 @@ import msgspec
 
 from frontend.columnar import messages
 from frontend.columnar.macros import MACROS
-from frontend.columnar.messages import Answer, ColumnFormat, Failure, Query
+from frontend.columnar.messages import NEVER, Answer, ColumnFormat, Failure, Query
 
-NEVER = 2**63 - 1
 QUERIES_MAX = 16
 """Further queries are refused for now, so that none waits behind long ones. Each runs on one thread."""
 TABLES_SHARE = 0.7
@@ -101,6 +101,8 @@ class Server:
             "autoinstall_known_extensions = false",
             "autoload_known_extensions = false",
             "python_enable_replacements = false",
+            "enable_external_file_cache = false",
+            "allowed_directories = ['.']",
             "enable_external_access = false",
             "lock_configuration = true",
         ):
@@ -145,7 +147,7 @@ class Server:
 
     # ── tables ─────────────────────────────────────────────────────────────────────────────────────────────────────
 
-    def _write(self, request: messages.Create | messages.Change | messages.Compact) -> None:
+    def _write(self, request: messages.Create | messages.Restore | messages.Change | messages.Compact) -> None:
         execute = self._database.execute
         if isinstance(request, messages.Create):
             name = f"t{request.storage}"
@@ -155,6 +157,9 @@ class Server:
             execute(f"CREATE TABLE {name} ({', '.join(['key BLOB', 'since BIGINT', 'until BIGINT', *columns])})")
         elif (table := self._tables.get(request.storage)) is None:
             return  # The node has not yet read that it was dropped.
+        elif isinstance(request, messages.Restore):
+            execute(f"INSERT INTO {table.name} BY NAME FROM read_parquet(?, hive_partitioning = false)", [request.name])
+            self._evict()
         elif isinstance(request, messages.Compact):
             table.since = request.since
             execute(f"CREATE OR REPLACE TABLE {table.name} AS FROM {table.name} WHERE until > {request.since}")
@@ -188,7 +193,7 @@ class Server:
         """Drop the least recently used table if the tables have more than their share of the memory."""
         used = self._database.execute("SELECT memory_usage_bytes FROM duckdb_memory() WHERE tag = 'IN_MEMORY_TABLE'")
         if used.fetchall()[0][0] > self._table_bytes_max:
-            self._drop(min(self._tables, key=lambda storage: self._tables[storage].used_at), "analytics_bytes_max")
+            self._drop(min(self._tables, key=lambda storage: self._tables[storage].used_at), messages.EVICTED)
 
     def _drop(self, storage: int, reason: str = "") -> None:
         if (table := self._tables.pop(storage, None)) is not None:
@@ -337,12 +342,13 @@ def _split(text: str | None, scale: int) -> tuple[int | None, int | None]:
     return int(number.scaleb(scale)), -exponent
 
 
-def main(bytes_max: int) -> None:
+def main(bytes_max: int, directory: str) -> None:
     """Serve the node at the other end of standard input, which is a socket, and exit when that is closed."""
     os.nice(NICENESS)
     with suppress(OSError):  # Where this is permitted, the kernel kills this process first if memory runs out.
         Path("/proc/self/oom_score_adj").write_text("1000")
     try:
+        os.chdir(directory)
         Server(socket.socket(fileno=0), bytes_max).serve()
     except ConnectionError:
         pass  # The node has ended.

@@ -1,6 +1,6 @@
 """The node's side of the columns: it starts the DuckDB process, loads tables, forwards their changes and asks queries.
 
-    storage view ──scan at `since`──▶ ┐
+    storage view ──scan at `since`──▶ ┐   or a saved file and the journal (`frontend.columnar.files`)
     applied events ──observer───────▶ ├─ a table's backlog ──▶ socket ──▶ DuckDB process
     staged rows of a large event ───▶ ┘        a query is sent after the backlogs of its tables
 
@@ -29,22 +29,25 @@ import msgspec
 
 from frontend.columnar import messages
 from frontend.columnar.formats import TableUse, format_of, is_narrow
-from frontend.columnar.messages import Answer, ColumnFormat, Version
+from frontend.columnar.messages import Answer, ColumnFormat, Version, version_bytes
 from journal.errors import CorruptData
 from storage.catalog.objects import Table
 from storage.encoding import keys
 from storage.mvcc.scans import LayerScan
 
 if TYPE_CHECKING:
+    from frontend.columnar.files import ColumnFiles, SavedColumns
     from frontend.offload.tasks import TaskRunner
     from frontend.transaction.meter import Meter
     from journal.event import Event
     from storage.store import Scan
-    from storage.view import StorageView
+    from storage.view import Frontier, StorageView
 
 # Measured CPU times, for the choice between rows and columns.
 START_SECONDS = 0.3
 LOAD_ROW_SECONDS, LOAD_VALUE_SECONDS = 2e-6, 0.35e-6
+RESTORE_SHARE = 0.1
+"""Loading saved columns takes this share of the time that loading from the storage view takes."""
 QUERY_SECONDS, SCAN_ROW_SECONDS = 0.01, 2e-8
 
 FETCH_ROWS = 512
@@ -59,11 +62,16 @@ all the rows, cost more than loading the table again, so it is dropped."""
 IDLE_SECONDS_MAX = 3600.0
 RETRY_SECONDS = 600.0
 """How long a table that did not fit is not loaded again, and a tenth of it after the process has died."""
+SAVE_SECONDS = 600.0
+"""The shortest time between two saves of a loaded table."""
 SILENT_SECONDS_MAX = 120.0
 MAINTENANCE_SECONDS = 1.0
 REMEMBERED_MAX = 10_000
 
-_PROGRAM = "import sys; sys.path[:] = sys.argv[2:]; import frontend.columnar.process as it; it.main(int(sys.argv[1]))"
+_PROGRAM = """import sys
+_, bytes_max, directory, *sys.path = sys.argv
+import frontend.columnar.process
+frontend.columnar.process.main(int(bytes_max), directory)"""
 
 logger = logging.getLogger(__name__)
 
@@ -86,11 +94,15 @@ class Credit(NamedTuple):
 
 
 class _Rows(NamedTuple):
-    """Rows that are still to be read from the storage view, and all have one commit timestamp."""
+    """Rows that are still to be read from the storage view, and all have one commit timestamp.
+
+    `shortcut` names saved columns that may replace the scan, and the event up to which they must be brought.
+    """
 
     scan: Scan
     commit_ts: int
     is_load: bool
+    shortcut: tuple[SavedColumns, Frontier] | None = None
 
 
 @dataclass(eq=False)
@@ -106,6 +118,7 @@ class _Columns:
     uncompacted_count: int = 0
     unread_count: int = 0
     used_at: float = field(default_factory=monotonic)
+    saved_at: float = -math.inf
     sending: asyncio.Lock = field(default_factory=asyncio.Lock)
 
 
@@ -117,13 +130,14 @@ class ColumnStore:
         oldest_snapshot: Returns the oldest snapshot that a session may still read.
 
     Attributes:
-        is_enabled: False without memory, and at a stateless gateway, which is not sent the rows of events.
+        files: Where columns are saved. A node without it has no columns. That includes every stateless gateway, which
+            is not sent the rows of events.
         outcomes: The number of queries that DuckDB has "answered", and that were "refused", for metrics.
     """
 
     def __init__(self, view: StorageView, bytes_max: int, oldest_snapshot: Callable[[], int]) -> None:
         self.outcomes: Counter[str] = Counter()
-        self.is_enabled = bytes_max > 0 and not view.store.is_remote
+        self.files: ColumnFiles | None = None
         self._view = view
         self._bytes_max = bytes_max
         self._oldest_snapshot = oldest_snapshot
@@ -135,7 +149,7 @@ class ColumnStore:
         self._process: subprocess.Popen[bytes] | None = None
         self._writer: asyncio.Future[asyncio.StreamWriter] | None = None
         self._unsent: list[bytes] = []  # until the socket is connected
-        self._asked: dict[int, tuple[asyncio.Future[Answer], Meter]] = {}
+        self._asked: dict[int, tuple[asyncio.Future[Answer], Meter | None]] = {}
         self._tasks: set[asyncio.Task[Any]] = set()
 
     @cached_property
@@ -172,7 +186,8 @@ class ColumnStore:
                 return math.inf
             if rows * (32 + 4 * len(formats)) > self._bytes_max:
                 return math.inf
-            seconds += rows * (LOAD_ROW_SECONDS + LOAD_VALUE_SECONDS * len(formats))
+            share = 1.0 if self._saved_for(use) is None else RESTORE_SHARE
+            seconds += share * rows * (LOAD_ROW_SECONDS + LOAD_VALUE_SECONDS * len(formats))
         return seconds
 
     def lacks(self, scans: Sequence[TableUse]) -> list[TableUse]:
@@ -188,6 +203,13 @@ class ColumnStore:
         formats = {form: is_narrow(column) for column in table.columns if (form := format_of(column)) is not None}
         wanted = use.formats | {form for form, is_wanted in formats.items() if is_wanted}
         return wanted if use.formats <= formats.keys() else None
+
+    def _saved_for(self, use: TableUse) -> SavedColumns | None:
+        """Return the saved columns of a table if they include the needed ones, and match its newest definition."""
+        saved = self.files.saved.get(use.storage) if self.files is not None else None
+        if saved is None or not use.formats <= saved.formats:
+            return None
+        return saved if self._formats_for(use._replace(formats=saved.formats)) is not None else None
 
     # ── queries ────────────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -227,16 +249,18 @@ class ColumnStore:
 
     def _provide(self, question: Question) -> list[_Columns | None]:
         is_allowed = question.is_forced or self.price_seconds(question.scans) < math.inf
-        return [self._columns_for(use) if is_allowed else None for use in _merged(question.scans)]
+        tables = [self._columns_for(use) if is_allowed else None for use in _merged(question.scans)]
+        for table in filter(None, tables):
+            table.used_at, table.unread_count = monotonic(), 0
+        return tables
 
-    async def _ask(self, question: Question, provided: list[_Columns | None], meter: Meter) -> Answer:
+    async def _ask(self, question: Question, provided: list[_Columns | None], meter: Meter | None) -> Answer:
         tables = [table for table in provided if table is not None]
         if len(tables) < len(provided):
             return Answer(failure="unavailable")
         if any(question.snapshot < table.since for table in tables):
             return Answer(failure="snapshot")
         for table in tables:
-            table.used_at, table.unread_count = monotonic(), 0
             if table.backlog or table.sending.locked():
                 await asyncio.wait([self._spawn(self._send_backlog(table))])  # A cancellation must not interrupt that.
         if not all(map(self._is_current, tables)):
@@ -266,13 +290,16 @@ class ColumnStore:
         formats = self._formats_for(use)
         if formats is None or view.is_within_event or (self._process is None and not self._start()):
             return None
+        saved = self._saved_for(use) if table is None else None
         if table is not None:
             formats |= table.use.formats
             self._drop(table)
+        elif saved is not None:
+            formats = saved.formats
         self._credits.pop(use.storage, None)
         table = self._tables[low] = _Columns(use._replace(formats=formats), next(self._numbers), view.snapshot)
         scan = view.store.dedicated_scan(low, keys.successor(low), table.since)
-        table.backlog.append(_Rows(scan, table.since, is_load=True))
+        table.backlog.append(_Rows(scan, table.since, True, saved and (saved, view.frontier)))
         self._send(messages.Create(use.storage, table.serial, [*formats], table.since))
         self._spawn(self._send_backlog(table))
         return table
@@ -306,7 +333,7 @@ class ColumnStore:
                     if not isinstance(last, list) or len(last) >= MESSAGE_ROWS:
                         table.backlog.append(last := [])
                     last.append((event.commit_ts, key[keys.PREFIX_LENGTH :], value))
-                    table.backlog_bytes += _version_bytes(last[-1])
+                    table.backlog_bytes += version_bytes(last[-1])
                     if table.backlog_bytes > BACKLOG_BYTES_MAX:
                         self._drop(table)
 
@@ -330,10 +357,11 @@ class ColumnStore:
                         return
                     item = table.backlog.popleft()
                     if isinstance(item, list):
-                        table.backlog_bytes -= sum(map(_version_bytes, item))
+                        table.backlog_bytes -= sum(map(version_bytes, item))
                         await self._send_versions(table, item, is_load=False)
                     else:
-                        await self._send_rows(table, item)
+                        if item.shortcut is None or not await self._restore(table, *item.shortcut):
+                            await self._send_rows(table, item)
                         table.is_loaded = True
             except (ConnectionError, TimeoutError) as error:
                 if self._is_current(table):
@@ -342,6 +370,18 @@ class ColumnStore:
                 self._drop(table)
                 if not isinstance(error, CorruptData):  # The row engine will find and report that too.
                     raise
+
+    async def _restore(self, table: _Columns, saved: SavedColumns, frontier: Frontier) -> bool:
+        """Load a table from its file and the journal. Return False, having sent nothing, if that is impossible."""
+        assert self.files is not None
+        versions = await self.files.changes_since(saved, frontier, BACKLOG_BYTES_MAX)
+        if versions is None or self.files.saved.get(saved.storage) is not saved or not self._is_current(table):
+            return False
+        self._send(messages.Restore(saved.storage, saved.name))
+        for start in range(0, len(versions), MESSAGE_ROWS):
+            if self._is_current(table):
+                await self._send_versions(table, versions[start : start + MESSAGE_ROWS], is_load=False)
+        return True
 
     async def _send_rows(self, table: _Columns, rows: _Rows) -> None:
         versions: list[Version] = []
@@ -382,16 +422,66 @@ class ColumnStore:
                     self._send(messages.Compact(table.use.storage, table.since))
                 elif len(table.backlog) > 1 or table.backlog_bytes > MESSAGE_BYTES or _has_scan(table):
                     self._spawn(self._send_backlog(table))
+                if self._is_current(table) and table.is_loaded and monotonic() - table.saved_at > SAVE_SECONDS:
+                    self._save_if_stale(table)
+
+    # ── files ──────────────────────────────────────────────────────────────────────────────────────────────────────
+
+    def _save_if_stale(self, table: _Columns) -> None:
+        files, use = self.files, table.use
+        assert files is not None
+        if self._saved_for(use) is not None and files.staleness(use.storage) < 0.5:
+            return
+        if (file := files.begin(use.storage, use.formats)) is not None:
+            table.saved_at = monotonic()
+            files.saved.pop(use.storage, None)  # Its file may have the same name.
+            self._spawn(self._save(table, files, file)).add_done_callback(lambda _: setattr(files, "writing", None))
+
+    async def _save(self, table: _Columns, files: ColumnFiles, file: SavedColumns) -> None:
+        """Have the process write a file. As for any query, it refuses if a column has a value that it cannot hold."""
+        statement = messages.save_statement(file.storage, file.commit_ts, file.name)
+        cpu_seconds_max = SILENT_SECONDS_MAX + 1000 * self.scan_seconds([table.use])
+        answer = await self._ask(
+            Question(file.commit_ts, [table.use], [statement], cpu_seconds_max, True), [table], None
+        )
+        failure: object = answer.failure
+        if not failure:
+            try:
+                await files.finish(file)
+            except OSError as error:
+                failure = error
+        if failure:
+            logger.info("the columns of the table with OID %d have not been saved: %s", table.use.oid, failure)
+
+    def sweep(self) -> None:
+        """Delete the files of dropped tables, and others that are of no use any more."""
+        if self.files is not None:
+            used = {table.storage for table in self._view.catalogs.tables()} if self.files.saved else set()
+            try:
+                self.files.sweep(used)
+            except OSError as error:
+                logger.warning("could not delete saved columns: %s", error)
+
+    def forget(self) -> None:
+        """Discard all columns, so that the caller can delete the directory of the saved ones."""
+        process = self._process
+        self.stop()
+        if process is not None:
+            process.wait()  # It might still create a file.
+        if self.files is not None:
+            self.files.saved.clear()
 
     # ── the process ────────────────────────────────────────────────────────────────────────────────────────────────
 
     def _start(self) -> bool:
         """Start the process and begin to observe events. Return False if that fails."""
+        assert self.files is not None
         try:
+            self.files.directory.mkdir(mode=0o700, exist_ok=True)
             ours, theirs = socket.socketpair()
             with theirs:
                 self._process = subprocess.Popen(
-                    [sys.executable, "-c", _PROGRAM, str(self._bytes_max), *sys.path],
+                    [sys.executable, "-c", _PROGRAM, str(self._bytes_max), self.files.directory, *sys.path],
                     stdin=theirs.fileno(),
                     stdout=subprocess.DEVNULL,
                     start_new_session=True,  # It ends with the node, not with the terminal's Ctrl-C.
@@ -431,7 +521,8 @@ class ColumnStore:
     def _received(self, reply: messages.Reply) -> None:
         if isinstance(reply, Answer):
             answer, meter = self._asked.pop(reply.number)
-            meter.seconds += reply.cpu_seconds
+            if meter is not None:
+                meter.seconds += reply.cpu_seconds
             answer.set_result(reply)
             return
         for table in [table for table in self._tables.values() if table.serial == reply.serial]:
@@ -440,6 +531,8 @@ class ColumnStore:
             self._retry_at = {storage: at for storage, at in self._retry_at.items() if at > now}
             self._retry_at[table.use.storage] = now + RETRY_SECONDS
             self._drop(table)
+            if self.files is not None and reply.reason != messages.EVICTED:
+                self.files.saved.pop(table.use.storage, None)  # It may be the cause.
 
     def _spawn(self, work: Coroutine[Any, Any, Any]) -> asyncio.Task[Any]:
         task = asyncio.get_running_loop().create_task(work)
@@ -484,10 +577,6 @@ class ColumnStore:
 def _reap(process: subprocess.Popen[bytes]) -> None:
     if process.poll() is None:
         asyncio.get_running_loop().call_later(0.05, _reap, process)
-
-
-def _version_bytes(version: Version) -> int:
-    return 150 + len(version[1]) + len(version[2])
 
 
 def _has_scan(table: _Columns) -> bool:

@@ -277,7 +277,7 @@ class Gateway:
         facts: Parameters determined by the node's settings, keyed by lowercase name and formatted as by SHOW.
         stream: The journal tail that serves change streams. None: change streams are unavailable.
         plan_bytes_max: Limit on the estimated memory of cached syntax trees and plans, and again of compiled routines.
-        analytics_bytes_max: Memory limit of the process that keeps tables as columns. 0: there is none.
+        analytics_bytes_max: Memory limit of the process that keeps tables as columns.
         cluster: The cluster name, from which the system identifier is derived.
         is_alone: Whether no other node shares this journal, or will before this node restarts.
         profile: The initial parameter values of sessions, and whether DSQL's rules apply.
@@ -598,7 +598,7 @@ class Gateway:
             hint = "Use the REFRESH MATERIALIZED VIEW command."
             return PlannedStatement(bound, refuse(plan(bound, catalog, self.statistics), reason, "55000", hint))
         planned = plan_statement(bound, catalog, self.statistics, is_remote=self.view.store.is_remote)
-        if self.columns.is_enabled and not planned.compiled.inline and may_use_columns(bound):
+        if self.columns.files is not None and not planned.compiled.inline and may_use_columns(bound):
             planned.columnar = ColumnarPlan(bound, catalog.dependencies, self.columns, self.statistics)
         return planned
 

@@ -14,13 +14,19 @@ import threading
 import time
 from collections.abc import Callable, Iterator
 from contextlib import closing
+from hashlib import sha256
 from pathlib import Path
+from zlib import crc32
 
+import msgspec
 import psycopg
 import pytest
 
+from deploy.admin.api import MemberOrder, send_admin_request
+from frontend.columnar.files import SavedColumns
 from loadtest import tpch
 from loadtest.cpu_time import cpu_time_seconds
+from loadtest.target import free_port
 from loadtest.tpch_queries import TPCH_QUERIES, text
 from tests.columnar.comparison import Comparison, Session, duckdb_processes
 from tests.oracle import Oracle
@@ -271,13 +277,90 @@ def test_columns_are_built_when_they_pay_and_end_with_the_node() -> None:
         assert on_rows(session, "select sum(length(s)) from wide", "") == [(30002893,)]
         wait_until(lambda: session.execute("select count(s) from wide") and "been dropped" in server.log.read_text())
         files = [path.readlink() for path in Path(f"/proc/{process}/fd").iterdir()]
-        assert {file for file in files if file.is_file()} == {server.log}, "rows reach no file"
+        spilled = {file for file in files if file.is_file() and file.parent != server.data / "columns"}
+        assert spilled == {server.log}
         server.kill()
         wait_until(lambda: not Path(f"/proc/{process}/maps").exists() or not Path(f"/proc/{process}/maps").read_text())
 
 
-def test_erasure_stops_the_process(server: Server, session: Session) -> None:
+def saved_files(server: Server) -> list[Path]:
+    """Return the Parquet files whose descriptions have been written."""
+    files = (server.data / "columns").glob("*.parquet")
+    return [file for file in files if file.with_name(file.name.partition("-")[0]).exists()]
+
+
+@pytest.mark.long
+def test_saved_columns_are_brought_up_to_date_from_the_journal(tmp_path: Path) -> None:
+    """A wrong value is planted in the file, which is the only way to see that a result has come from there."""
+    query = "select count(*), sum(n), sum(length(s)) from t"
+    with Server(tmp_path / "a=b [*]'", analytics_bytes_max="0") as server:
+
+        def after_restart(sql: str) -> list[tuple[object, ...]]:
+            server.kill()
+            server.start()
+            with closing(Session(server.dsn)) as session:
+                session.execute(sql)
+                return on_columns(session, query)
+
+        create = "create table t (id int primary key, n numeric, s text); create table other (s text)"
+        rows = "insert into t select i, 1, 'a' from generate_series(1, 1000) i"
+        assert after_restart(f"{create}; {rows}") == [(1000, 1000, 1000)]
+        wait_until(lambda: saved_files(server))
+        (file,) = saved_files(server)
+        original = file.read_bytes()
+        (tmp_path / "file").write_bytes(original)
+        planted = f"select * replace (if(a1 = 1, 'abc', a3) as a3) from read_parquet('{tmp_path}/file')"
+        program = "import duckdb, sys; duckdb.execute(sys.argv[1])"
+        subprocess.run([sys.executable, "-c", program, f"copy ({planted}) to '{tmp_path}/new.parquet'"], check=True)
+        file.write_bytes((tmp_path / "new.parquet").read_bytes())
+        description = file.with_name(file.name.partition("-")[0])
+        saved = msgspec.msgpack.decode(description.read_bytes()[4:], type=SavedColumns)
+        data = msgspec.msgpack.encode(msgspec.structs.replace(saved, digest=sha256(file.read_bytes()).digest()))
+        description.write_bytes(crc32(data).to_bytes(4) + data)
+
+        with server.connect() as connection:
+            for number in range(2, 202):  # more records than one step reads
+                connection.execute("update t set n = n + 1 where id = %s", [number % 50 + 2])
+            connection.execute("insert into t select i, 0, '' from generate_series(2001, 13000) i")  # several parts
+            connection.execute("update t set s = repeat('x', 1200000) where id = 3")  # a value in pieces
+        expected = [(11900, 1100, 900 + 1199999 + 2)]
+        assert after_restart("delete from t where id between 901 and 1000; insert into other values ('')") == expected
+        file.write_bytes(original)
+        assert after_restart("") == [(11900, 1100, 900 + 1199999)]
+        assert "wrong checksum" in server.log.read_text()
+
+        wait_until(lambda: saved_files(server) not in ([], [file]) and not file.exists())
+        with server.connect() as connection:
+            connection.execute("drop table t")
+        wait_until(lambda: not [*file.parent.iterdir()])
+
+
+@soak
+def test_a_follower_serves_reports_without_columns_at_the_voter() -> None:
+    ports = free_port(), free_port()
+    common = {"members": f"first=127.0.0.1:{ports[0]}", "peer_tls": "off", "analytics_bytes_max": "0"}
+    follower = {"roles": "storage,frontend", "peer_host": "127.0.0.1", "peer_port": str(ports[1])}
+    with Server(node_id="1", node_name="first", **common) as first, first.connect() as writer:
+        send_admin_request(first.data, MemberOrder("add", "reports", "127.0.0.1", ports[1]))
+        writer.execute("create table t as select i id, 1 n from generate_series(1, 1000) i")
+        with Server(node_id="2", node_name="reports", **common, **follower) as reports:
+            for total in range(1001, 1004):
+                writer.execute("update t set n = n + 1 where id = 1")
+                with closing(Session(reports.dsn)) as session:
+                    assert on_columns(session, SUM) == [(1000, total)]
+                    writer.execute("insert into t select 0, 0 from generate_series(1, 11000)")
+                    assert on_columns(session, SUM) == [(12000, total)]
+                wait_until(lambda: saved_files(reports))
+                reports.kill()
+                writer.execute("delete from t where id = 0")
+                reports.start()
+            assert "cannot be used" not in reports.log.read_text()
+        assert not (first.data / "columns").exists()
+
+
+def test_erasure_stops_the_process_and_deletes_its_files(server: Server, session: Session) -> None:
     on_columns(session, SUM)
+    wait_until(lambda: saved_files(server))
     (process,) = duckdb_processes(server)
     command = [
         sys.executable,
@@ -293,6 +376,7 @@ def test_erasure_stops_the_process(server: Server, session: Session) -> None:
     ]
     subprocess.run(command, check=True, capture_output=True)
     wait_until(lambda: process not in duckdb_processes(server))
+    assert not (server.data / "columns").exists()
     assert on_columns(session, SUM) == [(1000, 1000)]
 
 
