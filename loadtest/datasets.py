@@ -27,6 +27,8 @@ def loaded_servers(
         directory: Where both servers keep their data, or None for temporary directories.
         boreal_alone: Do not start PostgreSQL.
     """
+    if directory is not None:
+        directory.mkdir(parents=True, exist_ok=True)  # The node would make it unreadable for PostgreSQL's user.
     with ExitStack() as stack:
         homes = [None if directory is None else directory / name for name in ("boreal", "postgresql")]
         # Results are compared with PostgreSQL's, which has the locale C.

@@ -70,7 +70,7 @@ QUERIES = (
     Query("jsonb", "-> and ->>", _COUNT + "doc -> 'user' ->> 'plan' = 'plan 3'"),
     Query("jsonb", "#>>", _COUNT + "doc #>> '{items,1,sku}' = '7'"),
     Query("jsonb", "?", _COUNT + "doc ? 'coupon'"),
-    Query("jsonb", "?|", _COUNT + "doc ?| ARRAY['coupon', 'gift']"),
+    Query("jsonb", "any of two keys", _COUNT + "doc ?| ARRAY['coupon', 'gift']"),
     Query("jsonb", "@>, a quarter matches", _COUNT + """doc @> '{"type": "buy"}'"""),
     Query("jsonb", "@>, nested, as a parameter", _COUNT + "doc @> %s::jsonb", ('{"user": {"plan": "plan 3"}}',)),
     Query("jsonb", "@>, number in an array", _COUNT + """doc @> '{"items": [{"sku": 7}]}'"""),

@@ -8,14 +8,15 @@ import re
 import subprocess
 import tempfile
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from datetime import UTC, datetime
 from functools import partial
 from itertools import product
 from pathlib import Path
+from typing import TypeVar
 
-from loadtest import applications, bulk, compare, shop, single_node, tpch
-from loadtest.application_queries import QUERIES
+from loadtest import applications, bulk, compare, operators, shop, single_node, tpch
+from loadtest.application_queries import QUERIES, Query
 from loadtest.builds import ROOT, wait_until_idle
 from loadtest.cpu_time import Times
 from loadtest.datasets import connect, loaded_servers
@@ -25,9 +26,9 @@ from loadtest.tpch_queries import TPCH_QUERIES
 
 FULL = Sizes(
     rounds=3, pgbench_seconds=2, pgbench_scale=10, pgbench_protocols=compare.PROTOCOLS, shop_orders=shop.ORDERS,
-    tpch_scale=0.05, bulk_rows=200_000,
+    tpch_scale=0.1, bulk_rows=200_000,
 )  # fmt: skip
-"""Sizes for a run of at most 9 minutes on two idle cores."""
+"""Sizes for a run of about 10 minutes on two idle cores."""
 QUICK = Sizes(
     rounds=2, pgbench_seconds=1, pgbench_scale=1, pgbench_protocols=("prepared",), shop_orders=3000, tpch_scale=0.002,
     bulk_rows=5000,
@@ -41,8 +42,7 @@ _SETTINGS = (
     "max_parallel_workers_per_gather", "autovacuum",
 )  # fmt: skip
 
-_Values = dict[tuple[str, str], float]
-"""One server's values in one round, by (name, unit)."""
+_Value = TypeVar("_Value")
 
 
 def has_uncommitted_changes() -> bool:
@@ -57,10 +57,12 @@ def measure_all(*, quick: bool) -> Results:
     workloads: dict[str, Iterator[Measurement]] = {
         "pgbench-one-node": _pgbench(sizes, replicated=False),
         "pgbench-three-nodes": _pgbench(sizes, replicated=True),
-        "applications": _applications(sizes),
+        "applications": _applications(sizes, {"same": QUERIES}),
+        "changing-texts": _applications(sizes, {"traced": QUERIES[::5], "new": QUERIES[::5]}),
+        "operators": _operators(sizes),
         "tpch": _tpch(sizes),
-        "bulk": _on_new_servers(_bulk, sizes),
-        "startup": _on_new_servers(_startup, sizes),
+        "bulk": _bulk(sizes),
+        "startup": _startup(sizes),
     }
     measured = {}
     for name, measurements in workloads.items():
@@ -115,17 +117,30 @@ def _pgbench(sizes: Sizes, *, replicated: bool) -> Iterator[Measurement]:
             )
 
 
-def _elapsed(name: str, times: list[list[Times]], ms_per_unit: int) -> Measurement:
-    ours, theirs = ([round(each.wall * ms_per_unit, 4) for each in rounds] for rounds in times)
-    return Measurement(name, "ms", ours, theirs)
+def _elapsed(name: str, times: Sequence[Sequence[Times]], unit: str = "ms", factor: int = 1) -> Measurement:
+    ours, theirs = ([round(each.wall * factor, 4) for each in rounds] for rounds in times)
+    # The time of a process that exits is known only in clock ticks, so a difference can be 0 or negative.
+    cpu_ratios = [max(one.processor, 1e-4) / max(own.processor, 1e-4) for own, one in zip(*times, strict=True)]
+    return Measurement(name, unit, ours, theirs, cpu_ratios=[float(f"{ratio:.3g}") for ratio in cpu_ratios])
 
 
-def _applications(sizes: Sizes) -> Iterator[Measurement]:
+def _applications(sizes: Sizes, by_texts: Mapping[str, Sequence[Query]]) -> Iterator[Measurement]:
     with loaded_servers("shop", partial(shop.load, shop=shop.Shop(sizes.shop_orders))) as targets:
+        for texts, queries in by_texts.items():
+            sides = [applications.Side(target, texts) for target in targets]
+            for query in queries:
+                name = f"{_ORM_NAMES[query.mapper]}: {query.name}" + ("" if texts == "same" else f" ({texts})")
+                yield _elapsed(name, applications.measure_rounds(query, sides, sizes.rounds))
+
+
+def _operators(sizes: Sizes) -> Iterator[Measurement]:
+    with loaded_servers("operators", operators.load) as targets:
+        run = partial(operators.run_transactions, count=operators.TRANSACTIONS)
+        rounds = [[run(each, seed=seed) for each in targets] for seed in range(sizes.rounds)]
+        yield _elapsed("sysbench: oltp_read_write", [*zip(*rounds, strict=True)])
         sides = [applications.Side(target) for target in targets]
-        for query in QUERIES:
-            times = applications.measure_rounds(query, sides, sizes.rounds)
-            yield _elapsed(f"{_ORM_NAMES[query.mapper]}: {query.name}", times, ms_per_unit=1)
+        for query in operators.QUERIES:
+            yield _elapsed(f"{query.mapper}: {query.name}", applications.measure_rounds(query, sides, sizes.rounds))
 
 
 def _tpch(sizes: Sizes) -> Iterator[Measurement]:
@@ -135,37 +150,44 @@ def _tpch(sizes: Sizes) -> Iterator[Measurement]:
             times = tpch.measure_rounds(query, targets, sizes.tpch_scale, sizes.rounds)
             if any(len(rounds) < sizes.rounds for rounds in times):
                 raise RuntimeError(f"TPC-H query {query.number} took longer than {tpch.SECONDS_MAX} s")
-            yield _elapsed(f"Q{query.number}: {query.name}", times, ms_per_unit=1000)
+            yield _elapsed(f"Q{query.number}: {query.name}", times, factor=1000)
 
 
-def _on_new_servers(measure: Callable[[Target, Sizes], _Values], sizes: Sizes) -> Iterator[Measurement]:
-    """Measure a new Boreal and a new PostgreSQL in each round. Only one of them runs at a time."""
-    ours: list[_Values] = []
-    theirs: list[_Values] = []
-    for _ in range(sizes.rounds):
+def _on_new_servers(
+    measure: Callable[[Target], dict[str, _Value]], rounds_count: int
+) -> Iterator[tuple[str, list[list[_Value]]]]:
+    """Measure a new Boreal and then a new PostgreSQL in each round. Yield each name with each server's values."""
+    ours: list[dict[str, _Value]] = []
+    theirs: list[dict[str, _Value]] = []
+    for _ in range(rounds_count):
         for server, rounds in ((compare.boreal_server(), ours), (compare.postgresql_server(), theirs)):
             with server as target:
-                rounds.append(measure(target, sizes))
-    for key in ours[0]:
-        yield Measurement(*key, [round(each[key], 4) for each in ours], [round(each[key], 4) for each in theirs])
+                rounds.append(measure(target))
+    for name in ours[0]:
+        yield name, [[each[name] for each in rounds] for rounds in (ours, theirs)]
 
 
-def _bulk(target: Target, sizes: Sizes) -> _Values:
-    with tempfile.TemporaryDirectory(prefix="boreal-bulk-") as directory:
+def _bulk(sizes: Sizes) -> Iterator[Measurement]:
+    def measure(target: Target) -> dict[str, Times]:
+        with tempfile.TemporaryDirectory(prefix="boreal-bulk-") as place:
+            return {name: bulk.measure(step, target, sizes.bulk_rows, Path(place)) for name, step in bulk.STEPS.items()}
+
+    for name, times in _on_new_servers(measure, sizes.rounds):
+        yield _elapsed(name, times, "s")
+
+
+def _startup(sizes: Sizes) -> Iterator[Measurement]:
+    def measure(target: Target) -> dict[str, float]:
+        wait_until_idle(target)
+        idle_mib = single_node.total_memory_mib(target)
+        with single_node.connect(target) as connection:
+            single_node.load(connection, "pgbench_accounts", sizes.bulk_rows)
+            loaded_mib = single_node.total_memory_mib(target)
         return {
-            (name, "s"): bulk.measure(step, target, sizes.bulk_rows, Path(directory)).wall
-            for name, step in bulk.STEPS.items()
+            "Time to create and start a database": round(target.ready_seconds, 4),
+            "Memory when idle": round(idle_mib, 4),
+            "Memory after loading a table": round(loaded_mib, 4),
         }
 
-
-def _startup(target: Target, sizes: Sizes) -> _Values:
-    wait_until_idle(target)
-    idle_mib = single_node.total_memory_mib(target)
-    with single_node.connect(target) as connection:
-        single_node.load(connection, "pgbench_accounts", sizes.bulk_rows)
-        loaded_mib = single_node.total_memory_mib(target)
-    return {
-        ("Time to create and start a database", "s"): target.ready_seconds,
-        ("Memory when idle", "MiB"): idle_mib,
-        ("Memory after loading a table", "MiB"): loaded_mib,
-    }
+    for name, (ours, theirs) in _on_new_servers(measure, sizes.rounds):
+        yield Measurement(name, "MiB" if name.startswith("Memory") else "s", ours, theirs)

@@ -38,10 +38,20 @@ SECTIONS = {
         "{0.shop_orders:,} orders. A round repeats one query with the same parameters and records the median latency, "
         "so all caches are warm. Both servers must return the same rows.",
     ),
+    "changing-texts": Section(
+        "Statements with changing texts",
+        "Every fifth application query is repeated with another text each time. A traced statement ends in a new "
+        "comment, and a table is created and dropped before each round. A new statement must be planned from scratch.",
+    ),
+    "operators": Section(
+        "Ranges and operators",
+        "One client runs the transaction of sysbench's `oltp_read_write`, and queries that apply an operator to each "
+        "of 10,000 rows.",
+    ),
     "tpch": Section(
         "Analytical queries (TPC-H)",
         "One client runs queries derived from TPC-H, which join and aggregate large parts of the database, at scale "
-        "factor {0.tpch_scale}. Each query uses a new connection, and the first round runs without a warm-up. "
+        "factor {0.tpch_scale}. Each query uses a new connection, and Boreal has built its columns before. "
         "PostgreSQL may use parallel workers. Both servers must return the same rows. "
         "These are not official TPC-H results.",
     ),
@@ -128,7 +138,8 @@ def _method(results: Results) -> Iterator[str]:
         f"Each measurement has {results.sizes.rounds} rounds that alternate between the servers. Background work of "
         "one server can overlap the other's round. Tables show the median, with the lowest and highest round in "
         "parentheses. The ratio is computed per round, so its median can differ from the ratio of the medians. In the "
-        "charts, a bar shows the median ratio and its whisker shows the range."
+        "charts, a bar shows the median ratio and its whisker shows the range. The ratio of CPU time is the median "
+        "for all processes of the servers, and is also above 1 where Boreal did better."
     )
     yield _paragraph(
         "To repeat the run, check out the commit on an idle machine and run `make benchmarks`. It rewrites this page, "
@@ -141,10 +152,12 @@ def _workload(name: str, measurements: list[Measurement], results: Results) -> I
     yield f"## {section.title}"
     yield _paragraph(section.description.format(results.sizes))
     yield f"![{section.title}: bar chart of the ratios in the table below](benchmarks/{name}.svg)"
+    has_cpu = all(each.cpu_ratios for each in measurements)
     yield _table(
-        ["Measurement", "Unit", "Boreal", "PostgreSQL", "Ratio"],
+        ["Measurement", "Unit", "Boreal", "PostgreSQL", "Ratio", *["Ratio of CPU time"] * has_cpu],
         [
             [each.name, each.unit, _range(each.boreal), _range(each.postgresql), _range(each.ratios, format_ratio)]
+            + ([format_ratio(statistics.median(each.cpu_ratios))] if has_cpu else [])
             for each in measurements
         ],
     )

@@ -40,13 +40,17 @@ class Environment(msgspec.Struct, frozen=True):
 
 
 class Measurement(msgspec.Struct, frozen=True):
-    """One table row: each server's value in each round, and the transactions that failed on Boreal in all rounds."""
+    """One table row: each server's value in each round, and the transactions that failed on Boreal in all rounds.
+
+    `cpu_ratios` has PostgreSQL's CPU time divided by Boreal's in each round, where that is measured.
+    """
 
     name: str
     unit: str
     boreal: list[float]
     postgresql: list[float]
     failed_transactions: int = 0
+    cpu_ratios: list[float] = []
 
     @property
     def ratios(self) -> list[float]:
