@@ -115,7 +115,8 @@ def load(connection: Connection, scale: float) -> None:
             with cursor.copy(f"COPY {table} FROM STDIN (DELIMITER '|')".encode()) as copy:
                 for chunk in _lines(Path(directory) / f"{table}.tbl"):
                     copy.write(chunk)
-    connection.execute(INDEXES.encode())
+    for statement in INDEXES.strip().splitlines():
+        connection.execute(statement.encode())
 
 
 def _lines(path: Path) -> Iterator[bytes]:

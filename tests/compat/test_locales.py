@@ -242,6 +242,10 @@ def test_100000_strings(node: Server, with_icu: Oracle) -> None:
     random = Random(35)
     alphabets = ["".join(random.sample(ALPHABETS, random.choice([1, 1, 2]))) for _ in range(100_000)]
     strings = ["".join(random.choices(alphabet, k=random.randint(1, 9))) for alphabet in alphabets]
+    initcap = 'SELECT initcap(s COLLATE "en-US-x-icu") FROM strings'
+    with psycopg.connect(with_icu.dsn) as connection:  # Debian 12's ICU 72 takes "@" for a letter.
+        if column(connection, "SELECT initcap('a@b')") == ["A@b"]:
+            initcap += " WHERE s NOT LIKE '%@%'"
     answers = []
     for dsn in (node.dsn, with_icu.dsn):
         with psycopg.connect(dsn, autocommit=True) as connection:
@@ -254,7 +258,7 @@ def test_100000_strings(node: Server, with_icu: Oracle) -> None:
                 "order": column(connection, "SELECT n FROM strings ORDER BY s, n"),
                 "comparison": column(connection, "SELECT s < lag(s) OVER (ORDER BY n) FROM strings ORDER BY n"),
                 "case": column(connection, "SELECT upper(s) || '|' || lower(s) FROM strings ORDER BY n"),
-                "initcap": column(connection, 'SELECT initcap(s COLLATE "en-US-x-icu") FROM strings ORDER BY n'),
+                "initcap": column(connection, f"{initcap} ORDER BY n"),
                 "groups": column(connection, "SELECT min(n) FROM strings GROUP BY s COLLATE caseless ORDER BY 1"),
             }
             for key in ("s", "lower(s)", "s COLLATE caseless"):
