@@ -275,8 +275,11 @@ class Translator:
         left, right = (self._relation(side, needed) for side in (node.left, node.right))
         condition = exp.true() if node.condition is None else self._value(node.condition).sql
         join = exp.Join(this=exp.Subquery(this=right.select), on=condition, **_JOINS[node.kind])
+        source, joins = left.select, [join]
+        if isinstance(node.left, logical.Join):  # DuckDB reorders only the joins of one FROM clause.
+            source, joins = source.args["from_"].this.this, [*source.args["joins"], join]
         # Users expect the rows of a sorted view to stay in order, and IN and EXISTS in WHERE become joins.
-        return Relation(_select([exp.Star()], left.select, joins=[join]), left.order)
+        return Relation(_select([exp.Star()], source, joins=joins), left.order)
 
     def _Aggregate(self, node: logical.Aggregate, needed: Set[int]) -> Relation:
         require(node.grouping_sets is None and not node.groupings, "grouping sets")
