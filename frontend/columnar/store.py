@@ -299,7 +299,8 @@ class ColumnStore:
         self._credits.pop(use.storage, None)
         table = self._tables[low] = _Columns(use._replace(formats=formats), next(self._numbers), view.snapshot)
         scan = view.store.dedicated_scan(low, keys.successor(low), table.since)
-        table.backlog.append(_Rows(scan, table.since, True, saved and (saved, view.frontier)))
+        shortcut = None if saved is None else (saved, view.frontier)
+        table.backlog.append(_Rows(scan, table.since, is_load=True, shortcut=shortcut))
         self._send(messages.Create(use.storage, table.serial, [*formats], table.since))
         self._spawn(self._send_backlog(table))
         return table
