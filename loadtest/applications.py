@@ -80,7 +80,8 @@ class Side:
         session = self.session(query)
         process = self.target.process
         if self._texts == "traced":
-            session.execute("CREATE TABLE unrelated (id int PRIMARY KEY); DROP TABLE unrelated", prepare=False)
+            session.execute("CREATE TABLE unrelated (id int PRIMARY KEY)", prepare=False)
+            session.execute("DROP TABLE unrelated", prepare=False)  # in one transaction, the two would change nothing
         walls: list[float] = []
         before, began = cpu_time_seconds(process), time.perf_counter()
         while len(walls) < REPEATED_MAX and (not walls or time.perf_counter() - began < SLICE_SECONDS):

@@ -151,7 +151,8 @@ def _new_session(side: Side, _: Random) -> None:
 
 
 def _after_ddl(side: Side, _: Random) -> None:
-    side.sessions[True].execute("CREATE TABLE unrelated (); DROP TABLE unrelated")
+    side.sessions[True].execute("CREATE TABLE unrelated ()")
+    side.sessions[True].execute("DROP TABLE unrelated")  # in one transaction, the two would change nothing
     for query in QUERIES[6:11]:
         side.session(query).execute(query.text.encode(), query.values)
 
@@ -359,11 +360,7 @@ WORKLOADS: dict[str, Workload] = {
     ),
     "write_only_buffers": _INDEX,
     "sorted_loads": script(
-        "copy of 150,000 orders, then two indexes",
-        "CREATE TABLE loaded AS SELECT * FROM customer_order",
-        "ALTER TABLE loaded ADD PRIMARY KEY (id)",
-        "CREATE INDEX ON loaded (customer_id)",
-        "DROP TABLE loaded",
+        "CREATE INDEX on 150,000 orders", "CREATE INDEX made ON customer_order (customer_id, status)", "DROP INDEX made"
     ),
     "clustered_keys": sql(
         "range of 100 primary keys",
