@@ -9,14 +9,16 @@ from __future__ import annotations
 import re
 import tempfile
 from collections.abc import Callable
+from pathlib import Path
 from random import Random
 from typing import Literal, NamedTuple
 
 import psycopg
 
-from loadtest import shop, tpch
+from loadtest import bulk, shop, tpch
 from loadtest.application_queries import QUERIES, Query
 from loadtest.applications import Side
+from loadtest.builds import wait_until_idle
 from loadtest.compare import SCRIPTS, run
 from loadtest.datasets import Connection, connect
 from loadtest.operators import EVENT_TABLE, SYSBENCH_TABLE, run_script
@@ -136,6 +138,12 @@ def _copy_items(description: str, rows: int, references: str = "") -> Workload:
             copy.write(lines)
 
     return Workload(description, operation, _ITEMS.format(references))
+
+
+def _bulk_copy(side: Side, _: Random) -> None:
+    bulk.copy(side.target, 400_000, Path())
+    wait_until_idle(side.target)  # Much of the gain is in flushes and compactions.
+    side.sessions[True].execute("DROP TABLE copied")
 
 
 def _insert_values(side: Side, chance: Random) -> None:
@@ -359,9 +367,7 @@ WORKLOADS: dict[str, Workload] = {
         "INSERT INTO profile SELECT id, 0, to_jsonb(c) FROM customer c WHERE id <= 1000",
     ),
     "write_only_buffers": _INDEX,
-    "sorted_loads": script(
-        "CREATE INDEX on 150,000 orders", "CREATE INDEX made ON customer_order (customer_id, status)", "DROP INDEX made"
-    ),
+    "sorted_loads": Workload("COPY of 400,000 rows of ten columns into a new table", _bulk_copy),
     "clustered_keys": sql(
         "range of 100 primary keys",
         "SELECT sum(rating) FROM (SELECT rating FROM copied WHERE id > {customer} ORDER BY id LIMIT 100) q",
