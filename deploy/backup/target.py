@@ -166,7 +166,7 @@ class BucketTarget:
             import obstore
             from obstore.store import from_url
         except ImportError as error:
-            raise BackupError(f"{address} requires a package that is not installed: pip install obstore") from error
+            raise BackupError(f"{address} requires the extra boreal-db[backup], which is not installed") from error
         self._obstore = obstore
         endpoint = os.environ.get("AWS_ENDPOINT_URL", os.environ.get("AWS_ENDPOINT", ""))
         try:

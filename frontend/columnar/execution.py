@@ -54,7 +54,7 @@ _FAILURES = {
     "busy": "DuckDB is running too many queries",
     "memory": "analytics_bytes_max is too small",
     "size": "the result is too large",
-    "values": "a column has values that DuckDB cannot represent",
+    "values": "a column has a number that DuckDB cannot represent, such as NaN",
     "snapshot": "the snapshot is older than the columns",
     "unavailable": "the columns are not available",
 }
@@ -81,7 +81,16 @@ def _decoder(types: tuple[int, ...]) -> Callable[[bytes], Batch]:
 class ColumnarPlan:
     """The part of a planned query that concerns columns. Like the plan, it is shared by sessions."""
 
-    __slots__ = ("_bound", "_dependencies", "_is_wide", "_last", "_paused_until", "_statistics", "_store")
+    __slots__ = (
+        "_bound",
+        "_dependencies",
+        "_is_wide",
+        "_last",
+        "_pause_reason",
+        "_paused_until",
+        "_statistics",
+        "_store",
+    )
 
     def __init__(
         self,
@@ -96,7 +105,7 @@ class ColumnarPlan:
         self._statistics = statistics
         self._last: tuple[Hashable, Split] | None = None
         self._is_wide = False
-        self._paused_until = 0.0
+        self._paused_until, self._pause_reason = 0.0, ""
 
     def preview(self, state: ExecutionState, compiled: CompiledPlan) -> CompiledPlan:
         """Return the plan that the estimates predict, given that of the row engine."""
@@ -120,7 +129,7 @@ class ColumnarPlan:
         # A cursor must return its first rows before a later one fails.
         held: Batch | None = [] if expected >= LONG_SECONDS and state.cursor_view is None else None
         patience = 0.0 if is_forced else HEAD_START_SECONDS if expected >= LONG_SECONDS else LONG_SECONDS
-        worked, has_returned = 0.0, False
+        worked, has_returned, has_asked = 0.0, False, False
         found: Split | None = None
         rows = compiled.run(state)
         try:
@@ -136,7 +145,7 @@ class ColumnarPlan:
                         if not answer.failure:
                             break
                         again = {"time": worked + seconds_max, "busy": 2 * worked + LONG_SECONDS}
-                        patience, is_forced = again.get(answer.failure, math.inf), False
+                        patience, is_forced, has_asked = again.get(answer.failure, math.inf), False, True
                     if held:
                         has_returned = True
                         yield held
@@ -146,6 +155,9 @@ class ColumnarPlan:
                     if held:
                         yield held
                     if found is not None and self._store.lacks(found.scans):
+                        if not has_asked:
+                            price = self._store.price_seconds(found.scans)
+                            _refuse(state, "they are not built yet" if price < math.inf else _FAILURES["unavailable"])
                         yield from _in_node(state, Credit(found.scans, meter.reading()[0] - began))
                     return compiled
                 if held is not None and batch:
@@ -173,10 +185,12 @@ class ColumnarPlan:
         context, reader = state.context, state.cursor_view or state.transaction
         if not ENABLED.columnar_queries or context.get_setting(ANALYTICS) == "off" or context.routines.depth:
             return None
-        if not is_forced and (monotonic() < self._paused_until or self._row_count() < ROWS_MIN):
+        if not is_forced and self._row_count() < ROWS_MIN:
             return None
+        if not is_forced and monotonic() < self._paused_until:
+            return _refuse(state, f"in its last attempt, {self._pause_reason}")
         if not self._store.is_installed:
-            return _refuse(state, "the extra boreal-db[analytics] is not installed")
+            return _refuse(state, "the extra boreal-db[analytics] was not installed when the node started")
         if reader.serializable:
             return _refuse(state, "the transaction is SERIALIZABLE")
         # The rest is planned now. At a cursor's first FETCH, the catalog may have indexes that its snapshot lacks.
@@ -224,7 +238,7 @@ class ColumnarPlan:
         else:
             _refuse(state, _FAILURES[answer.failure])
             if answer.failure not in ("snapshot", "unavailable", "time", "busy"):
-                self._paused_until = monotonic() + PAUSE_SECONDS
+                self._paused_until, self._pause_reason = monotonic() + PAUSE_SECONDS, _FAILURES[answer.failure]
         return found, answer
 
 

@@ -101,12 +101,16 @@ Failure = Literal["", "overflow", "error", "time", "busy", "memory", "size", "va
 
 
 class Answer(_Message):
-    """The reply to a `Query`: for each statement its rows, as msgpack arrays of a few hundred each."""
+    """The reply to a `Query`: for each statement its rows, as msgpack arrays of a few hundred each.
+
+    With the failure "values", `spoiled_storage` is the storage id of a table that has such a value.
+    """
 
     number: int = 0
     failure: Failure = ""
     results: list[list[bytes]] = []
     cpu_seconds: float = 0.0
+    spoiled_storage: int = 0
 
 
 EVICTED = "analytics_bytes_max"

@@ -30,7 +30,7 @@ import msgspec
 
 from frontend.columnar import messages
 from frontend.columnar.macros import MACROS
-from frontend.columnar.messages import NEVER, Answer, ColumnFormat, Failure, Query
+from frontend.columnar.messages import NEVER, Answer, ColumnFormat, Query
 
 QUERIES_MAX = 16
 """Further queries are refused for now, so that none waits behind long ones. Each runs on one thread."""
@@ -208,11 +208,11 @@ class Server:
         running.deadline = began + query.cpu_seconds_max
         running.clock = time.pthread_getcpuclockid(threading.get_ident())
         try:
-            answer = Answer(failure=self._obstacle(query, tables))
+            answer = self._refusal(query, tables) or Answer()
             if not answer.failure and not running.is_canceled:
                 answer = _run(query, running.cursor)
                 # A table may have been replaced or compacted before DuckDB began to read it.
-                answer.failure = self._obstacle(query, tables) or answer.failure
+                answer = self._refusal(query, tables) or answer
         except (duckdb.OutOfRangeException, duckdb.ConversionException):
             answer = Answer(failure="overflow")
         except duckdb.InterruptException:
@@ -224,18 +224,19 @@ class Server:
         except Exception:  # The row engine raises PostgreSQL's error, if there is one.
             answer = Answer(failure="error")
         del self._running[query.number]
-        self._send(Answer(query.number, answer.failure, answer.results, time.thread_time() - began))
+        answer.number, answer.cpu_seconds = query.number, time.thread_time() - began
+        self._send(answer)
 
-    def _obstacle(self, query: Query, tables: dict[int, _Table | None]) -> Failure:
+    def _refusal(self, query: Query, tables: dict[int, _Table | None]) -> Answer | None:
         for storage, table in tables.items():
             if table is None or table is not self._tables.get(storage):
-                return "unavailable"
+                return Answer(failure="unavailable")
             table.used_at = time.monotonic()
             if query.snapshot < table.since:
-                return "snapshot"
+                return Answer(failure="snapshot")
             if not table.spoiled.isdisjoint(query.columns[storage]):
-                return "values"
-        return ""
+                return Answer(failure="values", spoiled_storage=storage)
+        return None
 
     def _monitor(self) -> None:
         """Interrupt canceled and overdue queries, repeatedly because DuckDB ignores that between two statements."""

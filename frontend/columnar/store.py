@@ -61,7 +61,11 @@ CHANGES_MIN = 20_000
 all the rows, cost more than loading the table again, so it is dropped."""
 IDLE_SECONDS_MAX = 3600.0
 RETRY_SECONDS = 600.0
-"""How long a table that did not fit is not loaded again, and a tenth of it after the process has died."""
+"""How long a table that did not fit is not loaded again."""
+RESTART_SECONDS = 60
+"""How long the process is not started again after it has died."""
+RENEWAL_FACTOR = 20
+"""A table with a value that DuckDB cannot hold is kept for this many times as long as loading it takes."""
 SAVE_SECONDS = 600.0
 """The shortest time between two saves of a loaded table."""
 SILENT_SECONDS_MAX = 120.0
@@ -118,6 +122,8 @@ class _Columns:
     uncompacted_count: int = 0
     unread_count: int = 0
     used_at: float = field(default_factory=monotonic)
+    has_changed: bool = False
+    created_at: float = field(default_factory=monotonic)
     saved_at: float = -math.inf
     sending: asyncio.Lock = field(default_factory=asyncio.Lock)
 
@@ -187,7 +193,7 @@ class ColumnStore:
             if rows * (32 + 4 * len(formats)) > self._bytes_max:
                 return math.inf
             share = 1.0 if self._saved_for(use) is None else RESTORE_SHARE
-            seconds += share * rows * (LOAD_ROW_SECONDS + LOAD_VALUE_SECONDS * len(formats))
+            seconds += share * _load_seconds(rows, formats)
         return seconds
 
     def lacks(self, scans: Sequence[TableUse]) -> list[TableUse]:
@@ -224,7 +230,8 @@ class ColumnStore:
                 tasks.wake()
 
         is_waiting = True
-        asking = self._spawn(self._ask(request, self._provide(request), tasks.meter))
+        tables = self._provide(request)
+        asking = self._spawn(self._ask(request, tables, tasks.meter))
         asking.add_done_callback(wake)
         try:
             while not asking.done():
@@ -234,7 +241,18 @@ class ColumnStore:
             asking.cancel()
         answer: Answer = Answer(failure="unavailable") if asking.cancelled() else asking.result()
         self.outcomes["refused" if answer.failure else "answered"] += 1
+        for table in filter(None, tables):
+            if table.use.storage == answer.spoiled_storage:
+                self._renew(table, is_forced=request.is_forced)
         return answer
+
+    def _renew(self, table: _Columns, *, is_forced: bool) -> None:
+        """Drop a table that has a value which DuckDB cannot hold, if a later change may have removed that value."""
+        load_seconds = _load_seconds(self._view.row_count(table.use.storage).rows, table.use.formats)
+        if table.has_changed and (is_forced or monotonic() - table.created_at > RENEWAL_FACTOR * load_seconds):
+            self._drop(table)
+            if self.files is not None:
+                self.files.saved.pop(table.use.storage, None)  # The journal would bring the value back.
 
     def _credit(self, credit: Credit) -> None:
         """Start loading a table in the background once queries of its rows have used as much time as that costs."""
@@ -400,6 +418,7 @@ class ColumnStore:
         if not versions or self._writer is None:
             return
         if not is_load:
+            table.has_changed = True
             table.uncompacted_count += len(versions)
             table.unread_count += len(versions)
         self._send(messages.Change(table.use.storage, versions, is_load))
@@ -542,13 +561,13 @@ class ColumnStore:
         return task
 
     def _lose(self, what: str) -> None:
-        logger.warning("the DuckDB process %s; queries use the row engine until the columns are loaded again", what)
+        logger.warning("the DuckDB process %s; queries use the row engine for %d seconds", what, RESTART_SECONDS)
         self.shed()
 
     def shed(self) -> bool:
         """Stop the process and keep it from being started soon. Return whether there was one."""
         had_process = self._process is not None
-        self._retry_at[0] = monotonic() + RETRY_SECONDS / 10
+        self._retry_at[0] = monotonic() + RESTART_SECONDS
         self.stop()
         return had_process
 
@@ -578,6 +597,10 @@ class ColumnStore:
 def _reap(process: subprocess.Popen[bytes]) -> None:
     if process.poll() is None:
         asyncio.get_running_loop().call_later(0.05, _reap, process)
+
+
+def _load_seconds(rows: int, formats: frozenset[ColumnFormat]) -> float:
+    return rows * (LOAD_ROW_SECONDS + LOAD_VALUE_SECONDS * len(formats))
 
 
 def _has_scan(table: _Columns) -> bool:

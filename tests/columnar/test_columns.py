@@ -121,6 +121,14 @@ def test_the_row_engine_runs_what_columns_cannot(session: Session, before: str, 
     assert on_rows(session, "select sum(n)::int from t", reason) == [(total,)]
 
 
+def test_columns_are_used_again_when_a_nan_has_been_removed(session: Session) -> None:
+    session.execute("alter table t alter n type numeric")
+    on_columns(session, SUM)
+    session.execute("update t set n = 'NaN' where id = 1; commit; update t set n = 1 where id = 1")
+    assert on_rows(session, SUM, "cannot represent") == [(1000, 1000)]
+    assert on_columns(session, SUM) == [(1000, 1000)]
+
+
 def test_errors_are_those_of_the_row_engine(session: Session) -> None:
     assert session.outcome("select sum(n / (id - 7)) from t") == "22012"
     assert session.outcome("select count(*) from t where id + 2147483000 > 5") == "22003"
