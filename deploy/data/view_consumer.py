@@ -88,9 +88,20 @@ def install_received_base(disk: Disk, directory: Path, *, has_tables: bool = Tru
     if base.exists():
         if not has_tables:
             _remove_tables_from(base)
-        restore(base, directory / VIEW_NAME)
+        _replace_view(directory)
     disk.remove(str(directory / RECEIVED_NAME))
     disk.fsync_directory(str(directory))
+
+
+def _replace_view(directory: Path) -> None:
+    """Replace the storage view with a copy of the base snapshot, if there is one."""
+    _remove_columns(directory)
+    restore(directory / BASE_NAME, directory / VIEW_NAME)
+
+
+def _remove_columns(directory: Path) -> None:
+    """Delete the saved columns. They were read from the storage view, and have any wrong rows that it had."""
+    shutil.rmtree(directory / COLUMNS_NAME, ignore_errors=True)
 
 
 def _remove_tables(view: StorageView) -> None:
@@ -150,13 +161,15 @@ class ViewConsumer:
         mark = directory / _MARK
         if mark.exists():
             logger.warning("storage view %s is marked as damaged; rebuilding it from the journal", path)
-            restore(directory / BASE_NAME, path)
+            _replace_view(directory)
             mark.unlink()
+        elif not path.exists():
+            _remove_columns(directory)
         try:
             self.view = self._open()
         except CorruptData as error:
             logger.error("%s; rebuilding the storage view from the journal", error)
-            restore(directory / BASE_NAME, path)
+            _replace_view(directory)
             self.view = self._open()
         if not has_tables:
             try:
@@ -173,7 +186,7 @@ class ViewConsumer:
             _require_replicas(self.view)
             logger.warning("deleting this member's tables, which the storage nodes have")
         _remove_tables(self.view)
-        shutil.rmtree(self._directory / COLUMNS_NAME, ignore_errors=True)
+        _remove_columns(self._directory)
         if base.exists():
             try:
                 _remove_tables_from(base)
@@ -183,7 +196,7 @@ class ViewConsumer:
     def _restore(self, bounds: Bounds) -> None:
         """Replace the storage view with a copy of the base snapshot, or with an empty one if there is none."""
         self.view.close()
-        restore(self._directory / BASE_NAME, self.view.path)
+        _replace_view(self._directory)
         self.view = self._open(bounds)
 
     def _open(self, bounds: Bounds = NO_KEYS) -> StorageView:

@@ -1,13 +1,19 @@
-"""A storage view that is ahead of the event log applies no event twice, too early, or from another history."""
+"""A storage view that is ahead of the event log applies no event twice, too early, or from another history.
+
+Nothing that was read from a storage view outlives it.
+"""
 
 from __future__ import annotations
 
+import asyncio
+import shutil
+from collections.abc import Callable
 from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
 
-from deploy.data.view_consumer import ViewAheadOfLog
+from deploy.data.view_consumer import COLUMNS_NAME, VIEW_NAME, ViewAheadOfLog, ViewConsumer, mark_damaged
 from journal.event import Event
 from storage.encoding.versions import DamagedView
 
@@ -53,3 +59,25 @@ def test_diverging_history_is_detected() -> None:
     with pytest.raises(DamagedView, match="position 5 at 50, but the journal has it at 55"):
         subject.apply([event(5, 55), event(6, 60)])
     assert taken == []
+
+
+@pytest.mark.parametrize(
+    "lose",
+    [
+        mark_damaged,
+        lambda directory: shutil.rmtree(directory / VIEW_NAME),
+        lambda directory: (directory / VIEW_NAME / "CURRENT").write_text("damaged"),
+    ],
+    ids=["marked", "deleted", "unreadable"],
+)
+def test_saved_columns_are_deleted_with_the_storage_view(tmp_path: Path, lose: Callable[[Path], object]) -> None:
+    async def start() -> None:
+        ViewConsumer(tmp_path, 1 << 20).close()
+
+    asyncio.run(start())
+    (columns := tmp_path / COLUMNS_NAME).mkdir()
+    asyncio.run(start())
+    assert columns.exists()
+    lose(tmp_path)
+    asyncio.run(start())
+    assert not columns.exists()
