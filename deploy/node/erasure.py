@@ -49,8 +49,8 @@ if TYPE_CHECKING:
     from deploy.node.sql_part import SqlPart
 
 POLL_SECONDS = 1.0
-_FILE_WITH_ROWS = re.compile(r"\d+\.sst|(events|raft)-\d+\.log")
-_OWN_NAMES = (BASE_NAME, "journal", "transactions")
+_FILE_WITH_ROWS = re.compile(r"\d+\.sst|(events|raft)-\d+\.log|\d+-\d+\.parquet")
+_OWN_NAMES = (BASE_NAME, COLUMNS_NAME, "journal", "transactions")
 """Directories that are not copies. Spilled writes belong to open transactions, which are newer than what is erased."""
 _COPY_SUFFIXES = (ASIDE_NAME, "encrypting", "upload")
 """What `boreal hosts` and an interrupted `boreal key encrypt` append to the name of a data directory."""

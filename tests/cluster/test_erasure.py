@@ -225,7 +225,12 @@ def test_one_node_keeps_later_history_and_waits_for_what_needs_the_older() -> No
             (aside := node.directory / "data.old" / "1").mkdir(parents=True)
             (aside / secrets.token_urlsafe()).touch()
         wait_until(lambda: waits_for("data.old to be deleted"))
+        for name in ("columns", "columns.copy"):  # The former stands for columns that have been saved since.
+            (node.data / name).mkdir()
+            (node.data / name / "1009-1.parquet").touch()
         shutil.rmtree(aside)
+        wait_until(lambda: waits_for("columns.copy to be deleted"))
+        shutil.rmtree(node.data / "columns.copy")
         assert erase(node)["finished"]
 
         assert markers.found_in(node.data).keys() == {"later"}
