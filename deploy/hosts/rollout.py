@@ -405,7 +405,7 @@ class Rollout:
         remote = self._nodes.remotes[plan.name]
         self._apply(plan)
         # The follower's files are only copies. A gateway refuses to start among them.
-        copies = " ".join(f"{DATA_DIRECTORY}/{name}" for name in ("journal", "view", "base"))
+        copies = " ".join(f"{DATA_DIRECTORY}/{name}" for name in ("journal", "view", "base", "columns"))
         remote.run(
             f"mkdir -p {Path(_LEAVING).parent}; printf '[Service]\\nExecStartPre=rm -rf {copies}\\n' > {_LEAVING}\n"
             "systemctl daemon-reload"

@@ -13,9 +13,10 @@ import pytest
 from msgspec.structs import replace
 
 from deploy.config import ConfigError
+from deploy.data.view_consumer import BASE_NAME, COLUMNS_NAME, VIEW_NAME
 from deploy.hosts import credentials, plan
 from deploy.hosts.checks import Facts, check_host
-from deploy.hosts.inventory import CONFIGURATION, SOCKET_UNIT, Inventory, read
+from deploy.hosts.inventory import CONFIGURATION, DATA_DIRECTORY, SOCKET_UNIT, Inventory, read
 from deploy.hosts.nodes import Nodes
 from deploy.hosts.remote import Remote
 from deploy.hosts.rollout import Rollout
@@ -172,6 +173,26 @@ def test_order_of_the_move(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> N
     assert CONFIGURATION not in plans[2].files
     rollout.apply_plans(plans)
     assert (sorted(steps[:2]), steps[2:]) == (["s1", "s2"], ["ranges", "ranges", "ranges", "g1", "n2", "n1"])
+
+
+def test_a_follower_that_becomes_a_gateway_keeps_no_rows(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    facts = running(inventory(tmp_path, SEPARATE.replace('roles = ["frontend"]', "gateway = true")), "g1")
+    nodes = Nodes(inventory(tmp_path, SEPARATE), tmp_path)
+    scripts: list[str] = []
+
+    def run(remote: Remote, script: str, given: bytes = b"") -> str:
+        scripts.append(script)
+        return ""
+
+    monkeypatch.setattr(Remote, "run", run)
+    monkeypatch.setattr(nodes, "storage", lambda: overview("s1:serving s2:serving"))
+    monkeypatch.setattr(nodes, "cluster", lambda: SimpleNamespace(leader="n1", members=[]))
+    rollout = Rollout(nodes, tmp_path, lambda: tmp_path, print)
+    rollout.facts = {"g1": facts}
+    rollout.apply_plans([plan.make("g1", facts, PACKAGE.name, nodes.inventory.files("g1", tmp_path), {})])
+    (removal,) = [script for script in scripts if "ExecStartPre=rm -rf" in script]
+    for name in (VIEW_NAME, BASE_NAME, COLUMNS_NAME):
+        assert f"{DATA_DIRECTORY}/{name}" in removal
 
 
 def test_aliases_are_in_the_certificate(tmp_path: Path) -> None:
