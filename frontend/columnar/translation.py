@@ -84,7 +84,8 @@ def _limited(below: Relation, row_count: int, offset: int = 0) -> Relation:
         below.select,
         order=exp.Order(expressions=[*below.order]) if below.order else None,
         limit=exp.Limit(expression=exp.Literal.number(row_count)),
-        offset=exp.Offset(expression=exp.Literal.number(offset)) if offset else None,
+        # Without an OFFSET, DuckDB removes a LIMIT that cannot be reached, and with it a security barrier.
+        offset=exp.Offset(expression=exp.Literal.number(offset)),
     )
     return Relation(select, below.order)
 

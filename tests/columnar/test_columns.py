@@ -185,11 +185,14 @@ def test_a_fallback_does_not_reveal_hidden_rows(session: Session, condition: str
     """DuckDB cannot compute with an infinite date. Whether it tries must not depend on a guess about a hidden row."""
     session.execute("alter table t add day date default '2020-01-01'")
     session.execute("update t set day = 'infinity', n = 5 where id = 7")
+    session.execute("drop table if exists guesses; create table guesses as select i, i n from generate_series(4, 5) i")
     on_columns(session, SUM)
+    on_columns(session, "select sum(n) from guesses")
     session.execute(f"begin; create view v with (security_barrier) as select * from t where {condition}")
     for guess in (4, 5):
-        assert session.execute(f"select count(*) from v where n = {guess} and day > now()").fetchall() == [(0,)]
-        assert session.used_columns == uses_columns
+        for rest in (f"where n = {guess} and day > now()", f"join guesses using (n) where i = {guess}"):
+            assert session.execute(f"select count(*) from v {rest}").fetchall() == [(0,)]
+            assert session.used_columns == uses_columns
 
 
 def test_a_cursor_does_not_use_an_index_that_is_newer_than_its_snapshot(server: Server, session: Session) -> None:
