@@ -9,14 +9,16 @@ from __future__ import annotations
 import re
 import tempfile
 from collections.abc import Callable
+from pathlib import Path
 from random import Random
 from typing import Literal, NamedTuple
 
 import psycopg
 
-from loadtest import shop, tpch
+from loadtest import bulk, shop, tpch
 from loadtest.application_queries import QUERIES, Query
 from loadtest.applications import Side
+from loadtest.builds import wait_until_idle
 from loadtest.compare import SCRIPTS, run
 from loadtest.datasets import Connection, connect
 from loadtest.operators import EVENT_TABLE, SYSBENCH_TABLE, run_script
@@ -138,6 +140,12 @@ def _copy_items(description: str, rows: int, references: str = "") -> Workload:
     return Workload(description, operation, _ITEMS.format(references))
 
 
+def _bulk_copy(side: Side, _: Random) -> None:
+    bulk.copy(side.target, 400_000, Path())
+    wait_until_idle(side.target)  # Much of the gain is in flushes and compactions.
+    side.sessions[True].execute("DROP TABLE copied")
+
+
 def _insert_values(side: Side, chance: Random) -> None:
     first = chance.getrandbits(48) << 10
     rows = ", ".join(f"({first + i}, {chance.randint(1, 5000)}, 1, {chance.randint(1, 500)}.25)" for i in range(1000))
@@ -151,7 +159,8 @@ def _new_session(side: Side, _: Random) -> None:
 
 
 def _after_ddl(side: Side, _: Random) -> None:
-    side.sessions[True].execute("CREATE TABLE unrelated (); DROP TABLE unrelated")
+    side.sessions[True].execute("CREATE TABLE unrelated ()")
+    side.sessions[True].execute("DROP TABLE unrelated")  # in one transaction, the two would change nothing
     for query in QUERIES[6:11]:
         side.session(query).execute(query.text.encode(), query.values)
 
@@ -358,13 +367,7 @@ WORKLOADS: dict[str, Workload] = {
         "INSERT INTO profile SELECT id, 0, to_jsonb(c) FROM customer c WHERE id <= 1000",
     ),
     "write_only_buffers": _INDEX,
-    "sorted_loads": script(
-        "copy of 150,000 orders, then two indexes",
-        "CREATE TABLE loaded AS SELECT * FROM customer_order",
-        "ALTER TABLE loaded ADD PRIMARY KEY (id)",
-        "CREATE INDEX ON loaded (customer_id)",
-        "DROP TABLE loaded",
-    ),
+    "sorted_loads": Workload("COPY of 400,000 rows of ten columns into a new table", _bulk_copy),
     "clustered_keys": sql(
         "range of 100 primary keys",
         "SELECT sum(rating) FROM (SELECT rating FROM copied WHERE id > {customer} ORDER BY id LIMIT 100) q",
