@@ -116,6 +116,7 @@ class GarbageCollector:
         batch = WriteBatch(raw_mode=True)
         for stored, value in versions.items():
             batch.put(ARCHIVE_PREFIX + stored, value)
+        for stored in versions:  # separately, because the memtable finds the place of a key faster after a nearby one
             batch.delete(stored)
         self._sizes.remove(versions)
         self._sizes.save(batch, version_archive.RECORD_KEY, record)

@@ -24,7 +24,7 @@ from typing import Any
 
 from storage.catalog.objects import FIRST_USER_STORAGE_ID
 from storage.encoding import keys
-from storage.encoding.versions import ARCHIVE_PREFIX, VERSION_LENGTH, check, damage, inverted
+from storage.encoding.versions import ARCHIVE_PREFIX, VERSION_LENGTH, damage, inverted, key_of
 from storage.mvcc.staged_writes import QUEUE_PREFIX, decode_keys
 
 RECORD_KEY = keys.prefix(0, 6)
@@ -61,41 +61,43 @@ def next_versions(database: Any, record: bytes, limit: int, keys_max: int) -> tu
         (key of the last record processed, values by key with version suffix). The record is `record` if there is
             nothing to do.
     """
-    found: dict[bytes, bytes] = {}
-    iterator = database.iter()
+    superseding: list[bytes] = []
     high = QUEUE_PREFIX + _U64.pack(max(0, limit))
     done = 0
     for stored, value in database.items(from_key=record + b"\x00" if record else QUEUE_PREFIX):
         if stored >= high or done >= keys_max:
             break
-        before = inverted(superseded_at(stored))
+        suffix = inverted(superseded_at(stored))
         for key in decode_keys(value):
             done += 1
             if is_archivable(key):
-                _find_superseded(database, iterator, key, before, found)
+                superseding.append(key + suffix)
         record = stored
     else:
         raise damage(database, record or QUEUE_PREFIX)
-    return record, found
+    return record, _find_superseded(database, superseding)
 
 
-def _find_superseded(database: Any, iterator: Any, key: bytes, superseding: bytes, found: dict[bytes, bytes]) -> None:
-    """Add to `found` the version of `key` that precedes `superseding`, and that one too if it is a tombstone."""
-    iterator.seek(key + superseding)
-    while True:
-        stored = iterator.key()
-        if stored is None:
-            check(iterator, database)
-            raise damage(database, key)
-        if stored[:-VERSION_LENGTH] != key:
-            return
-        value = iterator.value()
-        is_older = stored[-VERSION_LENGTH:] != superseding
-        if is_older or not value:
-            found[stored] = value
-        if is_older:
-            return  # earlier records archived the older versions; a counter may have thousands to step over
-        iterator.next()
+def _find_superseded(database: Any, superseding: list[bytes]) -> dict[bytes, bytes]:
+    """Return the version that precedes each of these stored keys, and that one too if it is a tombstone, in key order.
+
+    Only one older version is read for each: earlier records archived the others, and a counter may have thousands. The
+    versions of a row that is updated often follow each other, and need one seek together.
+    """
+    found: dict[bytes, bytes] = {}
+    iterator, stored = database.iter(), b""
+    for newer in sorted(superseding):
+        if stored != newer:
+            iterator.seek(newer)
+            stored = key_of(iterator, database)
+        if stored == newer:
+            if not iterator.value():
+                found[stored] = b""
+            iterator.next()
+            stored = key_of(iterator, database)
+        if stored[:-VERSION_LENGTH] == newer[:-VERSION_LENGTH]:
+            found[stored] = iterator.value()
+    return found
 
 
 def versions(database: Any, low: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
