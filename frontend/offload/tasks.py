@@ -8,7 +8,7 @@ there. When a slice ends, the connection is suspended and the rest is queued beh
     PARK        wait until `wake` is called (a verdict, a reserved sequence block)
     WRITABLE    wait until the client has read the pending output
     COPY_WAIT   return from the message handler; the next CopyData resumes the task
-    Sleep(s)    wait for s seconds (pg_sleep); with 0, only let other sessions run
+    Sleep(s)    wait for s seconds (pg_sleep) or `wake`; with 0, only let other sessions run; with inf, set no timer
 
 No asyncio task or future is involved, so waiting for a verdict costs one callback.
 
@@ -35,6 +35,7 @@ import threading
 from collections import deque
 from collections.abc import Callable, Generator
 from contextvars import copy_context
+from math import inf
 from time import perf_counter, thread_time
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
@@ -554,7 +555,7 @@ class TaskRunner:
             remaining = self.deadline - perf_counter() if self.deadline else seconds
             if remaining < seconds:
                 self._scheduled = loop.call_later(max(remaining, 0.0), self.interrupt, statement_timeout())
-            else:
+            elif seconds != inf:
                 self._scheduled = loop.call_later(seconds, self._continue_after_sleep)
         elif self._writing and self.deadline:
             remaining = self.deadline - perf_counter()

@@ -97,7 +97,7 @@ def _boolean(value: str, definition: Definition) -> str:
 
 @lru_cache(maxsize=256)
 def _known_amount(value: str, name: str) -> int:
-    """Parse an integer parameter, with caching. Hot path: every lock wait reads its timeouts."""
+    """Parse an integer parameter, with caching, because sessions read their limits after each change of a setting."""
     return _amount(value, definitions()[name])
 
 

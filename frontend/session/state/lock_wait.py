@@ -19,7 +19,6 @@ if TYPE_CHECKING:
     from frontend.session.state.context import SessionContext
     from frontend.settings.settings import Settings
 
-_PAUSE_SECONDS_MAX = 3600.0
 _NEVER = float("inf")
 
 logger = logging.getLogger(__name__)
@@ -33,7 +32,10 @@ class LockWait:
         since_us: Start of the wait in microseconds since the Unix epoch.
     """
 
-    __slots__ = ("_began", "_context", "_deadline", "_lock", "_settings", "_log_at", "kind", "since_us")
+    __slots__ = (
+        "_began", "_context", "_deadline", "_lock", "_log_at", "_log_seconds", "_settings", "_timeout_seconds",
+        "_version", "kind", "since_us",
+    )  # fmt: skip
 
     def __init__(self, settings: Settings, context: SessionContext) -> None:
         self._settings = settings
@@ -41,23 +43,26 @@ class LockWait:
         self.kind: Literal["", "transactionid", "relation", "advisory"] = ""
         self.since_us = 0
         self._began = 0.0
-        self._deadline = self._log_at = _NEVER
+        self._deadline = self._log_at = self._timeout_seconds = self._log_seconds = _NEVER
+        self._version = -1  # of the settings that the two durations were read from
         self._lock = ""  # description of the lock, once the wait has been logged
 
     def begin(self, kind: Literal["transactionid", "relation", "advisory"]) -> None:
         """Start a wait, and set the deadlines for lock_timeout and log_lock_waits."""
         settings = self._settings
-        limit_ms = settings.amount("lock_timeout")
+        if settings.version != self._version:
+            self._timeout_seconds = settings.amount("lock_timeout") / 1000 or _NEVER
+            is_logged = settings.get("log_lock_waits") == "on"
+            self._log_seconds = settings.amount("deadlock_timeout") / 1000 if is_logged else _NEVER
+            self._version = settings.version
         self.kind = kind
         self.since_us = time.time_ns() // 1000
         self._began = now = time.monotonic()
-        self._deadline = now + limit_ms / 1000 if limit_ms else _NEVER
-        self._log_at = (
-            now + settings.amount("deadlock_timeout") / 1000 if settings.get("log_lock_waits") == "on" else _NEVER
-        )
+        self._deadline = now + self._timeout_seconds
+        self._log_at = now + self._log_seconds
 
     def pause(self) -> float:
-        """Return the maximum number of seconds to sleep before checking the lock again.
+        """Return the maximum number of seconds to sleep before checking the lock again, which may be infinite.
 
         Raises:
             SqlError: 55P03 after lock_timeout.
@@ -68,7 +73,7 @@ class LockWait:
         if now >= self._log_at:
             self._log_at = _NEVER
             self._log_waiting()
-        return min(self._deadline - now, self._log_at - now, _PAUSE_SECONDS_MAX)
+        return min(self._deadline, self._log_at) - now
 
     def end(self, *, is_granted: bool) -> None:
         """End the wait, and log its outcome if the wait itself was logged."""

@@ -438,7 +438,8 @@ class TransactionBlock:
             self._gateway.row_locks.grant_after_downgrade(transaction)
         del self.deferred[self._deferred_before :]
         self.restore_session()
-        self._undo_participants(self._participants_before, runs_again=True)
+        if self.has_participants:
+            self._undo_participants(self._participants_before, runs_again=True)
         if self._draft_before is None:
             self.draft = None
             transaction.catalog_changes.clear()

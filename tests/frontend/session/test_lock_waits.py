@@ -97,3 +97,16 @@ def test_deadlocks_are_counted(server: Server, last: str) -> None:
         counted = "select deadlocks, pg_stat_get_db_deadlocks(datid) from pg_stat_database where datname = 'postgres'"
         assert one.execute(counted).fetchone() == (before + 1, before + 1)
     assert metric(server, "boreal_deadlocks_total") == before + 1
+
+
+def test_each_wait_has_the_current_lock_timeout(server: Server) -> None:
+    with server.connect() as holder, server.connect() as waiting:
+        holder.execute("begin")
+        holder.execute("update t set v = 1 where id = 1")
+        for lock_ms, statement_ms, sqlstate in [(1, 60_000, "55P03"), (0, 100, "57014"), (1, 60_000, "55P03")]:
+            waiting.execute("begin")
+            waiting.execute(f"set local lock_timeout = {lock_ms}; set local statement_timeout = {statement_ms}")
+            with pytest.raises(psycopg.OperationalError) as raised:
+                waiting.execute("update t set v = 2 where id = 1")
+            assert raised.value.sqlstate == sqlstate
+            waiting.execute("rollback")
