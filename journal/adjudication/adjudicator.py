@@ -391,7 +391,7 @@ class Adjudicator:
     def _conflict(
         self, proposal: Proposal, snapshot: int, staged: StagedFragments | None, is_bulk: bool
     ) -> Verdict | None:
-        conflict = self._schema_conflict(proposal.txid, proposal.dependencies, snapshot) if self._catalog else None
+        conflict = self._schema_conflict(proposal.txid, proposal.dependencies, snapshot)
         if conflict is not None:
             return conflict
         try:
@@ -416,6 +416,8 @@ class Adjudicator:
         return conflict
 
     def _schema_conflict(self, txid: int, dependencies: Iterable[tuple[int, int]], snapshot: int) -> Verdict | None:
+        if not self._catalog_order or self._catalog_order[-1][0] <= snapshot:
+            return None  # Hot path: no schema change has followed the snapshot.
         catalog = self._catalog
         if catalog.get(txid, 0) > snapshot:
             return Verdict(Outcome.GIVEN_UP, winner=self._recent.txid_at(catalog[txid]))
