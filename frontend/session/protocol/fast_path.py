@@ -15,7 +15,7 @@ third of the cost of a loop. Guarded by tests/frontend/bench_transactions.py.
 from __future__ import annotations
 
 from collections.abc import Callable
-from functools import lru_cache, partial
+from functools import cache, lru_cache, partial
 from struct import Struct
 from typing import TYPE_CHECKING, Any
 
@@ -92,7 +92,7 @@ class PreparedBatch:
         self.encode: RowEncoder | None = None
         self.relations: tuple[tuple[int, int], ...] = ()
         self.has_side_effects = self.is_short = self.was_long = False
-        self.tags: list[bytes] = []
+        self.tags: tuple[bytes, ...] = ()
         self.counts_rows = False
         self.timings: StatementTimings | None = None
 
@@ -119,7 +119,7 @@ class PreparedBatch:
         self.is_short = not planned.compiled.inline
         self.relations = planned.relations
         self.has_side_effects = planned.has_side_effects
-        self.tags = [messages.command_complete(f"{planned.tag} {count}") for count in range(_TAGS_MAX)]
+        self.tags = _tags(planned.tag)
         self.counts_rows = planned.tag == "SELECT"
 
     def may_run(self, in_block: bool) -> bool:
@@ -136,6 +136,11 @@ class PreparedBatch:
     def complete(self, count: int) -> bytes:
         """Return CommandComplete for a row count too large for `tags`."""
         return messages.command_complete(f"{self.planned.tag} {count}")
+
+
+@cache
+def _tags(tag: str) -> tuple[bytes, ...]:
+    return tuple([messages.command_complete(f"{tag} {count}") for count in range(_TAGS_MAX)])
 
 
 def build_batch(client: Client, batches: BoundedCache[bytes, PreparedBatch], body: bytes) -> PreparedBatch | None:

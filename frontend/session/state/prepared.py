@@ -12,7 +12,7 @@ from frontend.errors import SqlError
 from frontend.evaluation.safepoints import PLANNING
 from frontend.gateway.bulk_values import find_values, parameter_rows, plan_prepared
 from frontend.gateway.node_state import PARSED_TEXT_MAX
-from frontend.gateway.plan_cache import PLANNABLE, PlannedStatement
+from frontend.gateway.plan_cache import PLANNABLE, BoundedCache, PlannedStatement
 from frontend.session.state import as_of
 from frontend.session.state.clock import postgres_now
 from frontend.sql.parser import ast
@@ -30,6 +30,11 @@ if TYPE_CHECKING:
     from frontend.sql.plan.logical import Column
 
 PREPARED_MAX = 10_000
+
+DECODER_LISTS_MAX = 200
+DECODER_BYTES_MAX = 2 << 20
+_PARAMETER_BYTES = 24
+"""The memory for one parameter's type, format and decoder in a cached list."""
 
 _REVALIDATION: Final = "RevalidateCachedQuery"
 """Routine name in an error that makes drivers (JDBC, asyncpg, postgres.js, Rails) prepare the statement again."""
@@ -59,8 +64,8 @@ class PreparedStatement:
     """
 
     __slots__ = (
-        "declared", "described_columns", "encoders", "from_sql", "lacks_comments", "name", "node", "parameters",
-        "planned", "prepared_us", "sql", "validity", "values",
+        "declared", "described_columns", "from_sql", "lacks_comments", "name", "node", "parameters", "planned",
+        "prepared_us", "sql", "validity", "values",
     )  # fmt: skip
 
     def __init__(
@@ -82,7 +87,6 @@ class PreparedStatement:
         self.validity: Hashable = None
         self.prepared_us = prepared_us
         self.from_sql = from_sql
-        self.encoders: dict[Hashable, Any] = {}
         self.described_columns: list[tuple[int, str]] | None = None
         self.values: LongValues | None = None
 
@@ -94,12 +98,15 @@ class Statements:
         by_name: Statements by name; "" is the unnamed statement.
     """
 
-    __slots__ = ("_block", "_context", "_gateway", "by_name")
+    __slots__ = ("_block", "_context", "_decoders", "_gateway", "by_name")
 
     def __init__(self, gateway: Gateway, block: TransactionBlock, context: SessionContext) -> None:
         self._gateway = gateway
         self._block = block
         self._context = context
+        self._decoders: BoundedCache[Hashable, list[Callable[[bytes], Any]]] = BoundedCache(
+            DECODER_LISTS_MAX, DECODER_BYTES_MAX
+        )
         self.by_name: dict[str, PreparedStatement] = {}
 
     def find(self, name: str) -> PreparedStatement:
@@ -289,14 +296,16 @@ class Statements:
         return parameter_rows(self._context, statement.values, statement.planned, given)
 
     def decoders(self, statement: PreparedStatement, formats: Sequence[int]) -> list[Callable[[bytes], Any]]:
-        """Return one decoder per parameter, cached until the settings or the schema (enum labels) change."""
+        """Return one decoder per parameter, cached until the settings or the schema (enum labels) change.
+
+        The cache belongs to the session, because many drivers prepare an unnamed statement for each execution.
+        """
         key = (tuple(formats), self._context.settings.version, statement.validity, statement.parameters)
-        decoders: list[Callable[[bytes], Any]] | None = statement.encoders.get(key)
+        decoders = self._decoders.get(key)
         if decoders is None:
             expanded = expand_formats(formats, len(statement.parameters), "parameter")
             decoders = parameter_decoders(statement.parameters, expanded, self._context)
-            statement.encoders.clear()
-            statement.encoders[key] = decoders
+            self._decoders.put(key, decoders, _PARAMETER_BYTES * len(decoders))
         return decoders
 
     def bind_error(self, error: SqlError, statement: PreparedStatement, body: bytes) -> SqlError:

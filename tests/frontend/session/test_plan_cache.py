@@ -95,3 +95,19 @@ def test_an_error_has_its_position_in_the_text_with_comments(node: TracedNode) -
     with pytest.raises(psycopg.errors.UndefinedColumn) as raised:
         node.connection.execute("/* a comment */ select a from gone where b = 1", prepare=True)
     assert raised.value.diag.statement_position == "42"
+
+
+def test_parameters_of_unnamed_statements_follow_the_settings_and_the_schema(node: TracedNode) -> None:
+    connection = node.connection
+
+    def converted(text: str, to: str) -> object:
+        return connection.execute(f"select %t::{to}::text", [text], prepare=False).fetchall()[0][0]
+
+    for order, expected in [("mdy", "2020-01-02"), ("dmy", "2020-02-01"), ("mdy", "2020-01-02")]:
+        connection.execute(f"set datestyle = 'iso, {order}'")
+        assert converted("01/02/2020", "date") == expected
+    connection.execute("create type size as enum ('small')")
+    with pytest.raises(psycopg.errors.InvalidTextRepresentation):
+        converted("large", "size")
+    connection.execute("alter type size add value 'large'")
+    assert converted("large", "size") == "large"
