@@ -397,6 +397,12 @@ class Gateway:
                 self.parsed.put(sql, found, text_bytes(sql))
         return found
 
+    def cached_control(self, sql: str) -> ast.Transaction | None:
+        """Return the syntax tree of a text that `parse` has cached, if it is one transaction control statement."""
+        found = self.parsed.get(sql)
+        node = found[0].statement if found is not None and len(found) == 1 else None
+        return node if isinstance(node, ast.Transaction) else None
+
     def scopes(
         self,
         catalog: Catalog,

@@ -416,9 +416,8 @@ class Session(Client):
             self.tasks.start(simple_query.run_planned(self, sql))
             return
         meter.seconds += perf_counter() - began
-        nodes = gateway.parsed.get(sql)
-        if nodes is not None and len(nodes) == 1 and isinstance(nodes[0].statement, ast.Transaction):
-            reply = transactions.run_fast_path(self, nodes[0].statement)
+        if (node := gateway.cached_control(sql)) is not None:
+            reply = transactions.run_fast_path(self, node)
             if reply is not None:
                 if reply:
                     self.connection.send(reply)
@@ -466,7 +465,7 @@ class Session(Client):
             self.block.advance_snapshot()
         if len(sql) > large_statements.TEXT_KEPT_MAX and self.workers.enabled:
             self.tasks.start(self._parse_long(name, sql, parameter_types))
-        elif self.gateway.is_planned(self.context, sql, parameter_types):
+        elif self.gateway.is_planned(self.context, sql, parameter_types) or self.gateway.cached_control(sql):
             self._parse(name, sql, parameter_types)
         else:
             self.tasks.start(self._parse_in_slices(name, sql, parameter_types))
@@ -746,6 +745,8 @@ class Session(Client):
         except IndexError:
             return None
         block, replies = self.block, self.replies
+        if batch is not None and self._prepared.get(batch.prepared.name) is not batch.prepared:
+            batch = None  # the name has been prepared again, as the unnamed statement is for each execution
         if batch is not None and batch.node is not None and not replies.held_reply:
             return self._run_control(batch, described, began)
         transaction = block.transaction
@@ -755,7 +756,6 @@ class Session(Client):
             or batch.settings_version != self.settings.version
             or batch.catalog is not (newest if transaction is None else block.snapshot_catalog)
             or (transaction is not None and (batch.authority is not newest or block.is_historical))
-            or self._prepared.get(batch.prepared.name) is not batch.prepared
             or block.draft is not None
             or replies.held_reply
         ):
@@ -845,14 +845,13 @@ class Session(Client):
 
     def _run_control(self, batch: PreparedBatch, described: bool, began: float) -> bytes | None:
         """Run the fast path for BEGIN, COMMIT or ROLLBACK, which need neither a plan nor a snapshot."""
-        prepared = batch.prepared
         node = batch.node
-        if node is None or self._prepared.get(prepared.name) is not prepared or self.block.status == "E":
+        if node is None or self.block.status == "E":
             return None
         prefix = batch.described if described else messages.BIND_COMPLETE
         reply = transactions.run_fast_path(self, node, prefix)
         if reply is not None:
-            self.current_sql = prepared.sql
+            self.current_sql = batch.prepared.sql
             if self.timer is not None:
                 self.timer.record_batch(batch, reply, began)
         return reply
