@@ -403,8 +403,7 @@ def test_idle_timeouts(open_connection: Callable[..., Connection]) -> None:
     connection = open_connection()
     connection.execute("set idle_in_transaction_session_timeout = 50")
     time.sleep(0.1)
-    connection.execute("begin")
-    connection.execute("update t set b = 9 where a = 1")
+    connection.execute("begin; update t set b = 9 where a = 1")
     time.sleep(0.2)
     with pytest.raises(errors.IdleInTransactionSessionTimeout):
         connection.execute("select 1")
