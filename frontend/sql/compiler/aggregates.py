@@ -454,15 +454,17 @@ def _group_scope(
     """Return the bindings of the output columns for the finished group in the variable `row`."""
     key_count = len(node.keys)
     found: Scope = dict(scope)
+    # Later operators may keep a whole row and spill it. Accumulators are large, and refer to files and to the session.
+    base = row if all(call.inline is not None for _, call in calls) else ""
     for place, column in enumerate(node.columns[:key_count]):
-        found[column.id] = Binding(f"{row}[{place}]", nullable[place], row, place)
+        found[column.id] = Binding(f"{row}[{place}]", nullable[place], base, place)
     inner = dict(found)
     for place, (column, call) in enumerate(calls, key_count):
         state = f"{row}[{place}]"
         final = call.final(state, inner)
         never_null = call.call.signature.startswith("count(")
         if final == state:
-            found[column.id] = Binding(state, not never_null, row, place)
+            found[column.id] = Binding(state, not never_null, base, place)
         else:
             found[column.id] = Binding(_named(pipe, final, "x"), not never_null)
     for place, column in enumerate(node.columns[key_count + len(node.aggregates) :], key_count + len(calls)):

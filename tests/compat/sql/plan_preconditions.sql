@@ -228,3 +228,9 @@ select * from a join (select g, 10/g q from big group by g having max(id)>60) z 
 -- The last rows of a window's shortened input have nothing to look ahead to, so no expression may see them.
 select id, q from (select id, 10/l q from (select id, lead(id,1,0) over (order by id) l from big) w) s order by id limit 2;
 select id from (select id, row_number() over w r, lead(id,1,0) over w l from big window w as (order by id)) s where 10/l>0 and r<=1+1 and id<1500;
+
+-- A sort that spills must not take the aggregates' states along with the groups' keys.
+set work_mem = '64kB';
+select count(*), min(k) from (
+    select i % 300 k from generate_series(1, 30000) i group by 1 order by sum(distinct i) desc, 1 offset 20) q;
+reset work_mem;
