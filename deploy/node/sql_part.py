@@ -352,7 +352,7 @@ class SqlPart(ABC):
         await self._webhooks.run()
 
     async def _analyze(self, gateway: Gateway) -> None:
-        """Keep the planner's table statistics up to date, and delete saved columns that are not."""
+        """Keep the planner's table statistics up to date, and delete obsolete files of saved columns."""
         cluster = Cluster(gateway.journal, gateway.next_transaction_id, self.leads) if self.config.members else None
         analyst = AutoAnalyze(gateway.view, gateway.statistics, self._journal.lifetime.in_background, cluster)
         while True:

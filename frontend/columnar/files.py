@@ -32,8 +32,8 @@ if TYPE_CHECKING:
     from storage.view import Frontier, StorageView
 
 JOURNAL_BYTES_MIN = 4 << 20
-"""A file is used while the journal has grown by less than this, or than half of the table's size. Reading more of the
-journal would take longer than reading the table."""
+"""A file is discarded when the journal has grown by this or by half of the table's size, whichever is more. Reading
+that much of the journal would take longer than reading the table."""
 STEP_RECORDS = 64
 STEP_BYTES = 64 << 10
 
@@ -95,13 +95,13 @@ class ColumnFiles:
         return os.listdir(self.directory) if self.directory.is_dir() else []
 
     def staleness(self, storage: int) -> float:
-        """Return how far the journal has moved on since a table was saved: 0 if not at all, and from 1 on too far."""
+        """Return the journal's growth since a table was saved, as a share of the limit. It is inf without a file."""
         if (saved := self.saved.get(storage)) is None or saved.position < self._log.first_position:
             return math.inf
         return (self._log.written_lsn - saved.lsn) / max(JOURNAL_BYTES_MIN, self._view.estimate_bytes(storage) / 2)
 
     def begin(self, storage: int, formats: frozenset[ColumnFormat]) -> SavedColumns | None:
-        """Name a file for a table's present rows. Return None if this is not the time to write one."""
+        """Reserve a file for a table's current rows. Return None during another save or if disk space is low."""
         is_busy = self.writing is not None or self._log.large_behind  # `written_lsn` lacks a queued large event
         if is_busy or self._room_bytes() < 2 * self._view.estimate_bytes(storage):
             return None

@@ -458,7 +458,7 @@ class ColumnStore:
             self._spawn(self._save(table, files, file)).add_done_callback(lambda _: setattr(files, "writing", None))
 
     async def _save(self, table: _Columns, files: ColumnFiles, file: SavedColumns) -> None:
-        """Have the process write a file. As for any query, it refuses if a column has a value that it cannot hold."""
+        """Have the process write a file. The process refuses if a column has a value that DuckDB cannot hold."""
         statement = messages.save_statement(file.storage, file.commit_ts, file.name)
         cpu_seconds_max = SILENT_SECONDS_MAX + 1000 * self.scan_seconds([table.use])
         answer = await self._ask(

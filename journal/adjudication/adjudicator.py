@@ -416,6 +416,7 @@ class Adjudicator:
         return conflict
 
     def _schema_conflict(self, txid: int, dependencies: Iterable[tuple[int, int]], snapshot: int) -> Verdict | None:
+        # `_catalog_order` is in commit order, and has an item for each entry of `_catalog`.
         if not self._catalog_order or self._catalog_order[-1][0] <= snapshot:
             return None  # Hot path: no schema change has followed the snapshot.
         catalog = self._catalog
