@@ -78,6 +78,10 @@ class WriteKind(enum.IntEnum):
     """A chunk of a value that continues in the next write of the same key. Only in fragments
     (`journal.value_chunks`).
     """
+    DERIVE = 14
+    """A step in which every storage view computes entries of a new index (`storage.mvcc.derived_indexes`). Only in
+    fragments that have no other writes.
+    """
 
 
 class LockStrength(enum.IntEnum):
@@ -304,7 +308,11 @@ _CHUNK_HEADER = bytes([EntryKind.FRAGMENT, _CHUNK_VERSION])
 _KEYS_VERSION = 3
 """Format version of a fragment with whole keys in `relations`, which older builds must reject for the same reason."""
 _KEYS_HEADER = bytes([EntryKind.FRAGMENT, _KEYS_VERSION])
+_STEPS_VERSION = 4
+"""Format version of a fragment of DERIVE writes, which older builds must reject for the same reason."""
+_STEPS_HEADER = bytes([EntryKind.FRAGMENT, _STEPS_VERSION])
 _CHUNK_END = bytes([WriteKind.PIECE])
+_STEP_END = bytes([WriteKind.DERIVE])
 
 _encoder = msgspec.msgpack.Encoder()
 _encode = _encoder.encode
@@ -353,6 +361,8 @@ def encode_fragment(fragment: Fragment) -> bytes:
     buffer = bytearray(_CHUNK_HEADER if ends_with_chunk(fragment.packed) else _FRAGMENT_HEADER)
     if any(len(prefix) > RELATION_BYTES for prefix, _ in fragment.relations):
         buffer[:] = _KEYS_HEADER
+    elif fragment.packed.endswith(_STEP_END):
+        buffer[:] = _STEPS_HEADER
     _encode_into(fragment, buffer, ENTRY_HEADER_BYTES)
     return bytes(buffer)
 
@@ -369,7 +379,7 @@ def decode_entry(entry: bytes) -> Block | Fragment | None:
         return None
     if len(entry) < ENTRY_HEADER_BYTES or kind not in _OUR_KINDS:
         raise UnknownFormat(f"Raft entry of unknown kind {kind:#x}")
-    if entry[1] != FORMAT_VERSION and not (kind == EntryKind.FRAGMENT and entry[1] in (_CHUNK_VERSION, _KEYS_VERSION)):
+    if entry[1] != FORMAT_VERSION and not (kind == EntryKind.FRAGMENT and _CHUNK_VERSION <= entry[1] <= _STEPS_VERSION):
         raise UnknownFormat(f"Raft entry of kind {kind:#x} has format version {entry[1]}, expected {FORMAT_VERSION}")
     try:
         body = memoryview(entry)[ENTRY_HEADER_BYTES:]

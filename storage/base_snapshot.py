@@ -69,7 +69,7 @@ def advance(base: StorageView, events: Iterable[Event], position: int, horizon: 
             break
         waiting.append(event)
         writes += len(event.writes) + 1
-        if writes >= BATCH_WRITES or time.monotonic() > deadline:
+        if writes >= BATCH_WRITES or event.more or time.monotonic() > deadline:
             base.apply(waiting)
             waiting, writes = [], 0
             if time.monotonic() > deadline:

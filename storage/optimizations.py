@@ -126,6 +126,8 @@ class Switches:
             which does not read them, and their keys are distinct.
         sorted_loads: a storage view writes the keys of a large transaction to SST files and ingests them. They ascend
             within one table or index, and none is deleted.
+        derived_indexes: each storage view computes the entries of a new index from its own rows. The keys are plain
+            columns without a collation, the transaction ends with the statement, and there are no storage nodes.
         clustered_keys: store rows under their primary key instead of a row id. The table is empty or is being
             rewritten.
         late_keys: a primary key added to a table with rows is a separate index, so that the table is not rewritten. The
@@ -252,6 +254,7 @@ class Switches:
     narrow_updates: bool = True
     write_only_buffers: bool = True
     sorted_loads: bool = True
+    derived_indexes: bool = True
     clustered_keys: bool = True
     late_keys: bool = True
 

@@ -83,6 +83,7 @@ from storage.encoding.versions import (
     write_batch,
 )
 from storage.mvcc import version_archive
+from storage.mvcc.derived_indexes import Derivation, are_steps
 from storage.mvcc.garbage import HORIZON_KEY, GarbageCollector, dropped_record, with_queue
 from storage.mvcc.logical_sizes import Sizes, VersionBytes, database_bytes
 from storage.mvcc.row_counts import COUNTS_PREFIX, RowCount, RowCounts, RowWrites
@@ -203,6 +204,7 @@ class StorageView:
     Attributes:
         bounds: The keys that the storage view has. A read of any other key finds nothing, so callers must check.
         catalogs: The catalogs at the frontier.
+        derivations: The indexes that uncommitted transactions are deriving, by transaction id.
         observers: Callbacks that receive the applied events, in order, as soon as reads can see them. A large event is
             passed without its staged rows, and any event without writes outside the bounds. The callbacks
             must not raise.
@@ -254,6 +256,8 @@ class StorageView:
         self._events_since_flush = 0
         self._archived_since_flush = 0
         self._joiner = ChunkAssembler()
+        self.derivations: dict[int, Derivation] = {}
+        self._replayed: Derivation | None = None  # of the event whose parts are being applied
         self._changed_objects: dict[int, CatalogObject | None] = {}  # applied but not yet in `catalogs`
         self._changed_version = 0
         self.is_within_event = False  # some parts of a large event have been applied, but not the last
@@ -436,11 +440,15 @@ class StorageView:
         if events and events[0].position <= position:
             events = [event for event in events if event.position > position]
         waiting = before = self._waiting_writes
+        postponed: Sequence[Event] = ()
         for place, event in enumerate(events):
             if event.position != position + 1 and not is_selected:
                 raise CorruptData(f"view {self.path} is at position {position} and was given event {event.position}")
             if event.more or event.part:
-                event, self.is_within_event = self._joiner.whole(event), event.more
+                if place and not event.part and are_steps(event.writes):  # they read the earlier events' rows
+                    events, postponed = events[:place], events[place:]
+                    break
+                event, self.is_within_event = self._with_entries(self._joiner.whole(event)), event.more
                 events = [*events[:place], event, *events[place + 1 :]]
                 waiting += _WAITING_WRITES_MAX  # parts are large and must not stay buffered
             else:
@@ -475,6 +483,24 @@ class StorageView:
         if self.observers:
             for observe in self.observers:
                 observe(events)
+        for event in postponed:
+            self.apply([event], is_selected=is_selected)
+
+    def _with_entries(self, part: Event) -> Event:
+        """Return the next part of a large event, with the index entries that its steps stand for, if it has any."""
+        if not part.part:
+            self._replayed = self._derivation(part.writes[0]) if are_steps(part.writes) else None
+        derivation = self._replayed
+        if derivation is None:
+            return part
+        if are_steps(part.writes):
+            return msgspec.structs.replace(part, writes=self._within_bounds(derivation.advance(len(part.writes))))
+        self._replayed = None
+        remaining = self._within_bounds([entry for entries in derivation.finish() for entry in entries])
+        return msgspec.structs.replace(part, writes=remaining + part.writes)
+
+    def _derivation(self, first: Write) -> Derivation:
+        return Derivation(first, self.store, self.snapshot, self.bounds, self.path)
 
     def skip_to(self, frontier: Frontier) -> None:
         """Move the frontier of a partial storage view over events that have no writes for it. `flush` stores it."""
@@ -487,12 +513,18 @@ class StorageView:
         return msgspec.structs.replace(event, writes=self._within_bounds(event.writes))
 
     def _within_bounds(self, writes: list[Write]) -> list[Write]:
+        if not self._is_partial or are_steps(writes):
+            return writes
         low, high = self.bounds
         return [write for write in writes if low <= write[0] < high or write[0].startswith(CATALOG_PREFIX)]
 
     def stage(self, txid: int, writes: list[Write]) -> None:
         """Store a batch of a large uncommitted transaction's writes, invisible to readers until `publish`."""
-        if not self._is_partial or (writes := self._within_bounds(writes)):
+        if are_steps(writes):
+            if txid not in self.derivations:
+                self.derivations[txid] = self._derivation(writes[0])
+            writes = self.derivations[txid].advance(len(writes))
+        if writes := self._within_bounds(writes):
             self.layers.stage(txid, writes)
 
     def unstage(self, txid: int) -> None:
@@ -500,6 +532,8 @@ class StorageView:
 
         Used when the transaction aborted, or when its event arrives with all its writes.
         """
+        if (derivation := self.derivations.pop(txid, None)) is not None:
+            derivation.close()
         self.layers.unstage(txid)
 
     def publish(self, event: Event) -> None:
@@ -508,8 +542,11 @@ class StorageView:
         `event.writes` holds the remaining writes.
         """
         if event.position <= self.frontier.position:
-            self.layers.unstage(event.txid)
+            self.unstage(event.txid)
             return
+        if (derivation := self.derivations.pop(event.txid, None)) is not None:
+            for entries in derivation.finish():
+                self.stage(event.txid, entries)
         if self._is_partial:
             event = self._select(event)
         if self.layers.has(event.txid):
@@ -914,6 +951,8 @@ class StorageView:
         """Flush and close the storage view. It is closed even if that raises NodeFatal."""
         self.is_closed = True
         self.store.release()
+        for derivation in filter(None, [*self.derivations.values(), self._replayed]):
+            derivation.close()
         try:
             self.layers.close()
             self.flush()

@@ -33,6 +33,7 @@ from storage.base_snapshot import CACHE_BYTES
 from storage.comparison import Difference, batches, differing_versions
 from storage.encoding.bounds import ALL_KEYS, SYSTEM_KEYS, Bounds
 from storage.encoding.versions import VERSION_LENGTH
+from storage.mvcc.derived_indexes import derived_until
 from storage.ranges.merging import Source, merge_ranges
 from storage.ranges.range_map import END_KEY, FIRST_KEY, range_name
 from storage.view import StorageView
@@ -173,6 +174,9 @@ class _ClusterCheck:
             part = next(part for part in self._parts if bounds.low < part.high)
             self._replay = download_view(self._target, part.base, part.bounds, path, lambda *_: None)
         elif self._target is not None or self._reader.first_position() == 1:
+            with borrow_checkpoint(self._directory) as own, closing(StorageView(own, bounds=SYSTEM_KEYS)) as system:
+                if derived_until(system.store, system.snapshot):  # the other ranges of these tables share the replay
+                    bounds = bounds.whole_tables()
             self._replay = StorageView(path, bounds=bounds, cache_bytes=CACHE_BYTES)
         return self._replay
 

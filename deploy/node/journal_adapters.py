@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 from frontend.gateway.node_state import Foresee
 from journal.event import Proposal, Verdict
 from journal.log.lookup import ReadableLog, place_of
-from journal.proposals.large_transaction import Chunk
+from journal.proposals.large_transaction import Chunk, LargeTransaction
 from journal.proposals.retry import retrying
 from journal.runtime.replica import Replica
 
@@ -30,11 +30,18 @@ class JournalAdapter:
         self.propose = retrying(replica.propose) if retries else replica.propose
         self._tasks: set[asyncio.Task[None]] = set()
 
-    def propose_large(self, proposal: Proposal, chunks: Iterator[Chunk], callback: Callable[[Verdict], None]) -> None:
+    def propose_large(
+        self,
+        proposal: Proposal,
+        chunks: Iterator[Chunk],
+        callback: Callable[[Verdict], None],
+        begun: LargeTransaction | None,
+    ) -> None:
         """Submit a large transaction in chunks in a background task, and pass its verdict to `callback`."""
+        run = self._replica.propose_large if begun is None else begun.run
 
         async def commit() -> None:
-            callback(await self._replica.propose_large(proposal, _yield_between(chunks)))
+            callback(await run(proposal, _yield_between(chunks)))
 
         self._spawn(commit())
 

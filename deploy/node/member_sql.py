@@ -16,12 +16,13 @@ from frontend.wire.codec.limits import WireLimits
 from journal.configuration import Peer
 
 if TYPE_CHECKING:
-    pass
+    from journal.proposals.large_transaction import LargeTransaction
 
 from deploy.node.member import Member
 from deploy.node.sql_part import Backend, SqlPart
 
 READ_AHEAD_SECONDS = 0.5
+_DERIVE_FORMAT = 3  # see `journal.raft.transport.RECORD_FORMAT`
 
 
 class MemberSql(SqlPart):
@@ -46,6 +47,7 @@ class MemberSql(SqlPart):
         super().__init__(member, backend, limits, has_tls=has_tls)
         gateway = self.gateway
         gateway.region_locks.frontier.hurry = partial(replica.reads.barrier, lambda _: None)
+        gateway.begin_derivation = self._begin_derivation
         if config.members:
             gateway.usage.is_multi_region = replica.transport.is_multi_region
             gateway.member_formats = replica.transport.member_formats
@@ -55,6 +57,9 @@ class MemberSql(SqlPart):
             gateway.slots, replica.events, bytes_max=config.slot_bytes_max, retention_us=self.context.retention_us
         )
         member.oldest_snapshot = gateway.oldest_snapshot
+
+    def _begin_derivation(self, txid: int, snapshot: int) -> LargeTransaction | None:
+        return self._replica.begin_large(txid, snapshot) if self._replica.transport.all_read(_DERIVE_FORMAT) else None
 
     def _roster(self) -> dict[str, Peer]:
         if self._services is None:

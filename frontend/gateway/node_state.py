@@ -29,6 +29,7 @@ from frontend.gateway.cluster_locks import ClusterAdvisoryLocks
 from frontend.gateway.connection_limits import ConnectionLimits
 from frontend.gateway.database_usage import DatabaseUsage
 from frontend.gateway.index_builds import IndexBuilds
+from frontend.gateway.index_derivation import BeginLarge
 from frontend.gateway.node_leases import has_left
 from frontend.gateway.notifications import Notifications
 from frontend.gateway.plan_cache import (
@@ -84,7 +85,7 @@ from frontend.wire.auth.hba import AccessRule, FaultyLine, NameMapping
 from journal.event import FIRST_TABLE, Outcome, Proposal, Provenance, Verdict
 from journal.histogram import Histogram
 from journal.log.timelines import Timelines
-from journal.proposals.large_transaction import Chunk
+from journal.proposals.large_transaction import Chunk, LargeTransaction
 from storage.catalog.dependencies import RecordingCatalog
 from storage.catalog.objects import MaterializedView
 from storage.local.temporary_tables import TemporaryStore
@@ -140,11 +141,17 @@ Foresee = Callable[
 class Journal(Proposer, Protocol):
     """The part of `journal.runtime.replica.Replica` that the gateway uses."""
 
-    def propose_large(self, proposal: Proposal, chunks: Iterator[Chunk], callback: Callable[[Verdict], None]) -> None:
+    def propose_large(
+        self,
+        proposal: Proposal,
+        chunks: Iterator[Chunk],
+        callback: Callable[[Verdict], None],
+        begun: LargeTransaction | None,
+    ) -> None:
         """Submit a transaction that is too large for one journal batch, and pass the verdict to `callback`.
 
-        Its writes are supplied separately, as `chunks`. If it commits, the callback runs after this node's storage view
-        has applied it.
+        Its writes are supplied separately, as `chunks`, and follow any that `begun` has sent. If it commits, the
+        callback runs after this node's storage view has applied it.
         """
 
     @property
@@ -366,6 +373,7 @@ class Gateway:
         self.slot_retention: SlotRetention | None = None
         self.fetch_ranges: Callable[[], Coroutine[Any, Any, Overview | None]] = _no_ranges
         self.member_formats: Callable[[], Mapping[str, int]] = dict  # see `frontend.sql.ddl.format_gate`
+        self.begin_derivation: BeginLarge = lambda txid, snapshot: None  # only a member has the rows
         self.started_us = time.time_ns() // 1000
         # These return the current contents of pg_hba.conf and pg_ident.conf, for the system catalog.
         self.access_rules: Callable[[], list[AccessRule | FaultyLine]] = list
@@ -763,7 +771,10 @@ class Gateway:
             self.journal.propose(transaction.proposal(provenance, metadata), callback)
         else:
             chunks = transaction.chunks(FRAGMENT_BYTES, LARGE_TRANSACTION_WRITES, metadata)
-            self.journal.propose_large(transaction.header(provenance), chunks, callback)
+            begun = None
+            if transaction.write_only is not None:
+                begun, transaction.write_only.begun = transaction.write_only.begun, None
+            self.journal.propose_large(transaction.header(provenance), chunks, callback, begun)
 
 
 def _delayed(seconds: float, callback: Callable[[Verdict], None], verdict: Verdict) -> None:

@@ -851,6 +851,7 @@ class Transaction(Reader):
         Its locks in the lock table are kept; otherwise the statement might never acquire all the locks that it needs.
         """
         if self.write_only is not None:
+            self.abandon_fragments()
             self.write_only.rollback_to(self._write_only_mark)
         if self._statement_mark == NOTHING:
             self._forget_writes()
@@ -867,6 +868,12 @@ class Transaction(Reader):
         self.bytes = self._bytes_before
         if not self.serializable:
             del self.ranges[self._ranges_before :]  # Key ranges read by DDL
+
+    def abandon_fragments(self) -> None:
+        """Abort any fragments sent before COMMIT. The transaction's ID changes, so that later ones cannot join them."""
+        if self.write_only is not None and self.write_only.begun is not None:
+            self.write_only.begun.abandon()
+            self.write_only.begun, self._txid = None, 0
 
     def restart(self, snapshot: int) -> None:
         """Reset the transaction for a retry at `snapshot`, after a conflict that the client has not seen.

@@ -15,16 +15,14 @@ RocksDB (`storage.local.write_spill`), as readable rows require, would take seve
 
 from __future__ import annotations
 
-import os
-from array import array
 from collections.abc import Iterator, MutableMapping
-from itertools import accumulate
 from typing import IO, TYPE_CHECKING, Protocol
 
 from frontend.transaction.limits import disk_errors, transaction_too_large
 from frontend.transaction.meter import metered_bytes
 from journal.event import Write, decode_writes
-from journal.proposals.large_transaction import PackedWrites, pack
+from journal.proposals.large_transaction import LargeTransaction, PackedWrites, pack
+from storage.external_sort import SpillableList
 
 if TYPE_CHECKING:
     from frontend.transaction.meter import Meter
@@ -39,65 +37,6 @@ A larger chunk would not stay in the CPU cache from one pass to the next.
 """
 
 
-class SpillableList:
-    """A list of byte strings that can move to a file. Methods raise OSError if access to the file fails."""
-
-    __slots__ = ("_ends", "_file", "_items")
-
-    def __init__(self) -> None:
-        self._items: list[bytes] = []
-        self._file: IO[bytes] | None = None
-        self._ends = array("Q", [0])  # 0, then the end offset of each item in the file
-
-    def __len__(self) -> int:
-        return len(self._items) + len(self._ends) - 1
-
-    def __getitem__(self, number: int) -> bytes:
-        if self._file is None:
-            return self._items[number]
-        start, end = self._ends[number], self._ends[number + 1]
-        item = os.pread(self._file.fileno(), end - start, start)
-        if len(item) < end - start:
-            raise OSError("unexpected end of the transaction's spill file")
-        return item
-
-    @property
-    def is_in_file(self) -> bool:
-        """Check whether the items are stored in a file."""
-        return self._file is not None
-
-    def move_to(self, file: IO[bytes]) -> None:
-        """Store all existing and future items in `file`, which must be private."""
-        moved = SpillableList()  # A failure must not lose items, because the statement may be rolled back.
-        moved._file = file
-        for item in self._items:
-            moved.extend([item])
-        self._items, self._file, self._ends = [], file, moved._ends
-
-    def extend(self, items: list[bytes]) -> None:
-        """Append items."""
-        if self._file is None:
-            self._items += items
-            return
-        start = end = self._ends[-1]
-        data = memoryview(b"".join(items))
-        while data:
-            written = os.pwrite(self._file.fileno(), data, end)
-            end += written
-            data = data[written:]
-        self._ends.extend([start + offset for offset in accumulate(map(len, items))])
-
-    def truncate(self, count: int) -> None:
-        """Discard all items but the first `count`."""
-        del self._items[count:]
-        del self._ends[count + 1 :]
-
-    def close(self) -> None:
-        """Close the file, if there is one."""
-        if self._file is not None:
-            self._file.close()
-
-
 class WriteOnlyBuffer:
     """One transaction's writes that are never read before COMMIT.
 
@@ -105,18 +44,20 @@ class WriteOnlyBuffer:
         chunks: The encoded chunks, without their payloads.
         payloads: The payload of each chunk.
         rows: The writes added since the last chunk, which are too few to fill one.
+        begun: The sender of the transaction's fragments, if it has derived an index and COMMIT has not taken over.
     """
 
-    __slots__ = ("_size", "chunks", "payloads", "rows")
+    __slots__ = ("_size", "begun", "chunks", "payloads", "rows")
 
     def __init__(self) -> None:
+        self.begun: LargeTransaction | None = None
         self.chunks: list[PackedWrites] = []
         self.payloads = SpillableList()
         self.rows: list[Write] = []
         self._size = 0  # Total bytes of the keys and values in `rows`
 
     def __bool__(self) -> bool:
-        return bool(self.chunks or self.rows)
+        return bool(self.chunks or self.rows or self.begun)
 
     def add(self, writes: list[Write], size: int) -> None:
         """Append writes whose keys and values total `size` bytes. Raise OSError if writing to the file fails."""
@@ -250,6 +191,7 @@ def make_readable(transaction: WriteOnlyOwner) -> Iterator[None]:
     """
     unread, transaction.write_only = transaction.write_only, None
     if unread is not None:
+        assert unread.begun is None, "the entries of a derived index cannot be read before COMMIT"
         with disk_errors():
             for writes in unread.written():
                 transaction.bytes -= sum([len(key) + len(value) for key, value, _ in writes])
@@ -264,6 +206,6 @@ def merge_if_small(transaction: WriteOnlyOwner) -> None:
 
     This avoids sending those writes to the journal as a separate chunk ahead of the proposal.
     """
-    if transaction.write_only is not None and not transaction.write_only.chunks:
+    if transaction.write_only is not None and not (transaction.write_only.chunks or transaction.write_only.begun):
         transaction.writes.update([(key, (value, kind)) for key, value, kind in transaction.write_only.rows])
         transaction.write_only = None

@@ -26,10 +26,11 @@ _STRENGTHS: dict[int, int] = {
     LockStrength.NO_KEY_UPDATE: UPDATE,
     WriteKind.MOVED: NONE,
     WriteKind.PIECE: NONE,
+    WriteKind.DERIVE: NONE,
 }
 
 STRENGTH = tuple(_STRENGTHS[kind] for kind in range(len(_STRENGTHS)))
-"""Strength, indexed by WriteKind or LockStrength value. Together, the two enums use 0 … 13 without gaps."""
+"""Strength, indexed by WriteKind or LockStrength value. Together, the two enums use 0 … 14 without gaps."""
 
 CONFLICT_SUM = 4
 """Two accesses to a key conflict if their strengths add up to at least this value."""

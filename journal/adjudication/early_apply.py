@@ -19,10 +19,10 @@ from collections import deque
 from collections.abc import Callable
 from typing import Protocol
 
-from journal.event import Event, Write, decode_writes
+from journal.event import Event, Write, WriteKind, decode_writes
 
 ROWS_PER_STEP = 500
-"""Rows staged per step, which takes one to two milliseconds."""
+"""Rows staged per step, which takes one to two milliseconds. A single DERIVE write takes as long."""
 
 QUEUE_MAX = 2
 """Number of queued fragments at which senders have to wait."""
@@ -227,11 +227,12 @@ class EarlyApplyQueue:
                 self._rows = decode_writes(self._load(index)) if writes is None and self._load else writes
                 self._place = 0
                 return
-            rows = self._rows[self._place : self._place + ROWS_PER_STEP]
+            count = 1 if self._rows and self._rows[0][2] == WriteKind.DERIVE else ROWS_PER_STEP
+            rows = self._rows[self._place : self._place + count]
             if rows:
                 transaction.has_rows = True
                 self._view.stage(transaction.txid, rows)
-            self._place += ROWS_PER_STEP
+            self._place += count
             if self._place < len(self._rows):
                 return
             transaction.staged += 1

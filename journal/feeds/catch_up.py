@@ -215,7 +215,7 @@ class CatchUp:
                     adopt_timelines(events, message)
                     continue
                 if isinstance(message, FeedRecords):
-                    self._take(peer, message)
+                    await self._take(peer, message)
                     await asyncio.sleep(0)  # reading a frame that is already buffered does not yield
                     continue
                 if isinstance(message, FeedCut):
@@ -225,10 +225,11 @@ class CatchUp:
             await stream.aclose()  # type: ignore[attr-defined]
         return False
 
-    def _take(self, peer: Peer, message: FeedRecords) -> None:
+    async def _take(self, peer: Peer, message: FeedRecords) -> None:
         """Append a message's records and publish their events as one batch.
 
-        Each part of a large event is published separately.
+        Each part of a large event is published separately. Even a short one may take milliseconds, so other work runs
+        in between.
         """
         events, member = self._member.events, self._member
         appended: list[Event] = []
@@ -242,6 +243,9 @@ class CatchUp:
                 if found[0].part or found[0].more:
                     member.take_records(appended)
                     appended = []
+                    await asyncio.sleep(0)
+                    if not self._running():
+                        return
         finally:
             # Even after an error, the subscribers must receive every event that is in the event log.
             if appended:

@@ -187,8 +187,14 @@ class LargeTransaction:
         header = msgspec.structs.replace(header, snapshot=await self._replica.renewed(header))
         return await self._replica.submit(header)
 
+    @property
+    def is_lost(self) -> bool:
+        """Check whether the transaction can no longer commit, because a fragment was refused or may be missing."""
+        return self._refused is not None or self._route_changed()
+
     def abandon(self) -> None:
         """Abort the transaction, so that all replicas discard the fragments sent so far."""
+        self._refuse(_LOST)
         if self._number:
             self._replica.abandon(self._txid)
             self._number = 0
@@ -199,7 +205,7 @@ class LargeTransaction:
         Otherwise other COMMITs would queue behind the proposal while the storage view writes the missing rows.
         """
         for _ in range(_STAGING_STEPS_MAX if self._number else 0):
-            if self._refused or self._route_changed() or self._replica.has_staged(self._txid, self._number):
+            if self.is_lost or self._replica.has_staged(self._txid, self._number):
                 return
             await asyncio.sleep(_STAGING_STEP_SECONDS)
 

@@ -75,8 +75,11 @@ _ACKNOWLEDGEMENT = "next_node_idx"
 _RAFT_FRAME = b"\x00"
 _SIDE_FRAME = b"\x01"
 
-RECORD_FORMAT = 2
-"""The newest format of the records in events that this release can read. See `frontend.sql.ddl.format_gate`."""
+RECORD_FORMAT = 3
+"""The newest format of the records in events that this release can read.
+
+Format 2 adds catalog records (`frontend.sql.ddl.format_gate`), and format 3 adds `WriteKind.DERIVE`.
+"""
 
 Message = dict[str, Any]
 
@@ -516,6 +519,11 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
         """Return the `record_format` of each peer with a storage view, or 0 if it has not connected to this process."""
         names = [peer.name for peer in self.peers if not peer.witness]
         return {name: self._hellos[name].record_format if name in self._hellos else 0 for name in names}
+
+    def all_read(self, record_format: int) -> bool:
+        """Check whether every peer, including a witness, has told this process that it reads the format."""
+        hellos = [self._hellos.get(peer.name) for peer in self.peers]
+        return all(hello is not None and hello.record_format >= record_format for hello in hellos)
 
     def identity_of(self, name: str) -> int:
         """Return the directory identity from the peer's inbound connection, or 0 if there is no such connection."""

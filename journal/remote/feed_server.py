@@ -74,7 +74,7 @@ def summarize(writes: list[Write], *, is_bulk: bool) -> list[Write]:
     return kept + [
         (prefix, count.to_bytes(4), kind)
         for (prefix, kind), count in others.items()
-        if prefix >= FIRST_TABLE and kind != WriteKind.PIECE
+        if prefix >= FIRST_TABLE and kind < WriteKind.PIECE
     ]
 
 

@@ -366,7 +366,14 @@ WORKLOADS: dict[str, Workload] = {
         "CREATE INDEX ON profile USING gin (data); "
         "INSERT INTO profile SELECT id, 0, to_jsonb(c) FROM customer c WHERE id <= 1000",
     ),
-    "write_only_buffers": _INDEX,
+    "write_only_buffers": script(
+        "CREATE INDEX on an expression of 30,000 rows", "CREATE INDEX made ON review ((id % 977))", "DROP INDEX made"
+    ),
+    "derived_indexes": script(
+        "CREATE INDEX on two integers of 30,000 rows",
+        "CREATE INDEX made ON review (rating, product_id)",
+        "DROP INDEX made",
+    ),
     "sorted_loads": Workload("COPY of 400,000 rows of ten columns into a new table", _bulk_copy),
     "clustered_keys": sql(
         "range of 100 primary keys",

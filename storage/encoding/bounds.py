@@ -6,6 +6,7 @@ import zlib
 from typing import NamedTuple
 
 from storage.catalog.objects import FIRST_USER_STORAGE_ID
+from storage.encoding.keys import successor
 from storage.encoding.versions import SENTINEL
 
 
@@ -26,6 +27,10 @@ class Bounds(NamedTuple):
     def overlaps(self, other: Bounds) -> bool:
         """Check whether some key is within both bounds."""
         return max(self.low, other.low) < min(self.high, other.high)
+
+    def whole_tables(self) -> Bounds:
+        """Return these bounds, widened so that neither lies within a table and its indexes."""
+        return Bounds(self.low[:4], successor(self.high[:4]) if len(self.high) > 4 else self.high)
 
     def __str__(self) -> str:
         """Describe the bounds without showing the keys, which are users' data."""

@@ -37,7 +37,7 @@ _WRITTEN_BYTES = (
     (bytes([WriteKind.DELETE]),),
 )
 """The write kinds that each field of `RowWrites` counts, in field order."""
-_KIND_BYTES = tuple([bytes([kind]) if kind in _ROWS_ADDED else b"" for kind in range(WriteKind.PIECE + 1)])
+_KIND_BYTES = tuple([bytes([kind]) if kind in _ROWS_ADDED else b"" for kind in range(max(WriteKind) + 1)])
 """Each WriteKind as a byte, or b"" for kinds that do not affect rows (index entries and system records)."""
 
 

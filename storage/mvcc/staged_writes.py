@@ -66,7 +66,7 @@ SUPERSEDING = tuple(
 )
 """By WriteKind: whether the write may supersede an older version, which must be garbage-collected later.
 
-Value chunks (PIECE) never reach a storage view.
+A storage view replaces the kinds PIECE and DERIVE before it stores anything.
 """
 
 ROWS_PER_STEP = 500

@@ -4,7 +4,7 @@
                                     all other views                        ──▶ only their frontier moves
 
 The views may overlap, as they do during a split. The parts of a large event go to every view, even if they are empty,
-because a view relies on seeing the first and the last.
+because a view relies on seeing the first and the last. So do the steps that derive an index.
 
 Hot path: `Dealer.apply`. A view that has nothing in a batch of events costs 0.2 µs per batch.
 """
@@ -21,6 +21,7 @@ from journal.errors import NodeFatal
 from journal.event import Event, Write
 from storage.encoding import keys
 from storage.encoding.bounds import Bounds
+from storage.mvcc.derived_indexes import are_steps
 from storage.view import CATALOG_PREFIX, PARTIAL_FORMAT, Frontier, StorageView
 
 _CATALOG = Bounds(CATALOG_PREFIX, keys.successor(CATALOG_PREFIX))
@@ -60,6 +61,8 @@ class Dealer:
     def _deal(self, writes: list[Write]) -> dict[StorageView, list[Write]]:
         edges, owners = self._edges, self._owners
         dealt: defaultdict[StorageView, list[Write]] = defaultdict(list)
+        if are_steps(writes):
+            return dict.fromkeys(self.views, writes)
         for write in writes:
             for view in owners[bisect_right(edges, write[0])]:
                 dealt[view].append(write)

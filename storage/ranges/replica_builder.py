@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from itertools import islice
 from pathlib import Path
@@ -89,23 +89,38 @@ def _sources(client: JournalClient, range_map: RangeMap, bounds: Bounds) -> list
     ]
 
 
-async def trim_copy(client: JournalClient, path: Path, bounds: Bounds, *, verifies: bool) -> None:
+async def trim_copy(client: JournalClient, path: Path, bounds: Bounds, derived_us: int, *, verifies: bool) -> None:
     """Trim the view at `path` to `bounds` as background work, and close it. Create an empty one if there is none.
 
     Args:
+        derived_us: See `storage.mvcc.derived_indexes.derived_until`. An older view applies those events first.
         verifies: Whether to read the whole result. Otherwise a move could replace the last sound replica with a copy of
             a damaged one.
 
     Raises:
-        NodeFatal: The view is damaged (CorruptData) or cannot be written.
+        NodeFatal: The view is damaged (CorruptData) or cannot be written, or no member has its next events.
+        OSError: No member answers, or the disk is too full.
     """
-    view = StorageView(path, bounds=bounds, cache_bytes=CACHE_BYTES, defers_moves=True)
+    table_start = bounds.whole_tables().low
+    wanted = bounds if path.exists() or not derived_us else Bounds(table_start, bounds.high)
+    view = StorageView(path, bounds=wanted, cache_bytes=CACHE_BYTES, defers_moves=True)
+
+    async def run(steps: Iterable[object]) -> None:
+        for _ in steps:
+            await background_turn(client.lifetime)
+            while view.is_behind:  # noqa: ASYNC110 - RocksDB has no completion callback
+                await asyncio.sleep(BEHIND_PAUSE_SECONDS)
+
     try:
-        for steps in (view.trim(*bounds), _read_all(view) if verifies else ()):
-            for _ in steps:
-                await background_turn(client.lifetime)
-                while view.is_behind:  # noqa: ASYNC110 - RocksDB has no completion callback
-                    await asyncio.sleep(BEHIND_PAUSE_SECONDS)
+        if view.snapshot < derived_us:
+            await run(view.trim(max(view.bounds.low, table_start), bounds.high))
+            async for events in client.events(view.frontier.position):
+                require_room(path)
+                await run(map(view.apply, [events]))
+                if view.snapshot >= derived_us:
+                    break
+        await run(view.trim(*bounds))
+        await run(_read_all(view) if verifies else ())
         await view.flush_async()
     except BaseException:
         with suppress(NodeFatal):  # the caller deletes the view, and the first error says why

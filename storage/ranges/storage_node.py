@@ -39,6 +39,7 @@ from journal.remote.client import EventsUnavailable, JournalClient
 from storage.base_snapshot import link_files
 from storage.encoding.bounds import NO_KEYS, Bounds
 from storage.maintenance import COLLECT_SECONDS, maintain
+from storage.mvcc.derived_indexes import derived_until
 from storage.ranges import range_sizes
 from storage.ranges.dealer import Dealer
 from storage.ranges.range_map import (
@@ -643,15 +644,15 @@ class StorageNode:
 
     async def _build_files(self, bounds: Bounds, source: StorageView | None, path: Path, skipped: int) -> str:
         """Make `path` a closed view with exactly these bounds, and return where it came from."""
-        client = self._client
+        client, derived_us = self._client, derived_until(self._system_view.store, self._system_view.snapshot)
         if source is not None:
             async with self._splits:
                 await link_files(source, path)
-                await trim_copy(client, path, bounds, verifies=False)
+                await trim_copy(client, path, bounds, derived_us, verifies=False)
                 return f"range {source.bounds}"
         async with self._copies:
             origin = await obtain_files(client, self.range_map, bounds, path, skipped)
-            await trim_copy(client, path, bounds, verifies=True)
+            await trim_copy(client, path, bounds, derived_us, verifies=True)
             return origin
 
     # ── maintenance ────────────────────────────────────────────────────────────────────────────────────────────────

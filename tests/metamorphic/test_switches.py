@@ -129,6 +129,12 @@ WITNESSES = {
     ),
     "narrow_updates": ("not old_suffix = key", "update c set b = 0 where id = 1"),
     "write_only_buffers": ("WriteOnlyBuffer.add", "create index on c (b)"),
+    "derived_indexes": (
+        "Derivation.advance",
+        "insert into c select i, i % 5, i from generate_series(1001, 10000) i",
+        "create index on c (b)",
+        "select id from c where b = 9000",
+    ),
     "sorted_loads": (
         "SortedLoader.add",
         "drop table if exists loaded",

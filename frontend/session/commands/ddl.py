@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any
 
 from frontend.errors import unsupported
 from frontend.evaluation.safepoints import SUSPENDABLE
+from frontend.gateway.index_derivation import derive_index
 from frontend.offload.tasks import TICK, Signal
 from frontend.session.commands.transactions import require_outside_block
 from frontend.sql.compiler.foreign_keys import pending_checks
@@ -62,6 +63,7 @@ if TYPE_CHECKING:
     from frontend.gateway.plan_cache import Arguments
     from frontend.session.state.client import Client
     from frontend.transaction.transaction import Transaction
+    from journal.event import Write
     from storage.catalog.databases import Catalogs
     from storage.mvcc.index_jobs import Job
 
@@ -104,6 +106,11 @@ class SessionEnvironment:
     def execution(self) -> ExecutionState:
         """Return a new execution state in the current transaction."""
         return self._client.runner.execution(())
+
+    def derive_index(self, first: Write) -> Generator[Sleep, None, bool]:
+        """Try to have the storage views compute a new index's entries, and return whether they have."""
+        gateway = self._client.gateway
+        return derive_index(gateway.view, gateway.begin_derivation, self.transaction, first)
 
     def run_query(self, query: ast.Statement, *, stored: bool = False) -> QueryRun:
         """Plan and start a query, as for CREATE TABLE AS."""

@@ -980,6 +980,8 @@ class TransactionBlock:
                 release_locks(transaction)
             if transaction.bytes > LARGE_BYTES:
                 IncrementalRelease(transaction)
+            if not committed:
+                transaction.abandon_fragments()
         self.draft = None
         self._settings.end_transaction(committed=committed)
         if self.has_participants:
@@ -1000,8 +1002,10 @@ class TransactionBlock:
         self._done = self._end_abandoned
         transaction = self.transaction
         if transaction is None or not transaction.proposed:
-            if transaction is not None and transaction.locked_keys:
-                release_locks(transaction)
+            if transaction is not None:
+                transaction.abandon_fragments()
+                if transaction.locked_keys:
+                    release_locks(transaction)
             self.transaction = None
             self.draft = None
         if self.temporary is not None:

@@ -21,6 +21,7 @@ if TYPE_CHECKING:
     from frontend.sql.parser import ast
     from frontend.sql.plan import logical
     from frontend.transaction.transaction import Transaction
+    from journal.event import Write
     from storage.catalog.databases import Catalogs
     from storage.mvcc.index_jobs import Job
 
@@ -28,7 +29,7 @@ Batch = list[tuple[Any, ...]]
 Steps = Generator[Batch | Sleep, None, str]
 """A running DDL statement. It yields an empty batch or a `Sleep`, and returns the command tag."""
 
-Work = Generator[Batch, None, None]
+Work = Generator[Batch | Sleep, None, None]
 """A potentially long part of a DDL statement. It yields periodically so that other sessions can run."""
 
 Parameters = ParamSpec("Parameters")
@@ -86,6 +87,13 @@ class DdlEnvironment(Protocol):
 
     def execution(self) -> ExecutionState:
         """Return a new execution state in the current transaction, for firing triggers."""
+
+    def derive_index(self, first: Write) -> Generator[Sleep, None, bool]:
+        """Try to have the storage views compute a new index's entries, and return whether they have.
+
+        Args:
+            first: The result of `storage.mvcc.derived_indexes.first_step`.
+        """
 
     def run_query(self, query: ast.Statement, *, stored: bool = False) -> QueryRun:
         """Bind, plan and run a query (or EXECUTE) for CREATE TABLE AS. It sees the transaction's uncommitted DDL.

@@ -12,7 +12,6 @@ from frontend.errors import SqlError
 from frontend.types import oids
 from frontend.types.collations import C_COLLATIONS
 from frontend.types.registry import is_known_type, type_by_oid
-from journal.raft.transport import RECORD_FORMAT
 from storage.catalog import type_oids
 from storage.catalog.catalog import Catalog
 from storage.catalog.objects import (
@@ -30,6 +29,7 @@ from storage.catalog.objects import (
     View,
 )
 
+_NEW_FORMAT = 2  # see `journal.raft.transport.RECORD_FORMAT`
 _NEW_TYPES = {oids.TSVECTOR, oids.TSQUERY, oids.JSONPATH, oids.REGCONFIG, oids.REGDICTIONARY}
 _NEW_TYPES |= {type_oids.VECTOR, type_oids.HALFVEC, type_oids.LTREE}
 
@@ -75,7 +75,7 @@ def require_readable(item: CatalogObject, committed: Catalog, member_formats: Ma
         committed: The catalog without the transaction's own changes.
         member_formats: The format that each other member reads, or 0 if it has not said so.
     """
-    older = {name: known for name, known in member_formats.items() if known < RECORD_FORMAT}
+    older = {name: known for name, known in member_formats.items() if known < _NEW_FORMAT}
     if not older or not is_new_format(item):
         return
     # A member that is down must not block DDL for good. It is current if an earlier statement has passed this check. A

@@ -35,6 +35,7 @@ from storage.catalog.objects import Column, Constraint, Index, MaterializedView,
 from storage.catalog.partitions import leaves
 from storage.encoding import keys
 from storage.encoding.rows import table_decoder
+from storage.mvcc.derived_indexes import first_step
 from storage.optimizations import ENABLED
 
 if TYPE_CHECKING:
@@ -50,6 +51,7 @@ PARENT_LOCKS_MAX = 1000
 """Maximum number of referenced rows that the validation of a new foreign key locks."""
 
 Row = list[Any]
+Pause = TypeVar("Pause")
 Result = TypeVar("Result")
 
 _kind = itemgetter(2)
@@ -130,17 +132,29 @@ _YIELD: Batch = []
 
 
 def build_index(environment: DdlEnvironment, table: Table, index: Index) -> Work:
-    """Write the entries of a new index for all existing rows.
+    """Write the entries of a new index for all existing rows, unless the storage views can derive them.
 
     Raises:
         SqlError: 23505 for duplicate keys in a unique index, 23502 for a NULL in a primary key.
     """
-    return as_owner(environment, table, _build_index(environment, table, index))
+    first = first_step(table, index) if _may_derive(environment, table, index) else None
+    if first is not None:
+        names.require_unused(environment, table, "rebuild or validate")
+        _exclude_writes(environment.transaction, table)
+        if (yield from environment.derive_index(first)):
+            return
+    yield from as_owner(environment, table, _build_index(environment, table, index))
+
+
+def _may_derive(environment: DdlEnvironment, table: Table, index: Index) -> bool:
+    is_rewritten_next = index.primary and not ENABLED.late_keys
+    is_journaled = not (is_temporary(table.oid) or environment.context.is_rollback_only)
+    return ENABLED.derived_indexes and is_journaled and not is_rewritten_next
 
 
 def as_owner(
-    environment: DdlEnvironment, table: Table, work: Generator[Batch, None, Result]
-) -> Generator[Batch, None, Result]:
+    environment: DdlEnvironment, table: Table, work: Generator[Pause, None, Result]
+) -> Generator[Pause, None, Result]:
     """Run work on a table as its owner, so that the owner's functions do not get a maintainer's privileges."""
     context = environment.context
     if not (isinstance(table, MaterializedView) or context.catalog.has_members(Routine)):

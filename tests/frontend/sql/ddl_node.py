@@ -36,7 +36,7 @@ from frontend.sql.compiler.plan import compile_plan
 from frontend.sql.ddl.draft import CatalogDraft, IdentifierAllocator
 from frontend.sql.ddl.environment import QueryRun
 from frontend.sql.ddl.sequence_allocator import SequenceAllocator
-from frontend.sql.executor.state import ExecutionState
+from frontend.sql.executor.state import ExecutionState, Sleep
 from frontend.sql.functions import load
 from frontend.sql.parser import ast
 from frontend.sql.parser.statements import parse
@@ -47,7 +47,7 @@ from frontend.transaction.commit_errors import refusal
 from frontend.transaction.transaction import Transaction
 from frontend.types.registry import text_encoder
 from journal.adjudication.adjudicator import Adjudicator
-from journal.event import NO_PROVENANCE, Event, Outcome, Proposal, Verdict
+from journal.event import NO_PROVENANCE, Event, Outcome, Proposal, Verdict, Write
 from storage.catalog.catalog import Catalog
 from storage.catalog.databases import Catalogs
 from storage.catalog.objects import Sequence, Table
@@ -169,6 +169,10 @@ class TestSession:
 
     def has_deferred_checks(self, table: int) -> bool:
         return False
+
+    def derive_index(self, first: Write) -> Generator[Sleep, None, bool]:
+        yield from ()
+        return False  # as on a node that has no journal to send steps to
 
     def run_query(self, query: ast.Statement, *, stored: bool = False) -> QueryRun:
         bound = bind(query, self.catalog, self.context.search_path, (), system_registry, self.context)

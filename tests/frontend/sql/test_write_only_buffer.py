@@ -20,7 +20,7 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from frontend.errors import SqlError
-from frontend.sql.ddl import sorted_writes, table_rewrite
+from frontend.sql.ddl import table_rewrite
 from frontend.sql.ddl.sorted_writes import DuplicateKey, SortedWrites
 from frontend.transaction import write_only_buffer
 from frontend.transaction.dpu import ACCESS_BYTES_MIN
@@ -28,6 +28,7 @@ from frontend.transaction.meter import Meter
 from frontend.transaction.write_only_buffer import WriteOnlyBuffer
 from journal.event import Write, WriteKind, decode_writes
 from journal.proposals.large_transaction import pack
+from storage import external_sort
 from storage.catalog.objects import FIRST_USER_STORAGE_ID
 from storage.local.write_spill import Overflow
 from tests.frontend.sql.ddl_node import Node, TestSession
@@ -39,10 +40,10 @@ STORAGE_BYTES = 4
 @pytest.fixture(autouse=True)
 def few_rows_each(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(table_rewrite, "CHUNK_ROWS", 10)
-    monkeypatch.setattr(sorted_writes, "RUN_LENGTH", 16)
-    monkeypatch.setattr(sorted_writes, "BLOCKS_PER_RUN", 4)
-    monkeypatch.setattr(sorted_writes, "RUNS_MAX", 4)
-    monkeypatch.setattr(sorted_writes, "SORTED_BYTES_MAX", 2500)
+    monkeypatch.setattr(external_sort, "RUN_LENGTH", 16)
+    monkeypatch.setattr(external_sort, "BLOCKS_PER_RUN", 4)
+    monkeypatch.setattr(external_sort, "RUNS_MAX", 4)
+    monkeypatch.setattr(external_sort, "SORTED_BYTES_MAX", 2500)
     monkeypatch.setattr(write_only_buffer, "CHUNK_WRITES", 30)
 
 

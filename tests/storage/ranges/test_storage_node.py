@@ -28,6 +28,7 @@ from journal.remote.gateway_services import GatewayServices
 from loadtest.target import free_port
 from storage import maintenance
 from storage.encoding.bounds import ALL_KEYS, SYSTEM_KEYS, Bounds
+from storage.encoding.messages import DERIVED_KEY
 from storage.encoding.versions import DamagedView
 from storage.mvcc import staged_writes, trimming
 from storage.ranges import storage_node, transfer
@@ -40,6 +41,7 @@ from storage.view import StorageView
 from tests.journal.remote.ports import PortCluster, with_ports
 from tests.journal.remote.test_client import until
 from tests.soak import SOAK
+from tests.storage.mvcc import test_derived_indexes as derived
 from tests.storage.ranges.workload import Transaction, Workload, crash_image, fetch_all, row_key
 
 TABLES = Bounds(FIRST_KEY, END_KEY)
@@ -296,6 +298,22 @@ def test_a_range_comes_from_a_full_member_when_the_journal_no_longer_has_its_beg
         await storage.until(lambda: not [*(tmp_path / "lent").iterdir()])
 
     with_storage(tmp_path, work, member_keys=ALL_KEYS)
+
+
+def test_a_range_of_an_index_is_replayed_with_the_rows_that_it_was_derived_from(tmp_path: Path) -> None:
+    async def work(storage: Storage) -> None:
+        table, rows, *parts = derived.history(60)
+        await storage.replica.submit(storage._proposal(table.writes, table.catalog_changes))
+        await storage.replica.submit(storage._proposal(rows.writes, []))
+        header = storage._proposal([(DERIVED_KEY, b"\1", int(WriteKind.UNCHECKED))], parts[0].catalog_changes)
+        assert (await storage.replica.propose_large(header, [part.writes for part in parts])).committed
+        node = await storage.start("a")
+        middle = derived.EXPECTED[50][0]
+        await storage.place({Bounds(middle, END_KEY): {"a": "serving"}})
+        await storage.until(lambda: storage.has_exactly("a"))
+        assert [derived.entries(view) for view in node.views] == [derived.EXPECTED[50:]]
+
+    with_storage(tmp_path, work)
 
 
 def test_a_view_whose_next_events_are_gone_is_kept_until_it_has_been_copied_again(tmp_path: Path) -> None:
