@@ -2,7 +2,8 @@
 
 Estimates can be wrong by a factor of 1,000, so every query starts in the row engine. When it has used, or is expected
 to use, as much CPU time as the columns would cost, and has returned no row yet, it is suspended and DuckDB is asked. If
-DuckDB answers, the rest of the plan runs over its results. Otherwise the row engine continues where it was.
+DuckDB answers, the rest of the plan runs over its results. Otherwise the row engine continues where it was. For a
+while, the time that it has used in vain is the estimate for executions with the same parameters.
 """
 
 from __future__ import annotations
@@ -44,6 +45,8 @@ TIME_FACTOR = 30
 """DuckDB may use this many times what the row engine has used or the columns should cost, and at least a second."""
 PAUSE_SECONDS = 60.0
 """How long a statement stays in the row engine after DuckDB has failed on it."""
+MEASURED_SECONDS = 60.0
+"""How long a measured time replaces the estimate. The data may change, or the row engine's caches may fill."""
 KEPT_PARAMETER_BYTES_MAX = 64 << 10
 
 _UTC = ("UTC", "Etc/UTC", "GMT")
@@ -86,6 +89,7 @@ class ColumnarPlan:
         "_dependencies",
         "_is_wide",
         "_last",
+        "_measured",
         "_pause_reason",
         "_paused_until",
         "_statistics",
@@ -104,12 +108,13 @@ class ColumnarPlan:
         self._store = store
         self._statistics = statistics
         self._last: tuple[Hashable, Split] | None = None
+        self._measured: tuple[Hashable, float, float] | None = None  # (parameters, CPU seconds, until when)
         self._is_wide = False
         self._paused_until, self._pause_reason = 0.0, ""
 
     def preview(self, state: ExecutionState, compiled: CompiledPlan) -> CompiledPlan:
         """Return the plan that the estimates predict, given that of the row engine."""
-        is_forced, expected = state.context.get_setting(ANALYTICS) == "always", compiled.statement.cost / 1e6
+        is_forced, expected = state.context.get_setting(ANALYTICS) == "always", self._expected(state, compiled)
         found = self._split(state, is_forced) if is_forced or expected >= LONG_SECONDS else None
         if found is None or not (is_forced or expected >= self._store.price_seconds(found.scans)):
             return compiled
@@ -125,7 +130,7 @@ class ColumnarPlan:
         compiled = compiled if choose is None else choose(state)
         meter = state.transaction.meter
         began, read_before, _ = meter.reading()
-        is_forced, expected = state.context.get_setting(ANALYTICS) == "always", compiled.statement.cost / 1e6
+        is_forced, expected = state.context.get_setting(ANALYTICS) == "always", self._expected(state, compiled)
         # A cursor must return its first rows before a later one fails.
         held: Batch | None = [] if expected >= LONG_SECONDS and state.cursor_view is None else None
         patience = 0.0 if is_forced else HEAD_START_SECONDS if expected >= LONG_SECONDS else LONG_SECONDS
@@ -170,6 +175,8 @@ class ColumnarPlan:
             if isinstance(rows, GeneratorType):
                 rows.close()
         assert found.rest is not None
+        if worked > expected and size_of(state.parameters) <= KEPT_PARAMETER_BYTES_MAX:
+            self._measured = identity(tuple(state.parameters)), worked, monotonic() + MEASURED_SECONDS
         # As for any scan, the bytes of whole rows count. They must not depend on how far the row engine has come.
         sizes = [state.transaction.store.estimate_bytes(scan.storage) for scan in found.scans]
         meter.read = read_before + sum(max(size, ACCESS_BYTES_MIN) for size in sizes)
@@ -179,6 +186,16 @@ class ColumnarPlan:
         rest = compile_plan(found.rest.statement, instrument=True) if compiled.instruments else found.rest
         yield from rest.run(state)
         return rest
+
+    def _expected(self, state: ExecutionState, compiled: CompiledPlan) -> float:
+        """Return the CPU time in seconds that the row engine is expected to need."""
+        if self._measured is not None:
+            parameters, seconds, until = self._measured
+            if monotonic() > until:
+                self._measured = None
+            elif parameters == identity(tuple(state.parameters)):
+                return seconds
+        return compiled.statement.cost / 1e6
 
     def _split(self, state: ExecutionState, is_forced: bool) -> Split | None:
         """Return the divided plan, or None if this execution cannot use columns."""
