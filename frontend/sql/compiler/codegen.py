@@ -75,6 +75,7 @@ class Module:
         self.account = 0
         self._bound: dict[int, str] = {}
         self._counter = 0
+        self._work_slot: int | None = None
 
     def fresh(self, hint: str) -> str:
         """Return a new identifier that consists of `hint` and a number unique within the module."""
@@ -102,6 +103,12 @@ class Module:
         """
         self.frame.append(initial)
         return len(self.frame) - 1
+
+    def work_slot(self) -> int:
+        """Return the index of the frame slot in which all functions of the plan count their work."""
+        if self._work_slot is None:
+            self._work_slot = self.slot("0")
+        return self._work_slot
 
     def source(self) -> str:
         """Return the source of all functions, with subfunctions first."""
@@ -277,6 +284,9 @@ class Function:
             return
         for check in self.growing:
             self.line(check)
+        self._yield()
+
+    def _yield(self) -> None:
         if self.kind == "rows":
             self.line("yield out")
             self.line("if out: out = []; push = out.append")
@@ -294,6 +304,26 @@ class Function:
         with self.block(f"if work > {WORK_MAX}:"):
             self.line("work = 0")
             self.yield_point()
+
+    def count_shared_work(self, cost: int | str) -> None:
+        """Emit code that adds `cost` to the counter of `shared_yield_point`."""
+        if self.kind != "plain":
+            self.line(f"{self.need('frame')}[{self.module.work_slot()}] += {cost}")
+
+    def shared_yield_point(self, condition: str) -> None:
+        """Emit a yield point that is taken if `condition` holds, or after `WORK_MAX` units of `count_shared_work`.
+
+        It ends a loop that is often short and runs for each outer row, where a yield would cost more than the loop. The
+        counter belongs to the execution, because the function of a subquery starts again for each outer row.
+        """
+        if self.kind == "plain":
+            return
+        for check in self.growing:
+            self.line(check)
+        counter = f"{self.need('frame')}[{self.module.work_slot()}]"
+        with self.block(f"if {condition} or {counter} > {WORK_MAX}:"):
+            self.line(f"{counter} = 0")
+            self._yield()
 
     @contextmanager
     def loop(self, variable: str, iterable: str) -> Iterator[None]:

@@ -33,6 +33,8 @@ INDEX_CHUNK = 128
 READ_AHEAD_ROWS = 4  # Rows that an index scan reads ahead when only a few rows may be needed.
 FIRST_CHUNK = 8
 """Size of the first chunk when only a few rows may be needed. Later chunks double in size."""
+RANGE_WORK = 16  # What starting a range scan counts toward `WORK_MAX`.
+ROW_WORK = 4
 _SIGNED = (oids.INT2, oids.INT4, oids.INT8)
 
 
@@ -291,12 +293,22 @@ def _walk(reader: _Reader, path: AccessPath | None, scope: Scope, bounds: str | 
     if goal is not None:
         chunk = module.fresh("size")
         function.line(f"{chunk} = {FIRST_CHUNK if goal == SOME else f'{goal} if 0 < {goal} < {whole} else {whole}'}")
+    is_repeated = path is not None and (_has_list(path) or bool(references(_bounding(path))))
+
+    def emit() -> None:
+        if is_repeated:
+            function.count_shared_work(ROW_WORK)
+        reader.emit(scope)
+
+    if is_repeated:
+        function.count_shared_work(RANGE_WORK)
     reverse = ", reverse=True" if path is not None and path.reverse else ""
     # If only a few rows are needed, read by row: a columnar read decodes a whole page.
     columns = reader.columns() if path is None and bounds is None and goal is None else None
     # Metering a whole batch is faster, but would count rows that a loop which stops early never reaches.
     fetch = "fetch" if goal is None and not function.may_stop else "each"
-    is_counted = bool(counters) and not indexed and bounds is None and not (reader.with_row or reader.with_key)
+    is_counting = bool(counters) and not (reader.with_row or reader.with_key)
+    is_counted = is_counting and not indexed and bounds is None
     if is_counted:
         known = module.fresh("n")
         function.line(f"{known} = {reader.reads}.count_rows({reader.table.storage})")
@@ -307,8 +319,12 @@ def _walk(reader: _Reader, path: AccessPath | None, scope: Scope, bounds: str | 
     else:
         function.line(f"{scan} = {reader.reads}.scan({between}{reverse})")
     with function.block(f"while {scan} is not None and not {scan}.done:" if is_counted else f"while not {scan}.done:"):
-        if counters and not reader.with_row and not reader.with_key:
-            function.line(f"{' = '.join(counters)} = {counters[0]} + len({scan}.fetch(1024))")
+        if is_counting:
+            count = module.fresh("n")
+            function.line(f"{count} = len({scan}.fetch(1024))")
+            function.line(f"{' = '.join(counters)} = {counters[0]} + {count}")
+            if is_repeated:
+                function.count_shared_work(count)
         elif indexed and reader.with_row:
             value = module.fresh("v")
             rows = module.bind(prefix(reader.table.storage, 0), "rows_at")
@@ -317,25 +333,28 @@ def _walk(reader: _Reader, path: AccessPath | None, scope: Scope, bounds: str | 
             with function.block(f"for {reader.key}, {value} in {scan}.{fetch}_indexed({arguments}):"):
                 function.line(f"if {value} is None: continue")
                 reader.decode_value(value)
-                reader.emit(scope)
+                emit()
         elif indexed:
             entry = module.fresh("e")
             rows = module.bind(prefix(reader.table.storage, 0), "rows_at")
             with function.block(f"for _, {entry} in {scan}.{fetch}({chunk}):"):
                 if reader.with_key:
                     function.line(f"{reader.key} = {rows} + {entry}")
-                reader.emit(scope)
+                emit()
         elif columns is not None:
             with function.block(f"for {reader.row} in {scan}.fetch():"):
-                reader.emit(scope)
+                emit()
         else:
             value = module.fresh("v")
             with function.block(f"for {reader.key}, {value} in {scan}.{fetch}({chunk}):"):
                 reader.decode_value(value)
-                reader.emit(scope)
+                emit()
         if goal is not None:  # More rows are needed, because filters or joins dropped some.
             function.line(f"if {chunk} < {whole}: {chunk} *= 2")
-        function.yield_point()
+        if is_repeated:
+            function.shared_yield_point(f"not {scan}.done")
+        else:
+            function.yield_point()
 
 
 def _guard(name: str, column_type: int, value_type: int) -> list[str]:

@@ -180,6 +180,24 @@ def test_long_query_yields_regularly(engine: Engine, sql: str) -> None:
     assert max(pauses) < 0.4 * sum(pauses)
 
 
+@pytest.mark.parametrize(
+    "inner",
+    [
+        ", lateral (select from item where kind = n offset 0) matches",
+        " where (select sum(amount) from item where kind = n) > 0",
+        " where (select count(*) from item where id > n) > 0",
+        " where n = 1 and exists (select from item where kind = any (array(select generate_series(2, 1000))))",
+    ],
+)
+def test_short_ranges_of_many_outer_rows_share_their_yields(engine: Engine, inner: str) -> None:
+    """A yield passes through every layer of the session, and costs more than reading a short range."""
+    engine.begin()
+    plan = engine.compile("select count(*) from generate_series(1, 1000) n" + inner)
+    yields_count = len([*plan.run(engine.state())])
+    engine.rollback()
+    assert 20 < yields_count < 100
+
+
 def test_memory_is_bounded(engine: Engine, monkeypatch: pytest.MonkeyPatch) -> None:
     """These operators cannot spill to disk, because their output is as large as their state."""
     monkeypatch.setattr("frontend.sql.executor.state.HELD_BYTES_MAX", 30_000)
