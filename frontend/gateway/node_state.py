@@ -10,8 +10,10 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
+import re
 import time
 from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from functools import partial
 from itertools import count
 from types import MappingProxyType
@@ -34,6 +36,7 @@ from frontend.gateway.notifications import Notifications
 from frontend.gateway.plan_cache import (
     NO_ARGUMENTS,
     PLAN_BYTES_MAX,
+    PLANNABLE,
     PLANS_MAX,
     Arguments,
     BoundedCache,
@@ -122,6 +125,8 @@ That commit path rechecks for conflicts before the transaction is ordered, so no
 """
 
 FRAGMENT_BYTES = 512 << 10
+
+_starts_query = re.compile(r"[\s(]*(?:select|insert|update|delete|with|values)\b", re.IGNORECASE).match
 
 
 Foresee = Callable[
@@ -391,11 +396,23 @@ class Gateway:
     def parse(self, sql: str) -> list[Parsed]:
         """Parse all statements in `sql`. Results for short texts are cached."""
         found = self.parsed.get(sql)
-        if found is None:
-            found = parse(sql)
-            if len(sql) <= PARSED_TEXT_MAX:
-                self.parsed.put(sql, found, text_bytes(sql))
-        return found
+        return self._kept(sql, parse(sql)) if found is None else found
+
+    def parse_query(self, sql: str) -> list[Parsed]:
+        """Parse the text of a Query message. A single query or DML statement gets parameters for `plan_text`."""
+        if ENABLED.literal_lifting and _starts_query(sql) and self.parsed.get(sql) is None:
+            with suppress(SqlError):  # The error is reported for the text as it was written.
+                found = parse(sql, lift=True)
+                if len(found) != 1 or found[0].lifted is None:
+                    return self._kept(sql, found)
+                if isinstance(found[0].statement, PLANNABLE):
+                    return found
+        return self.parse(sql)
+
+    def _kept(self, sql: str, parsed: list[Parsed]) -> list[Parsed]:
+        if len(sql) <= PARSED_TEXT_MAX:
+            self.parsed.put(sql, parsed, text_bytes(sql))
+        return parsed
 
     def cached_control(self, sql: str) -> ast.Transaction | None:
         """Return the syntax tree of a text that `parse` has cached, if it is one transaction control statement."""
@@ -499,11 +516,14 @@ class Gateway:
         if not ENABLED.literal_lifting:
             return self._plan_literally(context, parsed.statement), ()
         key, values = fingerprint(text)
+        if values is None and whole is not None:
+            return self._plan_literally(context, parsed.statement), ()
         literals: Sequence[Any] = values or ()
         found = self.cached_lifted(context, key, literals)
         try:
             if found is None:
-                found = self._plan_lifted(context, text, key, context.plan_scope, literals)
+                again = parse(text, lift=True)[0] if parsed.lifted is None else parsed
+                found = self._plan_lifted(context, again, text, key, context.plan_scope, literals)
             return found.planned, self.literal_values(context, found, text, literals)
         except SqlError as error:
             if error.position and whole is None:
@@ -533,18 +553,18 @@ class Gateway:
         return planned
 
     def _plan_lifted(
-        self, context: PlanningContext, text: str, key: str, scope: int, literals: Sequence[Any]
+        self, context: PlanningContext, parsed: Parsed, text: str, key: str, scope: int, literals: Sequence[Any]
     ) -> LiftedPlan:
-        again = parse(text, lift=True)[0]
-        if again.lifted is None:
+        fixed = parsed.fixed
+        if parsed.lifted is None:
             return LiftedPlan(self._plan_as_written(context, text), (), ())
         try:
-            planned = self._plan(context, again.statement, (), lifted=True)
+            planned = self._plan(context, parsed.statement, (), lifted=True)
         except SqlError:
             # Plan the original text: either binding needs a literal's value, or the error needs its position.
             planned = self._plan_as_written(context, text)
-            again.fixed = list(range(len(literals)))
-        lifted = LiftedPlan(planned, again.lifted, again.fixed)
+            fixed = list(range(len(literals)))
+        lifted = LiftedPlan(planned, parsed.lifted, fixed)
         if planned.bound.depends_on_bind_time or not ENABLED.plan_cache:
             return lifted
         if lifted.fixed:
@@ -797,7 +817,8 @@ def _check_given(planned: PlannedStatement, statement: ast.Statement, given: int
         raise SqlError("42P02", f"there is no parameter ${first.number}", position=first.position or None)
 
 
-PLANNING.add(Gateway.parse, Gateway.plan, Gateway.plan_text, Gateway.plan_node, Gateway.plan_long_values)
+PLANNING.add(Gateway.parse, Gateway.parse_query)
+PLANNING.add(Gateway.plan, Gateway.plan_text, Gateway.plan_node, Gateway.plan_long_values)
 STATEMENT_PLANNERS.add(Gateway._plan, bind)
 
 

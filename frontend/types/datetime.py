@@ -225,6 +225,7 @@ def _ends(offset: str) -> tuple[bytes, ...]:
     return tuple([f"{text}{offset}".encode() for text in (*_SECOND_TEXTS, "")])
 
 
+_MINUTES = [text.encode() for text in _MINUTE_TEXTS]
 _SECONDS_TO_POINT = [b":%02d." % second for second in range(60)]
 _THREE_DIGITS = [b"%03d" % number for number in range(1000)]
 _LAST_DIGITS = [digits.rstrip(b"0") for digits in _THREE_DIGITS]
@@ -237,7 +238,7 @@ def _iso_text_encoder(zone: Zone | None) -> Encoder:
     offset.
     """
     days: dict[int, bytes] = {}  # Cached date prefixes. BC dates are not cached.
-    minutes = [text.encode() for text in _MINUTE_TEXTS]
+    minutes = _MINUTES
     moving_zone = None if zone is None or zone.name == "UTC" else zone
     ends = _ends("" if zone is None else "+00")
 

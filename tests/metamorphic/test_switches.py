@@ -171,13 +171,13 @@ WITNESSES = {
     "partial_catalogs": ("_objects_for", "select attname from pg_attribute where attrelid = 'c'::regclass"),
     "literal_lifting": ("Gateway._plan_lifted", "select b from c where id = 1"),
     "list_lifting": ("Expressions._quantified", "select id from c where b not in (1, 2, 3, 4, 5, 6, 7, 8)"),
-    "plan_cache": ("not Gateway._plan_lifted", "select b from c where id = 1"),
+    "plan_cache": ("not Gateway._plan", "select b from c where id = 1"),
     "plan_dependencies": (
-        "not Gateway._plan_lifted",
+        "not Gateway._plan",
         "drop table if exists unrelated; create table unrelated ()",
         "select b from c where id = 1",
     ),
-    "comment_removal": ("not Gateway._plan_lifted", "select b from c where id = 1 /* the second */"),
+    "comment_removal": ("not Gateway._plan", "select b from c where id = 1 /* the second */"),
     "bulk_values": ("literal_rows", "insert into c values " + ", ".join(f"({i}, 1, 1)" for i in range(2001, 2300))),
     "extended_fast_path": (
         "PreparedBatch.take_plan",
@@ -282,7 +282,7 @@ def test_switch_changes_what_is_called(node: TracedNode, name: str) -> None:
         node.turn_off(off)
         for sql in FRESH:
             node.connection.execute(sql.encode())
-        if witness == "not Gateway._plan_lifted":
+        if witness == "not Gateway._plan":
             node.run("select b from c where id = 1")
         rows, called, source = node.run(*statements)
         node.connection.execute("reset boreal.analytics")

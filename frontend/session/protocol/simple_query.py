@@ -37,7 +37,7 @@ def run(client: Client, sql: str) -> Generator[Signal, None, None]:
     """Run all statements of a Query message."""
     if (yield from bulk_values.run(client, sql)):
         return
-    parsed = client.gateway.parse(sql)
+    parsed = client.gateway.parse_query(sql)
     yield from _run_all(client, parsed, len(parsed), sql)
 
 

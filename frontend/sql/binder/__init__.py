@@ -37,7 +37,6 @@ their correct positions.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import replace
 from typing import TYPE_CHECKING, Literal
 
 from frontend.errors import SqlError, unsupported
@@ -50,6 +49,7 @@ from frontend.sql.binder.statement import Query, StatementBinding, Variables
 from frontend.sql.binder.stored_expressions import BoundExpression, bind_expression, row_namespace
 from frontend.sql.parser import ast
 from frontend.sql.plan import logical
+from frontend.sql.plan.nodes import replace
 from frontend.sql.plan.virtual_relations import NoSystemRelations, SystemRelations, VirtualRelation
 from storage.catalog.objects import CatalogObject, Column, Domain, ExtendedStatistics, Index, Table, View
 

@@ -9,7 +9,6 @@ grouped primary key.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import replace
 from operator import is_
 from typing import TypeVar
 
@@ -26,6 +25,7 @@ from frontend.sql.binder.statement import Query, reference
 from frontend.sql.parser import ast
 from frontend.sql.plan import logical
 from frontend.sql.plan.equivalence import equivalent, has_hash, has_subquery
+from frontend.sql.plan.nodes import replace
 from frontend.sql.plan.walk import rewrite, walk, walk_local
 from frontend.types import oids
 

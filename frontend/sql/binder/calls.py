@@ -9,7 +9,6 @@ handled in the same way.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from dataclasses import replace
 from functools import lru_cache
 from typing import Any
 
@@ -29,6 +28,7 @@ from frontend.sql.binder.types import POLYMORPHIC
 from frontend.sql.binder.variables import is_trigger_arguments
 from frontend.sql.parser import ast
 from frontend.sql.plan import logical
+from frontend.sql.plan.nodes import replace
 from frontend.sql.plan.walk import free_columns, map_children
 from frontend.types import oids
 

@@ -9,7 +9,6 @@ the target type (`resolve_parameter`).
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import replace
 from functools import cache
 from typing import Literal
 
@@ -19,6 +18,7 @@ from frontend.errors import SqlError
 from frontend.sql.binder.statement import StatementBinding
 from frontend.sql.binder.types import POLYMORPHIC
 from frontend.sql.plan import logical
+from frontend.sql.plan.nodes import replace
 from frontend.types import oids
 from frontend.types.casts import CastPath, find_cast
 from frontend.types.pg_type import pg_type_rows

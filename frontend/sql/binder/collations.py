@@ -11,7 +11,6 @@ values. The planner and the compiler then see plain bytea expressions, for which
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from dataclasses import replace
 from typing import TYPE_CHECKING, NamedTuple, TypeGuard
 
 from frontend.builtin.lookup import is_routine
@@ -19,6 +18,7 @@ from frontend.builtin.procs import procs_by_name, signature_of
 from frontend.builtin.registry import COLLATED, COLLATION_KEY, COLLATION_KEYS, collated_signature
 from frontend.errors import SqlError
 from frontend.sql.plan import logical
+from frontend.sql.plan.nodes import replace
 from frontend.sql.plan.walk import expressions_of
 from frontend.types import oids
 from frontend.types.collations import DEFAULT_COLLATION, collation_names, locale_of, written_collation

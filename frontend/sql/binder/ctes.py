@@ -8,7 +8,6 @@ term sees.
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from dataclasses import replace
 from typing import TYPE_CHECKING
 
 import msgspec
@@ -20,6 +19,7 @@ from frontend.sql.binder.scopes import NamespaceItem, PlanSource, ScopeColumn, S
 from frontend.sql.binder.statement import CommonTableEntry, Query, outward, reference
 from frontend.sql.parser import ast
 from frontend.sql.plan import logical
+from frontend.sql.plan.nodes import replace
 from frontend.sql.plan.walk import free_columns
 from frontend.types import oids
 from frontend.types.collations import collation_names

@@ -8,7 +8,7 @@ change.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 
 import msgspec
 
@@ -44,6 +44,7 @@ from frontend.sql.binder.write_targets import (
 )
 from frontend.sql.parser import ast
 from frontend.sql.plan import logical
+from frontend.sql.plan.nodes import replace
 from frontend.sql.plan.required_privileges import RequiredPrivileges
 from frontend.types import oids
 from storage.catalog.objects import Column, Table, View

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import replace
 
 from frontend.builtin.lookup import function_by_oid
 from frontend.errors import SqlError, unsupported
@@ -17,6 +16,7 @@ from frontend.sql.binder.scopes import FunctionSource, NamespaceItem, ScopeColum
 from frontend.sql.binder.statement import Query
 from frontend.sql.parser import ast
 from frontend.sql.plan import logical
+from frontend.sql.plan.nodes import replace
 from frontend.types import oids
 from frontend.types.collations import require_collation
 

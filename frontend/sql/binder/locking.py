@@ -7,8 +7,6 @@ therefore fails with 40001.
 
 from __future__ import annotations
 
-from dataclasses import replace
-
 import msgspec
 
 from frontend.errors import SqlError
@@ -16,6 +14,7 @@ from frontend.sql.binder.scopes import JoinSource, NamespaceItem, PlanSource, So
 from frontend.sql.binder.statement import Query, reference
 from frontend.sql.parser import ast
 from frontend.sql.plan import logical, walk
+from frontend.sql.plan.nodes import replace
 from storage.catalog.objects import MaterializedView
 
 Locks = tuple[logical.RowLock, ...]

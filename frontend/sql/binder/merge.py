@@ -10,7 +10,6 @@ privileges and applies the same policies as the corresponding INSERT, UPDATE or 
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from frontend.errors import SqlError
@@ -27,6 +26,7 @@ from frontend.sql.binder.triggers import bind_target
 from frontend.sql.binder.write_targets import find_target, new_row_ids
 from frontend.sql.parser import ast
 from frontend.sql.plan import logical
+from frontend.sql.plan.nodes import replace
 from storage.catalog.objects import Table
 
 if TYPE_CHECKING:

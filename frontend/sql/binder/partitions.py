@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
-
 from frontend.sql.binder.statement import Query, StatementBinding
 from frontend.sql.binder.stored_expressions import bind_in_row, parse_stored, row_namespace
 from frontend.sql.plan import logical, walk
+from frontend.sql.plan.nodes import replace
 from storage.catalog.objects import Table
 from storage.catalog.partitions import column_numbers, subtree
 

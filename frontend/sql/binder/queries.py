@@ -11,7 +11,7 @@ INSERT can assign their types. `finish` then builds the plan. A plain SELECT is 
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 
 from frontend.errors import SqlError
 from frontend.sql.binder.aggregates import Grouping
@@ -38,6 +38,7 @@ from frontend.sql.binder.windows import bind_window_clause
 from frontend.sql.parser import ast
 from frontend.sql.plan import logical
 from frontend.sql.plan.equivalence import equivalent
+from frontend.sql.plan.nodes import replace
 from frontend.sql.plan.walk import SUBQUERIES, free_columns, is_volatile, rewrite, walk
 from frontend.types import oids
 from frontend.types.integers import saturating_int

@@ -11,13 +11,13 @@ the name wins. Two candidates on one level are ambiguous. Earlier FROM items are
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from frontend.errors import SqlError, unsupported
 from frontend.sql.binder.collations import Derived
 from frontend.sql.binder.statement import Query, reference
 from frontend.sql.plan import logical
+from frontend.sql.plan.nodes import replace
 from frontend.sql.plan.virtual_relations import VirtualRelation
 from frontend.sql.plan.walk import free_columns, produced_columns
 from frontend.types import oids

@@ -7,7 +7,6 @@ checks that are enabled for it.
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator
-from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from frontend.sql.binder.coercion import to_boolean
@@ -16,6 +15,7 @@ from frontend.sql.binder.statement import Query, StatementBinding
 from frontend.sql.binder.stored_expressions import parse_stored, row_namespace
 from frontend.sql.binder.write_targets import any_constraints, bind_write_target, by_number, default_value, new_row_ids
 from frontend.sql.plan import logical
+from frontend.sql.plan.nodes import replace
 from storage.catalog.objects import Routine, Table, Trigger
 from storage.catalog.partitions import references_to, subtree
 

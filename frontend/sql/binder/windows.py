@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import replace
 from typing import Literal
 
 from frontend.builtin.procs import Proc
@@ -19,6 +18,7 @@ from frontend.sql.binder.sorting import bind_sort_items
 from frontend.sql.binder.statement import Query, WindowSpecification, reference
 from frontend.sql.parser import ast
 from frontend.sql.plan import logical
+from frontend.sql.plan.nodes import replace
 from frontend.sql.plan.walk import free_columns, walk
 from frontend.types import oids
 

@@ -7,7 +7,6 @@ a default only if the column has no value.
 from __future__ import annotations
 
 from collections.abc import Collection
-from dataclasses import replace
 from typing import Any, TypeVar
 
 from frontend.access.privileges import denied, object_kind
@@ -21,6 +20,7 @@ from frontend.sql.binder.statement import Query, StatementBinding
 from frontend.sql.binder.stored_expressions import assign, bind_in_row, parse_stored, row_namespace
 from frontend.sql.parser import ast
 from frontend.sql.plan import logical
+from frontend.sql.plan.nodes import replace
 from frontend.types import oids
 from storage.catalog.objects import Column, Index, KeyPart, MaterializedView, Sequence, Table, View
 from storage.catalog.partitions import ancestors, references_to

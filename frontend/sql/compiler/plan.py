@@ -159,6 +159,8 @@ def can_run_inline(node: object, *, ignore_scans: bool = False) -> bool:
         ignore_scans: Assume that every table scan returns only a few rows.
     """
     for item in walk.walk(node):
+        if isinstance(item, logical.ColumnRef):  # most nodes
+            continue
         if isinstance(item, logical.Scan):
             if ignore_scans:
                 continue
@@ -297,7 +299,8 @@ class PlanCompiler:
         pipe = Pipeline(self, function)
         ids = [column.id for column in statement.columns]
         nodes = list(walk.walk(plan))
-        self.changes_settings = walk.changes_settings(plan)
+        is_volatile = any(map(walk.is_volatile_call, nodes))
+        self.changes_settings = is_volatile and walk.changes_settings(plan)
         self.calls_routines = statement.calls_routines
         self.modifies_once = sum([isinstance(item, _MODIFICATIONS) for item in nodes]) <= 1
 
@@ -306,7 +309,7 @@ class PlanCompiler:
                 function.line(f"push({self._row(scope, ids)})")
                 if function.kind == "rows":
                     _end_batch_after_large(function, statement.columns, scope)
-                    if any(map(walk.is_volatile_call, nodes)):
+                    if is_volatile:
                         function.line("if state.cursor_view and out: yield out; out = []; push = out.append")
             elif isinstance(plan, _MODIFICATIONS):
                 function.line("pass")

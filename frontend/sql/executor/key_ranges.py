@@ -12,6 +12,7 @@ complemented). Integer bounds outside the range of the column's type are clamped
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from functools import lru_cache
 from hashlib import blake2b
 from struct import Struct
 from typing import Any
@@ -48,9 +49,8 @@ def integer_packer(storage_id: int, column: KeyColumn) -> tuple[Callable[..., by
 
 def key_maker(key_prefix: bytes, columns: Sequence[KeyColumn]) -> Callable[..., bytes]:
     """Return a function that encodes the columns' values, given as separate arguments, into a key."""
-    packed = _integer_key_maker(key_prefix, columns)
-    if packed is not None:
-        return packed
+    if columns and all(column.type in _PACKED and not column.descending for column in columns):
+        return _integer_key_maker(key_prefix, tuple(columns))  # type: ignore[arg-type]  # integers have no collator
     encoders = [column_encoder(column) for column in columns]
     if not encoders:
         return lambda: key_prefix
@@ -69,13 +69,12 @@ _PACKED = {21: ("H", 1 << 15), 23: ("I", 1 << 31), 20: ("Q", 1 << 63)}
 """The `struct` format and bias of each integer type in a key, by type OID."""
 
 
-def _integer_key_maker(key_prefix: bytes, columns: Sequence[KeyColumn]) -> Callable[..., bytes] | None:
-    """Return a faster `key_maker` function for keys of ascending integers, or None for other keys.
+@lru_cache(1000)
+def _integer_key_maker(key_prefix: bytes, columns: tuple[KeyColumn, ...]) -> Callable[..., bytes]:
+    """Return a faster `key_maker` function for keys of ascending integers.
 
     Hot path: the function encodes the whole key with one `struct` call.
     """
-    if not columns or any(column.type not in _PACKED or column.descending for column in columns):
-        return None
     names = [f"v{place}" for place in range(len(columns))]
     form, values = f">{len(key_prefix)}s", ["key_prefix"]
     for name, column in zip(names, columns, strict=True):

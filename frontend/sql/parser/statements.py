@@ -251,7 +251,7 @@ def _parse_lifted(text: str, literals: list[tuple[int, int, LiftedKind]]) -> Par
         parser.advance()
     if parser.type != "EOF":
         return None
-    if parser.lifting and not _can_parameterize(parsed.statement):
+    if parser.lifting and not _MATCHING_WORDS.isdisjoint(tokens.types) and not _can_parameterize(parsed.statement):
         parsed = _parse_statement(_StatementParser(tokens))
         parsed.fixed = everything
     else:
@@ -261,6 +261,9 @@ def _parse_lifted(text: str, literals: list[tuple[int, int, LiftedKind]]) -> Par
 
 
 LIFTED_STATEMENTS = frozenset(("select", "values", "with", "(", "insert", "update", "delete"))
+
+_MATCHING_WORDS = frozenset(("group", "distinct", "union", "intersect", "except"))
+"""A statement without any of these has no clause that `_can_parameterize` looks at."""
 
 
 def _can_parameterize(statement: Statement) -> bool:

@@ -11,7 +11,7 @@ expression for the column is a `ColumnRef` with the same id. Expressions refer t
 the node's input does not produce refers to an outer query (correlation) or to the left side of a lateral join.
 Reordering a plan therefore never requires renumbering.
 
-**Nodes and expressions are immutable.** Rewrites create new ones with `dataclasses.replace`. The traversal functions
+**Nodes and expressions are immutable.** Rewrites create new ones with `nodes.replace`. The traversal functions
 are in `frontend.sql.plan.walk`.
 """
 

@@ -18,15 +18,17 @@ from __future__ import annotations
 import dataclasses
 import re
 from collections.abc import Callable, Iterator, Sequence
+from operator import is_not
 from typing import Any, TypeVar
 
 from frontend.builtin.procs import ROUTINE_PREFIX
 from frontend.sql.plan import logical
-from frontend.sql.plan.nodes import NODE_CLASSES
+from frontend.sql.plan.nodes import NODE_CLASSES, replace
 
 Node = TypeVar("Node")
 
 SUBQUERIES = (logical.ScalarSubquery, logical.Exists, logical.ArraySubquery, logical.QuantifiedSubquery)
+_CALLS = (logical.Call, logical.SetReturningCall)
 
 NOT_EVALUATED = {"evaluated": False}
 """Metadata of a field whose expressions only describe the node, for EXPLAIN and estimates. The traversal skips it."""
@@ -37,20 +39,29 @@ _LEAF_TYPES = frozenset(
 )
 """Types that cannot contain nodes. Omitting a name only makes traversal slower, never wrong."""
 
-_child_fields: dict[type, tuple[str, ...]] = {logical.Constant: ()}
+
+class _ChildFields(dict[type, tuple[str, ...] | None]):
+    """The names of the fields that may hold nodes by node class, and None for other classes."""
+
+    def __missing__(self, kind: type) -> tuple[str, ...] | None:
+        names = None
+        if kind in NODE_CLASSES:
+            names = tuple(
+                field.name
+                for field in dataclasses.fields(kind)
+                if field.metadata.get("evaluated", True)
+                and not _LEAF_TYPES.issuperset(re.findall(r"\w+", re.sub(r"""(["']).*?\1""", "", str(field.type))))
+            )
+        self[kind] = names
+        return names
+
+
+_child_fields = _ChildFields({logical.Constant: ()})
 
 
 def child_fields(kind: type) -> tuple[str, ...]:
     """Return the names of the fields of a node class that may hold nodes, in declaration order."""
-    names = _child_fields.get(kind)
-    if names is None:
-        names = _child_fields[kind] = tuple(
-            field.name
-            for field in dataclasses.fields(kind)
-            if field.metadata.get("evaluated", True)
-            and not _LEAF_TYPES.issuperset(re.findall(r"\w+", re.sub(r"""(["']).*?\1""", "", str(field.type))))
-        )
-    return names
+    return _child_fields[kind] or ()
 
 
 def walk(node: object, stop: type | tuple[type, ...] = ()) -> Iterator[Any]:
@@ -58,12 +69,14 @@ def walk(node: object, stop: type | tuple[type, ...] = ()) -> Iterator[Any]:
     stack: list[Any] = [node]
     while stack:
         item = stack.pop()
-        if type(item) in NODE_CLASSES:
+        names = _child_fields[type(item)]
+        if names is not None:
             yield item
-            if not (stop and isinstance(item, stop)):
-                stack.extend([getattr(item, name) for name in reversed(child_fields(type(item)))])
+            if names and not (stop and isinstance(item, stop)):
+                for name in names[::-1]:
+                    stack.append(getattr(item, name))
         elif isinstance(item, tuple):
-            stack.extend(reversed(item))
+            stack += item[::-1]
 
 
 def walk_local(node: object) -> Iterator[logical.Expression]:
@@ -91,16 +104,17 @@ def inputs_of(plan: logical.Plan) -> Iterator[logical.Plan]:
 
 def map_children(node: Node, function: Callable[[Any], Any]) -> Node:
     """Return a node or tuple with `function` applied to each child, or the same object if none changes."""
-    if type(node) in NODE_CLASSES:
+    names = _child_fields[type(node)]
+    if names:
         changes: dict[str, Any] = {}
-        for name in child_fields(type(node)):
+        for name in names:
             old = getattr(node, name)
             if old is not None and (new := function(old)) is not old:
                 changes[name] = new
-        return dataclasses.replace(node, **changes) if changes else node  # type: ignore[type-var]
-    if isinstance(node, tuple):
+        return replace(node, **changes) if changes else node  # type: ignore[type-var]
+    if isinstance(node, tuple) and node:
         items = [function(item) for item in node]
-        if any(new is not old for new, old in zip(items, node, strict=True)):
+        if any(map(is_not, items, node)):
             return tuple(items)  # type: ignore[return-value]
     return node
 
@@ -111,13 +125,7 @@ def rewrite(node: Node, function: Callable[[logical.Expression], logical.Express
     The traversal enters expressions that were not replaced, but does not enter replacements. Unchanged subtrees are
     shared with the original tree.
     """
-
-    def visit(item: Any) -> Any:
-        if isinstance(item, logical.Expression) and (replacement := function(item)) is not None:
-            return replacement
-        return map_children(item, visit)
-
-    result: Node = visit(node)
+    result: Node = _Rewriter(function).expressions(node)
     return result
 
 
@@ -126,15 +134,29 @@ def rewrite_plans(node: Node, function: Callable[[logical.Plan], logical.Plan], 
 
     The plans of subqueries inside expressions are included only if `subqueries` is set.
     """
-
-    def visit(item: Any) -> Any:
-        if isinstance(item, logical.Expression) and not subqueries:
-            return item
-        item = map_children(item, visit)
-        return function(item) if isinstance(item, logical.Plan) else item
-
-    result: Node = visit(node)
+    result: Node = _Rewriter(function, subqueries).plans(node)
     return result
+
+
+class _Rewriter:
+    """The recursion of a rewrite. A recursive closure would be a reference cycle, left to the garbage collector."""
+
+    __slots__ = ("_function", "_subqueries")
+
+    def __init__(self, function: Callable[[Any], Any], subqueries: bool = True) -> None:
+        self._function = function
+        self._subqueries = subqueries
+
+    def expressions(self, item: Any) -> Any:
+        if isinstance(item, logical.Expression) and (replacement := self._function(item)) is not None:
+            return replacement
+        return map_children(item, self.expressions)
+
+    def plans(self, item: Any) -> Any:
+        if isinstance(item, logical.Expression) and not (self._subqueries and _child_fields[type(item)]):
+            return item
+        item = map_children(item, self.plans)
+        return self._function(item) if isinstance(item, logical.Plan) else item
 
 
 def substitute(node: Node, replacements: dict[int, logical.Expression]) -> Node:
@@ -167,7 +189,9 @@ def produced_columns(plan: logical.Plan) -> frozenset[int]:
 
 def references(node: object) -> frozenset[int]:
     """Return the ids of all columns that a tree references, including those in access paths."""
-    return frozenset(reference_types(node))
+    if isinstance(node, logical.ColumnRef):
+        return frozenset([node.id])
+    return frozenset([item.id for item in walk(node) if isinstance(item, logical.ColumnRef)])
 
 
 def reference_types(node: object) -> dict[int, int]:
@@ -200,7 +224,7 @@ def free_columns(node: object) -> frozenset[int]:
 
 def is_volatile_call(node: object) -> bool:
     """Check whether the node itself, ignoring its children, is a call of a volatile function."""
-    return isinstance(node, logical.Call | logical.SetReturningCall) and node.volatile == "v"
+    return isinstance(node, _CALLS) and node.volatile == "v"
 
 
 def is_volatile(node: object) -> bool:

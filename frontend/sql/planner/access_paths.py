@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from typing import Any, Protocol
 
 from frontend.errors import SqlError
@@ -24,6 +24,7 @@ from frontend.sql.executor.key_types import is_key_compatible, part_column, row_
 from frontend.sql.functions.key_conversions import BETWEEN_TYPES, OF_PATTERNS
 from frontend.sql.plan import logical, walk
 from frontend.sql.plan.hashing import hashable
+from frontend.sql.plan.nodes import replace
 from frontend.sql.plan.physical import AccessPath, Bound, ColumnCondition, Conversion, InvertedCondition, VirtualPath
 from frontend.sql.plan.walk import conjuncts
 from frontend.sql.planner.negations import push_down_not
@@ -157,38 +158,28 @@ def stripped(expression: logical.Expression) -> logical.Expression:
 def shapes(scan: logical.Scan, catalog: Catalog | None, *, inverted: bool = False) -> list[KeyShape]:
     """Return a table's primary key and valid ordered indexes, or its GIN indexes if `inverted` is set."""
     table = scan.table
-    ids = dict(zip(scan.attributes, scan.columns, strict=True))
-
-    def column_of(number: int) -> logical.Expression | None:
-        column = ids.get(number)
-        return None if column is None else logical.ColumnRef(type=column.type, typmod=column.typmod, id=column.id)
-
+    indexes = [
+        index
+        for index in (() if catalog is None else map(catalog.objects.get, table.indexes))
+        if isinstance(index, Index) and index.valid and not index.holds_rows
+        if (index.is_inverted if inverted else index.is_searchable)
+    ]
+    if inverted and not indexes:
+        return []
+    replacements: dict[int, logical.Expression] = {
+        attribute: logical.ColumnRef(type=column.type, typmod=column.typmod, id=column.id)
+        for attribute, column in zip(scan.attributes, scan.columns, strict=True)
+        if attribute > 0
+    }
     found: list[KeyShape] = []
     if table.row_key and not inverted:
-        found.append(
-            KeyShape(
-                None,
-                tuple([column_of(number) for number in table.row_key]),
-                tuple(row_key_columns(table)),
-                True,
-                False,
-                (),
-            )
-        )
-    if catalog is None:
-        return [*map(_over_keys, found)]
-    for oid in table.indexes:
-        index = catalog.objects.get(oid)
-        if not isinstance(index, Index) or index.holds_rows or not index.valid:
-            continue
-        if not (index.is_inverted if inverted else index.is_searchable):
-            continue
+        row_key = tuple(map(replacements.get, table.row_key))
+        found.append(KeyShape(None, row_key, tuple(row_key_columns(table)), True, False, ()))
+    for index in indexes:
+        assert catalog is not None
         bound = bound_parts(table, index, catalog)
         if bound is None:
             continue
-        replacements = {
-            number: expression for number in range(1, len(table.columns) + 1) if (expression := column_of(number))
-        }
         expressions = tuple([_over_scan(part, replacements) for part in bound[0]])
         predicate = [_over_scan(part, replacements) for part in bound[1]]
         if any(part is None for part in predicate):
@@ -216,6 +207,8 @@ def _collator(column: KeyColumn) -> Collator | None:
 
 def _over_keys(shape: KeyShape) -> KeyShape:
     """Describe the key columns whose collators are not exact as the binder compares them: by their collation keys."""
+    if not any(map(_collator, shape.columns)):
+        return shape
     expressions, columns = list(shape.expressions), list(shape.columns)
     for place, (expression, column) in enumerate(zip(shape.expressions, shape.columns, strict=True)):
         if expression is not None and (collator := _collator(column)) is not None and not collator.is_exact:
@@ -227,9 +220,9 @@ def _over_scan(
     expression: logical.Expression, replacements: dict[int, logical.Expression]
 ) -> logical.Expression | None:
     """Rewrite an expression from attribute numbers to scan column ids. Return None if a column is missing."""
-    if any(isinstance(item, logical.ColumnRef) and item.id not in replacements for item in walk.walk(expression)):
-        return None
-    return walk.substitute(expression, replacements)
+    if isinstance(expression, logical.ColumnRef):
+        return replacements.get(expression.id)
+    return walk.substitute(expression, replacements) if walk.references(expression) <= replacements.keys() else None
 
 
 _parts: dict[int, tuple[Index, Table, tuple[Any, Any] | None]] = {}
@@ -476,7 +469,7 @@ def implies_index_predicate(
     shape: KeyShape, conditions: Sequence[logical.Expression], own: frozenset[int], shares: SelectivityEstimator
 ) -> bool:
     """Check whether the conditions imply the predicate of a partial index."""
-    return all(_is_implied(part, conditions, own, shares.probes) for part in shape.predicate)
+    return not shape.predicate or all(_is_implied(part, conditions, own, shares.probes) for part in shape.predicate)
 
 
 def _is_implied(
@@ -604,6 +597,9 @@ def _match_index(
     table_rows: float,
     shares: SelectivityEstimator,
 ) -> Candidate | None:
+    first = shape.expressions[0]
+    if not shape.predicate and (first is None or not any(_match(each, first, own) for each in conditions)):
+        return None
     equals: list[logical.Expression | None] = []
     answered = [condition for condition in conditions if condition in shape.predicate]
     used: list[logical.Expression] = []

@@ -106,7 +106,7 @@ class Estimates(SelectivityEstimator):
     def __init__(self, catalog: Catalog | None, statistics: TableStatistics, probes: Probes | None = None) -> None:
         self.probes = probes or Probes()
         self.scans: list[logical.Scan] = []
-        self.has_one_time_filter = False
+        self.has_one_time_filter = self.has_subqueries = False  # in the plans given to `learn`
         self.catalog = catalog
         self.statistics = statistics
         self.cte_rows: dict[int, float] = {}
@@ -136,7 +136,9 @@ class Estimates(SelectivityEstimator):
         """
         origins = self._origins
         for item in walk.walk(plan):
-            if isinstance(item, logical.Scan):
+            if isinstance(item, logical.Expression):
+                self.has_subqueries |= isinstance(item, walk.SUBQUERIES)
+            elif isinstance(item, logical.Scan):
                 self.scans.append(item)
                 self._learn_expressions(item)
                 for column, attribute in zip(item.columns, item.attributes, strict=True):

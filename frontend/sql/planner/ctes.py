@@ -8,11 +8,11 @@ Both require that the query is not recursive, does not write or lock rows, and c
 
 from __future__ import annotations
 
-from dataclasses import replace
 from itertools import count
 from typing import Any
 
 from frontend.sql.plan import logical, walk
+from frontend.sql.plan.nodes import replace
 
 _new_ids = count(1 << 32)  # higher than any id that the binder assigns
 

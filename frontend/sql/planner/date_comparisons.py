@@ -6,10 +6,9 @@ an index on the date column.
 
 from __future__ import annotations
 
-from dataclasses import replace
-
 from frontend.builtin import procs
 from frontend.sql.plan import logical
+from frontend.sql.plan.nodes import replace
 from frontend.types import oids
 from frontend.types.datetime import (
     DATE_INFINITY,

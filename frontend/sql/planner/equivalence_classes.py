@@ -7,11 +7,11 @@ are needed depends on the join order; `independent` removes the redundant ones.
 from __future__ import annotations
 
 from collections.abc import Container, Iterable, Sequence
-from dataclasses import replace
 from itertools import combinations
 
 from frontend.sql.plan import logical, walk
 from frontend.sql.plan.hashing import is_plain_equality
+from frontend.sql.plan.nodes import replace
 from frontend.sql.planner.leakproof import COMPARISONS
 from frontend.types.registry import hash_key
 from storage.optimizations import ENABLED

@@ -15,13 +15,14 @@ from __future__ import annotations
 
 from abc import abstractmethod
 from collections.abc import Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from math import inf
 from typing import Any, NamedTuple
 
 from frontend.errors import SqlError
 from frontend.sql.plan import logical, walk
 from frontend.sql.plan.hashing import hashable, is_plain_equality
+from frontend.sql.plan.nodes import replace
 from frontend.sql.plan.physical import AccessPath, HashJoin, NestedLoop
 from frontend.sql.plan.walk import conjuncts, produced_columns, references
 from frontend.sql.planner.access_paths import SEEK_COST, candidates, conjunction, filtered, shapes, stripped

@@ -11,10 +11,10 @@ whether to use the result.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import replace
 
 from frontend.builtin import procs
 from frontend.sql.plan import logical, walk
+from frontend.sql.plan.nodes import replace
 from frontend.sql.planner.access_paths import stripped
 from frontend.sql.planner.cost import reference_to
 from frontend.sql.planner.leakproof import is_leakproof

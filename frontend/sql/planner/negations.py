@@ -6,11 +6,10 @@ one of `<` and `>=` holds for non-NULL values. The order of evaluation does not 
 
 from __future__ import annotations
 
-from dataclasses import replace
-
 from frontend.builtin import procs
 from frontend.builtin.registry import SCALARS, collated_signature
 from frontend.sql.plan import logical
+from frontend.sql.plan.nodes import replace
 from frontend.types import oids
 from storage.encoding.keys import is_indexable
 from storage.optimizations import ENABLED

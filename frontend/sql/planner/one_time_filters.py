@@ -5,10 +5,10 @@ The condition must not be volatile. It may be moved above a security barrier, si
 
 from __future__ import annotations
 
-from dataclasses import replace
 from typing import Any
 
 from frontend.sql.plan import logical, walk
+from frontend.sql.plan.nodes import replace
 from frontend.sql.plan.physical import HashJoin, NestedLoop, OneTimeFilter
 from frontend.sql.planner.access_paths import conjunction
 from frontend.sql.planner.subqueries import split

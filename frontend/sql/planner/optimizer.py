@@ -15,13 +15,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import replace
 from typing import Any
 
 from frontend.sql.binder.collations import as_key
 from frontend.sql.executor.numeric_cache import VALUES_MAX
 from frontend.sql.plan import logical, walk
 from frontend.sql.plan.hashing import is_plain_equality
+from frontend.sql.plan.nodes import replace
 from frontend.sql.plan.physical import (
     AccessPath,
     HashLookup,
@@ -265,18 +265,17 @@ class Planner(JoinPlanner):
 
     def expressions(self, node: Any) -> Any:
         """Return the expressions with physical plans for their subqueries."""
+        return walk.rewrite(node, self._planned_subquery) if self.has_subqueries else node
 
-        def inner(expression: logical.Expression) -> logical.Expression | None:
-            if not isinstance(expression, walk.SUBQUERIES):
-                return None
-            if isinstance(expression, logical.Exists) and (member := self._as_membership(expression)) is not None:
-                return member
-            changes: dict[str, Any] = {"plan": self._subquery(expression)}
-            if isinstance(expression, logical.QuantifiedSubquery):
-                changes["operands"] = self.expressions(expression.operands)
-            return replace(expression, **changes)
-
-        return walk.rewrite(node, inner)
+    def _planned_subquery(self, expression: logical.Expression) -> logical.Expression | None:
+        if not isinstance(expression, walk.SUBQUERIES):
+            return None
+        if isinstance(expression, logical.Exists) and (member := self._as_membership(expression)) is not None:
+            return member
+        changes: dict[str, Any] = {"plan": self._subquery(expression)}
+        if isinstance(expression, logical.QuantifiedSubquery):
+            changes["operands"] = self.expressions(expression.operands)
+        return replace(expression, **changes)
 
     def _subquery(self, expression: Any) -> logical.Plan:
         plan: logical.Plan = expression.plan

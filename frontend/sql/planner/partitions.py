@@ -11,12 +11,12 @@ remaining arms. Every arm still tests all conditions, so pruning only has to avo
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import replace
 from typing import Any, NamedTuple
 
 from frontend.sql.executor.values import flattened
 from frontend.sql.partition_bounds import Restriction, bounds_of
 from frontend.sql.plan import logical, walk
+from frontend.sql.plan.nodes import replace
 from frontend.sql.planner.access_paths import filtered, has_subquery, stripped
 from frontend.sql.planner.leakproof import is_leakproof
 from frontend.types import oids

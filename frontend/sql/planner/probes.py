@@ -30,6 +30,8 @@ STEP = 4.0
 _ASSIGNS_TRANSACTION_ID = ("txid_current(", "pg_current_xact_id(")
 """Stable functions with a side effect."""
 
+_UNKNOWN_AT_START = (logical.ColumnRef, logical.Plan, logical.SetReturningCall)
+
 
 class Probe(NamedTuple):
     """A check of run-time values, such as whether `$1 IS NULL`, whose outcome selects among cached plans.
@@ -126,7 +128,7 @@ def is_known_at_start(node: object, *, immutable: bool = False) -> bool:
         immutable: Also require that the value depends only on parameters.
     """
     for item in walk.walk(node):
-        if isinstance(item, logical.ColumnRef | logical.Plan | logical.SetReturningCall):
+        if isinstance(item, _UNKNOWN_AT_START):
             return False
         if isinstance(item, logical.Call):
             implementation = registry.SCALARS.get(item.signature)

@@ -16,7 +16,6 @@ Each rewrite is a function from plan to plan. Column ids are preserved, so the n
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from dataclasses import replace
 
 from frontend.builtin import registry
 from frontend.errors import SqlError
@@ -25,6 +24,7 @@ from frontend.evaluation.safepoints import OPTIONAL
 from frontend.sql.plan import logical, walk
 from frontend.sql.plan.equivalence import has_hash
 from frontend.sql.plan.hashing import is_plain_equality
+from frontend.sql.plan.nodes import replace
 from frontend.sql.plan.walk import conjuncts, produced_columns, references
 from frontend.sql.planner.access_paths import conjunction, filtered, has_subquery
 from frontend.sql.planner.ctes import can_be_copied, in_place_of, renumbered
@@ -40,27 +40,27 @@ from storage.optimizations import ENABLED
 TRUE = logical.Constant(type=oids.BOOL, value=True)
 FALSE = logical.Constant(type=oids.BOOL, value=False)
 
+_NOT_SIMPLIFIED = (logical.ColumnRef, logical.Constant, logical.ParameterRef, logical.Plan)
+
 
 def rewrite(plan: logical.Plan) -> logical.Plan:
     """Apply constant folding, CTE inlining, subquery pull-up and filter pushdown to a plan and its subqueries."""
-    plan = _rewrite_subqueries(plan)
+    kinds = {*map(type, walk.walk(plan, walk.SUBQUERIES))}
+    if not kinds.isdisjoint(walk.SUBQUERIES):
+        plan = walk.rewrite(plan, _rewritten_subquery)
     plan = walk.rewrite_plans(plan, _simplify_node)
-    plan = walk.rewrite_plans(plan, _inline_with)
+    if logical.With in kinds:
+        plan = walk.rewrite_plans(plan, _inline_with)
     return push(plan, [])
 
 
-def _rewrite_subqueries(plan: logical.Plan) -> logical.Plan:
-    """Rewrite the subquery plans inside the plan's expressions."""
-
-    def inner(expression: logical.Expression) -> logical.Expression | None:
-        if not isinstance(expression, walk.SUBQUERIES):
-            return None
-        changes: dict[str, object] = {"plan": rewrite(expression.plan)}
-        if isinstance(expression, logical.QuantifiedSubquery):
-            changes["operands"] = walk.rewrite(expression.operands, inner)
-        return replace(expression, **changes)  # type: ignore[arg-type]
-
-    return walk.rewrite(plan, inner)
+def _rewritten_subquery(expression: logical.Expression) -> logical.Expression | None:
+    if not isinstance(expression, walk.SUBQUERIES):
+        return None
+    changes: dict[str, object] = {"plan": rewrite(expression.plan)}
+    if isinstance(expression, logical.QuantifiedSubquery):
+        changes["operands"] = walk.rewrite(expression.operands, _rewritten_subquery)
+    return replace(expression, **changes)  # type: ignore[arg-type]
 
 
 # ── expressions ─────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -72,7 +72,7 @@ def _simplify_node(plan: logical.Plan) -> logical.Plan:
 
 def simplify_tree(node: object) -> object:
     """Simplify one node's expressions bottom-up, without descending into subquery plans."""
-    if isinstance(node, logical.Plan | logical.Constant | logical.ColumnRef | logical.ParameterRef):
+    if isinstance(node, _NOT_SIMPLIFIED):
         return node
     node = walk.map_children(node, simplify_tree)
     return simplify(node) if isinstance(node, logical.Expression) else node
@@ -354,7 +354,8 @@ def push(plan: logical.Plan, conditions: list[logical.Expression]) -> logical.Pl
     """
     if conditions:
         conditions = [condition for condition in conditions if condition != TRUE]
-        conditions.sort(key=_evaluation_order)
+        if len(conditions) > 1:
+            conditions.sort(key=_evaluation_order)
         if not ENABLED.filter_pushdown:
             return filtered(push(plan, []), conditions)
     if isinstance(plan, logical.Filter):

@@ -8,10 +8,10 @@ LEFT JOIN … WHERE a right-side column IS NULL       anti join, padded with NUL
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from dataclasses import replace
 from typing import Literal
 
 from frontend.sql.plan import logical, walk
+from frontend.sql.plan.nodes import replace
 from frontend.sql.plan.walk import conjuncts, produced_columns, references
 from frontend.sql.planner.access_paths import conjunction, filtered, has_subquery
 from frontend.sql.planner.nullability import never_null

@@ -6,10 +6,12 @@ Method: a node runs in this process, so that the tests can see whether a stateme
 from __future__ import annotations
 
 from collections.abc import Iterator
+from unittest.mock import Mock, call
 
 import psycopg
 import pytest
 
+from frontend.sql.parser import statements
 from tests.metamorphic.test_switches import TracedNode
 
 SCHEMA = """
@@ -85,6 +87,14 @@ def test_a_plan_does_not_outlast_its_privileges(node: TracedNode, allow: str, fo
                 "revoke all on parent from clerk, auditor; alter table parent disable row level security;"
                 "grant usage on schema public to public"
             )
+
+
+@pytest.mark.parametrize("sql", ["select name as once from parent where id = 1", "select $$once$$ from parent"])
+def test_a_new_statement_is_parsed_once(node: TracedNode, sql: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    counted = Mock(wraps=statements.tokenize)
+    monkeypatch.setattr(statements, "tokenize", counted)
+    node.connection.execute(sql.encode(), prepare=False)
+    assert counted.call_args_list.count(call(sql)) == 1
 
 
 def test_an_error_has_its_position_in_the_text_with_comments(node: TracedNode) -> None:
