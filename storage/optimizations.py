@@ -154,7 +154,8 @@ class Switches:
         literal_lifting: statements that differ only in literals share a plan. A literal that the plan depends on is
             part of the cache key.
         list_lifting: statements that differ only in the length of an IN list share a plan, in which the list is an
-            array. It has eight or more literals, which are all strings or all integers of one type.
+            array. It has eight or more literals, which are all strings or all integers of one type, or as many
+            parameters of one representation that occur nowhere else.
         plan_cache: sessions share plans. Catalog, statistics, role, search path and the settings that affect binding
             are the same.
         plan_dependencies: a cached plan outlasts DDL. Each relation that planning looked up is unchanged, each name

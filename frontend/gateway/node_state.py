@@ -42,6 +42,7 @@ from frontend.gateway.plan_cache import (
     BoundedCache,
     LiftedPlan,
     PlannedStatement,
+    PreparedLists,
     plan_bytes,
     text_bytes,
 )
@@ -66,6 +67,7 @@ from frontend.sql.dsql.checks import check_syntax
 from frontend.sql.parser import ast
 from frontend.sql.parser.bulk_values import LongValues, parse_template
 from frontend.sql.parser.fingerprint import LIFTED_CHARACTERS_MAX, fingerprint, without_comments
+from frontend.sql.parser.parameter_lists import ParameterLists, parse_lists
 from frontend.sql.parser.statements import Parsed, parse
 from frontend.sql.plan.logical import ApplyTypmod, BoundStatement
 from frontend.sql.plan.required_privileges import Snapshot, denial_message, history_denial
@@ -347,6 +349,7 @@ class Gateway:
         self.plans: BoundedCache[Any, LiftedPlan] = BoundedCache(PLANS_MAX, plan_bytes_max * 2 // 5)
         self.prepared_plans: BoundedCache[Any, PlannedStatement] = BoundedCache(PLANS_MAX, plan_bytes_max * 2 // 5)
         self.parsed: BoundedCache[str, list[Parsed]] = BoundedCache(PLANS_MAX, plan_bytes_max // 5)
+        self.prepared_lists: BoundedCache[Any, PreparedLists] = BoundedCache(PLANS_MAX, plan_bytes_max // 10)
         # Compiled routines, and their call sites
         self.bodies: BoundedCache[Any, Any] = BoundedCache(PLANS_MAX, plan_bytes_max)
         self.identifiers = IdentifierAllocator(node_id)
@@ -409,6 +412,15 @@ class Gateway:
                     return found
         return self.parse(sql)
 
+    def parse_lists(self, found: ParameterLists) -> ast.Statement | None:
+        """Return the syntax tree of a template with IN lists, or None unless it is one valid query or DML statement."""
+        key = found.key
+        try:
+            parsed = self.parsed.get(key) or self._kept(key, parse_lists(found))
+        except SqlError:
+            return None
+        return parsed[0].statement if len(parsed) == 1 and isinstance(parsed[0].statement, PLANNABLE) else None
+
     def _kept(self, sql: str, parsed: list[Parsed]) -> list[Parsed]:
         if len(sql) <= PARSED_TEXT_MAX:
             self.parsed.put(sql, parsed, text_bytes(sql))
@@ -470,6 +482,16 @@ class Gateway:
         if len(sql) > PARSED_TEXT_MAX:
             return False
         return self._cached(context, (without_comments(sql), tuple(parameter_types))) is not None
+
+    def cached_lists(
+        self, context: PlanningContext, sql: str, parameter_types: Sequence[int]
+    ) -> tuple[PlannedStatement, PreparedLists] | None:
+        """Return the earlier result of `plan_lists` for a short text, or None. Many drivers send Parse each time."""
+        if len(sql) > PARSED_TEXT_MAX or not self.prepared_lists.entries:
+            return None
+        found = self.prepared_lists.get((sql, tuple(parameter_types), context.scope()))
+        planned = found and self._cached(context, found.plan_key)
+        return (planned, found) if planned and found else None
 
     def _cached(self, context: PlanningContext, key: object) -> PlannedStatement | None:
         scope = context.scope()
@@ -817,7 +839,7 @@ def _check_given(planned: PlannedStatement, statement: ast.Statement, given: int
         raise SqlError("42P02", f"there is no parameter ${first.number}", position=first.position or None)
 
 
-PLANNING.add(Gateway.parse, Gateway.parse_query)
+PLANNING.add(Gateway.parse, Gateway.parse_query, Gateway.parse_lists)
 PLANNING.add(Gateway.plan, Gateway.plan_text, Gateway.plan_node, Gateway.plan_long_values)
 STATEMENT_PLANNERS.add(Gateway._plan, bind)
 

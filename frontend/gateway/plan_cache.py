@@ -32,6 +32,7 @@ if TYPE_CHECKING:
     from frontend.evaluation.context import Context
     from frontend.sql.binder.statement import Variables
     from frontend.sql.compiler.plan import CompiledPlan
+    from frontend.sql.parser.parameter_lists import ParameterLists
     from frontend.sql.plan.logical import BoundStatement, Column, Plan
     from storage.catalog.dependencies import CatalogDependencies
 
@@ -241,6 +242,19 @@ def describe(columns: Sequence[Column], formats: Sequence[int]) -> bytes:
         )
         for column, format_code in zip(columns, formats, strict=True)
     )
+
+
+class PreparedLists(NamedTuple):
+    """How the client's parameters relate to a plan that takes their long IN lists as arrays (`parameter_lists`).
+
+    Attributes:
+        plan_key: The plan's key in the cache, without the scope.
+        parameters: The type OIDs of the client's parameters.
+    """
+
+    lists: ParameterLists
+    plan_key: tuple[str, tuple[int, ...]]
+    parameters: tuple[int, ...]
 
 
 class LiftedPlan:

@@ -332,7 +332,8 @@ def _execute_plan(client: Client, prepared: PreparedStatement, node: ast.Execute
     planned = client.statements.plan(prepared)
     if planned is None:
         raise unsupported("EXECUTE of an empty statement")
-    return (yield from _run_prepared(client, planned, _values(client, prepared, node)))
+    values = client.statements.for_plan(prepared, _values(client, prepared, node))
+    return (yield from _run_prepared(client, planned, values))
 
 
 def _values(client: Client, prepared: PreparedStatement, node: ast.Execute) -> list[Any]:

@@ -30,6 +30,7 @@ if TYPE_CHECKING:
     from frontend.gateway.plan_cache import BoundedCache
     from frontend.gateway.statement_statistics import StatementTimings
     from frontend.session.state.client import Client
+    from frontend.sql.parser.parameter_lists import ParameterLists
     from frontend.wire.codec.row_encoder import RowEncoder
     from storage.catalog.catalog import Catalog
 
@@ -175,9 +176,10 @@ def build_batch(client: Client, batches: BoundedCache[bytes, PreparedBatch], bod
         formats = planned.text_formats
         if planned.columns:
             formats = expand_formats(bind.result_formats, len(planned.columns), "result")
+        read = bind_reader(client.statements.decoders(prepared, bind.parameter_formats), tail)
         batch.take_plan(
             planned,
-            bind_reader(client.statements.decoders(prepared, bind.parameter_formats), tail),
+            read if prepared.lists is None else partial(_read_lists, read, prepared.lists),
             formats,
             client.replies.encoder(planned.columns, formats, planned) if planned.returns_rows else None,
             client.settings.version,
@@ -188,6 +190,11 @@ def build_batch(client: Client, batches: BoundedCache[bytes, PreparedBatch], bod
             batch.run = partial(client.runner.run_short, planned)
     batches.put(head, batch)
     return batch
+
+
+def _read_lists(read: BindReader, lists: ParameterLists, body: bytes, offset: int) -> list[Any] | None:
+    values = read(body, offset)
+    return None if values is None else lists.gathered(values)
 
 
 def bind_reader(decoders: list[Callable[[bytes], Any]], tail: bytes) -> BindReader:

@@ -465,7 +465,11 @@ class Session(Client):
             self.block.advance_snapshot()
         if len(sql) > large_statements.TEXT_KEPT_MAX and self.workers.enabled:
             self.tasks.start(self._parse_long(name, sql, parameter_types))
-        elif self.gateway.is_planned(self.context, sql, parameter_types) or self.gateway.cached_control(sql):
+        elif (
+            self.gateway.is_planned(self.context, sql, parameter_types)
+            or self.gateway.cached_control(sql)
+            or self.gateway.cached_lists(self.context, sql, parameter_types)
+        ):
             self._parse(name, sql, parameter_types)
         else:
             self.tasks.start(self._parse_in_slices(name, sql, parameter_types))

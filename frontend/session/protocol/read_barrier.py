@@ -13,6 +13,7 @@ from frontend.gateway.plan_cache import PLANNABLE
 from frontend.offload.offloadable import TEXT_HERE_MAX
 from frontend.sql.parser import ast
 from frontend.sql.parser.fingerprint import fingerprint
+from frontend.sql.parser.parameter_lists import find_lists
 from frontend.wire.codec import messages
 
 if TYPE_CHECKING:
@@ -73,9 +74,10 @@ def wants_snapshot(client: Client, kind: int, body: bytes) -> bool:
                 return True  # Hot path: a query with a cached plan is not parsed.
             return any(_reads_now(client, each.statement) for each in client.gateway.parse(sql))
         if kind == _PARSE:
-            return any(
-                isinstance(each.statement, PLANNABLE) for each in client.gateway.parse(messages.parse_parse(body)[1])
-            )
+            sql = messages.parse_parse(body)[1]
+            if (lists := find_lists(sql)) is not None and client.gateway.parse_lists(lists) is not None:
+                return True
+            return any(isinstance(each.statement, PLANNABLE) for each in client.gateway.parse(sql))
         if kind == _DESCRIBE:
             target, name = messages.parse_target(body, "DESCRIBE")
             return target == "S" and isinstance(client.statements.find(name).node, PLANNABLE)

@@ -12,11 +12,13 @@ from frontend.errors import SqlError
 from frontend.evaluation.safepoints import PLANNING
 from frontend.gateway.bulk_values import find_values, parameter_rows, plan_prepared
 from frontend.gateway.node_state import PARSED_TEXT_MAX
-from frontend.gateway.plan_cache import PLANNABLE, BoundedCache, PlannedStatement
+from frontend.gateway.parameter_lists import plan_lists
+from frontend.gateway.plan_cache import PLANNABLE, BoundedCache, PlannedStatement, text_bytes
 from frontend.session.state import as_of
 from frontend.session.state.clock import postgres_now
 from frontend.sql.parser import ast
-from frontend.sql.parser.fingerprint import without_comments
+from frontend.sql.parser.fingerprint import LIST_ITEMS_MIN, without_comments
+from frontend.sql.parser.parameter_lists import find_lists
 from frontend.types.encodings import binary_recoder, recoder_for
 from frontend.types.registry import binary_decoder, text_decoder
 from frontend.wire.codec import messages
@@ -27,6 +29,7 @@ if TYPE_CHECKING:
     from frontend.session.state.context import SessionContext
     from frontend.session.state.transaction_block import TransactionBlock
     from frontend.sql.parser.bulk_values import LongValues
+    from frontend.sql.parser.parameter_lists import ParameterLists
     from frontend.sql.plan.logical import Column
 
 PREPARED_MAX = 10_000
@@ -39,8 +42,8 @@ _PARAMETER_BYTES = 24
 _REVALIDATION: Final = "RevalidateCachedQuery"
 """Routine name in an error that makes drivers (JDBC, asyncpg, postgres.js, Rails) prepare the statement again."""
 
-_ROWS: Final = ast.Select()
-"""Placeholder syntax tree of a statement with a long VALUES list (`frontend.gateway.bulk_values`)."""
+_TEMPLATE: Final = ast.Select()
+"""Placeholder syntax tree of a statement with a long VALUES list or long IN lists of parameters."""
 
 LONG: Final = ast.Select()
 """Placeholder syntax tree of a query or DML statement too long to keep
@@ -60,12 +63,13 @@ class PreparedStatement:
         planned: The plan of a query or DML statement, valid for the plan cache scope in `validity`.
         from_sql: The statement was created by PREPARE.
         values: The statement's long VALUES list, which is the input of its plan; otherwise None.
+        lists: The statement's long IN lists of parameters, which its plan takes as arrays; otherwise None.
         described_columns: For an AS OF query, (type, name) of each column reported by Describe; None before Describe.
     """
 
     __slots__ = (
-        "declared", "described_columns", "from_sql", "lacks_comments", "name", "node", "parameters", "planned",
-        "prepared_us", "sql", "validity", "values",
+        "declared", "described_columns", "from_sql", "lacks_comments", "lists", "name", "node", "parameters",
+        "planned", "prepared_us", "sql", "validity", "values",
     )  # fmt: skip
 
     def __init__(
@@ -89,6 +93,7 @@ class PreparedStatement:
         self.from_sql = from_sql
         self.described_columns: list[tuple[int, str]] | None = None
         self.values: LongValues | None = None
+        self.lists: ParameterLists | None = None
 
 
 class Statements:
@@ -132,8 +137,8 @@ class Statements:
         """
         if len(self.by_name) >= PREPARED_MAX:
             raise SqlError("53400", f"this session already has {PREPARED_MAX} prepared statements")
-        if len(sql) > PARSED_TEXT_MAX and not in_worker and self._block.status != "E":
-            statement = self._prepare_rows(name, sql, parameter_types)
+        if (len(sql) > PARSED_TEXT_MAX or sql.count("$") >= LIST_ITEMS_MIN) and not in_worker:
+            statement = self._prepare_template(name, sql, parameter_types)
             if statement is not None:
                 self.by_name[name] = statement
                 return statement
@@ -155,22 +160,39 @@ class Statements:
         self.by_name[name] = statement
         return statement
 
-    def _prepare_rows(self, name: str, sql: str, parameter_types: Sequence[int]) -> PreparedStatement | None:
-        """Prepare a statement with a long VALUES list. Return None if the text is not of that form."""
-        values = find_values(sql)
-        if values is None or not all(self._gateway.is_type(self._context, oid) for oid in {*parameter_types} - {0}):
+    def _prepare_template(self, name: str, sql: str, parameter_types: Sequence[int]) -> PreparedStatement | None:
+        """Prepare a statement with a long VALUES list or IN lists. Return None if the text is not of that form."""
+        if self._block.status == "E":
             return None
-        statement = PreparedStatement(name, sql, _ROWS, parameter_types, 0 if not name else postgres_now(), False)
-        statement.values = values
-        return statement if self._plan_rows(statement, values) else None
+        statement = PreparedStatement(name, sql, _TEMPLATE, parameter_types, 0 if not name else postgres_now(), False)
+        statement.validity = self._context.scope()  # read first, because the schema may change meanwhile
+        if (cached := self._gateway.cached_lists(self._context, sql, parameter_types)) is not None:
+            statement.planned, (statement.lists, _, statement.parameters) = cached
+            return statement
+        values = find_values(sql) if len(sql) > PARSED_TEXT_MAX else None
+        lists = find_lists(sql) if values is None else None
+        if values is None and lists is None:
+            return None
+        if not all(self._gateway.is_type(self._context, oid) for oid in {*parameter_types} - {0}):
+            return None
+        if lists is not None and self._gateway.is_planned(self._context, sql, parameter_types):
+            return None  # The template has failed before.
+        statement.values, statement.lists = values, lists
+        return statement if self._plan_template(statement) else None
 
-    def _plan_rows(self, statement: PreparedStatement, values: LongValues) -> bool:
-        validity = self._context.scope()
-        prepared = plan_prepared(self._gateway, self._context, values, statement.parameters or statement.declared)
+    def _plan_template(self, statement: PreparedStatement) -> bool:
+        validity, types = self._context.scope(), statement.parameters or statement.declared
+        prepared: tuple[PlannedStatement, tuple[int, ...]] | None = None
+        if statement.values is not None:
+            prepared = plan_prepared(self._gateway, self._context, statement.values, types)
+        elif statement.lists and (found := plan_lists(self._gateway, self._context, statement.lists, types)):
+            prepared = found[0], found[1].parameters
+            if len(statement.sql) <= PARSED_TEXT_MAX:
+                self._gateway.prepared_lists.put((statement.sql, types, validity), found[1], text_bytes(statement.sql))
         if prepared is None:
             return False
         if statement.planned is not None:
-            require_same_columns(statement.planned.columns, prepared.planned.columns)
+            require_same_columns(statement.planned.columns, prepared[0].columns)
         statement.planned, statement.parameters = prepared
         statement.validity = validity
         return True
@@ -208,8 +230,8 @@ class Statements:
         scope = self._context.scope()
         if statement.validity == scope:
             return statement.planned
-        if statement.values is not None:
-            if self._plan_rows(statement, statement.values):
+        if statement.node is _TEMPLATE:
+            if self._plan_template(statement):
                 return statement.planned
             self._gateway.plan_node(
                 self._context, self._gateway.parse(statement.sql)[0].statement, statement.parameters
@@ -281,7 +303,7 @@ class Statements:
     def decode(
         self, statement: PreparedStatement, formats: Sequence[int], raw: list[bytes | None], portal: str = ""
     ) -> list[Any]:
-        """Decode Bind parameters into values, or into rows for a statement with a long VALUES list.
+        """Decode Bind parameters into the values that the statement's plan takes.
 
         An input error names the offending parameter in its CONTEXT.
         """
@@ -290,8 +312,12 @@ class Statements:
             given = [None if data is None else decode(data) for decode, data in zip(decoders, raw, strict=True)]
         except SqlError as error:
             raise _in_bind(error, decoders, raw, formats, portal) from None
+        return self.for_plan(statement, given)
+
+    def for_plan(self, statement: PreparedStatement, given: list[Any]) -> list[Any]:
+        """Convert the values of a statement's parameters to the form that its plan takes."""
         if statement.values is None:
-            return given
+            return given if statement.lists is None else statement.lists.gathered(given)
         assert statement.planned is not None
         return parameter_rows(self._context, statement.values, statement.planned, given)
 

@@ -13,7 +13,7 @@ from typing import Literal, cast
 from frontend.errors import SqlError
 from frontend.sql.binder.calls import call_resolved
 from frontend.sql.binder.clauses import check_subquery
-from frontend.sql.binder.coercion import coerce, common_type, to_boolean, to_common
+from frontend.sql.binder.coercion import can_coerce, coerce, common_type, to_boolean, to_common
 from frontend.sql.binder.collations import is_key, over_keys, standing_for
 from frontend.sql.binder.expressions import bind, bind_elements, binds
 from frontend.sql.binder.operations import (
@@ -172,7 +172,12 @@ def _bind_in_list(query: Query, node: ast.In) -> logical.Expression:
     remaining = values
     if len(plain) > 1:
         target = common_type(binding, [operand, *plain], None)
-        if target is not None and target != oids.RECORD and binding.types.array(target):
+        if (
+            target is not None
+            and target != oids.RECORD
+            and binding.types.array(target)
+            and all(can_coerce(binding, oid, target, "i") for oid in {value.type for value in plain})
+        ):
             items = [to_common(binding, value, target, "IN") for value in plain]
             resolved = resolve_operator(binding, "=", operand.type, target, node.position)
             left = coerce(binding, operand, resolved.arguments[0], "i")

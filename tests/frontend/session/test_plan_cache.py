@@ -121,3 +121,23 @@ def test_parameters_of_unnamed_statements_follow_the_settings_and_the_schema(nod
         converted("large", "size")
     connection.execute("alter type size add value 'large'")
     assert converted("large", "size") == "large"
+
+
+@pytest.mark.parametrize(
+    ("column", "item", "value"),
+    [("id", "%s", 1), ("id", "%s::INTEGER", 1), ("name", "%s", "one"), ("name", "%s::VARCHAR", "one")],
+)
+def test_in_lists_of_parameters_share_a_plan(
+    node: TracedNode, column: str, item: str, value: object, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    counted = Mock(wraps=statements.tokenize)
+    monkeypatch.setattr(statements, "tokenize", counted)
+    assert node.node.gateway is not None
+    plans = node.node.gateway.prepared_plans
+    plans.clear()
+    for count in (8, 9, 9, 500):
+        counted.reset_mock()
+        sql = f"select id from parent where {column} in ({', '.join([item] * count)}) limit %s"
+        assert node.connection.execute(sql.encode(), [*[value] * count, 5]).fetchall() == [(1,)]
+    assert len({key for key, _ in plans.entries}) == 1
+    assert not counted.called

@@ -48,7 +48,8 @@ class Parameter(Expression):
     `lifted` is None for the client's own `$n`. Otherwise `number` is the 1-based index among the statement's lifted
     literals, and the binder must treat the parameter like that literal: "string" has type unknown and is resolved from
     context, while "i4", "i8" and "numeric" have the types int4, int8 and numeric. A kind that ends in [] stands for all
-    items of an IN list. A statement never has both client parameters and lifted literals.
+    items of an IN list, which may also be the client's parameters (`parameter_lists`). A statement never has both
+    client parameters and lifted literals.
     """
 
     number: int
