@@ -10,8 +10,10 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
+import re
 import time
 from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from functools import partial
 from itertools import count
 from types import MappingProxyType
@@ -35,11 +37,13 @@ from frontend.gateway.notifications import Notifications
 from frontend.gateway.plan_cache import (
     NO_ARGUMENTS,
     PLAN_BYTES_MAX,
+    PLANNABLE,
     PLANS_MAX,
     Arguments,
     BoundedCache,
     LiftedPlan,
     PlannedStatement,
+    PreparedLists,
     plan_bytes,
     text_bytes,
 )
@@ -64,6 +68,7 @@ from frontend.sql.dsql.checks import check_syntax
 from frontend.sql.parser import ast
 from frontend.sql.parser.bulk_values import LongValues, parse_template
 from frontend.sql.parser.fingerprint import LIFTED_CHARACTERS_MAX, fingerprint, without_comments
+from frontend.sql.parser.parameter_lists import ParameterLists, parse_lists
 from frontend.sql.parser.statements import Parsed, parse
 from frontend.sql.plan.logical import ApplyTypmod, BoundStatement
 from frontend.sql.plan.required_privileges import Snapshot, denial_message, history_denial
@@ -123,6 +128,8 @@ That commit path rechecks for conflicts before the transaction is ordered, so no
 """
 
 FRAGMENT_BYTES = 512 << 10
+
+_starts_query = re.compile(r"[\s(]*(?:select|insert|update|delete|with|values)\b", re.IGNORECASE).match
 
 
 Foresee = Callable[
@@ -349,6 +356,7 @@ class Gateway:
         self.plans: BoundedCache[Any, LiftedPlan] = BoundedCache(PLANS_MAX, plan_bytes_max * 2 // 5)
         self.prepared_plans: BoundedCache[Any, PlannedStatement] = BoundedCache(PLANS_MAX, plan_bytes_max * 2 // 5)
         self.parsed: BoundedCache[str, list[Parsed]] = BoundedCache(PLANS_MAX, plan_bytes_max // 5)
+        self.prepared_lists: BoundedCache[Any, PreparedLists] = BoundedCache(PLANS_MAX, plan_bytes_max // 10)
         # Compiled routines, and their call sites
         self.bodies: BoundedCache[Any, Any] = BoundedCache(PLANS_MAX, plan_bytes_max)
         self.identifiers = IdentifierAllocator(node_id)
@@ -399,11 +407,32 @@ class Gateway:
     def parse(self, sql: str) -> list[Parsed]:
         """Parse all statements in `sql`. Results for short texts are cached."""
         found = self.parsed.get(sql)
-        if found is None:
-            found = parse(sql)
-            if len(sql) <= PARSED_TEXT_MAX:
-                self.parsed.put(sql, found, text_bytes(sql))
-        return found
+        return self._kept(sql, parse(sql)) if found is None else found
+
+    def parse_query(self, sql: str) -> list[Parsed]:
+        """Parse the text of a Query message. A single query or DML statement gets parameters for `plan_text`."""
+        if ENABLED.literal_lifting and _starts_query(sql) and self.parsed.get(sql) is None:
+            with suppress(SqlError):  # The error is reported for the text as it was written.
+                found = parse(sql, lift=True)
+                if len(found) != 1 or found[0].lifted is None:
+                    return self._kept(sql, found)
+                if isinstance(found[0].statement, PLANNABLE):
+                    return found
+        return self.parse(sql)
+
+    def parse_lists(self, found: ParameterLists) -> ast.Statement | None:
+        """Return the syntax tree of a template with IN lists, or None unless it is one valid query or DML statement."""
+        key = found.key
+        try:
+            parsed = self.parsed.get(key) or self._kept(key, parse_lists(found))
+        except SqlError:
+            return None
+        return parsed[0].statement if len(parsed) == 1 and isinstance(parsed[0].statement, PLANNABLE) else None
+
+    def _kept(self, sql: str, parsed: list[Parsed]) -> list[Parsed]:
+        if len(sql) <= PARSED_TEXT_MAX:
+            self.parsed.put(sql, parsed, text_bytes(sql))
+        return parsed
 
     def cached_control(self, sql: str) -> ast.Transaction | None:
         """Return the syntax tree of a text that `parse` has cached, if it is one transaction control statement."""
@@ -462,6 +491,16 @@ class Gateway:
             return False
         return self._cached(context, (without_comments(sql), tuple(parameter_types))) is not None
 
+    def cached_lists(
+        self, context: PlanningContext, sql: str, parameter_types: Sequence[int]
+    ) -> tuple[PlannedStatement, PreparedLists] | None:
+        """Return the earlier result of `plan_lists` for a short text, or None. Many drivers send Parse each time."""
+        if len(sql) > PARSED_TEXT_MAX or not self.prepared_lists.entries:
+            return None
+        found = self.prepared_lists.get((sql, tuple(parameter_types), context.scope()))
+        planned = found and self._cached(context, found.plan_key)
+        return (planned, found) if planned and found else None
+
     def _cached(self, context: PlanningContext, key: object) -> PlannedStatement | None:
         scope = context.scope()
         found = self.prepared_plans.get((key, context.plan_scope))
@@ -507,11 +546,14 @@ class Gateway:
         if not ENABLED.literal_lifting:
             return self._plan_literally(context, parsed.statement), ()
         key, values = fingerprint(text)
+        if values is None and whole is not None:
+            return self._plan_literally(context, parsed.statement), ()
         literals: Sequence[Any] = values or ()
         found = self.cached_lifted(context, key, literals)
         try:
             if found is None:
-                found = self._plan_lifted(context, text, key, context.plan_scope, literals)
+                again = parse(text, lift=True)[0] if parsed.lifted is None else parsed
+                found = self._plan_lifted(context, again, text, key, context.plan_scope, literals)
             return found.planned, self.literal_values(context, found, text, literals)
         except SqlError as error:
             if error.position and whole is None:
@@ -541,18 +583,18 @@ class Gateway:
         return planned
 
     def _plan_lifted(
-        self, context: PlanningContext, text: str, key: str, scope: int, literals: Sequence[Any]
+        self, context: PlanningContext, parsed: Parsed, text: str, key: str, scope: int, literals: Sequence[Any]
     ) -> LiftedPlan:
-        again = parse(text, lift=True)[0]
-        if again.lifted is None:
+        fixed = parsed.fixed
+        if parsed.lifted is None:
             return LiftedPlan(self._plan_as_written(context, text), (), ())
         try:
-            planned = self._plan(context, again.statement, (), lifted=True)
+            planned = self._plan(context, parsed.statement, (), lifted=True)
         except SqlError:
             # Plan the original text: either binding needs a literal's value, or the error needs its position.
             planned = self._plan_as_written(context, text)
-            again.fixed = list(range(len(literals)))
-        lifted = LiftedPlan(planned, again.lifted, again.fixed)
+            fixed = list(range(len(literals)))
+        lifted = LiftedPlan(planned, parsed.lifted, fixed)
         if planned.bound.depends_on_bind_time or not ENABLED.plan_cache:
             return lifted
         if lifted.fixed:
@@ -808,7 +850,8 @@ def _check_given(planned: PlannedStatement, statement: ast.Statement, given: int
         raise SqlError("42P02", f"there is no parameter ${first.number}", position=first.position or None)
 
 
-PLANNING.add(Gateway.parse, Gateway.plan, Gateway.plan_text, Gateway.plan_node, Gateway.plan_long_values)
+PLANNING.add(Gateway.parse, Gateway.parse_query, Gateway.parse_lists)
+PLANNING.add(Gateway.plan, Gateway.plan_text, Gateway.plan_node, Gateway.plan_long_values)
 STATEMENT_PLANNERS.add(Gateway._plan, bind)
 
 

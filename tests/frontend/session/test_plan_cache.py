@@ -6,10 +6,12 @@ Method: a node runs in this process, so that the tests can see whether a stateme
 from __future__ import annotations
 
 from collections.abc import Iterator
+from unittest.mock import Mock, call
 
 import psycopg
 import pytest
 
+from frontend.sql.parser import statements
 from tests.metamorphic.test_switches import TracedNode
 
 SCHEMA = """
@@ -87,6 +89,14 @@ def test_a_plan_does_not_outlast_its_privileges(node: TracedNode, allow: str, fo
             )
 
 
+@pytest.mark.parametrize("sql", ["select name as once from parent where id = 1", "select $$once$$ from parent"])
+def test_a_new_statement_is_parsed_once(node: TracedNode, sql: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    counted = Mock(wraps=statements.tokenize)
+    monkeypatch.setattr(statements, "tokenize", counted)
+    node.connection.execute(sql.encode(), prepare=False)
+    assert counted.call_args_list.count(call(sql)) == 1
+
+
 def test_an_error_has_its_position_in_the_text_with_comments(node: TracedNode) -> None:
     node.run("create table gone (a int, b int)")
     for comment in ("", "/* a comment */ "):
@@ -111,3 +121,23 @@ def test_parameters_of_unnamed_statements_follow_the_settings_and_the_schema(nod
         converted("large", "size")
     connection.execute("alter type size add value 'large'")
     assert converted("large", "size") == "large"
+
+
+@pytest.mark.parametrize(
+    ("column", "item", "value"),
+    [("id", "%s", 1), ("id", "%s::INTEGER", 1), ("name", "%s", "one"), ("name", "%s::VARCHAR", "one")],
+)
+def test_in_lists_of_parameters_share_a_plan(
+    node: TracedNode, column: str, item: str, value: object, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    counted = Mock(wraps=statements.tokenize)
+    monkeypatch.setattr(statements, "tokenize", counted)
+    assert node.node.gateway is not None
+    plans = node.node.gateway.prepared_plans
+    plans.clear()
+    for count in (8, 9, 9, 500):
+        counted.reset_mock()
+        sql = f"select id from parent where {column} in ({', '.join([item] * count)}) limit %s"
+        assert node.connection.execute(sql.encode(), [*[value] * count, 5]).fetchall() == [(1,)]
+    assert len({key for key, _ in plans.entries}) == 1
+    assert not counted.called
