@@ -48,6 +48,7 @@ class MemberSql(SqlPart):
         gateway = self.gateway
         gateway.region_locks.frontier.hurry = partial(replica.reads.barrier, lambda _: None)
         gateway.begin_derivation = self._begin_derivation
+        gateway.member_room_bytes = replica.space.least_room_bytes
         if config.members:
             gateway.usage.is_multi_region = replica.transport.is_multi_region
             gateway.member_formats = replica.transport.member_formats

@@ -6,8 +6,8 @@
 The steps are the first fragments of the statement's transaction, and COMMIT continues after them. They are sent while
 the statement runs, so that it can be canceled and uniqueness is known before COMMIT.
 
-After any problem, such as a duplicate key or a new leader, the steps are abandoned. The statement then builds the index
-in the ordinary way, which also reports any error.
+After any problem, such as a duplicate key, a new leader or a lack of disk space, the steps are abandoned. The statement
+then builds the index in the ordinary way, which also reports any error.
 """
 
 from __future__ import annotations
@@ -45,13 +45,14 @@ BeginLarge = Callable[[int, int], "LargeTransaction | None"]
 
 
 def derive_index(
-    view: StorageView, begin_large: BeginLarge, transaction: Transaction, first: Write
+    view: StorageView, begin_large: BeginLarge, room_bytes: Callable[[], int], transaction: Transaction, first: Write
 ) -> Generator[Sleep, None, bool]:
     """Have all storage views derive the entries of a new index, and return whether they have.
 
     The caller must make COMMIT fail if the table has been written since the snapshot.
 
     Args:
+        room_bytes: Returns the free disk space of the fullest member, beyond its reserve.
         first: The result of `storage.mvcc.derived_indexes.first_step`.
     """
     buffer, storage = transaction.write_only, int.from_bytes(first[0][:4])
@@ -65,7 +66,7 @@ def derive_index(
     buffer.begun = begin_large(txid, transaction.snapshot)
     if buffer.begun is None:
         return False
-    task = asyncio.ensure_future(_send_steps(view, buffer.begun, txid, first))
+    task = asyncio.ensure_future(_send_steps(view, buffer.begun, room_bytes, txid, first))
     derivation = None
     try:
         while not task.done():
@@ -87,7 +88,9 @@ def derive_index(
     return True
 
 
-async def _send_steps(view: StorageView, large: LargeTransaction, txid: int, first: Write) -> Derivation | None:
+async def _send_steps(
+    view: StorageView, large: LargeTransaction, room_bytes: Callable[[], int], txid: int, first: Write
+) -> Derivation | None:
     """Send steps until this node's storage view has staged all entries. Return its derivation, or None if it cannot."""
     step = first[0], b"", DERIVE
     sent = polls = 0
@@ -95,7 +98,9 @@ async def _send_steps(view: StorageView, large: LargeTransaction, txid: int, fir
         derivation = view.derivations.get(txid)
         if derivation is not None and derivation.is_finished:
             return None if derivation.problem else derivation
-        taken = 0 if derivation is None else derivation.step_count
+        taken, size = (0, 0) if derivation is None else (derivation.step_count, derivation.sorted_bytes)
+        if 2 * size >= room_bytes():  # The leader cannot tell from a step how much space it takes.
+            return None
         if sent - taken < FRAGMENTS_AHEAD * STEPS_PER_FRAGMENT:
             await large.add([step if sent else first, *[step] * (STEPS_PER_FRAGMENT - 1)])
             sent, polls = sent + STEPS_PER_FRAGMENT, 0

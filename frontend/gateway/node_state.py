@@ -374,6 +374,7 @@ class Gateway:
         self.fetch_ranges: Callable[[], Coroutine[Any, Any, Overview | None]] = _no_ranges
         self.member_formats: Callable[[], Mapping[str, int]] = dict  # see `frontend.sql.ddl.format_gate`
         self.begin_derivation: BeginLarge = lambda txid, snapshot: None  # only a member has the rows
+        self.member_room_bytes: Callable[[], int] = int  # see `frontend.gateway.index_derivation`
         self.started_us = time.time_ns() // 1000
         # These return the current contents of pg_hba.conf and pg_ident.conf, for the system catalog.
         self.access_rules: Callable[[], list[AccessRule | FaultyLine]] = list

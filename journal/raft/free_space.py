@@ -69,6 +69,10 @@ class FreeSpace:
             return None
         return report.room_bytes - (self._spent() - report.spent_bytes)
 
+    def least_room_bytes(self) -> int:
+        """Return the room of the fullest member that has reported, including this one."""
+        return min(room for room in map(self.room_bytes, (self._own, *self._reports)) if room is not None)
+
     def is_full(self, name: str) -> bool:
         """Check whether a member is known to have no room."""
         room = self.room_bytes(name)

@@ -135,12 +135,13 @@ class Derivation:
         problem: Why the transaction must not commit, or "". The entries are then incomplete.
         read_bytes, cpu_seconds: The size of the rows and their keys, and the CPU time, for metering.
         entry_sizes: The number of entries by the size of their key and value, for metering.
+        sorted_bytes: The size of the items so far. The sort's file and the entries may each take as much disk space.
     """
 
     def __init__(self, first: Write, store: VersionedStore, snapshot: int, bounds: Bounds, directory: Path) -> None:
         self._place, self._directory = first[0], directory
         self._steps = self._work(first[1], store, snapshot, bounds)
-        self.step_count = self.read_bytes = 0
+        self.step_count = self.read_bytes = self.sorted_bytes = 0
         self.is_finished = False
         self.problem = ""
         self.cpu_seconds = 0.0
@@ -186,13 +187,13 @@ class Derivation:
             raise _Rejected(f"its recipe is unreadable: {error}") from error
         with closing(external_sort.ExternalSort(_decode_items)) as sort:
             run: list[bytes] = []
-            size = 0
+            added_bytes = 0
             for items in self._scan(store, low, snapshot):
                 run += items
-                size += sum(map(len, items))
+                size = self.sorted_bytes - added_bytes
                 if len(run) >= external_sort.RUN_LENGTH or size >= external_sort.RUN_BYTES:
                     sort.add(run, size)
-                    run, size = [], 0
+                    run, added_bytes = [], self.sorted_bytes
                 yield []
                 if sort.is_full:
                     for _ in sort.spill(self._new_file):
@@ -219,7 +220,9 @@ class Derivation:
                 if pairs := scan.fetch(min(_FETCH_ROWS, STEP_ROWS - len(items))):
                     row_keys, values = zip(*pairs, strict=True)
                     self.read_bytes += sum(map(len, row_keys)) + sum(map(len, values))
-                    items += self._items(row_keys, [*decode(values)])
+                    found = self._items(row_keys, [*decode(values)])
+                    self.sorted_bytes += sum(map(len, found))
+                    items += found
             yield items
 
     def _items(self, row_keys: Sequence[bytes], rows: list[Sequence[Any]]) -> list[bytes]:

@@ -304,3 +304,18 @@ def test_leader_of_three(new_node: NewNode, tmp_path: Path) -> None:
     follow_the_guide(nodes, load)
     for node in nodes:
         verify(node, tmp_path)
+
+
+def test_a_derived_index_that_does_not_fit_is_refused(new_node: NewNode) -> None:
+    node = new_node("n1")
+    node.start()
+    with node.connect() as connection:
+        connection.execute("CREATE TABLE t (b bytea)")
+        with connection.cursor().copy("COPY t FROM STDIN") as copy:
+            for _ in range(10_000):
+                copy.write_row([os.urandom(200)])
+        with (node.directory / "other").open("wb") as file:  # The reserve is a quarter of the disk.
+            os.posix_fallocate(file.fileno(), 0, shutil.disk_usage(node.directory).free - DISK_BYTES // 4)
+        with pytest.raises(psycopg.errors.DiskFull):
+            connection.execute(f"CREATE INDEX ON t ({', '.join(['b'] * 32)})")
+        assert connection.execute("SELECT count(*) FROM t").fetchall() == [(10_000,)]

@@ -110,7 +110,7 @@ class SessionEnvironment:
     def derive_index(self, first: Write) -> Generator[Sleep, None, bool]:
         """Try to have the storage views compute a new index's entries, and return whether they have."""
         gateway = self._client.gateway
-        return derive_index(gateway.view, gateway.begin_derivation, self.transaction, first)
+        return derive_index(gateway.view, gateway.begin_derivation, gateway.member_room_bytes, self.transaction, first)
 
     def run_query(self, query: ast.Statement, *, stored: bool = False) -> QueryRun:
         """Plan and start a query, as for CREATE TABLE AS."""
