@@ -53,7 +53,15 @@ STEP_ROWS = 1024
 """Rows read or entries returned per step, which takes one to three milliseconds."""
 
 STEP_BYTES = 2 << 20
-"""A step ends early when it has read rows of this size."""
+STEP_KEY_BYTES = 128 << 10
+"""A step ends early when it has read rows of the first size, or encoded keys of the second, which costs far more."""
+
+SKIPPING_SECONDS_MAX = 0.02
+"""A step that meets many deleted rows or old versions ends after this much CPU time.
+
+Each storage view has its own garbage, so their steps then differ. The limit is that of many steps, so that little work
+remains for the commit.
+"""
 
 _FETCH_ROWS = 256
 _JSONB_TYPES = (3802, 3807)  # Whether a deeply nested document can be encoded depends on the caller's stack.
@@ -206,7 +214,7 @@ class Derivation:
         return TemporaryFile(dir=self._directory, buffering=0)
 
     def _scan(self, store: VersionedStore, low: bytes, snapshot: int) -> Iterator[list[bytes]]:
-        """Yield the items of each step. A step has the same rows in every storage view, unless they are long."""
+        """Yield the items of each step. A step has the same rows in every storage view, unless it ends early."""
         parts = {part.number: part for part in self._recipe.parts}
         columns = [Column(number=number, name="", type=0) for number in range(1, max(parts) + 1)]
         for number, part in parts.items():
@@ -215,14 +223,19 @@ class Derivation:
         scan = store.dedicated_scan(low, keys.successor(low), snapshot)
         while not scan.done:
             items: list[bytes] = []
-            end_bytes = self.read_bytes + STEP_BYTES
-            while len(items) < STEP_ROWS and self.read_bytes < end_bytes and not scan.done:
-                if pairs := scan.fetch(min(_FETCH_ROWS, STEP_ROWS - len(items))):
+            read_end, sorted_end = self.read_bytes + STEP_BYTES, self.sorted_bytes + STEP_KEY_BYTES
+            deadline = thread_time() + SKIPPING_SECONDS_MAX
+            while len(items) < STEP_ROWS and not scan.done:
+                wanted = min(_FETCH_ROWS, STEP_ROWS - len(items))
+                if pairs := scan.fetch(wanted):
                     row_keys, values = zip(*pairs, strict=True)
                     self.read_bytes += sum(map(len, row_keys)) + sum(map(len, values))
                     found = self._items(row_keys, [*decode(values)])
                     self.sorted_bytes += sum(map(len, found))
                     items += found
+                is_slow = len(pairs) < wanted and thread_time() >= deadline
+                if is_slow or self.read_bytes >= read_end or self.sorted_bytes >= sorted_end:
+                    break
             yield items
 
     def _items(self, row_keys: Sequence[bytes], rows: list[Sequence[Any]]) -> list[bytes]:

@@ -24,7 +24,7 @@ from storage.encoding import keys
 from storage.encoding.bounds import ALL_KEYS, Bounds
 from storage.encoding.rows import encode_row
 from storage.encoding.versions import DamagedView
-from storage.mvcc import derived_indexes
+from storage.mvcc import derived_indexes, scans
 from storage.mvcc.derived_indexes import DERIVE, first_step
 from storage.ranges.dealer import Dealer
 from storage.ranges.range_map import END_KEY, FIRST_KEY
@@ -124,6 +124,21 @@ def test_the_event_is_delivered_again_after_a_crash(view: StorageView, tmp_path:
         crashed.apply(events)
         assert entries(crashed) == EXPECTED
         assert compare(crashed, replayed) == []
+
+
+def test_a_step_ends_early_at_deleted_rows_and_long_keys(view: StorageView, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(scans, "TOMBSTONE_LIMIT", 2)
+    for name, value in {"SKIPPING_SECONDS_MAX": 0, "STEP_KEY_BYTES": 1, "_FETCH_ROWS": 1}.items():
+        monkeypatch.setattr(derived_indexes, name, value)
+    events = history(1, *[(ROWS + b"!%d\0" % number, b"", int(WriteKind.DELETE)) for number in range(4)])
+    view.apply(events[:2])
+    stage(view, events[2:3])
+    assert view.derivations[TXID].read_bytes == 0
+    view.stage(TXID, [(ENTRIES, b"", DERIVE)])
+    assert view.derivations[TXID].read_bytes == sum(map(len, row(b"0\0", None)[:2]))
+    stage(view, events[3:-1])
+    view.publish(last_of(events))
+    assert entries(view) == EXPECTED
 
 
 def test_an_aborted_transaction_leaves_nothing(view: StorageView) -> None:
