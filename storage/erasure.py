@@ -43,9 +43,9 @@ async def erase_view(
     Raises:
         NodeFatal: The storage view is damaged or cannot be written.
     """
-    undecided, has_searched = view.layers.uncommitted(), False
+    undecided, has_searched = _undecided(view), False
     while not view.is_closed:
-        if undecided & view.layers.uncommitted():  # it may have copied old rows, and lost its gateway
+        if undecided & _undecided(view):  # it may have copied old rows, and lost its gateway
             yield "a large transaction to end"
         elif oldest_snapshot() + 1 < before_us:
             yield "a transaction or cursor that reads an older snapshot (see pg_stat_activity)"
@@ -72,6 +72,11 @@ async def erase_view(
         batch.put(ERASED_KEY, before_us.to_bytes(8))
         write_batch(view.written_database(), batch)
         view.flush()  # in one step with the write, so that `erased_us` is true only with the new MANIFEST
+
+
+def _undecided(view: StorageView) -> set[int]:
+    """Return the ids of the uncommitted transactions that have staged rows, or have read rows to derive an index."""
+    return view.layers.uncommitted() | view.derivations.keys()
 
 
 async def _flush(view: StorageView) -> bool:

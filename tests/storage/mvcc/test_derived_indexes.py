@@ -9,6 +9,7 @@ format in `storage.encoding.keys`.
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
@@ -24,10 +25,12 @@ from storage.encoding import keys
 from storage.encoding.bounds import ALL_KEYS, Bounds
 from storage.encoding.rows import encode_row
 from storage.encoding.versions import DamagedView
+from storage.erasure import erase_view
 from storage.mvcc import derived_indexes, scans
 from storage.mvcc.derived_indexes import DERIVE, first_step
 from storage.ranges.dealer import Dealer
 from storage.ranges.range_map import END_KEY, FIRST_KEY
+from storage.store import NEWEST
 from storage.view import CATALOG_PREFIX, StorageView
 from tests.storage.ranges.workload import crash_image, fetch_all
 from tests.storage.test_view import catalog_event, event
@@ -148,6 +151,23 @@ def test_an_aborted_transaction_leaves_nothing(view: StorageView) -> None:
     view.unstage(TXID)
     assert entries(view) == []
     assert not view.derivations
+
+
+def test_erasure_waits_for_a_derivation_that_has_no_entries_yet(view: StorageView) -> None:
+    events = history(200, row(b"!\0", "erased value"))
+    view.apply(events[:2])
+    stage(view, events[2:3])
+    view.apply([event(3, [(ROWS + b"!\0", b"", int(WriteKind.DELETE))]), event(4, [])])
+
+    async def erase() -> None:
+        async for holder in erase_view(view, 35, lambda: NEWEST):
+            if "large transaction" in holder:
+                view.unstage(TXID)
+
+    asyncio.run(erase())
+    if view.derivations:
+        stage(view, events[3:-1])
+    assert not any(b"erased value" in key for key in view.written_database().keys())  # noqa: SIM118
 
 
 def test_a_duplicate_is_a_problem_before_the_commit_and_damage_after_it(view: StorageView) -> None:
