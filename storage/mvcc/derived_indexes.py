@@ -64,6 +64,7 @@ remains for the commit.
 """
 
 _FETCH_ROWS = 256
+_RECIPE_BYTES_MAX = 4096  # A column's default may be long, and a step must never be split (`journal.value_chunks`).
 _JSONB_TYPES = (3802, 3807)  # Whether a deeply nested document can be encoded depends on the caller's stack.
 _ENTRY_PUT, _UNIQUE_PUT = int(WriteKind.ENTRY_PUT), int(WriteKind.UNIQUE_PUT)
 _TRAILER = struct.Struct(">I?")
@@ -107,8 +108,8 @@ def first_step(table: Table, index: Index) -> Write | None:
         if column.fields or not keys.is_indexable(column.type) or form_of(column.type) in _JSONB_TYPES:
             return None
         parts.append(RecipePart(part.number, column.type, column.missing, part.descending, part.nulls_first))
-    recipe = Recipe(tuple(parts), index.unique, index.nulls_not_distinct, index.primary)
-    return keys.prefix(table.storage, index.index_id), msgspec.msgpack.encode(recipe), DERIVE
+    recipe = msgspec.msgpack.encode(Recipe(tuple(parts), index.unique, index.nulls_not_distinct, index.primary))
+    return (keys.prefix(table.storage, index.index_id), recipe, DERIVE) if len(recipe) <= _RECIPE_BYTES_MAX else None
 
 
 def are_steps(writes: list[Write]) -> bool:

@@ -144,6 +144,11 @@ def test_a_step_ends_early_at_deleted_rows_and_long_keys(view: StorageView, monk
     assert entries(view) == EXPECTED
 
 
+def test_a_recipe_that_could_be_split_into_chunks_is_not_sent() -> None:
+    added = replace(COLUMNS[1], missing=bytes(600_000))
+    assert first_step(replace(TABLE, columns=(COLUMNS[0], added)), INDEX) is None
+
+
 def test_an_aborted_transaction_leaves_nothing(view: StorageView) -> None:
     events = history(200)
     view.apply(events[:2])
