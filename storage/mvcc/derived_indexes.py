@@ -53,9 +53,18 @@ STEP_ROWS = 1024
 """Rows read or entries returned per step, which takes one to three milliseconds."""
 
 STEP_BYTES = 2 << 20
-"""A step ends early when it has read rows of this size."""
+STEP_KEY_BYTES = 128 << 10
+"""A step ends early when it has read rows of the first size, or encoded keys of the second, which costs far more."""
+
+SKIPPING_SECONDS_MAX = 0.02
+"""A step that meets many deleted rows or old versions ends after this much CPU time.
+
+Each storage view has its own garbage, so their steps then differ. The limit is that of many steps, so that little work
+remains for the commit.
+"""
 
 _FETCH_ROWS = 256
+_RECIPE_BYTES_MAX = 4096  # A column's default may be long, and a step must never be split (`journal.value_chunks`).
 _JSONB_TYPES = (3802, 3807)  # Whether a deeply nested document can be encoded depends on the caller's stack.
 _ENTRY_PUT, _UNIQUE_PUT = int(WriteKind.ENTRY_PUT), int(WriteKind.UNIQUE_PUT)
 _TRAILER = struct.Struct(">I?")
@@ -99,8 +108,8 @@ def first_step(table: Table, index: Index) -> Write | None:
         if column.fields or not keys.is_indexable(column.type) or form_of(column.type) in _JSONB_TYPES:
             return None
         parts.append(RecipePart(part.number, column.type, column.missing, part.descending, part.nulls_first))
-    recipe = Recipe(tuple(parts), index.unique, index.nulls_not_distinct, index.primary)
-    return keys.prefix(table.storage, index.index_id), msgspec.msgpack.encode(recipe), DERIVE
+    recipe = msgspec.msgpack.encode(Recipe(tuple(parts), index.unique, index.nulls_not_distinct, index.primary))
+    return (keys.prefix(table.storage, index.index_id), recipe, DERIVE) if len(recipe) <= _RECIPE_BYTES_MAX else None
 
 
 def are_steps(writes: list[Write]) -> bool:
@@ -135,12 +144,13 @@ class Derivation:
         problem: Why the transaction must not commit, or "". The entries are then incomplete.
         read_bytes, cpu_seconds: The size of the rows and their keys, and the CPU time, for metering.
         entry_sizes: The number of entries by the size of their key and value, for metering.
+        sorted_bytes: The size of the items so far. The sort's file and the entries may each take as much disk space.
     """
 
     def __init__(self, first: Write, store: VersionedStore, snapshot: int, bounds: Bounds, directory: Path) -> None:
         self._place, self._directory = first[0], directory
         self._steps = self._work(first[1], store, snapshot, bounds)
-        self.step_count = self.read_bytes = 0
+        self.step_count = self.read_bytes = self.sorted_bytes = 0
         self.is_finished = False
         self.problem = ""
         self.cpu_seconds = 0.0
@@ -186,13 +196,13 @@ class Derivation:
             raise _Rejected(f"its recipe is unreadable: {error}") from error
         with closing(external_sort.ExternalSort(_decode_items)) as sort:
             run: list[bytes] = []
-            size = 0
+            added_bytes = 0
             for items in self._scan(store, low, snapshot):
                 run += items
-                size += sum(map(len, items))
+                size = self.sorted_bytes - added_bytes
                 if len(run) >= external_sort.RUN_LENGTH or size >= external_sort.RUN_BYTES:
                     sort.add(run, size)
-                    run, size = [], 0
+                    run, added_bytes = [], self.sorted_bytes
                 yield []
                 if sort.is_full:
                     for _ in sort.spill(self._new_file):
@@ -205,7 +215,7 @@ class Derivation:
         return TemporaryFile(dir=self._directory, buffering=0)
 
     def _scan(self, store: VersionedStore, low: bytes, snapshot: int) -> Iterator[list[bytes]]:
-        """Yield the items of each step. A step has the same rows in every storage view, unless they are long."""
+        """Yield the items of each step. A step has the same rows in every storage view, unless it ends early."""
         parts = {part.number: part for part in self._recipe.parts}
         columns = [Column(number=number, name="", type=0) for number in range(1, max(parts) + 1)]
         for number, part in parts.items():
@@ -214,12 +224,19 @@ class Derivation:
         scan = store.dedicated_scan(low, keys.successor(low), snapshot)
         while not scan.done:
             items: list[bytes] = []
-            end_bytes = self.read_bytes + STEP_BYTES
-            while len(items) < STEP_ROWS and self.read_bytes < end_bytes and not scan.done:
-                if pairs := scan.fetch(min(_FETCH_ROWS, STEP_ROWS - len(items))):
+            read_end, sorted_end = self.read_bytes + STEP_BYTES, self.sorted_bytes + STEP_KEY_BYTES
+            deadline = thread_time() + SKIPPING_SECONDS_MAX
+            while len(items) < STEP_ROWS and not scan.done:
+                wanted = min(_FETCH_ROWS, STEP_ROWS - len(items))
+                if pairs := scan.fetch(wanted):
                     row_keys, values = zip(*pairs, strict=True)
                     self.read_bytes += sum(map(len, row_keys)) + sum(map(len, values))
-                    items += self._items(row_keys, [*decode(values)])
+                    found = self._items(row_keys, [*decode(values)])
+                    self.sorted_bytes += sum(map(len, found))
+                    items += found
+                is_slow = len(pairs) < wanted and thread_time() >= deadline
+                if is_slow or self.read_bytes >= read_end or self.sorted_bytes >= sorted_end:
+                    break
             yield items
 
     def _items(self, row_keys: Sequence[bytes], rows: list[Sequence[Any]]) -> list[bytes]:
