@@ -81,7 +81,8 @@ DISCONNECT_GRACE_SECONDS: Final = 0.5
 DISCONNECT_POLL_SECONDS: Final = 0.25
 
 # What almost every driver sends after Bind: [Describe the unnamed portal,] Execute without a row limit, Sync.
-_EXECUTE_SYNC: Final = b"E\0\0\0\x09\0\0\0\0\0S\0\0\0\x04"
+_SYNC: Final = b"S\0\0\0\x04"
+_EXECUTE_SYNC: Final = b"E\0\0\0\x09\0\0\0\0\0" + _SYNC
 _DESCRIBE_EXECUTE_SYNC: Final = b"D\0\0\0\x06P\0" + _EXECUTE_SYNC
 assert (len(_DESCRIBE_EXECUTE_SYNC), len(_EXECUTE_SYNC)) == (22, 15)
 
@@ -611,7 +612,7 @@ class PostgresConnection(asyncio.Protocol):
                         continue
                     elif kind == _E:
                         self._command = EXTENDED
-                        session.execute(*messages.parse_execute(data[start:end]))
+                        session.execute(*messages.parse_execute(data[start:end]), data.startswith(_SYNC, end))
                         continue
                     elif kind == _S:
                         self._command = SYNC

@@ -239,8 +239,12 @@ class Session(Protocol):
     def describe_portal(self, name: str) -> None:
         """Send RowDescription or NoData."""
 
-    def execute(self, portal: str, row_count_max: int) -> None:
-        """Send DataRows, then CommandComplete, EmptyQueryResponse or PortalSuspended. A limit of 0 means all rows."""
+    def execute(self, portal: str, row_count_max: int, sync_follows: bool = False) -> None:
+        """Send DataRows, then CommandComplete, EmptyQueryResponse or PortalSuspended. A limit of 0 means all rows.
+
+        Args:
+            sync_follows: The next message has arrived, and is a Sync.
+        """
 
     def close_statement(self, name: str) -> None:
         """Close a prepared statement and send CloseComplete. An unknown name is not an error."""

@@ -88,7 +88,11 @@ def test_plain_indexes_are_derived_and_others_are_sent() -> None:
                 with pytest.raises(psycopg.IntegrityError, match=error):
                     connection.execute(sql)
             for sql in DERIVED + SENT:
-                connection.execute(sql)
+                connection.execute(sql, binary=sql in DERIVED[::2])  # binary results need the extended protocol
+            with connection.pipeline():  # one transaction, which reads its own index
+                connection.execute("create unique index on t (at, id)")
+                found = connection.execute("select id from t where at = '2026-01-01 02:00'")
+            assert found.fetchall() == [(2,)]
             with pytest.raises(psycopg.errors.UniqueViolation):
                 connection.execute("insert into t (id, s) values (1000, 's14')")
             connection.execute("update t set s = s || 'x', n = n + 1, later = 0 where id % 5 = 0")

@@ -22,11 +22,12 @@ from frontend.sql.parser.ast import is_transaction_exit
 from frontend.wire.codec import messages
 
 
-def run(client: Client, portal: Portal, row_count_max: int) -> Generator[Signal, None, None]:
+def run(client: Client, portal: Portal, row_count_max: int, sync_follows: bool) -> Generator[Signal, None, None]:
     """Handle an Execute message: run the portal and send its rows, yielding so that other sessions can run.
 
     Args:
         row_count_max: Maximum number of rows to return, or 0 for all.
+        sync_follows: The next message is known to be a Sync.
 
     Raises:
         SqlError: 55000 if the portal cannot be run; 25P02 in a failed transaction; any error of the statement.
@@ -46,7 +47,7 @@ def run(client: Client, portal: Portal, row_count_max: int) -> Generator[Signal,
     if planned is None:
         assert node is not None
         assert prepared is not None
-        if not portal.tag and not (yield from _run_command(client, portal, node, prepared)):
+        if not portal.tag and not (yield from _run_command(client, portal, node, prepared, sync_follows)):
             return
     elif portal.state is not None and not portal.finished:
         yield from client.throttle.wait()
@@ -118,7 +119,7 @@ def _run_whole(client: Client, portal: Portal) -> Generator[Signal, None, bytes]
 
 
 def _run_command(
-    client: Client, portal: Portal, node: ast.Statement, prepared: PreparedStatement
+    client: Client, portal: Portal, node: ast.Statement, prepared: PreparedStatement, sync_follows: bool
 ) -> Generator[Signal, None, bool]:
     """Run a utility statement. Return True if it left rows in the portal, False if its reply is complete."""
     if isinstance(node, ast.Copy):
@@ -128,7 +129,11 @@ def _run_command(
         return False
     arguments = Arguments(portal.parameters, prepared.parameters)
     is_alone = client.block.transaction is None and not client.block.in_block
-    result = yield from dispatch.run(client, node, prepared.sql, arguments)
+    client.block.is_alone = is_alone and sync_follows
+    try:
+        result = yield from dispatch.run(client, node, prepared.sql, arguments)
+    finally:
+        client.block.is_alone = False
     if result.columns is not None:
         portal.rows = result.rows if isinstance(result.rows, SpilledRows) else list(result.rows)
         portal.exhausted = True

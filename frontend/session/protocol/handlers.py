@@ -646,7 +646,7 @@ class Session(Client):
             self.timer.end()
         self.replies.release()
 
-    def execute(self, portal: str, row_count_max: int) -> None:
+    def execute(self, portal: str, row_count_max: int, sync_follows: bool = False) -> None:
         """Handle an Execute message. A `row_count_max` of 0 means all rows."""
         if self.timer is not None:
             self.timer.begin()
@@ -682,7 +682,7 @@ class Session(Client):
                     self.connection.send(reply)
                 return
         self.state_changed_us = postgres_now()
-        self.tasks.start(extended_query.run(self, found, row_count_max))
+        self.tasks.start(extended_query.run(self, found, row_count_max, sync_follows))
 
     def _execute_inline(self, portal: Portal, planned: PlannedStatement) -> None:
         self.meter.start()

@@ -182,7 +182,7 @@ class TrivialSession:
         else:
             self.connection.send(messages.NO_DATA)
 
-    def execute(self, portal: str, row_count_max: int) -> None:
+    def execute(self, portal: str, row_count_max: int, sync_follows: bool = False) -> None:
         entry = self.portals.get(portal)
         if entry is None:
             raise SqlError("34000", f'portal "{portal}" does not exist')
