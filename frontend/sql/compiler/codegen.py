@@ -21,6 +21,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from functools import lru_cache
 from itertools import islice
+from time import perf_counter
 from types import CodeType
 from typing import Any, Literal, NamedTuple
 
@@ -31,6 +32,7 @@ FunctionKind = Literal["plain", "rows", "value"]
 
 EMPTY: list[Any] = []
 WORK_MAX = 512  # Inner loop steps between two yield points.
+SHARED_WORK_SECONDS_MAX = 0.003
 _WEIGHT = 10
 """Cost of compiling one character of source, in the unit of `check_value_size` (bytes of a value). Compiling 100 KiB
 takes up to 0.2 s.
@@ -105,10 +107,18 @@ class Module:
         return len(self.frame) - 1
 
     def work_slot(self) -> int:
-        """Return the index of the frame slot in which all functions of the plan count their work."""
+        """Return the index of the frame slot in which all functions of the plan count their work.
+
+        The next slot holds the time at which they yield regardless of the count.
+        """
         if self._work_slot is None:
             self._work_slot = self.slot("0")
+            self.slot(self.work_deadline())
         return self._work_slot
+
+    def work_deadline(self) -> str:
+        """Return the source of the time by which work that begins now must yield."""
+        return f"{self.bind(perf_counter, 'clock')}() + {SHARED_WORK_SECONDS_MAX}"
 
     def source(self) -> str:
         """Return the source of all functions, with subfunctions first."""
@@ -314,16 +324,17 @@ class Function:
         """Emit a yield point that is taken if `condition` holds, or after `WORK_MAX` units of `count_shared_work`.
 
         It ends a loop that is often short and runs for each outer row, where a yield would cost more than the loop. The
-        counter belongs to the execution, because the function of a subquery starts again for each outer row.
+        counter belongs to the execution, because the function of a subquery starts again for each outer row. Time is
+        limited as well, because a range without rows can take long while RocksDB steps over deleted keys.
         """
         if self.kind == "plain":
             return
         for check in self.growing:
             self.line(check)
-        counter = f"{self.need('frame')}[{self.module.work_slot()}]"
-        with self.block(f"if {condition} or {counter} > {WORK_MAX}:"):
-            self.line(f"{counter} = 0")
+        frame, slot, clock = self.need("frame"), self.module.work_slot(), self.module.bind(perf_counter, "clock")
+        with self.block(f"if {condition} or {frame}[{slot}] > {WORK_MAX} or {clock}() > {frame}[{slot + 1}]:"):
             self._yield()
+            self.line(f"{frame}[{slot}] = 0; {frame}[{slot + 1}] = {self.module.work_deadline()}")
 
     @contextmanager
     def loop(self, variable: str, iterable: str) -> Iterator[None]:

@@ -7,7 +7,7 @@ the batches that its generator yields, and the transaction's buffered writes and
 from __future__ import annotations
 
 import gc
-from itertools import pairwise
+from itertools import count, pairwise
 from pathlib import Path
 from time import thread_time
 from typing import Any
@@ -15,6 +15,7 @@ from typing import Any
 import pytest
 
 from frontend.errors import SqlError
+from frontend.sql.compiler import codegen
 from frontend.sql.compiler.foreign_keys import CHUNK, check_deferred
 from frontend.sql.compiler.row_writer import row_writer
 from frontend.sql.executor.state import ExecutionState, Sleep
@@ -189,13 +190,21 @@ def test_long_query_yields_regularly(engine: Engine, sql: str) -> None:
         " where n = 1 and exists (select from item where kind = any (array(select generate_series(2, 1000))))",
     ],
 )
-def test_short_ranges_of_many_outer_rows_share_their_yields(engine: Engine, inner: str) -> None:
-    """A yield passes through every layer of the session, and costs more than reading a short range."""
-    engine.begin()
-    plan = engine.compile("select count(*) from generate_series(1, 1000) n" + inner)
-    yields_count = len([*plan.run(engine.state())])
-    engine.rollback()
-    assert 20 < yields_count < 100
+def test_short_ranges_of_many_outer_rows_share_their_yields(
+    engine: Engine, inner: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A yield costs more than reading a short range, unless the range is slow because it has many deleted keys."""
+
+    def yields_count(range_seconds: int) -> int:
+        monkeypatch.setattr(codegen, "perf_counter", count(0, range_seconds).__next__)
+        engine.begin()
+        plan = engine.compile("select count(*) from generate_series(1, 1000) n" + inner)
+        batches = [*plan.run(engine.state())]
+        engine.rollback()
+        return len(batches)
+
+    assert 20 < yields_count(0) < 100
+    assert yields_count(1) >= 999
 
 
 def test_memory_is_bounded(engine: Engine, monkeypatch: pytest.MonkeyPatch) -> None:
