@@ -27,6 +27,7 @@ SAMPLES = {
 SCHEMA = [
     "create type mood as enum ('sad', 'glad')",
     "create domain small as int check (value < 1000)",
+    "create domain present as int not null",
     "create type pair as (a int, b int)",
     "create table t (id int primary key, a int, s text)",
     "insert into t select i, nullif(i % 12, 0), 'v' || i from generate_series(1, 30) i",
@@ -126,6 +127,16 @@ def test_declared_types(sides: Sides, column: str, types: list[int]) -> None:
 )
 def test_statements(sides: Sides, sql: str, count: int) -> None:
     compare(sides, sql, numbers(count))
+
+
+def test_cast_to_a_domain_rejects_null(sides: Sides) -> None:
+    sql = f"select id from t where id in {items(1, '::present')}".encode()
+    for side in sides:
+        wire = side.connection("one")
+        wire.prepare(b"present", sql)
+        results = [wire.exec_prepared(b"present", [*numbers(7), last]) for last in (b"1", b"1", None)]
+        wire.exec_(b"deallocate present")
+        assert [result.error_field(DiagnosticField.SQLSTATE) for result in results] == [None, None, b"23502"]
 
 
 def test_invalid_and_binary_values(sides: Sides) -> None:

@@ -20,7 +20,7 @@ from frontend.sql.parser import ast
 from frontend.sql.parser.fingerprint import LIST_ITEMS_MIN, without_comments
 from frontend.sql.parser.parameter_lists import find_lists
 from frontend.types.encodings import binary_recoder, recoder_for
-from frontend.types.registry import binary_decoder, text_decoder
+from frontend.types.registry import binary_decoder, text_decoder, type_by_oid
 from frontend.wire.codec import messages
 
 if TYPE_CHECKING:
@@ -312,6 +312,9 @@ class Statements:
             given = [None if data is None else decode(data) for decode, data in zip(decoders, raw, strict=True)]
         except SqlError as error:
             raise _in_bind(error, decoders, raw, formats, portal) from None
+        if statement.lists is not None and None in raw:  # The plan lacks the items' casts, which may be to a domain.
+            for oid in {oid for oid, data in zip(statement.parameters, raw, strict=True) if data is None}:
+                type_by_oid(oid).behavior.check_null(self._context)
         return self.for_plan(statement, given)
 
     def for_plan(self, statement: PreparedStatement, given: list[Any]) -> list[Any]:
