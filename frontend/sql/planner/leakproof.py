@@ -75,6 +75,7 @@ def may_leak(node: object) -> bool:
 
 
 def _is_leakproof_cast(path: CastPath) -> bool:
+    path = path.element or path
     if path.method == "binary":
         return True
     if path.method != "function" or path.signature is None:

@@ -214,6 +214,7 @@ _WINDOWS = (
 )
 
 _STATEMENTS = (
+    f"SELECT id FROM guarded WHERE id IN ({', '.join([f'$({item!r})::smallint' for item in '12345678'])})",
     "SELECT min(id), max(id) FROM event",
     "SELECT min(at), max(at), min(seq), max(name) FROM event",
     "SELECT max(seq) - min(seq) FROM event WHERE kind = $(2)",
