@@ -696,7 +696,7 @@ class Expressions:
         return Binding(f"{name}({operand_code}, {array.code}, lambda {left}, {right}: {comparison})", True)
 
     def _is_fixed(self, expression: logical.Expression) -> bool:
-        may_change = self.function.kind == "plain" or self.plans.changes_settings
+        may_change = self.function.kind == "plain" or (self.plans.changes_settings and not _is_immutable(expression))
         return not may_change and all(
             not isinstance(item, logical.ColumnRef | logical.CaseValue | logical.Plan)
             and not (isinstance(item, logical.Call) and item.volatile == "v")
@@ -814,6 +814,18 @@ _VALUES: dict[type, Any] = {
 def _is_never_null(call: logical.Call) -> bool:
     """Check whether a strict call returns NULL only for a NULL argument."""
     return call.operator in _NEVER_NULL_OPERATORS and not registry.SCALARS[call.signature].may_return_null
+
+
+def _is_immutable(expression: logical.Expression) -> bool:
+    """Check for a parameter or constant, possibly under casts and calls that no setting affects."""
+    if isinstance(expression, logical.Call):
+        return expression.volatile == "i" and all(map(_is_immutable, expression.arguments))
+    if isinstance(expression, logical.Cast):
+        path = expression.path.element or expression.path
+        function = registry.SCALARS.get(path.signature or "")
+        is_plain = path.method == "binary" or (function is not None and not function.context)
+        return is_plain and _is_immutable(expression.operand)
+    return isinstance(expression, logical.ParameterRef | logical.Constant)
 
 
 def _is_stable(expression: logical.Expression) -> bool:

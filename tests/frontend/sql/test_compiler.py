@@ -207,6 +207,20 @@ def test_short_ranges_of_many_outer_rows_share_their_yields(
     assert yields_count(1) >= 999
 
 
+@pytest.mark.parametrize(
+    ("condition", "is_hashed"),
+    [
+        ("a = any ($1)", True),
+        ("a = any ($1::smallint[]::int[])", True),
+        ("a = any (current_setting('test.list')::int[])", False),
+        ("b::timestamptz = any ($1::date[]::timestamptz[])", False),
+    ],
+)
+def test_array_is_hashed_unless_a_setting_can_change_it(engine: Engine, condition: str, is_hashed: bool) -> None:
+    plan = engine.compile(f"select set_config('test.list', b, true) from note where {condition}")
+    assert ("members" in plan.source) is is_hashed
+
+
 def test_memory_is_bounded(engine: Engine, monkeypatch: pytest.MonkeyPatch) -> None:
     """These operators cannot spill to disk, because their output is as large as their state."""
     monkeypatch.setattr("frontend.sql.executor.state.HELD_BYTES_MAX", 30_000)
