@@ -48,7 +48,6 @@ A large table is allowed one more arm per `ROWS_PER_ARM` rows.
 """
 LARGE_ARMS_MAX = 200
 ROWS_PER_ARM = 100
-LIST_LENGTH = 10.0  # assumed length of an array whose value is not known yet
 DISTINCT_DEFAULT = 200.0
 ROW_COST = 0.5
 ENTRY_COST = 3.0
@@ -75,6 +74,9 @@ class SelectivityEstimator(Protocol):
 
     def in_array(self, key: logical.Expression, array: logical.Expression) -> float:
         """Estimate the fraction of rows in which `key` equals an element of `array`."""
+
+    def length(self, array: logical.Expression) -> float:
+        """Estimate the number of elements of an array whose values are looked up."""
 
     def between(
         self,
@@ -631,7 +633,7 @@ def _match_index(
             answered += [many.condition] * many.exact
             used.append(many.condition)
             path = replace(path, many=many.items or None, many_array=many.value, convert=many.convert)
-            listed = float(len(many.items)) or LIST_LENGTH
+            listed = float(len(many.items)) if many.value is None else shares.length(many.value)
             share *= shares.among(key, many.items) if many.value is None else shares.in_array(key, many.value)
             position += 1
             key = shape.expressions[position] if position < len(shape.expressions) else None

@@ -38,7 +38,6 @@ from frontend.sql.planner.access_paths import (
     BOTH_SHARE,
     DISTINCT_DEFAULT,
     ENTRY_COST,
-    LIST_LENGTH,
     PREFIX_SHARE,
     RANGE_SHARE,
     ROW_COST,
@@ -85,6 +84,7 @@ If the guess is wrong, the scan takes a few times longer, whereas the cost of th
 SMALL_ROWS = 1000.0
 FEW_ROWS = 4.0  # all smaller row counts lead to the same plan
 LIMIT_ROWS = 20.0  # assumed for a LIMIT whose value is not known yet
+LIST_LENGTH = 10.0  # assumed length of an array whose value is not known yet
 LIST_ITEMS_MAX = 100  # longest list whose items are looked up in column statistics
 RECURSION = 10.0  # total rows of a recursive query, as a multiple of its non-recursive term
 
@@ -281,6 +281,12 @@ class Estimates(SelectivityEstimator):
             return min(column.typical() * len(items), 1.0)
 
         return self._by_value("any", key, (array,), measure, min(LIST_LENGTH / self.distinct(key), 1.0))
+
+    def length(self, array: logical.Expression) -> float:
+        """Estimate the number of elements of an array whose values are looked up."""
+        if len(self.scans) == 1:
+            return LIST_LENGTH  # The estimate matters in a join, which may repeat all lookups for each outer row.
+        return self.probes.estimate("length", (array,), _length, LIST_LENGTH, LIST_LENGTH)
 
     def between(
         self,
@@ -731,3 +737,7 @@ def reference_to(column: logical.Column) -> logical.ColumnRef:
 def _share_of_arms(node: logical.Append) -> float:
     """Estimate the fraction of an Append's arms that one execution reads."""
     return 1.0 / len(node.arms) if node.is_single and node.arms else 1.0
+
+
+def _length(_: object, array: list[Any] | None) -> float:
+    return len(flattened(array) or ())

@@ -159,6 +159,16 @@ def test_one_statement_with_many_values(sides: Connections, text: str) -> None:
         assert answer(ours, text, *values) == answer(theirs, text, *values), values
 
 
+def test_a_long_array_is_not_looked_up_for_each_outer_row(sides: Connections) -> None:
+    def is_looked_up(length: int) -> bool:
+        text = "EXPLAIN SELECT i.id FROM times t JOIN item i ON i.b = t.id WHERE t.id < 4 AND i.a = ANY (%s::int2[])"
+        lines = sides[0].execute(text, [[*range(length)]]).fetchall()
+        return any("Index Cond" in line and "ANY" in line for (line,) in lines)
+
+    assert is_looked_up(2)
+    assert not is_looked_up(1000)
+
+
 def test_an_error_does_not_reveal_a_hidden_row(sides: Connections) -> None:
     text = "SELECT id FROM visible WHERE word = $1 AND f > 1 / (pg_backend_pid() * 0)"
     assert answer(sides[0], text, "w3") == answer(sides[0], text, "absent") == answer(sides[1], text, "absent")
