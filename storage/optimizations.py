@@ -120,6 +120,8 @@ class Switches:
             of them to the end of the index; the write buffer is still checked for each key.
         exclusion_neighbors: an exclusion constraint compares a new row only with its two neighbors in the index. At
             most one operator is not `=`, and that one is `<>`, or `&&` on a range.
+        single_row_changes: an UPDATE or DELETE does not hide its own writes from its scan. That is its only scan, and
+            looks up one unique key; it calls no routine and does not use xmin.
         narrow_updates: UPDATE skips constraints and indexes. They are immutable and use no assigned column; the
             constraints are validated.
         write_only_buffers: COPY and index builds pack their writes eagerly. The transaction ends with the statement,
@@ -249,6 +251,7 @@ class Switches:
     bulk_foreign_keys: bool = True
     bulk_unique_checks: bool = True
     exclusion_neighbors: bool = True
+    single_row_changes: bool = True
     narrow_updates: bool = True
     write_only_buffers: bool = True
     sorted_loads: bool = True

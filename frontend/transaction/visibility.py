@@ -6,7 +6,7 @@
 This is the equivalent of PostgreSQL's command counter. Every scan in a plan that writes goes through a `StatementView`,
 regardless of access path, so no plan can see its own writes and the compiler need not know which plans otherwise would.
 A cursor keeps its view for as long as it is open. Constraint checks and foreign key actions read the `Transaction`
-directly.
+directly. So does an UPDATE or DELETE that reads only its one target row, by key (`single_row_changes`).
 
 A statement that calls routines always has a view, even if it only reads. The statements of a VOLATILE function open
 views of their own, and those of a STABLE function share their caller's.

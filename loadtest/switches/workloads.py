@@ -359,6 +359,11 @@ WORKLOADS: dict[str, Workload] = {
         "CREATE TABLE booking (id int PRIMARY KEY, during int4range, EXCLUDE USING gist (during WITH &&)); "
         "INSERT INTO booking SELECT i, int4range(10 * i, 10 * i + 5) FROM generate_series(1, 500) i",
     ),
+    "single_row_changes": sql(
+        "PL/pgSQL updates 200 rows by key",
+        "DO $$ BEGIN FOR i IN 1..200 LOOP UPDATE counter SET n = n + 1 WHERE id = i; END LOOP; END $$",
+        "CREATE TABLE counter (id int PRIMARY KEY, n int); INSERT INTO counter SELECT generate_series(1, 200), 0",
+    ),
     "narrow_updates": sql(
         "counter in 20 rows with a jsonb column under a GIN index",
         "UPDATE profile SET visits = visits + 1 WHERE id BETWEEN 1 AND 20",

@@ -128,6 +128,7 @@ WITNESSES = {
         " on conflict do nothing returning id",
     ),
     "narrow_updates": ("not old_suffix = key", "update c set b = 0 where id = 1"),
+    "single_row_changes": ("not StatementView.__init__", "update c set b = 0 where id = 1 returning *"),
     "write_only_buffers": ("WriteOnlyBuffer.add", "create index on c (b)"),
     "sorted_loads": (
         "SortedLoader.add",
@@ -291,6 +292,23 @@ def test_switch_changes_what_is_called(node: TracedNode, name: str) -> None:
         seen.append(text in called or (" " in text and text in source))
     assert seen == ([True, False] if witness.startswith("not ") else [False, True])
     assert results[0] == results[1] or name == "join_search"
+
+
+@pytest.mark.parametrize(
+    ("sql", "has_view"),
+    [
+        ("delete from u where id = 0 and b = 1", False),
+        ("update u set id = id + 100 where id = 0 returning a + 1", False),
+        ("update u set b = b where id in (0, -1)", True),
+        ("update u set b = b where id < 0", True),
+        ("delete from u where id = 0 returning xmin", True),
+        ("update u set b = b where id = 0 returning (select b from u where id = 0)", True),
+        ("update u set b = t.b from t where u.id = 0 and t.id = 0", True),
+        ("with w as (update u set b = 1 where id = 0) update u set b = 2 where id = 0", True),
+    ],
+)
+def test_only_a_change_that_reads_one_row_has_no_statement_view(node: TracedNode, sql: str, has_view: bool) -> None:
+    assert (".view()" in node.run(sql)[2]) == has_view
 
 
 @pytest.mark.parametrize("off", [[], ["tombstone_skip"]])

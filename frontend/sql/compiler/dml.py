@@ -2,8 +2,9 @@
 
 Rows are written as they are found. Scans read a `StatementView`, so the statement's own writes cannot change what they
 find. The `StatementView` also reports whether the statement has already written a row, through another join match or in
-another WITH query; as in PostgreSQL, only the first change takes effect. Foreign keys are checked at the end of the
-statement: their work is queued for `finish_statement`.
+another WITH query; as in PostgreSQL, only the first change takes effect. An UPDATE or DELETE of one row by its key
+has read everything before it writes, and needs no view. Foreign keys are checked at the end of the statement: their
+work is queued for `finish_statement`.
 
 In a statement that calls routines, nested statements write too. It therefore keeps a set of the rows that it has itself
 written, and raises 27000 for any other row that has changed since it began.
@@ -75,6 +76,8 @@ def _own_rows(pipe: Pipeline, node: Any) -> str:
 
 def _is_written(pipe: Pipeline, node: Any, key: str) -> str:
     """Return the source of the test whether the statement itself has already changed the row under `key`."""
+    if pipe.plans.writes_after_reading:
+        return "False"
     if not pipe.plans.calls_routines:
         return f"{pipe.reader()}.is_changed({key})"
     own = _own_rows(pipe, node)

@@ -209,6 +209,19 @@ def can_run_inline(node: object, *, ignore_scans: bool = False) -> bool:
     return True
 
 
+def _changes_one_row(nodes: list[Any]) -> bool:
+    """Check whether the nodes of a plan form an UPDATE or DELETE that reads only its one target row, by key.
+
+    Such a statement cannot meet its own writes, and so needs no `StatementView`. xmin is read where it is used, which
+    may be after the write.
+    """
+    steps = [item for item in nodes if isinstance(item, logical.Plan)]
+    match [item for item in steps if not isinstance(item, logical.Filter | logical.Project)]:
+        case [logical.Update() | logical.Delete(), logical.Scan(path=AccessPath() as path) as scan]:
+            return scans.finds_one_row(path) and logical.XMIN not in scan.attributes
+    return False
+
+
 def _make_repeatable(function: Function, *, is_volatile: bool) -> None:
     """Emit code that hides an inline attempt which ends with `WouldBlock`. The session undoes its writes.
 
@@ -285,6 +298,7 @@ class PlanCompiler:
         self.changes_settings = False  # If True, stable functions may change value during the statement.
         self.modifies_once = True  # The statement has at most one INSERT, UPDATE, DELETE or MERGE.
         self.calls_routines = False  # Other statements may read and write between two rows of this one.
+        self.writes_after_reading = False  # The statement reads one row, and nothing after it has written.
         self.written = -1  # Frame slot of the set of rows that such a statement has itself written.
         self.queue = -1  # Frame slot of the foreign key work queued for the end of the statement.
         self.gathered = -1  # Frame slot of the bulk foreign key checks.
@@ -300,6 +314,7 @@ class PlanCompiler:
         self.changes_settings = walk.changes_settings(plan)
         self.calls_routines = statement.calls_routines
         self.modifies_once = sum([isinstance(item, _MODIFICATIONS) for item in nodes]) <= 1
+        self.writes_after_reading = ENABLED.single_row_changes and not self.calls_routines and _changes_one_row(nodes)
 
         def consume(scope: Scope) -> None:
             if statement.columns:
@@ -318,7 +333,7 @@ class PlanCompiler:
             function.defer_errors("state.cursor_view")
         if self.calls_routines:
             function.preamble.insert(0, "state.reader = state.cursor_view or state.transaction.view()")
-        elif self.reads and statement.writes:
+        elif self.reads and statement.writes and not self.writes_after_reading:
             function.preamble.insert(0, "state.reader = state.cursor_view or state.transaction.view()")
             function.line("state.reader = None")
         elif self.reads:

@@ -426,6 +426,11 @@ def _is_point(path: AccessPath) -> bool:
     return path.unique and is_complete and path.low is None and path.high is None and path.prefix is None
 
 
+def finds_one_row(path: AccessPath) -> bool:
+    """Check whether a scan along this path is a single lookup of a unique key."""
+    return _is_point(path) and not (path.arms or path.search or path.full or _has_list(path))
+
+
 def _one(reader: _Reader, path: AccessPath, scope: Scope, extra: tuple[str, ...]) -> None:
     """Emit the lookup for one set of key values: a point read for a full unique key, otherwise a range."""
     names, tests = _key_values(reader.pipe, path, scope)
