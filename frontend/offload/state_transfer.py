@@ -37,7 +37,7 @@ PACKET_WRITES = 500
 _WRITE_BYTES = 200
 """Python's memory overhead for a write, excluding its key and value."""
 
-_PLAIN = ("snapshot", "bytes", "_txid", "dependencies", "catalog_changes", "results_sent")
+_PLAIN = ("snapshot", "bytes", "assigned_id", "dependencies", "catalog_changes", "results_sent")
 """The small attributes of a transaction, which are sent unchanged."""
 
 

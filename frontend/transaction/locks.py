@@ -397,6 +397,8 @@ class LockTable:
         The transaction still holds its keys, but possibly at a lower strength. Nothing else would wake these waiters,
         and because they no longer have a blocker, deadlock detection would miss cycles that pass through them.
         """
+        if self.queues.keys().isdisjoint(transaction.locked_keys):
+            return
         for key in [key for key in self.queues if self.held.get(key) is transaction]:
             self._advance(key)
 

@@ -141,6 +141,7 @@ class Transaction(Reader):
 
     Attributes:
         txid: The transaction ID, as returned by txid_current(). Assigned on first use.
+        assigned_id: The transaction ID, or 0 if none has been assigned.
         snapshot: The commit timestamp (microseconds since the Unix epoch) of the last visible event.
         writes: Maps storage keys to (post-image, WriteKind). b"" is a tombstone.
         locks: Maps storage keys to a LockStrength, for rows that are locked but not necessarily written.
@@ -169,11 +170,11 @@ class Transaction(Reader):
 
     __slots__ = (
         "_bytes_before", "_dependencies_before", "_get_stored", "_has_marks", "_marked", "_next_id", "_notified",
-        "_notified_bytes", "_ordered", "_ranges_before", "_removed_keys", "_several_ids", "_statement_mark", "_txid",
-        "_undo", "_unsorted", "_views", "_write_only_mark", "bytes", "bytes_max", "catalog_changes", "dependencies",
-        "has_remote_locks", "is_read_committed", "lock_manager", "locked_keys", "locks", "next_row_id", "overflow",
-        "proposed", "ranges", "read_only", "reads", "results_sent", "stays_in_node", "table_locks", "takes_locks",
-        "tables_in_use", "waiter", "write_only", "writes",
+        "_notified_bytes", "_ordered", "_ranges_before", "_removed_keys", "_several_ids", "_statement_mark", "_undo",
+        "_unsorted", "_views", "_write_only_mark", "assigned_id", "bytes", "bytes_max", "catalog_changes",
+        "dependencies", "has_remote_locks", "is_read_committed", "lock_manager", "locked_keys", "locks", "next_row_id",
+        "overflow", "proposed", "ranges", "read_only", "reads", "results_sent", "stays_in_node", "table_locks",
+        "tables_in_use", "takes_locks", "waiter", "write_only", "writes",
     )  # fmt: skip
 
     is_strict = False
@@ -202,7 +203,7 @@ class Transaction(Reader):
         self._get_stored = store.get
         self.snapshot = snapshot
         self._next_id = next_id
-        self._txid = 0
+        self.assigned_id = 0
         # Tables without a primary key take row IDs from the same source: never reused, increasing on each node.
         self.next_row_id = next_id
         self._several_ids = several_ids
@@ -250,18 +251,13 @@ class Transaction(Reader):
         A client that knows the ID can query the transaction's status, which aborts it if it is still undecided. That
         case is therefore checked before the snapshot advances.
         """
-        if not self._txid:
-            self._txid = self._next_id()
-        return self._txid
+        if not self.assigned_id:
+            self.assigned_id = self._next_id()
+        return self.assigned_id
 
     def row_ids(self, count: int) -> Iterable[int]:
         """Allocate `count` row IDs in one call; the batch form of `next_row_id`."""
         return self._several_ids(count) if self._several_ids is not None else [self._next_id() for _ in range(count)]
-
-    @property
-    def assigned_id(self) -> int:
-        """Return the transaction ID, or 0 if none has been assigned."""
-        return self._txid
 
     # ── reading ────────────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -445,7 +441,7 @@ class Transaction(Reader):
         if self.takes_locks and key < TEMPORARY_KEYS and (strength := STRENGTH_OF_KIND[kind]):
             lock_manager = self.lock_manager
             assert lock_manager is not None
-            if key in lock_manager.shares or key in lock_manager.queues or lock_manager.is_remote:
+            if key in lock_manager.shares or lock_manager.is_remote:
                 lock_manager.require(key, self, strength)
             elif (holder := lock_manager.held.get(key)) is not self:
                 if holder is not None:
@@ -884,7 +880,7 @@ class Transaction(Reader):
         self.reads.clear()
         self.ranges.clear()
         self.table_locks = None
-        self._txid = 0
+        self.assigned_id = 0
         self.proposed = False
         self.snapshot = snapshot
 

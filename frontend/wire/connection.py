@@ -249,10 +249,10 @@ class PostgresConnection(asyncio.Protocol):
     def answer(self, reply: bytes) -> None:
         """Send `reply`, finish the message that `suspend` left in progress, and handle buffered input.
 
-        There is a fast path for a Sync that has no input waiting behind it.
+        There is a fast path for a Query or Sync that has no input waiting behind it.
         """
         if (
-            self._command != SYNC
+            self._command not in (SYNC, QUERY)
             or self._blocked != SUSPENDED
             or self._mode
             or self._buffered

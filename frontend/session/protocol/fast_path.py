@@ -36,9 +36,11 @@ if TYPE_CHECKING:
 PARAMETERS_MAX = 100
 """Statements with more parameters do not use the fast path."""
 
+TAGS_COUNT = 16
+"""The length of `PreparedBatch.tags`."""
+
 _FORMATS = frozenset((0, 1))
 _BINARY_INTEGERS = {f"integer{packer.size}": packer.unpack for packer in map(Struct, ("!h", "!i", "!q"))}
-_TAGS_MAX = 16
 _FACTORIES_MAX = 1000
 
 BindReader = Callable[[bytes, int], list[Any] | None]
@@ -140,7 +142,7 @@ class PreparedBatch:
 
 @cache
 def _tags(tag: str) -> tuple[bytes, ...]:
-    return tuple([messages.command_complete(f"{tag} {count}") for count in range(_TAGS_MAX)])
+    return tuple([messages.command_complete(f"{tag} {count}") for count in range(TAGS_COUNT)])
 
 
 def build_batch(client: Client, batches: BoundedCache[bytes, PreparedBatch], body: bytes) -> PreparedBatch | None:
@@ -214,18 +216,17 @@ def _factory(kinds: tuple[tuple[int, int], ...]) -> Callable[..., BindReader]:
     lines = [f"def make({names}{', ' if count else ''}tail):", " def read(body, p):"]
     for place in range(count):
         lines += [
-            "  (n,) = length(body, p); p += 4",
-            f"  if n >= 0: r{place} = body[p:p + n]; p += n",
-            f"  elif n == -1: r{place} = None",
+            f"  (n{place},) = length(body, p)",
+            f"  if n{place} >= 0: r{place} = body[p + 4:(p := p + 4 + n{place})]",
+            f"  elif n{place} == -1: r{place} = b''; p += 4",
             "  else: return None",
         ]
     lines.append("  if body[p:] != tail: return None")
     values = ", ".join(
         [
-            f"None if r{place} is None else "
-            + (f"int(r{place}) if len(r{place}) <= {digits} and r{place}.isdigit() else " if digits else "")
-            + (f"integer{size}(r{place})[0] if len(r{place}) == {size} else " if size else "")
-            + f"d{place}(r{place})"
+            (f"int(r{place}) if n{place} <= {digits} and r{place}.isdigit() else " if digits else "")
+            + (f"integer{size}(r{place})[0] if n{place} == {size} else " if size else "")
+            + f"None if n{place} < 0 else d{place}(r{place})"
             for place, (digits, size) in enumerate(kinds)
         ]
     )

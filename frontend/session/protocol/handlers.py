@@ -21,6 +21,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Generator, Sequence
 from functools import partial
+from operator import attrgetter
 from struct import error as StructError
 from time import perf_counter
 from typing import TYPE_CHECKING, Any
@@ -37,7 +38,7 @@ from frontend.session.commands import dispatch, large_statements, transactions
 from frontend.session.commands.audit import note_error
 from frontend.session.commands.routines import SessionRoutines
 from frontend.session.protocol import extended_query, simple_query
-from frontend.session.protocol.fast_path import PreparedBatch, build_batch
+from frontend.session.protocol.fast_path import TAGS_COUNT, PreparedBatch, build_batch
 from frontend.session.protocol.read_barrier import snapshot_shown, wants_snapshot
 from frontend.session.protocol.statement_timer import LOG_MIN_DURATION_STATEMENT, StatementTimer, timer_for
 from frontend.session.state import as_of, identity, initial_settings, strict
@@ -67,7 +68,7 @@ from storage.waiting import Pending, WouldBlock, wait
 if TYPE_CHECKING:
     from frontend.access.memberships import LoggedIn
     from frontend.gateway.node_state import Gateway
-    from frontend.wire.session_contract import Connection, TransactionStatus
+    from frontend.wire.session_contract import Connection
 
 BATCHES_MAX = 1000
 
@@ -91,6 +92,8 @@ class Session(Client):
 
     It implements `frontend.wire.session_contract.Session`.
     """
+
+    __slots__ = ("_batches", "_prepared", "_reported", "_reported_version", "reads")
 
     timer: StatementTimer | None
 
@@ -128,10 +131,8 @@ class Session(Client):
         self._set_account()
         self.block.counts.sessions += 1
 
-    @property
-    def transaction_status(self) -> TransactionStatus:
-        """Return the transaction status that ReadyForQuery reports."""
-        return self.block.status
+    transaction_status = property(attrgetter("block.status"))
+    """The transaction status that ReadyForQuery reports. Hot path: this form needs no Python call."""
 
     @property
     def is_waiting_for_read(self) -> bool:
@@ -217,7 +218,7 @@ class Session(Client):
         Return the reply to send now, or b"" if it will be sent when the verdict arrives. Hot path.
         """
         block = self.block
-        if block.transaction is not None or self.settings.touched:
+        if block.transaction is not None or self.settings.undo:
             replies = self.replies
             replies.repeat = statement
             if block.deferred:
@@ -735,7 +736,6 @@ class Session(Client):
                 one.
         """
         timer = self.timer
-        meter = self.meter
         began = perf_counter()
         if len(body) > TEXT_HERE_MAX:
             return None  # decoding the parameters may be slow
@@ -745,35 +745,37 @@ class Session(Client):
         except IndexError:
             return None
         block, replies = self.block, self.replies
-        if batch is not None and self._prepared.get(batch.prepared.name) is not batch.prepared:
-            batch = None  # the name has been prepared again, as the unnamed statement is for each execution
-        if batch is not None and batch.node is not None and not replies.held_reply:
+        # The name may have been prepared again, as the unnamed statement is for each execution.
+        if batch is None or self._prepared.get(batch.prepared.name) is not batch.prepared or replies.held_reply:
+            batch = None
+        elif batch.node is not None:
             return self._run_control(batch, described, began)
         transaction = block.transaction
         newest = block.newest.catalog if block.temporary is None else block.newest_catalog
         if (
             batch is None
             or batch.settings_version != self.settings.version
-            or batch.catalog is not (newest if transaction is None else block.snapshot_catalog)
-            or (transaction is not None and (batch.authority is not newest or block.is_historical))
             or block.draft is not None
-            or replies.held_reply
+            or (
+                batch.catalog is not newest
+                if transaction is None
+                else batch.catalog is not block.snapshot_catalog or batch.authority is not newest or block.is_historical
+            )
         ):
             batch = build_batch(self, self._batches, body)
             if batch is None:
                 return None
             if batch.node is not None:
                 return self._run_control(batch, described, began)
-        status = block.status
-        in_block = status == "T"
+        in_block = block.status == "T"
         if transaction is None:
-            if status == "E" or (not permitted and self.reads.waits):
+            if block.status == "E" or (not permitted and self.reads.waits):
                 return None
         elif not in_block:
             return None
+        meter, context = self.meter, self.context
         if (batch.is_short and not batch.may_run(in_block)) or (meter.has_budget and self.throttle.is_due()):
             return None
-        context = self.context
         context.statement_us = 0  # Hot path: `begin_statement`, inlined
         if not in_block:
             context.transaction_us = 0
@@ -790,7 +792,7 @@ class Session(Client):
         if self.portals.by_name:
             self.portals.close("")
         # The reply is sent in one write. If an error replaces it, the prefix is sent first (`take_prefix`).
-        prefix = replies.prefix = batch.described if described else messages.BIND_COMPLETE
+        prefix = batch.described if described else messages.BIND_COMPLETE
         try:
             runner = self.runner
             state = runner.state
@@ -800,29 +802,27 @@ class Session(Client):
             else:
                 state.parameters = values
                 state.processed = 0
-            if batch.has_side_effects:
-                rows = (runner.write_short if batch.is_short else runner.write_inline)(batch.planned, state)
-            else:
+            if not batch.has_side_effects:
                 if in_block and not transaction.is_read_committed:
                     transaction.depend(batch.relations)
                 rows = batch.run(state)
-            replies.prefix = b""
-            if rows and batch.encode is not None:
-                prefix += batch.encode(rows)
+            elif batch.is_short:
+                rows = runner.write_short(batch.planned, state)
+            else:
+                rows = runner.write_inline(batch.planned, state)
+            reply = prefix + batch.encode(rows) if rows and batch.encode is not None else prefix
             count = len(rows) if batch.counts_rows else state.processed
-            tags = batch.tags
-            tag = tags[count] if count < len(tags) else batch.complete(count)
+            tag = batch.tags[count] if count < TAGS_COUNT else batch.complete(count)
             if replies.worker_side is not None:
-                replies.worker_side.answer(prefix, tag, is_final=not batch.planned.writes)
-            reply = prefix + tag
+                replies.worker_side.answer(reply, tag, is_final=not batch.planned.writes)
+            reply += tag
         except TimeSliceExceeded:
             meter.seconds += perf_counter() - began
             batch.was_long = True
-            replies.prefix = b""
             return None
         except BaseException as end:
             meter.seconds += perf_counter() - began
-            prefix = replies.prefix = batch.described if described else messages.BIND_COMPLETE
+            replies.prefix = prefix
             self._continue_as_task((batch.planned, batch.formats, False, prefix, batch.prepared), end, commits=True)
             if timer is not None:
                 timer.continue_batch(began)
@@ -837,7 +837,7 @@ class Session(Client):
             if self.limits.idle_ms:
                 self.limits.watch()
         else:
-            prefix = replies.prefix = batch.described if described else messages.BIND_COMPLETE
+            replies.prefix = prefix
             reply = self._end_statement(reply, (batch.planned, batch.formats, False, prefix, batch.prepared))
         if timer is not None:
             timer.record_batch(batch, reply, began)

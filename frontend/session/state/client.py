@@ -57,7 +57,11 @@ class Client:
         missed_nodes: The start time of the last statement that was warned about other nodes, and their names.
     """
 
-    missed_nodes: tuple[int, frozenset[str]] = 0, frozenset()
+    __slots__ = (
+        "__weakref__", "block", "connection", "context", "copy_input", "current_sql", "gateway", "inbox", "limits",
+        "lock_wait", "locks", "meter", "missed_nodes", "portals", "replies", "runner", "sender", "settings", "slots",
+        "started_us", "state_changed_us", "statements", "tasks", "throttle", "timer", "view", "workers",
+    )  # fmt: skip
 
     def __init__(self, connection: Connection, gateway: Gateway, login: LoggedIn) -> None:
         self.connection = connection
@@ -95,6 +99,7 @@ class Client:
         self.copy_input: CopyInput | None = None
         self.timer: Timer | None = None
         self.current_sql = ""
+        self.missed_nodes: tuple[int, frozenset[str]] = 0, frozenset()
         self.started_us = self.state_changed_us = postgres_now()
 
     @property

@@ -346,7 +346,7 @@ class TransactionBlock:
         return (
             transaction is not None
             and transaction.is_read_committed
-            and self.snapshot_catalog is not self.newest_catalog
+            and self.snapshot_catalog is not (self.newest.catalog if self.temporary is None else self.newest_catalog)
         )
 
     @property
@@ -392,7 +392,7 @@ class TransactionBlock:
         if lost is not None:
             raise self._error(lost)
         transaction.snapshot = view.snapshot
-        newest = self.newest_catalog
+        newest = self.newest.catalog if self.temporary is None else self.newest_catalog
         if newest is not self.snapshot_catalog:
             self.snapshot_catalog = newest
             if self.draft is not None:

@@ -30,6 +30,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator
 from decimal import Decimal
+from functools import lru_cache
 from itertools import accumulate
 from typing import Any
 
@@ -65,7 +66,7 @@ LIST_ITEMS_MIN = 8
 _LIST = re.compile(r"\b[iI][nN]\s*\(\s*((\0[ils])(?:,\s*\2)+)\s*\)")
 
 _split = _LITERALS.split
-is_unusual = _UNUSUAL.search
+is_unusual = lru_cache(256)(_UNUSUAL.search)
 """Searches a key for a construct that makes lifting unsafe."""
 
 LIFTED_CHARACTERS_MAX = 16 << 10
