@@ -869,7 +869,7 @@ class Transaction(Reader):
         """Abort any fragments sent before COMMIT. The transaction's ID changes, so that later ones cannot join them."""
         if self.write_only is not None and self.write_only.begun is not None:
             self.write_only.begun.abandon()
-            self.write_only.begun, self._txid = None, 0
+            self.write_only.begun, self.assigned_id = None, 0
 
     def restart(self, snapshot: int) -> None:
         """Reset the transaction for a retry at `snapshot`, after a conflict that the client has not seen.
