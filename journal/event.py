@@ -379,7 +379,8 @@ def decode_entry(entry: bytes) -> Block | Fragment | None:
         return None
     if len(entry) < ENTRY_HEADER_BYTES or kind not in _OUR_KINDS:
         raise UnknownFormat(f"Raft entry of unknown kind {kind:#x}")
-    if entry[1] != FORMAT_VERSION and not (kind == EntryKind.FRAGMENT and _CHUNK_VERSION <= entry[1] <= _STEPS_VERSION):
+    newer = _CHUNK_VERSION, _KEYS_VERSION, _STEPS_VERSION
+    if entry[1] != FORMAT_VERSION and not (kind == EntryKind.FRAGMENT and entry[1] in newer):
         raise UnknownFormat(f"Raft entry of kind {kind:#x} has format version {entry[1]}, expected {FORMAT_VERSION}")
     try:
         body = memoryview(entry)[ENTRY_HEADER_BYTES:]

@@ -602,7 +602,7 @@ _WITHOUT_EFFECT: tuple[Definition, ...] = (
         values=("local", "remote_write", "remote_apply", "on", "off"),
     ),
     Definition(
-        "maintenance_work_mem", "64MB", _integer, "Index builds are bounded by the transaction size limit.", unit="kB",
+        "maintenance_work_mem", "64MB", _integer, "Index builds always sort in 64 MB, then on disk.", unit="kB",
     ),
     Definition(
         "temp_buffers", "8MB", _integer,

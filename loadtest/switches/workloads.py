@@ -374,12 +374,12 @@ WORKLOADS: dict[str, Workload] = {
     "write_only_buffers": script(
         "CREATE INDEX on an expression of 30,000 rows", "CREATE INDEX made ON review ((id % 977))", "DROP INDEX made"
     ),
+    "sorted_loads": Workload("COPY of 400,000 rows of ten columns into a new table", _bulk_copy),
     "derived_indexes": script(
         "CREATE INDEX on two integers of 30,000 rows",
         "CREATE INDEX made ON review (rating, product_id)",
         "DROP INDEX made",
     ),
-    "sorted_loads": Workload("COPY of 400,000 rows of ten columns into a new table", _bulk_copy),
     "clustered_keys": sql(
         "range of 100 primary keys",
         "SELECT sum(rating) FROM (SELECT rating FROM copied WHERE id > {customer} ORDER BY id LIMIT 100) q",

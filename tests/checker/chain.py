@@ -39,6 +39,7 @@ TOUCH_OF_KIND: dict[int, Touch | None] = {
     WriteKind.UNCHECKED: None,
     WriteKind.MOVED: None,
     WriteKind.PIECE: None,
+    WriteKind.DERIVE: None,
     LockStrength.KEY_SHARE: Touch.SHARE,
     LockStrength.EXCLUSIVE: Touch.EXCLUSIVE,
     LockStrength.NO_KEY_UPDATE: Touch.UPDATE,

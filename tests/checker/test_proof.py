@@ -392,6 +392,7 @@ def test_strengths_of_writes_and_locks() -> None:
         WriteKind.UNCHECKED: None,
         WriteKind.MOVED: None,
         WriteKind.PIECE: None,
+        WriteKind.DERIVE: None,
     }
     assert set(expected) == set(WriteKind)
     writes = [(bytes([kind]), b"", int(kind)) for kind in WriteKind]

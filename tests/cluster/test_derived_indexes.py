@@ -35,6 +35,7 @@ from generate_series(1, 400) g;
 alter table t drop gone, add later int default 7;
 update t set later = id where id % 3 = 0; delete from t where id % 50 = 1
 """
+NEW_FORMAT = "create function one() returns int language sql return 1"
 DERIVED = (
     "alter table t add primary key (id)",
     "alter table t add unique (s)",
@@ -80,6 +81,8 @@ def test_plain_indexes_are_derived_and_others_are_sent() -> None:
     with tiny(Server(roles="journal,storage,frontend")) as node:
         with node.connect() as connection:
             connection.execute(TABLE)
+            connection.execute("create index on t (at)")  # It is sent, because release 0.1.0 could still read all this.
+            connection.execute(NEW_FORMAT)
             for sql, error in (
                 ("create unique index on t (c)", r"Key \(c\)=\(c0  \) is duplicated"),
                 ("create unique index on t (m) nulls not distinct", "is duplicated"),
@@ -106,6 +109,7 @@ def test_plain_indexes_are_derived_and_others_are_sent() -> None:
 def test_builds_that_are_canceled_or_meet_writers_leave_right_indexes() -> None:
     with tiny(Server(roles="journal,storage,frontend")) as node:
         with node.connect() as builder, node.connect() as writer:
+            builder.execute(NEW_FORMAT)
             builder.execute("create table t as select g as id, g as a from generate_series(1, 1500) g")
             is_done = threading.Event()
 
@@ -128,7 +132,7 @@ def test_builds_that_are_canceled_or_meet_writers_leave_right_indexes() -> None:
 
 
 def test_members_and_a_later_replay_of_ranges_derive_the_same_entries() -> None:
-    settings = {"member_roles": "journal,storage,frontend", "range_bytes_max": "150000"}
+    settings = {"member_roles": "journal,storage,frontend", "range_bytes_max": "150000", "locale": ""}
     with ScaleOut(members=3, storage_nodes=0, gateways=0, **settings) as cluster:
         first, second, third = cluster.members
         for node in cluster.members:  # A commit shows that the member has connected to the others.

@@ -311,6 +311,7 @@ def test_a_derived_index_that_does_not_fit_is_refused(new_node: NewNode) -> None
     node.start()
     with node.connect() as connection:
         connection.execute("CREATE TABLE t (b bytea)")
+        connection.execute("CREATE FUNCTION one() RETURNS int LANGUAGE sql RETURN 1")  # or no index is derived
         with connection.cursor().copy("COPY t FROM STDIN") as copy:
             for _ in range(10_000):
                 copy.write_row([os.urandom(200)])

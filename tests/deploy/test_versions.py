@@ -20,6 +20,9 @@ RELEASES = sorted(file.stem for file in DIRECTORY.glob("*.json"))
 READ_ONLY = {"journal.feeds.base_transfer.BaseWanted: SYSTEM_FILES = 3"}  # sent as FILES and a new field
 """Enum members that this release can read but does not write yet. The next release may write them."""
 
+GATED = {"journal.event.WriteKind: DERIVE = 14"}  # see tests/cluster/test_derived_indexes.py
+"""Enum members that are written only if all members read them, and the user's DDL has already ruled out a downgrade."""
+
 
 @pytest.mark.parametrize("release", RELEASES)
 def test_data_of_an_earlier_release(release: str, tmp_path: Path) -> None:
@@ -43,4 +46,5 @@ def test_an_earlier_release_can_read_what_this_one_writes(release: str) -> None:
         grown = now[name][len(before) :]
         assert now[name][: len(before)] == before, f"{name} has changed where {release} reads it"
         if grown and " = " in grown[0]:
-            assert {f"{name}: {member}" for member in grown} <= READ_ONLY, f"{release} does not know {grown} of {name}"
+            unknown = {f"{name}: {member}" for member in grown} - READ_ONLY - GATED
+            assert not unknown, f"{release} does not know {grown} of {name}"

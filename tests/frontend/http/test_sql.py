@@ -321,7 +321,8 @@ def test_bad_websocket_messages_end_the_session(
     async def exchange() -> None:
         async with aiohttp.ClientSession() as session:
             websocket = await session.ws_connect(f"ws://127.0.0.1:{server.http_port}/v2")
-            await (websocket.send_str(sent) if isinstance(sent, str) else websocket.send_bytes(sent))
+            with suppress(ConnectionError):  # the server may close the connection before all has been sent
+                await (websocket.send_str(sent) if isinstance(sent, str) else websocket.send_bytes(sent))
             assert reply in b"".join([frame.data async for frame in websocket if isinstance(frame.data, bytes)])
             assert websocket.close_code in (close_code, 1006)  # closing with unread input may reset the connection
 
