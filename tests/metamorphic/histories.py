@@ -477,6 +477,8 @@ class Histories(Queries):
         if self.chance(0.45):
             parts.append(f"primary key ({self.pick(*_PRIMARY_KEYS)})")
         key, *bounds = self.pick(*_PARTITIONINGS) if self._has_partitions and self.chance(0.7) else ("",)
+        if "(g" in key and len(parts) > len(COLUMNS):
+            parts[-1] = "primary key (g, id)"  # It must include the partition key.
         yield Step(f"create table {table} ({', '.join(parts)}){key and ' partition by '}{key}")
         for number, bound in enumerate(bounds):
             reordered = [f"{column.sql} {declared}" for column, declared in reversed(COLUMNS.items())]
