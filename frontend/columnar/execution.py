@@ -2,8 +2,8 @@
 
 Estimates can be wrong by a factor of 1,000, so every query starts in the row engine. When it has used, or is expected
 to use, as much CPU time as the columns would cost, and has returned no row yet, it is suspended and DuckDB is asked. If
-DuckDB answers, the rest of the plan runs over its results. Otherwise the row engine continues where it was. For a
-while, the time that it has used in vain is the estimate for executions with the same parameters.
+DuckDB answers, the rest of the plan runs over its results. Otherwise the row engine continues where it was. After
+DuckDB has answered, the time that the row engine had used replaces the estimate for the same parameters, for a minute.
 """
 
 from __future__ import annotations

@@ -6,7 +6,7 @@
 The transaction's first fragments contain only *steps*: writes of the kind DERIVE, whose key is the index's key prefix.
 Each step makes a storage view do a few milliseconds of the work. Backpressure, staging before the commit, recovery and
 replay in parts therefore apply as to any large transaction. The gateway sends steps until its own storage view has
-finished (`frontend.gateway.index_derivation`), and any other does at the commit what may remain.
+finished (`frontend.gateway.index_derivation`), and the others finish any remaining work at the commit.
 
 A storage view reads the rows as of whichever event it has last applied. That is right because the transaction commits
 only if nothing has written to the table since its snapshot. If it aborts, storage views may compute different entries,
@@ -53,14 +53,16 @@ STEP_ROWS = 1024
 """Rows read or entries returned per step, which takes one to three milliseconds."""
 
 STEP_BYTES = 2 << 20
+"""A step ends early when it has read this many bytes of rows."""
+
 STEP_KEY_BYTES = 128 << 10
-"""A step ends early when it has read rows of the first size, or encoded keys of the second, which costs far more."""
+"""A step ends early when it has encoded this many bytes of keys. Encoding costs far more than reading."""
 
 SKIPPING_SECONDS_MAX = 0.02
 """A step that meets many deleted rows or old versions ends after this much CPU time.
 
-Each storage view has its own garbage, so their steps then differ. The limit is that of many steps, so that little work
-remains for the commit.
+Each storage view has its own old versions, so such steps differ between views. The limit is about ten ordinary steps,
+so that a view with more old versions has little work left at the commit.
 """
 
 _FETCH_ROWS = 256
