@@ -92,6 +92,8 @@ class Switches:
             plain equalities; neither side is volatile or locks rows.
         inline_plans: compile a plan to a plain function that never pauses to let other sessions run. Its work is
             bounded whatever the data.
+        shared_yields: the short ranges of a join, subquery or list pause for other sessions together, not one by one.
+            Their rows and their time since the last pause are within a bound.
         subquery_memoization: remember a correlated subquery's result by its outer values. It depends on nothing else
             and is not volatile; equal values are identical.
         hashed_subqueries: IN (SELECT …) as an expression tests a hash set. The equality agrees with the hash keys of
@@ -178,6 +180,8 @@ class Switches:
         columnar_queries: DuckDB runs the parts of a long query that consist of listed operations. The query has no
             effects, the columns cover its snapshot, and the transaction is not SERIALIZABLE and has not written the
             tables. After any error there, the row engine runs it.
+        measured_costs: a repeated query goes to DuckDB without first spending its time in the row engine again. It has
+            the same plan and parameters, and DuckDB has answered it within the last minute.
         forking: a long statement continues in a forked worker. Its reads, writes and locks can be returned to the node.
         password_cache: a password that is sent in cleartext is hashed only once. It was correct, and the role's name
             and stored verifier are the same.
@@ -236,6 +240,7 @@ class Switches:
 
     # Compiler and executor
     inline_plans: bool = True
+    shared_yields: bool = True
     subquery_memoization: bool = True
     hashed_subqueries: bool = True
     hashed_lists: bool = True
@@ -287,6 +292,7 @@ class Switches:
     extended_fast_path: bool = True
     optimistic_execution: bool = True
     columnar_queries: bool = True
+    measured_costs: bool = True
     forking: bool = True
     password_cache: bool = True
 

@@ -175,7 +175,7 @@ class ColumnarPlan:
             if isinstance(rows, GeneratorType):
                 rows.close()
         assert found.rest is not None
-        if worked > expected and size_of(state.parameters) <= KEPT_PARAMETER_BYTES_MAX:
+        if ENABLED.measured_costs and worked > expected and size_of(state.parameters) <= KEPT_PARAMETER_BYTES_MAX:
             self._measured = identity(tuple(state.parameters)), worked, monotonic() + MEASURED_SECONDS
         # As for any scan, the bytes of whole rows count. They must not depend on how far the row engine has come.
         sizes = [state.transaction.store.estimate_bytes(scan.storage) for scan in found.scans]

@@ -123,6 +123,10 @@ def pgbench(name: str, protocol: str, transactions: int, clients: int = 8) -> Wo
     return Workload(f"pgbench {name}, {protocol}", lambda side, _: run("pgbench", side.target, *options))
 
 
+_UNDERESTIMATED = (
+    "SELECT count(*), sum(quantity) FROM product p JOIN order_item i ON i.product_id = p.id "
+    "WHERE p.category_id % 2 = 0 AND p.id % 2 = 0"
+)
 _ITEMS = (
     "DROP TABLE IF EXISTS item; "
     "CREATE TABLE item (id bigint PRIMARY KEY, product_id bigint NOT NULL {}, quantity int, price numeric(10,2))"
@@ -317,6 +321,7 @@ WORKLOADS: dict[str, Workload] = {
     ),
     # Compiler and executor
     "inline_plans": pgbench("select-only", "prepared", 200),
+    "shared_yields": TPCH[9],
     "subquery_memoization": sql(
         "products that cost more than their category's average",
         "SELECT count(*) FROM product p WHERE price > (SELECT avg(price) FROM product "
@@ -434,6 +439,11 @@ WORKLOADS: dict[str, Workload] = {
     "extended_fast_path": pgbench("select-only", "prepared", 200),
     "optimistic_execution": APPLICATIONS["average rating of a product"],
     "columnar_queries": TPCH[1]._replace(setup="SET search_path = tpch; SET boreal.analytics = always"),
+    "measured_costs": sql(
+        "report whose conditions leave far more rows than estimated",
+        _UNDERESTIMATED,
+        f"SET boreal.analytics = always; {_UNDERESTIMATED}; RESET boreal.analytics",
+    ),
     "forking": sql(
         "regular expression over a long text",
         "SELECT length(regexp_replace(repeat('ab ', 300000), '(a)(b)', '\\2', 'g'))",

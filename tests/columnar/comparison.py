@@ -81,7 +81,7 @@ def _by_value(outcome: Outcome) -> Outcome:
     ]
 
 
-def _verdict(columns: Outcome, rows: Outcome, expected: Outcome, is_all_in_duckdb: Callable[[], bool]) -> str:
+def _verdict(columns: Outcome, rows: Outcome, expected: Outcome, is_determined: Callable[[], bool]) -> str:
     """Return "equal", "differ", or the tolerated kind of difference."""
     if columns == rows == expected:
         return "equal"
@@ -92,7 +92,7 @@ def _verdict(columns: Outcome, rows: Outcome, expected: Outcome, is_all_in_duckd
     if not errors:
         # DuckDB refuses to choose, but the row engine chooses by the order in which DuckDB returns the rows.
         is_known = Counter(columns) in (Counter(rows), Counter(expected))
-        return "another of equal values" if is_known or not is_all_in_duckdb() else "differ"
+        return "another of equal values" if is_known or not is_determined() else "differ"
     # SQL does not define whether an expression is evaluated for a row that is not needed, or which fails first.
     if columns == rows or (columns == expected and not isinstance(columns, str)):
         return "errors differ between the row engine and PostgreSQL"
@@ -103,6 +103,25 @@ def _top_node(session: Session, sql: str) -> bytes:
     plan = session.outcome(f"explain {sql}", is_ordered=True)
     assert not isinstance(plan, str), plan
     return plan[0][0] or b""
+
+
+def _judge(sessions: tuple[Session, Session], sql: str, *, is_ordered: bool) -> tuple[str, list[Outcome], list[str]]:
+    """Run a query on columns, on rows and on PostgreSQL. Return the verdict, the outcomes and the first notices."""
+    boreal, oracle = sessions
+    columns = boreal.outcome(sql, is_ordered=is_ordered)
+    notices = [*boreal.notices]
+    rows = boreal.outcome(sql, is_ordered=is_ordered, setting="boreal.analytics = off")
+    assert not boreal.used_columns
+    expected = oracle.outcome(sql, is_ordered=is_ordered)
+
+    def is_determined() -> bool:
+        # LIMIT may keep any of several equal values, so their spellings are then compared without it.
+        whole = re.sub(r" limit [1-9]\d*| offset \d+", "", sql)
+        if whole != sql and _judge(sessions, whole, is_ordered=False)[0] != "differ":
+            return False
+        return b"DuckDB" in _top_node(boreal, sql)
+
+    return _verdict(columns, rows, expected, is_determined), [columns, rows, expected], notices
 
 
 class Comparison:
@@ -153,17 +172,12 @@ class Comparison:
                 session.execute(sql)
 
     def _compare(self, sessions: tuple[Session, Session]) -> Iterator[str]:
-        boreal, oracle = sessions
         sql, is_ordered = self._generator.query()
         zone = "Asia/Kathmandu" if self._generator.random.random() < 0.05 else "UTC"
         for session in sessions:
             session.execute(f"set timezone = '{zone}'")
-        columns = boreal.outcome(sql, is_ordered=is_ordered)
-        used, notices = boreal.used_columns, [*boreal.notices]
-        rows = boreal.outcome(sql, is_ordered=is_ordered, setting="boreal.analytics = off")
-        assert not boreal.used_columns
-        expected = oracle.outcome(sql, is_ordered=is_ordered)
-        verdict = _verdict(columns, rows, expected, lambda: b"DuckDB" in _top_node(boreal, sql))
+        verdict, (columns, rows, expected), notices = _judge(sessions, sql, is_ordered=is_ordered)
+        used = USES_COLUMNS in notices
         verdict = "invalid" if rows == "0A000" or str(expected)[:2] in ("0A", "42") else verdict
         self.counts.update([verdict, *["on columns"] * used, *["on columns, with rows"] * (used and bool(columns))])
         self.reasons.update(notice.partition(": ")[2] for notice in notices if not used)

@@ -9,6 +9,7 @@ code) must appear in only one of the two runs.
 from __future__ import annotations
 
 import asyncio
+import math
 import re
 import sys
 import threading
@@ -23,7 +24,10 @@ import pytest
 from deploy.config import Config
 from deploy.node.server import Node
 from deploy.node.sql_part import SqlPart
+from frontend.columnar import execution
 from frontend.sql.compiler.codegen import Module
+from frontend.sql.compiler.plan import CompiledPlan
+from frontend.sql.executor.state import ExecutionState
 from frontend.wire.auth import password_cache
 from loadtest.target import free_port
 from storage import optimizations
@@ -91,6 +95,7 @@ CHANGES_CODE = {
     "unique_joins": "select 1 from t join u on u.id = t.b",
     "lateral_flattening": "select q.a from u x, lateral (select a from u y where y.b = x.b) q",
     "inline_plans": "select a from u where id = 1",
+    "shared_yields": "select t.b from u join t on t.a = u.a",
     "subquery_memoization": "select (select count(*) from u y where y.b < x.b) from u x",
     "hashed_subqueries": "select a in (select b from u) from u",
     "hashed_lists": "select a in (1, 2, 3, 5, 8) from u",
@@ -265,7 +270,7 @@ def _all_on_afterwards() -> Iterator[None]:
 
 
 def test_every_switch_is_tested() -> None:
-    tested_separately = ["tombstone_skip", "forking", "password_cache"]
+    tested_separately = ["tombstone_skip", "measured_costs", "forking", "password_cache"]
     assert sorted([*CHANGES_CODE, *WITNESSES, *tested_separately]) == sorted(optimizations.NAMES)
 
 
@@ -326,6 +331,29 @@ def test_tombstone_skip(node: TracedNode, off: list[str]) -> None:
     fronts.clear()
     assert node.run("select min(b) from c")[0] == ["(400,)"]
     assert bool(fronts.starts) != bool(off)
+
+
+@pytest.mark.parametrize("off", [[], ["measured_costs"]])
+def test_measured_costs(node: TracedNode, off: list[str], monkeypatch: pytest.MonkeyPatch) -> None:
+    """The planner expects the conditions to leave few rows, but they leave all."""
+    estimates: list[float] = []
+    estimate = execution.ColumnarPlan._expected
+
+    def noted(plan: execution.ColumnarPlan, state: ExecutionState, compiled: CompiledPlan) -> float:
+        estimates.append(estimate(plan, state, compiled))
+        return estimates[-1]
+
+    monkeypatch.setattr(execution, "ROWS_MIN", 0)
+    monkeypatch.setattr(execution, "MEASURED_SECONDS", math.inf)
+    node.turn_off([*off, "forking", "custom_plans"])
+    node.run("set boreal.analytics = always", "select count(a), count(b) from t", "reset boreal.analytics")
+    monkeypatch.setattr(execution.ColumnarPlan, "_expected", noted)
+    conditions = " and ".join(f"{name}.{column} + 0 = {name}.{column}" for name in "xy" for column in "ab")
+    sql = f"select count(*) from t x, t y where {conditions} and x.a + y.a < %s -- {off}".encode()
+    for value in (1000, 1000, 1001):
+        assert node.connection.execute(sql, [value], prepare=True).fetchall() == [(9_000_000,)]
+    first, repeated, other = estimates
+    assert (repeated > first, other) == (not off, first)
 
 
 @pytest.mark.parametrize("off", ["", "forking"])

@@ -293,7 +293,7 @@ def _walk(reader: _Reader, path: AccessPath | None, scope: Scope, bounds: str | 
     if goal is not None:
         chunk = module.fresh("size")
         function.line(f"{chunk} = {FIRST_CHUNK if goal == SOME else f'{goal} if 0 < {goal} < {whole} else {whole}'}")
-    is_repeated = path is not None and (_has_list(path) or bool(references(_bounding(path))))
+    is_repeated = ENABLED.shared_yields and path is not None and (_has_list(path) or bool(references(_bounding(path))))
 
     def emit() -> None:
         if is_repeated:
