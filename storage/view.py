@@ -342,13 +342,8 @@ class StorageView:
     @property
     def is_behind(self) -> bool:
         """Check whether RocksDB has a flush or compaction backlog, so that bulk writers should wait. Costs 2 µs."""
-        files = self.level0_files_count
+        files = int(self._database.property_value("rocksdb.num-files-at-level0") or 0)
         return files >= LEVEL0_FILES_MAX or self.rocksdb_property("rocksdb.num-immutable-mem-table") > 1
-
-    @property
-    def level0_files_count(self) -> int:
-        """Return the number of files that RocksDB has not compacted yet."""
-        return int(self._database.property_value("rocksdb.num-files-at-level0") or 0)
 
     @property
     def memtable_bytes(self) -> int:

@@ -80,12 +80,11 @@ class VersionedStore:
         estimate_bytes: The storage view's `estimate_bytes`. It is set together with `count_rows`.
         archived_us: Commit timestamp (µs) up to which superseded versions may have been archived. Older snapshots must
             also read the version archive.
-        seeks_count: The number of seeks by `get` since `storage.maintenance` has last reset it.
     """
 
     __slots__ = (
         "_iterator", "_iterator_age", "archived_us", "cache", "count_rows", "database", "direct_loads",
-        "estimate_bytes", "first_live_keys", "layers", "recent", "seeks_count", "written_since_publish",
+        "estimate_bytes", "first_live_keys", "layers", "recent", "written_since_publish",
     )  # fmt: skip
 
     is_remote = False
@@ -100,7 +99,7 @@ class VersionedStore:
         self.direct_loads: dict[bytes, int] = {}
         self.count_rows: Callable[[int, int], int | None] = _is_unknown
         self.estimate_bytes: Callable[[int], int]
-        self.archived_us = self.seeks_count = 0
+        self.archived_us = 0
         self._iterator: Any = None
         self._iterator_age = 0  # events applied since the iterator was created
 
@@ -118,7 +117,6 @@ class VersionedStore:
             return (version[1] or None) if version is not None else None
         if iterator is None:
             iterator = self._renew()
-        self.seeks_count += 1
         iterator.seek(key + _U64.pack(_MAXIMUM - snapshot))
         found = iterator.key()
         if found is None or found[:-8] != key:
