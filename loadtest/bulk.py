@@ -18,6 +18,7 @@ from pathlib import Path
 
 import psycopg
 
+from loadtest.builds import wait_until_idle
 from loadtest.compare import boreal_server, postgresql_server
 from loadtest.cpu_time import Times, cpu_time_seconds
 from loadtest.postgresql import client
@@ -114,11 +115,13 @@ STEPS: dict[str, Step] = {
 def measure(step: Step, target: Target, rows: int, directory: Path) -> Times:
     """Run one step on one server and return its CPU time and elapsed time in seconds.
 
-    Background work that the server does after responding is counted toward the next step.
+    The CPU time includes the background work that follows the response, such as flushes and compactions.
     """
     before, began = cpu_time_seconds(target.process), time.perf_counter()
     step(target, rows, directory)
-    return Times(cpu_time_seconds(target.process) - before, time.perf_counter() - began)
+    elapsed_seconds = time.perf_counter() - began
+    wait_until_idle(target)
+    return Times(cpu_time_seconds(target.process) - before, elapsed_seconds)
 
 
 def main() -> None:
