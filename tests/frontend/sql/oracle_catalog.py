@@ -30,6 +30,7 @@ select c.oid::int8, c.relname, c.relnamespace::int8, c.relkind::text, c.reltype:
        case when c.relkind = 'v' then pg_get_viewdef(c.oid) end
   from pg_class c left join pg_type t on t.oid = c.reltype
  where c.oid >= 16384 and c.relkind in ('r', 'v', 'S') and c.relnamespace <> 'pg_toast'::regnamespace
+ order by c.oid
 """
 _INDEXES = """
 select i.indexrelid::int8, c.relname, c.relnamespace::int8, i.indrelid::int8, i.indkey::int2[]::int[], i.indnkeyatts,
@@ -131,13 +132,15 @@ def read_catalog(connection: psycopg.Connection[Any]) -> Catalog:
             predicate=predicate,
             nulls_not_distinct=not_distinct,
         )
-    for oid, name, schema, kind, row_type, array_type, query in _fetch(connection, _RELATIONS):
+    # A storage id seeds the sample of ANALYZE. An OID would make plans depend on the tests that used the server before.
+    for storage, row in enumerate(_fetch(connection, _RELATIONS), 16384):
+        oid, name, schema, kind, row_type, array_type, query = row
         if kind == "r":
             objects[oid] = Table(
                 oid=oid,
                 name=name,
                 schema=schema,
-                storage=oid,
+                storage=storage,
                 columns=tuple(columns.get(oid, ())),
                 row_key=row_keys.get(oid, ()),
                 type=row_type,

@@ -17,6 +17,7 @@ import psycopg
 import pytest
 
 from frontend.gateway.auto_analyze import AutoAnalyze
+from frontend.sql.compiler import codegen
 from frontend.sql.executor import operators
 from frontend.sql.planner.statistics import ANALYZED_ROWS_MIN
 from frontend.transaction.transaction import Transaction
@@ -94,7 +95,11 @@ ROWS_READ_MAX = {
 
 
 class Reads:
-    """A counter of the rows and index entries that transactions read."""
+    """A counter of the rows and index entries that transactions read.
+
+    Plans also yield when a time slice ends, and LIMIT stops a plan only at a yield. The counter therefore stops the
+    clock of the plans that are compiled while it is installed, so that counts do not depend on the machine's speed.
+    """
 
     def __init__(self, patch: pytest.MonkeyPatch) -> None:
         self.rows = 0
@@ -110,6 +115,7 @@ class Reads:
             self.rows += len(keys)
             return get_each(store, keys, snapshot)
 
+        patch.setattr(codegen, "perf_counter", lambda: 0.0)
         patch.setattr(Transaction, "get", counted_get)
         patch.setattr(Transaction, "get_joined", counted_get)
         patch.setattr(mvcc.VersionedStore, "get_known", lambda *_: [])  # simulate empty caches
