@@ -499,11 +499,15 @@ def _is_implied(
     key = stripped(operand)
     for condition in conditions:
         match = _match(condition, key, own)
-        if match is None or not match.exact or not (match.kind in ("=", "in") or match.kind[0] == direction):
+        if match is None or not match.exact or not (match.kind in ("=", "in", "any") or match.kind[0] == direction):
             continue
         if isinstance(part, logical.Call) and not _has_order(match, part.collator):
             continue
         values = match.items if match.value is None else (match.value,)
+        quantified = condition if isinstance(condition, logical.Quantified) and match.kind == "any" else None
+        if quantified is not None:
+            assert isinstance(quantified.comparison, logical.Call)
+            values = (quantified.comparison.arguments[1],)  # the placeholder for each element of the array
         if len(values) <= ARMS_MAX and all(is_key_compatible(operand.type, value.type) for value in values):
             tests = [
                 replace(part, operand=value)
@@ -511,7 +515,11 @@ def _is_implied(
                 else replace(part, arguments=(value, part.arguments[1]))
                 for value in values
             ]
-            if probes.is_true(conjunction(tests) or part):
+            test = conjunction(tests) or part
+            if quantified is not None:  # The test must hold for ALL elements.
+                unused = logical.Constant(type=oids.BOOL, value=True)
+                test = replace(quantified, operand=unused, comparison=test, all=True)
+            if probes.is_true(test):
                 return True
     return False
 

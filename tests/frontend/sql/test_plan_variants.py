@@ -136,6 +136,11 @@ CASES = {
     IDS + "doc ->> $1 = '7'": singles("x", "y", None, "x"),
     IDS + "state = $1": singles("open", "done", "held", "lost", None, "open"),
     IDS + "state IN ($1, $2)": pairs("held", "lost", "open", None),
+    IDS + "state IN ($1, $2, $3, $4, $5, $6, $7, $8)": [
+        (*[first] * 7, last) for first, last in pairs("held", "lost", "open", None)
+    ],
+    IDS + "state = ANY ($1)": singles("{held,lost}", "{{held},{open}}", "{open}", "{}", None, "{open,NULL}", "{done}"),
+    IDS + "id = ANY ($1::int8[])": singles("{1991,1995}", "{1991,1990}", "{1992}", "{3}"),
     IDS + "state <> $1": singles("open", "held"),
     IDS + "id >= $1": singles(1995, 1991, 1990, 3),
     IDS + "id > $1": singles(1995, 1990, 1989),
