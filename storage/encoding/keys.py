@@ -153,7 +153,8 @@ def _encode_numeric(value: Decimal) -> bytes:
 
     The class byte is 10 for -Infinity, 20 negative, 30 zero, 40 positive, 50 Infinity and 60 NaN. A finite value is
     0.d1d2d3… × 100^exponent with base-100 digits, encoded as the exponent (a biased u16), each digit + 1 as a byte,
-    then 00. A negative value uses the complement of its magnitude's bytes.
+    then 00. An exponent that exceeds the u16 is FF FF FF and a u32, which sorts last because no digit's byte is FF. A
+    negative value uses the complement of its magnitude's bytes.
     """
     if not value.is_finite():
         return b"\x60" if value.is_nan() else (b"\x50" if value > 0 else b"\x10")
@@ -169,7 +170,9 @@ def _encode_numeric(value: Decimal) -> bytes:
     text = text.rstrip("0")
     if len(text) % 2:
         text += "0"
-    body = _U16.pack(point // 2 + 0x8000) + bytes(int(text[i : i + 2]) + 1 for i in range(0, len(text), 2)) + b"\x00"
+    biased = point // 2 + 0x8000
+    head = _U16.pack(biased) if biased <= 0xFFFF else b"\xff\xff\xff" + _U32.pack(biased)
+    body = head + bytes(int(text[i : i + 2]) + 1 for i in range(0, len(text), 2)) + b"\x00"
     return b"\x20" + body.translate(_COMPLEMENT) if sign else b"\x40" + body
 
 

@@ -257,7 +257,7 @@ class Derivation:
         trailers = map(_TRAILER.pack, map(len, suffixes), are_unique)
         try:
             return [*map(b"".join, zip(repeat(self._place), *encoded, suffixes, trailers))]
-        except (struct.error, ValueError) as error:  # as for a numeric of more than 65,000 digits
+        except (struct.error, ValueError) as error:  # An event must never make `apply` raise.
             raise _Rejected(f"a value has no key: {error}") from error
 
     def _entries(self, batches: Iterator[list[bytes]]) -> Iterator[list[Write]]:

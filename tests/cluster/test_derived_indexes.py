@@ -33,7 +33,8 @@ insert into t select g, g, g % 70 * 0.25, nullif('s' || g * 7 % 400, 's0'), 'c' 
     'd' || g % 11, int4range(g % 3, g % 7 + 2), array[g % 2, null], g % 48 * interval '1 hour', to_jsonb(g)
 from generate_series(1, 400) g;
 alter table t drop gone, add later int default 7;
-update t set later = id where id % 3 = 0; delete from t where id % 50 = 1
+update t set later = id where id % 3 = 0; delete from t where id % 50 = 1;
+update t set n = 1e131071 * (id - 3) where id in (2, 4)
 """
 NEW_FORMAT = "create function one() returns int language sql return 1"
 DERIVED = (

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import math
 from decimal import Decimal
+from itertools import pairwise
 
 import pytest
 from hypothesis import given
@@ -105,6 +106,15 @@ def test_numeric_of_equal_value_has_one_encoding() -> None:
     encode = keys.value_encoder(1700)
     assert encode(Decimal("1.0")) == encode(Decimal("1")) == encode(Decimal("1E0"))
     assert encode(Decimal("-0.00")) == encode(Decimal("0"))
+
+
+def test_numerics_with_extreme_exponents_are_ordered_and_self_delimiting() -> None:
+    encode = keys.value_encoder(1700)
+    assert encode(Decimal("99e65532")) == bytes.fromhex("40 ffff 64 00")  # the largest exponent of two bytes
+    texts = ("1e-16383", "1", "1e65532", "99e65532", "9999e65530", "1e65534", "101e65532", "1e65536", "1e131071", "inf")
+    positive = [*map(Decimal, texts)]
+    encoded = [encode(value) for value in [*[each.copy_negate() for each in reversed(positive)], *positive]]
+    assert all(low < high and not high.startswith(low) for low, high in pairwise(encoded))
 
 
 def test_special_numerics_surround_the_finite() -> None:
