@@ -159,7 +159,8 @@ class Switches:
             part of the cache key.
         list_lifting: statements that differ only in the length of an IN list share a plan, in which the list is an
             array. It has eight or more literals, which are all strings or all integers of one type, or as many
-            parameters of one representation that occur nowhere else.
+            parameters of one representation that occur nowhere else. The literals may have signs, or else one cast to a
+            built-in type without a typmod.
         plan_cache: sessions share plans. Catalog, statistics, role, search path and the settings that affect binding
             are the same.
         plan_dependencies: a cached plan outlasts DDL. Each relation that planning looked up is unchanged, each name

@@ -136,7 +136,7 @@ class StatementStatistics:
 
     def _times_of(self, role: int, database: int, sql: str) -> StatementTimings:
         mark = next(filter(sql.startswith, TOOL_MARKS), "")
-        text = mark + fingerprint(sql[len(mark) :])[0]
+        text = mark + fingerprint(sql[len(mark) :], keeps_signs_and_casts=True)[0]
         key = _Key(role, database, text)
         times = self._times.get(key)
         if times is None:

@@ -1,4 +1,4 @@
-"""Long IN lists of parameters, which are planned as arrays, behave as in PostgreSQL.
+"""Long IN lists of parameters, or of literals with signs or casts, are planned as arrays and behave as in PostgreSQL.
 
 Method: each statement is prepared, described and run on both servers. The parameter types, rows, errors and error
 positions must be equal. tests/frontend/session/test_plan_cache.py checks that such statements do share a plan.
@@ -28,6 +28,8 @@ SCHEMA = [
     "create type mood as enum ('sad', 'glad')",
     "create domain small as int check (value < 1000)",
     "create domain present as int not null",
+    "create domain short as varchar(3)",
+    "create domain days as interval day",
     "create type pair as (a int, b int)",
     "create table t (id int primary key, a int, s text)",
     "insert into t select i, nullif(i % 12, 0), 'v' || i from generate_series(1, 30) i",
@@ -127,6 +129,69 @@ def test_declared_types(sides: Sides, column: str, types: list[int]) -> None:
 )
 def test_statements(sides: Sides, sql: str, count: int) -> None:
     compare(sides, sql, numbers(count))
+
+
+def compare_literals(sides: Sides, sql: str) -> None:
+    ours, theirs = [shown(side.connection("one").exec_(sql.encode())) for side in sides]
+    assert ours == theirs, sql
+
+
+@pytest.mark.parametrize("name", SAMPLES)
+def test_literals_with_a_cast(sides: Sides, name: str) -> None:
+    column, cast = f"c{[*SAMPLES].index(name)}", name.partition("(")[0]
+    for first in (SAMPLES[name], "1000"):
+        listed = ", ".join([f"'{value}'::{cast}" for value in [first, *[SAMPLES[name]] * 7]])
+        compare_literals(sides, f"select {column} in ({listed}), {column} not in ({listed}) from typed order by 1")
+
+
+@pytest.mark.parametrize(
+    ("operand", "item", "last"),
+    [
+        ("-id", "-{}", "9"),
+        ("-id", "{}", " -9"),
+        ("-id", "-{}", "null"),
+        ("-id", "-{}", "- 9"),
+        ("-id", "-{}", "-9.0"),
+        ("-id", "-{}", "-3000000000"),
+        ("id - 2147483647 - 2", "-{}", "-2147483648"),
+        ("id - 3000000010", "-300000000{}", "3000000000"),
+        ("(-id)::oid", "-{}", "-9"),
+        ("s", "-{}", "-9"),
+        ("s", "-{}::text", "-9::text"),
+        ("-id", "-{}::int8", "9::int8"),
+        ("id::text", "{}::text", "9::text"),
+        ("id", "{}::int2", "100000::int2"),
+        ("id", "{}::small", "1000::small"),
+        ("id", "'{}'::int", "null::int"),
+        ("id", "'{}'::int", "'9'::int8"),
+        ("id", "'{}'::missing", "'9'::missing"),
+        ("id < 3", "'{}'::int is null", "'9'::int is null"),
+        ("id::bit", "{}2::bit", "92::bit"),
+        ("id::text", "'{}0'::char", "'90'::char"),
+        ("s", "'v1{}x'::varchar(3)", "'v20x'::varchar(3)"),
+        ("s", "'v1{}x'::short", "'v20x'::short"),
+        ("id * interval '1 day'", "'{}'::interval day", "'9'::interval day"),
+        ("id * interval '1 day'", "'{}'::days", "'9'::days"),
+        ("timestamptz '2024-01-01' + id * interval '12 h'", "'2024-01-0{}'::date", "'2024-01-09'::date"),
+        ("date '2024-01-01' + id", "'2024-01-0{}'::timestamp with time zone", "'epoch'::timestamp with time zone"),
+    ],
+)
+def test_lists_of_literals(sides: Sides, operand: str, item: str, last: str) -> None:
+    for count in (7, 8):
+        listed = ", ".join([*map(item.format, range(1, count + 1)), last])
+        compare_literals(sides, f"select id, ({operand}) not in ({listed}) from t order by id")
+    compare_literals(sides, f"select id from t where ({operand}) in ({listed}) order by id")
+
+
+def test_cast_to_a_domain_that_hides_a_built_in_type(sides: Sides) -> None:
+    listed = ", ".join(["'v1x'::date"] * 8)
+    for side in sides:
+        wire = side.connection("one")
+        wire.exec_(b"begin; create domain date as varchar(2)")
+        wire.exec_(b"select set_config('search_path', current_schema || ', pg_catalog', true)")
+        rows = shown(wire.exec_(f"select id from t where s in ({listed})".encode()))[1]
+        wire.exec_(b"rollback")
+        assert rows == [[b"1"]]
 
 
 def test_cast_to_a_domain_rejects_null(sides: Sides) -> None:

@@ -262,12 +262,17 @@ class Queries:
         values = [self.value(kind) for _ in range(self.pick(2, 3, 4, 7, 9, 12))]
         sql = self.weighted(
             (1, lambda: f"{left} = {values[0]}"),
+            (1, lambda: f"{left} in ({', '.join(self._signed_or_cast(kind) for _ in range(self.pick(8, 9, 12)))})"),
             (2, lambda: f"{left} in ({', '.join(values)})"),
             (1, lambda: "(" + " or ".join(f"{left} = {value}" for value in values) + ")"),
             (1, lambda: f"{left} = any (array[{', '.join(values)}])"),
             (5 * scope.may_nest, lambda: f"{left} = {self.scalar(scope, kind)}"),
         )
         return f"⟦{sql}¦true⟧"
+
+    def _signed_or_cast(self, kind: str) -> str:
+        """Return an item of a long list as psycopg2 writes it: an integer of either sign, or a string with a cast."""
+        return self.pick("", "", "-") + self.value(kind, 0) if kind in INTEGERS else f"{self.value(kind, 0)}::{kind}"
 
     def _predicate(self, scope: Scope, column: Column) -> str:
         left, kind = column

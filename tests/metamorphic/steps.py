@@ -100,6 +100,8 @@ def with_literals(template: str) -> str:
         kind, value = found.groups()
         if not value:
             return f"null::{_type_of(kind)}"
+        if found.string.startswith((f"::{kind},", f"::{kind})"), found.end()):
+            return f"'{value}'"  # an item of a list, which has its own cast
         if kind in (*_INTEGER_KINDS, "numeric"):
             return value
         return f"'{value}'" if kind == "text" else f"{kind} '{value}'"

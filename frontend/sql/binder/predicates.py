@@ -13,7 +13,7 @@ from typing import Literal, cast
 from frontend.errors import SqlError
 from frontend.sql.binder.calls import call_resolved
 from frontend.sql.binder.clauses import check_subquery
-from frontend.sql.binder.coercion import can_coerce, coerce, common_type, to_boolean, to_common
+from frontend.sql.binder.coercion import can_coerce, coerce, coerce_to, common_type, to_boolean, to_common
 from frontend.sql.binder.collations import is_key, over_keys, standing_for
 from frontend.sql.binder.expressions import bind, bind_elements, binds
 from frontend.sql.binder.operations import (
@@ -29,6 +29,7 @@ from frontend.sql.parser import ast
 from frontend.sql.plan import logical
 from frontend.sql.plan.walk import walk_local
 from frontend.types import oids
+from frontend.types.pg_type import pg_type_rows
 
 
 @binds(ast.IsTest)
@@ -201,10 +202,10 @@ def _bind_in_list(query: Query, node: ast.In) -> logical.Expression:
 
 def _in_lifted_list(query: Query, node: ast.In, operand: logical.Expression) -> logical.Expression | None:
     """Bind IN as = ANY if one parameter stands for its literals. The types are resolved as for the literals."""
-    binding, types, items = query.binding, query.binding.types, node.items[0]
-    if not isinstance(items, ast.Parameter) or not (items.lifted or "").endswith("[]"):
+    binding, types = query.binding, query.binding.types
+    given = _lifted_items(query, node.items[0])
+    if given is None:
         return None
-    given = binding.parameter(items)
     item = logical.Constant(type=types.element(given.type) or oids.UNKNOWN, value=None)
     target = common_type(binding, [operand, item], None)
     if target is None or types.is_row(target) or types.element(target) or not types.array(target):
@@ -215,6 +216,23 @@ def _in_lifted_list(query: Query, node: ast.In, operand: logical.Expression) -> 
     comparison = over_placeholders(binding, resolved, (0, 1), node.position, (left, array))
     found = over_keys(logical.Quantified(type=oids.BOOL, operand=left, array=array, comparison=comparison, all=False))
     return logical.Not(type=oids.BOOL, operand=found) if node.negated else found
+
+
+def _lifted_items(query: Query, first: ast.Expression) -> logical.Expression | None:
+    """Bind the parameter that stands for all items of an IN list, with their cast. Return None if there is none."""
+    binding, types, items = query.binding, query.binding.types, first
+    if isinstance(first, ast.Cast):
+        items = first.operand
+    elif isinstance(first, ast.Operator) and first.name == "-" and first.left is None:
+        items = first.right  # The sign of the first item is part of the parameter's value.
+    if not isinstance(items, ast.Parameter) or not (items.lifted or "").endswith("[]"):
+        return None
+    if not isinstance(first, ast.Cast):
+        return binding.parameter(items)
+    target, _ = types.resolve(first.type, binding.search_path)
+    if target not in pg_type_rows():
+        return None  # A user-defined type hides the built-in one that `fingerprint` has assumed.
+    return coerce_to(binding, binding.parameter(items), types.array(target), -1, "e")
 
 
 def _has_columns(query: Query, value: logical.Expression) -> bool:

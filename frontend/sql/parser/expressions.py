@@ -449,8 +449,9 @@ class ExpressionParser(JsonParser):
             if number is not None:
                 self.used_ordinals.add(number)
                 lifted = self.lifted_kinds[number - 1]
-                if lifted.endswith("[]"):
-                    self.move(self.types.index(")", index))
+                if lifted.endswith("[]"):  # Continue after the last literal, whose cast is that of all items.
+                    cast_tokens = self.types.index(",", index) - self.index
+                    self.move(self.types.index(")", index) - cast_tokens)
                 return ast.Parameter(number, lifted, position=position)
         constant_kind: ast.ConstantKind = (
             "integer" if kind == "INTEGER" else "string" if kind == "STRING" else "decimal"

@@ -6,13 +6,14 @@
 Extracting a literal so that it can be passed as a parameter is called lifting. One regular expression splits the text
 at string and number literals (PostgreSQL's lexical grammar is regular except for nested comments). The key is the text
 with each literal replaced by a marker for its kind. NUL cannot occur in a statement, so markers cannot be forged and
-lifting is reversible. The sign of a number is an operator and stays in the key.
+lifting is reversible. The sign of a number is an operator and stays in the key, except in a long IN list.
 
 Hot path: runs for every unprepared statement, in 1.6 to 2.5 µs for pgbench's statements (checked by
 tests/frontend/sql/test_fingerprint.py).
 
 A long IN list of integers or of strings is one literal, so that its length is not part of the key. Its marker is in
-upper case, and its value is a list.
+upper case, and its value is a list. Either integers may have a minus sign, which is then part of their value, or all
+items may have the same cast, which stays in the key once. Both together do not qualify: -1::text is -(1::text).
 
 Comments are not part of the key, because tracing libraries put a different one on every statement.
 
@@ -62,8 +63,19 @@ _UNMATCHED = re.compile(r"""['"]|/\*|\$(?![0-9])""")
 _SPACES = " \t\n\r"
 
 LIST_ITEMS_MIN = 8
-"""Shorter IN lists stay separate literals. They seldom vary, and an inline plan or a partial index may serve them."""
-_LIST = re.compile(r"\b[iI][nN]\s*\(\s*((\0[ils])(?:,\s*\2)+)\s*\)")
+"""Shorter IN lists stay separate literals. They seldom vary, and an inline plan may serve them."""
+_LIST_CASTS = (
+    "uuid|date|time(?:stamp)?(?:tz| with(?:out)? time zone)?|interval|text|varchar|bytea|inet|numeric|"
+    "int[248]?|smallint|integer|bigint"
+)
+"""The casts that a list may have. Casting the array is not the same as casting its items if the type has an implied
+typmod (char, bit) or is a domain, whose check must not run before there is a row. Such a list keeps its length in the
+key, which is better than having it planned for each set of values.
+"""
+_LIST = re.compile(
+    rf"\b[iI][nN]\s*\(\s*(?P<items>(?P<item>\0[ils](?:::(?i:{_LIST_CASTS}))?)(?:,\s*(?P=item))++"
+    r"|-?(?P<signed>\0[il])(?:,\s*-?(?P=signed))++)\s*\)"
+)
 
 _split = _LITERALS.split
 is_unusual = lru_cache(256)(_UNUSUAL.search)
@@ -102,7 +114,7 @@ def without_comments(text: str, *, keeps_positions: bool = False) -> str:
     return "".join(pieces) if keeps_positions else "".join(pieces).strip(_SPACES)
 
 
-def fingerprint(text: str) -> tuple[str, list[Literal] | None]:
+def fingerprint(text: str, keeps_signs_and_casts: bool = False) -> tuple[str, list[Literal] | None]:
     """Return (plan cache key, values of the literals) for a statement.
 
     The key is the text with each string and number literal replaced by a marker, so that statements that differ only in
@@ -110,6 +122,9 @@ def fingerprint(text: str) -> tuple[str, list[Literal] | None]:
 
     If the text is longer than `LIFTED_CHARACTERS_MAX`, or has syntax in which a quote could be misread (such as
     dollar signs or backslashes), the key is the text itself and the values are None.
+
+    Args:
+        keeps_signs_and_casts: Leave each item of an IN list in the key if the list has signs or casts.
     """
     if len(text) > LIFTED_CHARACTERS_MAX:
         return text, None
@@ -140,16 +155,23 @@ def fingerprint(text: str) -> tuple[str, list[Literal] | None]:
         return text, None
     if len(values) >= LIST_ITEMS_MIN:
         for list_, first_item, last_item in _lists(key):
-            values[first_item:last_item] = [values[first_item:last_item]]
-            key = key[: list_.start(1)] + list_[2].upper() + key[list_.end(1) :]
+            item = list_["item"] or list_["signed"]
+            if keeps_signs_and_casts and (list_["signed"] or "::" in item):
+                continue
+            items: list[Any] = values[first_item:last_item]
+            if list_["signed"]:
+                written = list_["items"].split(",")
+                items = [-value if "-" in each else value for value, each in zip(items, written, strict=True)]
+            values[first_item:last_item] = [items]
+            key = key[: list_.start("items")] + item[:2].upper() + item[2:] + key[list_.end("items") :]
     return key, values
 
 
 def _lists(key: str) -> Iterator[tuple[re.Match[str], int, int]]:
     """Yield the long IN lists of a key, the last first, as (match, slice bounds of their items among the literals)."""
     for match in reversed([*_LIST.finditer(key)] if ENABLED.list_lifting else []):
-        if (count := match[1].count("\0")) >= LIST_ITEMS_MIN:
-            first = key.count("\0", 0, match.start(1))
+        if (count := match["items"].count("\0")) >= LIST_ITEMS_MIN:
+            first = key.count("\0", 0, match.start("items"))
             yield match, first, first + count
 
 

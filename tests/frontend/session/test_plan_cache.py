@@ -141,3 +141,23 @@ def test_in_lists_of_parameters_share_a_plan(
         assert node.connection.execute(sql.encode(), [*[value] * count, 5]).fetchall() == [(1,)]
     assert len({key for key, _ in plans.entries}) == 1
     assert not counted.called
+
+
+@pytest.mark.parametrize(
+    ("column", "items"),
+    [
+        ("-id", ["-1", "5", " -7"]),
+        ("id", ["1::bigint"]),
+        ("name", ["'one'::VARCHAR", "'a, -b)'::VARCHAR"]),
+        ("'2024-01-01'::date", ["'2024-01-01'::timestamp with time zone"]),
+    ],
+)
+def test_in_lists_with_signs_or_casts_share_a_plan(node: TracedNode, column: str, items: list[str]) -> None:
+    assert node.node.gateway is not None
+    plans = node.node.gateway.plans
+    plans.clear()
+    for count in (8, 9, 200):
+        listed = ", ".join((items * 200)[-count:])
+        sql = f"select id from parent where {column} in ({listed}) and id < 2"
+        assert node.connection.execute(sql.encode(), prepare=False).fetchall() == [(1,)]
+    assert len(plans.entries) == 1

@@ -17,6 +17,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from frontend.errors import SqlError
+from frontend.gateway.statement_statistics import StatementStatistics
 from frontend.sql.parser import ast
 from frontend.sql.parser.fingerprint import Literal, fingerprint, literals_of, without_comments
 from frontend.sql.parser.lexer import tokenize
@@ -197,6 +198,13 @@ def test_comments_and_the_length_of_a_long_list_are_not_in_the_key() -> None:
         assert (only.lifted, only.fixed) == (["string", "i4[]", "i4", "i4[]"], [])
         keys.add(key)
     assert len(keys) == 1
+
+
+def test_statistics_keep_the_items_of_a_list_with_signs_or_casts() -> None:
+    text = f"select a in (-1{', 2' * 7}), b in ({', '.join(['3::int8'] * 8)})"
+    assert fingerprint(text) == ("select a in (\0I), b in (\0I::int8)", [[-1, *[2] * 7], [3] * 8])
+    shown = "select a in (-$1, $2, $3, $4, $5, $6, $7, $8), b in ($9::int8, $10::int8, $11::int8,"
+    assert StatementStatistics().times(1, 1, text).text.startswith(shown)
 
 
 def test_text_without_literals_keeps_the_tree() -> None:
