@@ -621,7 +621,8 @@ class Histories(Queries):
                     f"drop constraint if exists {table}_pkey cascade", f"drop constraint if exists {table}_p",
                 ),
             ),
-            (0.3, lambda: [Step(f"cluster {table} using {table}_pkey")]),
+            # Boreal refuses to cluster a partitioned table.
+            (0 if self._has_partitions else 0.3, lambda: [Step(f"cluster {table} using {table}_pkey")]),
             (1.5, lambda: self._foreign_key(table)),
             (2, lambda: [self._alter_type(table)]),
             (
