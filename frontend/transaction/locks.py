@@ -397,7 +397,9 @@ class LockTable:
         The transaction still holds its keys, but possibly at a lower strength. Nothing else would wake these waiters,
         and because they no longer have a blocker, deadlock detection would miss cycles that pass through them.
         """
-        if self.queues.keys().isdisjoint(transaction.locked_keys):
+        # Go through the shorter of the two, because a transaction with many locks may roll back once for each.
+        keys = transaction.locked_keys
+        if len(keys) < len(self.queues) and self.queues.keys().isdisjoint(keys):
             return
         for key in [key for key in self.queues if self.held.get(key) is transaction]:
             self._advance(key)

@@ -409,6 +409,19 @@ def test_work_does_not_grow_with_the_write_buffer(store: VersionedStore) -> None
     assert peak_bytes < 50_000  # A list of all keys would take 400,000 bytes.
 
 
+def test_a_rollback_does_not_go_through_the_locks_that_it_keeps(store: VersionedStore) -> None:
+    """A loop with an exception handler takes a lock and rolls back in each iteration."""
+
+    class Unread(list[bytes | int]):
+        def __iter__(self) -> Iterator[bytes | int]:
+            raise AssertionError
+
+    locks = LockTable()
+    transaction = Transaction(store, SNAPSHOT, count(1).__next__, lock_manager=locks)
+    transaction.locked_keys = Unread([b"a", b"b"])
+    locks.grant_after_downgrade(transaction)
+
+
 def test_the_locks_of_an_ended_transaction_cause_no_conflict(store: VersionedStore) -> None:
     """The locks of a large transaction are released in steps, and its client can commit again before the last one."""
 
