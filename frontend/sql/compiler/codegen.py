@@ -273,14 +273,14 @@ class Function:
     def defer_errors(self, condition: str = "out") -> None:
         """Wrap the body so that it yields the rows computed before a data error, and only then raises.
 
-        A LIMIT or FETCH may never request the failing row.
+        A LIMIT or FETCH may never request the failing row. PL/pgSQL's errors (class P0) count as data errors.
         """
         if self.kind == "rows":
             self.lines = [
                 "    try:",
                 *["    " + line for line in self.lines],
                 f"    except {self.module.bind(SqlError, 'SqlError')} as error:",
-                f"        if {condition} and error.sqlstate.startswith('2'): yield out",
+                f"        if {condition} and error.sqlstate.startswith(('2', 'P0')): yield out",
                 "        raise",
             ]
 

@@ -234,3 +234,15 @@ set work_mem = '64kB';
 select count(*), min(k) from (
     select i % 300 k from generate_series(1, 30000) i group by 1 order by sum(distinct i) desc, 1 offset 20) q;
 reset work_mem;
+
+-- A routine's error in a row that is computed ahead of a LIMIT is not raised.
+create function below(x int, bound int) returns int language plpgsql immutable as
+    $$ begin if x >= bound then raise 'too large'; end if; return x; end $$;
+create table pairs(id int, k int);
+insert into pairs select i, i/2 from generate_series(2,3001) i;
+create index on pairs(k);
+analyze pairs;
+(select below(id, 6) from pairs where k in (1,2,3,4)) union all select 1 limit 2;
+(select below(id, 6) from pairs where k in (1,2,3,4)) union all select 1 limit 5;
+with recursive r(x) as (select below(id, 6) from pairs where k in (1,2,3,4) union all select x from r where false)
+select * from r limit 2;
