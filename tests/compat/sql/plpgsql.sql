@@ -148,3 +148,10 @@ CREATE FUNCTION head_of(anyarray) RETURNS anyelement LANGUAGE plpgsql AS 'BEGIN 
 SELECT head_of(most_common_vals) FROM pg_stats;
 CREATE FUNCTION smaller(anycompatible, anycompatible) RETURNS anycompatible LANGUAGE sql AS 'SELECT least($1, $2)';
 CREATE AGGREGATE smallest(int) (stype = bigint, sfunc = smaller);
+
+-- A function may write while a new check constraint is validated, also in a transaction of its own.
+CREATE TABLE validated AS SELECT 1 AS id;
+CREATE TABLE validations (id int);
+CREATE FUNCTION validates(int) RETURNS bool LANGUAGE sql AS 'INSERT INTO validations VALUES ($1) RETURNING true';
+ALTER TABLE validated ADD CHECK (validates(id));
+SELECT * FROM validations;
