@@ -156,10 +156,10 @@ def _infer(
         for bound in fitting
         if (promised := _implies(predicate, bound.predicate)) is not None
     ]
+    query.binding.compare_as_written((tuple(keys), predicate))
     found = tuple([oid for oid, promised in promising if not promised])
     if found or not query.binding.row_security:  # A definition needs no index yet: a dump creates that later.
         return found, ()
-    query.binding.compare_as_written((tuple(keys), predicate))
     if not promising:
         raise no_arbiter()
     if len(promising) > 1:
@@ -214,6 +214,14 @@ def _agree(given: Any, needed: Any, pairs: list[tuple[logical.Expression, logica
     if isinstance(needed, logical.Constant) and _is_parameter(given):
         pairs.append((given, needed))
         return given.type == needed.type
+    if isinstance(given, logical.InList) and isinstance(needed, logical.Quantified):
+        # The catalog stores IN as = ANY (ARRAY[…]), and NOT IN as <> ALL (ARRAY[…]).
+        return (
+            isinstance(needed.array, logical.ArrayConstructor)
+            and isinstance(needed.comparison, logical.Call)
+            and (needed.comparison.operator, needed.all) == (("<>", True) if given.negated else ("=", False))
+            and _agree((given.operand, given.items), (needed.operand, needed.array.elements), pairs)
+        )
     return type(given) is type(needed) and all(
         _agree(getattr(given, field.name), getattr(needed, field.name), pairs)
         for field in fields(given)
