@@ -59,7 +59,7 @@ SECTIONS = {
         "Bulk operations",
         "Each round starts a new server and loads {0.bulk_rows:,} rows of ten columns with COPY. It loads a tenth as "
         "many into a second table, with 1,000 rows per INSERT. It then indexes the first table, dumps the database and "
-        "restores it. The times include the client's work, but not background work after the last step.",
+        "restores it. The times include the client's work, and CPU time includes background work.",
     ),
     "startup": Section(
         "Startup time and memory",
