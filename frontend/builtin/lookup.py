@@ -7,19 +7,41 @@ OID, because they belong to one version of one catalog.
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from typing import Literal
 
 from frontend.builtin.installed_extensions import schema_of
 from frontend.builtin.keywords import quote_identifier
 from frontend.builtin.procs import Proc, builtin_element, proc_by_oid, procs_by_name
 from storage.catalog.catalog import Catalog
-from storage.catalog.objects import FIRST_USER_OID, Domain, Index, Routine, is_temporary
-from storage.catalog.type_oids import element_of
+from storage.catalog.objects import FIRST_USER_OID, Domain, Index, Routine, Schema, is_temporary
+from storage.catalog.references import SEPARATOR, references_of, used_oids, written_text
+from storage.catalog.type_oids import element_of, is_user_type
 
 _VARIADIC_ELEMENTS = {2276: 2276, 2277: 2283, 5078: 5077}
 """The element types of the pseudo-types that can be VARIADIC: "any", anyarray and anycompatiblearray."""
 
 _CAST_TO_USER_TYPE = re.compile(r'::(?:[\w$]+|(?:"[^"]*")+)\.')
+
+
+class SearchPath(tuple[str, ...]):
+    """The schemas that a session searches. A name that is looked up with it needs USAGE on the schema that it names.
+
+    Stored definitions are bound with a plain tuple, because their names were checked when they were stored.
+
+    Attributes:
+        require_schema: `Principal.require_schema` of the session's current role.
+    """
+
+    require_schema: Callable[[Schema, Literal["U"]], None]
+
+
+def find_schema(catalog: Catalog, search_path: Sequence[str], name: str, *, is_written: bool) -> Schema | None:
+    """Return a user schema, or None. If a name `is_written` with it, raise 42501 as `SearchPath` describes."""
+    schema = catalog.schema(name)
+    if is_written and schema is not None and isinstance(search_path, SearchPath):
+        search_path.require_schema(schema, "U")
+    return schema
 
 
 def is_routine(oid: int) -> bool:
@@ -39,7 +61,9 @@ def functions_named(catalog: Catalog, search_path: Sequence[str], names: Sequenc
             found += procs_by_name(name) if "." not in name else ()
         elif schema_name in ("sys", "information_schema") and len(names) > 1:
             found += procs_by_name(f"{schema_name}.{name}")
-        elif (schema := catalog.schema(schema_name)) is not None and (len(names) > 1 or not is_temporary(schema.oid)):
+        elif (schema := find_schema(catalog, search_path, schema_name, is_written=len(names) > 1)) is not None:
+            if len(names) == 1 and is_temporary(schema.oid):
+                continue
             for extension in catalog.extensions.values():
                 if extension.schema == schema.oid:
                     found += procs_by_name(f"{extension.name}.{name}")
@@ -73,7 +97,7 @@ def proc_of(catalog: Catalog, routine: Routine, *, with_outputs: bool = False) -
     """
     every = routine.parameters
     inputs = every if with_outputs else routine.inputs
-    defaults = [parameter.default for parameter in inputs if parameter.default is not None]
+    defaults = [written_text(parameter.default) for parameter in inputs if parameter.default is not None]
     has_modes = not with_outputs and any(parameter.mode != "i" for parameter in every)
     return Proc(
         routine.oid,
@@ -108,16 +132,22 @@ def index_calls_routine(catalog: Catalog, index: Index) -> bool:
     return any(may_call_routine(catalog, text) for text in (index.predicate, *[part.expression for part in index.key]))
 
 
-def may_call_routine(catalog: Catalog, text: str | None) -> bool:
-    """Return False if stored SQL text certainly calls no user-defined routine. This does not parse the text."""
+def may_call_routine(catalog: Catalog, stored: str | None) -> bool:
+    """Return False if a stored definition certainly calls no user-defined routine. This does not parse the text."""
     routines = catalog.all_members(Routine)
-    if text is None or not routines:
+    if stored is None or not routines:
         return False
-    texts = [text]
-    is_cast = _CAST_TO_USER_TYPE.search(text) or any(
-        f".{quote_identifier(each.name)}(" in text for each in catalog.types
-    )
-    if is_cast:  # The type may be, or contain, a domain.
-        domains = [item for item in catalog.types if isinstance(item, Domain)]
-        texts += [check.expression or "" for domain in domains for check in domain.constraints]
-    return any(f".{quote_identifier(routine.name)}(" in each for routine in routines for each in texts)
+
+    def calls(text: str) -> bool:
+        if SEPARATOR in text:
+            return not used_oids(references_of(text)).isdisjoint([each.oid for each in routines])
+        return any(f".{quote_identifier(each.name)}(" in text for each in routines)
+
+    if SEPARATOR in stored:
+        is_cast = any(is_user_type(oid) or catalog.relation_of_type(oid) for oid in used_oids(references_of(stored)))
+    else:
+        constructors = [f".{quote_identifier(each.name)}(" for each in catalog.types]
+        is_cast = bool(_CAST_TO_USER_TYPE.search(stored)) or any(each in stored for each in constructors)
+    # The type of a cast may be, or contain, a domain.
+    domains = [item for item in catalog.types if isinstance(item, Domain)] if is_cast else ()
+    return calls(stored) or any(calls(check.expression or "") for domain in domains for check in domain.constraints)

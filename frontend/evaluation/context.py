@@ -48,6 +48,10 @@ class Context(Protocol):
         """Return the catalog that this transaction sees, including its own DDL."""
 
     @property
+    def definitions(self) -> Catalog:
+        """Return the catalog in which statements are bound: `catalog` with the routines and views of `authority`."""
+
+    @property
     def principal(self) -> Principal:
         """Return the current role, for privilege checks against the newest catalog plus this transaction's DDL."""
 
@@ -208,10 +212,11 @@ class _PlainContext:
     extra_float_digits = 1
     bytea_output = "hex"
     search_path = ("pg_catalog",)
+    reads_history = False
 
     def __init__(self, catalog: Catalog | None = None) -> None:
         if catalog is not None:
-            self.catalog = self.authority = catalog
+            self.catalog = self.authority = self.definitions = catalog
             self.principal = Principal(catalog, BOOTSTRAP_ROLE_OID)
 
     def __getattr__(self, name: str) -> object:

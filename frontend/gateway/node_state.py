@@ -616,7 +616,7 @@ class Gateway:
     ) -> PlannedStatement:
         if self.profile.is_strict:
             check_syntax(node)
-        catalog = context.catalog
+        catalog = context.definitions
         with RecordingCatalog(catalog) as recording:
             bound = bind(
                 node,
@@ -629,14 +629,21 @@ class Gateway:
                 stored=stored,
                 variables=variables,
             )
-            planned = self._plan_bound(context, bound, catalog, recording, runs=runs)
+            snapshot = Snapshot(catalog, context.reads_history, self.view.last_known, variables is not None)
+            planned = self._plan_bound(context, bound, snapshot, recording, runs=runs)
         planned.dependencies = recording.dependencies
         return planned
 
     def _plan_bound(
-        self, context: PlanningContext, bound: BoundStatement, real: Catalog, catalog: RecordingCatalog, *, runs: bool
+        self,
+        context: PlanningContext,
+        bound: BoundStatement,
+        snapshot: Snapshot,
+        catalog: RecordingCatalog,
+        *,
+        runs: bool,
     ) -> PlannedStatement:
-        """Plan a statement, or its refusal. `real` is the catalog whose lookups `catalog` records."""
+        """Plan a statement, or its refusal. `catalog` records the lookups in that of `snapshot`."""
         if context.is_read_only_session and runs:
             _require_no_effects(bound, is_rollback_only=context.is_rollback_only)
         for notice in bound.notices:
@@ -644,7 +651,6 @@ class Gateway:
         refused = denial_message(context.principal, bound.required_privileges, bound.functions)
         if refused is not None:
             return PlannedStatement(bound, refuse(plan(bound, catalog, self.statistics), refused), refused)
-        snapshot = Snapshot(real, context.reads_history, self.view.last_known)
         error = history_denial(context.principal, bound.required_privileges, bound.functions, snapshot)
         if error is not None:
             refusing = refuse(plan(bound, catalog, self.statistics), error.message, "42501", error.hint)

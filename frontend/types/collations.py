@@ -21,6 +21,7 @@ from importlib.resources import files
 from msgspec.structs import replace
 
 from frontend.builtin.keywords import quote_identifier
+from frontend.builtin.lookup import find_schema
 from frontend.errors import SqlError
 from frontend.types.character_types import icu, is_c, is_c_utf8
 from frontend.types.collators import Collator, collator_of, icu_version, string_form
@@ -93,8 +94,10 @@ def find_collation(catalog: Catalog, search_path: Sequence[str], names: Sequence
             found = _BASIC_BY_NAME.get(name) or _builtin_by_name().get(name.replace(".UTF-8", ".utf8"))
             if found is not None:
                 return found
-        elif (schema := catalog.schema(schema_name)) is not None and (len(names) > 1 or not is_temporary(schema.oid)):
-            for found in catalog.members(Collation, schema.oid, name):
+        elif (schema := find_schema(catalog, search_path, schema_name, is_written=len(names) > 1)) is not None:
+            for found in (
+                catalog.members(Collation, schema.oid, name) if names[1:] or not is_temporary(schema.oid) else ()
+            ):
                 return found
     return None
 

@@ -27,6 +27,8 @@ import builtins
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, TypeVar, cast
 
+import msgspec
+
 from storage.catalog import type_oids
 from storage.catalog.objects import (
     DATABASE_OID,
@@ -39,6 +41,7 @@ from storage.catalog.objects import (
     Publication,
     Relation,
     Role,
+    Routine,
     Schema,
     SchemaMember,
     Table,
@@ -67,7 +70,7 @@ class Catalog:
 
     __slots__ = (
         "_by_name", "_publication_by_name", "_role_by_name", "_row_types", "_schema_by_name", "_type_by_name",
-        "_derived", "_members", "database_oid", "extensions", "objects", "temporary_schema", "version",
+        "_derived", "_members", "_protected", "database_oid", "extensions", "objects", "temporary_schema", "version",
     )  # fmt: skip
 
     def __init__(self, objects: dict[int, CatalogObject], version: int, database_oid: int = DATABASE_OID) -> None:
@@ -84,6 +87,7 @@ class Catalog:
         self._members: dict[builtins.type, dict[tuple[int, str], list[Any]]] = {}
         self._row_types: dict[int, Table | View] | None = None
         self._derived: dict[Callable[[Catalog], Any], Any] = {}
+        self._protected: tuple[object, Catalog | None] = (None, None)
         self.extensions: dict[str, Extension] = {}
         for item in objects.values():
             if isinstance(item, Schema):
@@ -125,6 +129,7 @@ class Catalog:
         for name in Catalog.__slots__:
             setattr(new, name, getattr(self, name))
         new.objects, new.version, new._row_types, new._derived = objects, version, None, {}
+        new._protected = None, None
         new._by_name = by_name = dict(self._by_name)
         for old in former.values():
             if isinstance(old, Relation):
@@ -137,6 +142,53 @@ class Catalog:
             elif isinstance(item, Schema):
                 new._set_schema(item, item)
         return new
+
+    def with_protection_of(self, current: Catalog, *, is_historical: bool) -> Catalog:
+        """Return this catalog of an older snapshot with the routines and views of `current`, under the same version.
+
+        Names find only the current routines. A dropped one remains for the old definitions that have its OID.
+
+        Args:
+            is_historical: Views keep their old query and owner, and gain the security options that they have now.
+        """
+        if current is self:
+            return self
+        key, found = self._protected
+        if key != (current.version, is_historical):
+            objects = dict(self.objects)
+            for oid, now in sorted(current.objects.items(), key=lambda pair: not isinstance(pair[1], Schema)):
+                then = objects.get(oid)
+                if (
+                    isinstance(now, Schema)
+                    and then is None
+                    and self.schema(now.name) is None
+                    or isinstance(now, Routine)
+                    and now.schema in objects
+                ):
+                    objects[oid] = now
+                elif isinstance(now, View) and isinstance(then, View) and now is not then:
+                    objects[oid] = _protected_view(then, now, is_historical)
+            routines = {name: each for name, each in current._members.get(Routine, {}).items() if name[0] in objects}
+            found = None
+            if objects != self.objects or routines != self._members.get(Routine, {}):
+                found = Catalog(objects, self.version, self.database_oid)
+                found._members[Routine] = routines
+            self._protected = (current.version, is_historical), found
+        return found or self
+
+    def has_names_unlike(self, current: Catalog) -> bool:
+        """Check whether the name of a schema, relation or type means another object in `current`, or none."""
+        pairs: list[tuple[Mapping[Any, Any], Mapping[Any, Any]]] = [
+            (self._schema_by_name, current._schema_by_name),
+            (self._by_name, current._by_name),
+            (self._type_by_name, current._type_by_name),
+        ]
+        return any(
+            name not in now or now[name].oid != item.oid
+            for then, now in pairs
+            for name, item in then.items()
+            if not isinstance(item, Index)
+        )
 
     def _with_extension_types(self, changed: dict[int, CatalogObject | None]) -> dict[int, CatalogObject | None]:
         complete = dict(changed)
@@ -282,6 +334,14 @@ class Catalog:
     def database_named(self, name: str) -> Database | None:
         """Return the database with this name, or None."""
         return next((database for database in self.databases if database.name == name), None)
+
+
+def _protected_view(then: View, now: View, is_historical: bool) -> View:
+    if not is_historical:  # The old version makes a transaction that writes through the view fail.
+        return msgspec.structs.replace(now, name=then.name, schema=then.schema, version=then.version)
+    # The old query may have relied on an option that is off now.
+    enabled = {name: value for name, value in now.options.items() if value.lower().startswith(("t", "y", "on", "1"))}
+    return msgspec.structs.replace(then, options={**then.options, **enabled})
 
 
 _NAMELESS = Database(oid=DATABASE_OID, name="postgres")

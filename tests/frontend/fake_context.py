@@ -27,6 +27,10 @@ class Superuser:
         return self.catalog
 
     @property
+    def definitions(self) -> Catalog:
+        return self.catalog
+
+    @property
     def principal(self) -> Principal:
         authority = self.authority if self.role_oid in self.authority.objects else bootstrap_catalog()
         return Principal(authority, self.role_oid)

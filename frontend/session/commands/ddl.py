@@ -25,6 +25,7 @@ from frontend.sql.ddl import (
     composites,
     databases,
     default_privileges,
+    definitions,
     domains,
     drops,
     extended_statistics,
@@ -205,9 +206,18 @@ DDL_STATEMENTS: tuple[type[ast.Statement], ...] = tuple(_HANDLERS)
 
 def run_statement(environment: DdlEnvironment, statement: ast.Statement) -> Steps:
     """Run one DDL statement. Raises SqlError as PostgreSQL does."""
-    if isinstance(statement, text_search.Change) and statement.kind in text_search.KINDS:
-        return (yield from text_search.alter_object(environment, statement))
-    return (yield from _HANDLERS[type(statement)](environment, statement))
+    is_text_search = isinstance(statement, text_search.Change) and statement.kind in text_search.KINDS
+    run: Callable[[DdlEnvironment, Any], Steps] = (
+        text_search.alter_object if is_text_search else _HANDLERS[type(statement)]
+    )
+    draft = environment.draft
+    before, start = draft.catalog, len(draft.touched)
+    try:
+        tag = yield from run(environment, statement)
+        definitions.add_references(environment, before, list(dict.fromkeys(draft.touched[start:])))
+    finally:
+        del draft.touched[start:]
+    return tag
 
 
 def _run_strictly(environment: DdlEnvironment, statement: ast.Statement) -> Steps:

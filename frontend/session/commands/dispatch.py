@@ -173,7 +173,7 @@ def columns_of(client: Client, node: ast.Statement | None, types: Sequence[int])
             return _CALL_COLUMNS
         query = ast.query_of_call(node)
         return procedure_columns(
-            client.context.catalog, client.gateway.plan(client.context, query, repr(node), types).bound
+            client.context.definitions, client.gateway.plan(client.context, query, repr(node), types).bound
         )
     if isinstance(node, ast.Fetch) and not node.move:
         portal = client.portals.by_name.get(node.cursor)

@@ -16,6 +16,7 @@ docs/internals/statement-execution.md describes what nested statements see. Hot 
 from __future__ import annotations
 
 import sys
+import traceback
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from contextlib import ExitStack
 from functools import partial
@@ -38,11 +39,12 @@ from frontend.sql.dsql.checks import check_syntax
 from frontend.sql.executor.spilling import count_of, spill_rows
 from frontend.sql.executor.state import ExecutionState
 from frontend.sql.parser import ast
-from frontend.sql.plan.required_privileges import may_act_as_definer
+from frontend.sql.plan.required_privileges import require_definer
 from frontend.sql.routines.results import ALL, Result
 from frontend.sql.routines.stack import add_stack
 from frontend.transaction.locks import LockConflict, MustRetry, WritesTooMuch
 from frontend.types import oids
+from storage import optimizations
 from storage.catalog.objects import Parameter, Routine
 from storage.encoding.records import Record, record_class
 from storage.optimizations import ENABLED
@@ -86,6 +88,9 @@ After that they raise `MustRetry`, and the message is handled again in a task.
 REFUSED = (ast.Transaction, ast.Copy, ast.Discard, ast.AsOfQuery)
 """Statements that a routine cannot run, whether directly or as a prepared statement."""
 
+_INSPECTING = tuple(
+    [f"frontend.sql.{name}" for name in ("binder", "deparse", "system_catalog", "ddl.dependencies", "ddl.definitions")]
+)
 _CURSOR_COMMANDS = (ast.DeclareCursor, ast.Fetch, ast.CloseCursor)
 _NOT_OTHERS = ("57014", "P0004")
 _NEVER_CAUGHT = ("0A", "XX")
@@ -225,7 +230,7 @@ class SessionRoutines:
             self._block.transaction.stays_in_node = True
 
     def _routine(self, site: CallSite) -> Routine:
-        routine = self._block.catalog.objects.get(site.oid)
+        routine = self.context.definitions.objects.get(site.oid)
         if not isinstance(routine, Routine):
             raise SqlError("42883", f"function with OID {site.oid} does not exist")
         return routine
@@ -251,8 +256,7 @@ class SessionRoutines:
         stack.callback(setattr, self, "_may_commit", self._may_commit)
         self._may_commit = False
         if routine.is_security_definer:
-            if not may_act_as_definer(context.principal, routine, context.catalog, context.reads_history):
-                raise SqlError("42501", f"permission denied for function {routine.name} at a past snapshot")
+            require_definer(context, routine)
             stack.enter_context(context.acting_as(routine.owner))
         stack.enter_context(context.overridden(routine.settings))
 
@@ -262,6 +266,8 @@ class SessionRoutines:
         depth = self.depth
         if not depth:
             self._stay_in_node()
+            if optimizations.check_plans:
+                _require_no_inspection()
         elif depth > UNCHECKED_DEPTH:
             _require_stack()
         outer = self._view, self._is_read_only, self._may_commit
@@ -655,6 +661,18 @@ def _located(error: Interrupted | ReadFailed | RecursionError | SqlError) -> Sql
 
 def _too_deep() -> SqlError:
     return SqlError("54001", "stack depth limit exceeded", hint="Check whether a function or trigger calls itself.")
+
+
+def _require_no_inspection() -> None:
+    """Raise XX000 if the caller binds, prints or lists definitions, because any role may have written them."""
+    frames = [frame for frame, _ in traceback.walk_stack(None)]
+    if any(
+        frame.f_code.co_name == "check_literals" for frame in frames
+    ):  # The client wrote these, and binding is over.
+        return
+    for frame in frames:
+        if (module := frame.f_globals.get("__name__", "")).startswith(_INSPECTING):
+            raise SqlError("XX000", f"a routine cannot run in {module}")
 
 
 def _require_stack() -> None:

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING
 from frontend.access.audit import note
 from frontend.access.memberships import is_superuser
 from frontend.access.privileges import Principal, denied
+from frontend.builtin.lookup import SearchPath
 from frontend.errors import SqlError
 from frontend.session.state import identity
 from frontend.session.state.clock import postgres_now
@@ -161,6 +162,11 @@ class SessionContext:
     @property
     def catalog(self) -> Catalog:
         return self.block.catalog
+
+    @property
+    def definitions(self) -> Catalog:
+        block = self.block
+        return block.catalog.with_protection_of(block.authority, is_historical=block.is_historical)
 
     @property
     def is_rollback_only(self) -> bool:
@@ -336,7 +342,9 @@ class SessionContext:
             names.insert(0, "pg_catalog")
         if catalog.temporary_schema is not None and catalog.temporary_schema.name not in names:
             names.insert(0, catalog.temporary_schema.name)
-        return tuple(names)
+        path = SearchPath(names)
+        path.require_schema = principal.require_schema
+        return path
 
     @property
     def is_superuser(self) -> bool:

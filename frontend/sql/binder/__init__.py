@@ -22,10 +22,11 @@ follow the structure of PostgreSQL's parse analysis:
 - `queries`, `grouping_sets`: SELECT, VALUES, UNION; ROLLUP, CUBE.
 - `from_items`, `function_items`: tables, views, joins; functions in FROM.
 - `frontend.sql.binder.ctes`, `locking`: WITH; FOR UPDATE.
+- `definitions`, `references`: stored definitions, and the objects that they refer to.
 - `write_targets`: the information needed to write the rows of a table.
 - `frontend.sql.binder.dml`, `assignments`, `frontend.sql.binder.on_conflict`, `updatable_views`: DML.
 
-Binding has no side effects and reads only the catalog, so a plan can be cached by (text, parameter types, catalog
+Binding runs no user code and reads only the catalog, so a plan can be cached by (text, parameter types, catalog
 version, search_path, settings that literals depend on). Binding a point SELECT takes about 0.1 ms.
 
 **Lifted literals.** A statement whose literals were replaced by parameters (`lifted=True`) binds like the original,
@@ -51,7 +52,7 @@ from frontend.sql.parser import ast
 from frontend.sql.plan import logical
 from frontend.sql.plan.nodes import replace
 from frontend.sql.plan.virtual_relations import NoSystemRelations, SystemRelations, VirtualRelation
-from storage.catalog.objects import CatalogObject, Column, Domain, ExtendedStatistics, Index, Table, View
+from storage.catalog.objects import CatalogObject, Column, Domain, Table, View
 
 if TYPE_CHECKING:
     from frontend.evaluation.context import Context
@@ -112,7 +113,13 @@ def bind(
         catalog, () if stored else search_path, system, context, parameter_types, lifted, variables
     )
     binding.view_depth = int(stored)
-    return bind_statement(binding, statement)
+    try:
+        bound = bind_statement(binding, statement)
+    except SqlError:
+        binding.check_literals()  # PostgreSQL reports the error that comes first in the text.
+        raise
+    binding.check_literals()
+    return bound
 
 
 def bind_statement(binding: StatementBinding, statement: ast.Statement) -> logical.BoundStatement:
@@ -154,24 +161,32 @@ def bind_statement(binding: StatementBinding, statement: ast.Statement) -> logic
     )
 
 
-def bind_stored(binding: StatementBinding, holder: CatalogObject | None, tree: ast.Node) -> SqlError | None:
-    """Bind any stored text of `holder`, so that `binding` records how its names are resolved.
+def bind_stored(
+    binding: StatementBinding, holder: CatalogObject | None, tree: ast.Node, *, is_trigger: bool | None = None
+) -> SqlError | None:
+    """Bind any stored text, so that `binding` records how its names are resolved.
 
     Return the error that ended the binding early, or None.
+
+    Args:
+        holder: The relation or domain whose row or value an expression reads, if any.
+        is_trigger: The expression reads OLD and NEW. With None, its names decide.
     """
-    holder = binding.catalog.table(holder.table) if isinstance(holder, Index | ExtendedStatistics) else holder
     columns = holder.columns if isinstance(holder, Table | View) else ()
     columns = (Column(number=1, name="value", type=holder.type),) if isinstance(holder, Domain) else columns
+    table = logical.ViewTarget.of(holder) if isinstance(holder, View) else holder if isinstance(holder, Table) else None
     try:
         if isinstance(tree, ast.Expression):
             references = [node for node in ast.nodes(tree) if isinstance(node, ast.ColumnReference) and node.names]
             used = {node.names[0] for node in references}
             bare = {node.names[0] for node in references if len(node.names) == 1 and not node.star}
-            is_trigger = used <= {"old", "new"} and bare.isdisjoint([column.name for column in columns])
+            if is_trigger is None:
+                is_trigger = used <= {"old", "new"} and bare.isdisjoint([column.name for column in columns])
             query = Query(binding)
+            schema = None if table is None else binding.catalog.objects[table.schema].name
             for name in sorted(used) if is_trigger or holder is None else [holder.name]:
                 ids = {column.number: binding.new_id() for column in columns}
-                query.namespace.append(row_namespace(query, name, columns, ids))
+                query.namespace.append(row_namespace(query, name, columns, ids, schema, table))
             expressions.bind(query, tree)
         elif isinstance(tree, ast.Statement):
             bind_statement(binding, tree)

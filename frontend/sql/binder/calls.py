@@ -12,7 +12,7 @@ from collections.abc import Callable, Sequence
 from functools import lru_cache
 from typing import Any
 
-from frontend.builtin.lookup import is_routine, written_name
+from frontend.builtin.lookup import function_by_oid, is_routine, written_name
 from frontend.builtin.procs import Proc, aggregate_by_oid
 from frontend.errors import SqlError, unsupported
 from frontend.sql.binder.clauses import LATERAL_HINT, check_aggregate, check_set_returning
@@ -31,6 +31,8 @@ from frontend.sql.plan import logical
 from frontend.sql.plan.nodes import replace
 from frontend.sql.plan.walk import free_columns, map_children
 from frontend.types import oids
+from storage.catalog.objects import Routine
+from storage.catalog.type_oids import is_user_type
 
 ARGUMENTS_MAX = 100
 
@@ -87,10 +89,14 @@ def bind_any_call(
     if named_by is not None:
         name = named_by(given)
     names: Sequence[str] = node.names if named_by is None else ["pg_catalog", name]
-    procs = visible_functions(binding, names, position)
+    if not node.oid:
+        procs = visible_functions(binding, names, position)
+    else:  # An overload that was added later must not take the call over.
+        is_type = is_user_type(node.oid) or binding.catalog.relation_of_type(node.oid) is not None
+        procs = [] if is_type else [function_by_oid(binding.catalog, node.oid)]
     is_plain = not (node.within_group or node.star or node.distinct or node.order_by or node.filter or node.over)
     if is_plain and not (argument_names or node.variadic) and len(given) == 1 and names is node.names:
-        is_exact = any(proc.argument_types == tuple(given) for proc in procs)
+        is_exact = any(proc.argument_types == tuple(given) or proc.oid == node.oid for proc in procs)
         as_cast = None if is_exact else _function_style_cast(binding, names, arguments[0], position)
         if as_cast is not None:
             return as_cast
@@ -155,8 +161,10 @@ def bind_any_call(
 def note_call(binding: StatementBinding, candidate: Candidate, given: Sequence[int], position: int) -> None:
     """Record how a call was resolved, if the statement will be stored as text."""
     spelling, proc = binding.spelling, candidate.proc
-    schema = None if spelling is None or binding.view_depth else written_name(binding.catalog, proc)[0]
-    if spelling is None or schema is None:
+    if spelling is None or binding.view_depth:
+        return
+    spelling.calls[position] = proc.oid
+    if (schema := written_name(binding.catalog, proc)[0]) is None:
         return
     spelling.functions[position] = schema
     if is_routine(proc.oid):
@@ -360,7 +368,12 @@ def _default_argument(binding: StatementBinding, proc: Proc, place: int) -> logi
     """Bind the default of the parameter with the 0-based index `place`."""
     assert proc.default_expressions is not None
     with binding.inside_view(proc.name):
-        value = bind(Query(binding), _parsed_defaults(proc.default_expressions)[place - proc.argument_count])
+        if isinstance(routine := binding.catalog.objects.get(proc.oid), Routine):
+            defaults = [each.default for each in routine.parameters if each.default is not None]
+            node = binding.stored_expression(defaults[place - proc.argument_count])
+        else:
+            node = _parsed_defaults(proc.default_expressions)[place - proc.argument_count]
+        value = bind(Query(binding), node)
         if (wanted := proc.argument_types[place]) not in POLYMORPHIC:
             value = coerce(binding, value, wanted, "a")
     without_positions: logical.Expression = _without_positions(value)

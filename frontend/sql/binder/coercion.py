@@ -206,7 +206,9 @@ def _typed(binding: StatementBinding, expression: logical.Expression, target: in
         if target == oids.UNKNOWN:
             return expression
         try:
-            value = binding.literal(target, expression.value, typmod if target == oids.INTERVAL else -1)
+            value = binding.literal(
+                target, expression.value, typmod if target == oids.INTERVAL else -1, expression.position
+            )
         except SqlError as error:
             error.position = error.position or expression.position or None
             raise

@@ -106,6 +106,7 @@ def _bind_column(query: Query, node: ast.ColumnReference) -> logical.Expression:
             return found
         row = scopes.find_item(query, None, names[0], position)
         if row is not None:
+            query.binding.use_column(position, row[0], None)
             return scopes.whole_row(row[1], row[0], position)
         raise scopes.missing_column(query, names[0], None, position)
     if len(names) > 4:
@@ -119,6 +120,7 @@ def _bind_column(query: Query, node: ast.ColumnReference) -> logical.Expression:
         raise scopes.missing_relation(query, relation, schema, position)
     found = scopes.item_column(item[0], name, position)
     if found is not None:
+        query.binding.use_column(position, item[0], name)
         return found
     call = _field_as_function(query, scopes.whole_row(item[1], item[0], position), name, position)
     if call is not None:
@@ -384,13 +386,13 @@ def bind_elements(query: Query, nodes: Sequence[ast.Expression]) -> list[logical
     values: list[logical.Expression] = []
     for node in nodes:
         if isinstance(node, ast.ColumnReference) and node.star:
-            from frontend.sql.binder.targets import expand_star
+            from frontend.sql.binder.targets import expand_star, recorded
 
-            values.extend([value for _, value in expand_star(query, node)])
+            values.extend([value for _, value in recorded(query, node, expand_star(query, node))])
         elif isinstance(node, ast.FieldSelection) and node.name is None:
-            from frontend.sql.binder.targets import expand_row
+            from frontend.sql.binder.targets import expand_row, recorded
 
-            values.extend([value for _, value in expand_row(query, node)])
+            values.extend([value for _, value in recorded(query, node, expand_row(query, node))])
         else:
             values.append(bind(query, node))
     return values

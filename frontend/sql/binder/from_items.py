@@ -8,12 +8,13 @@ PostgreSQL's transformFromClause.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from functools import lru_cache
 from typing import Any
 
+from frontend.builtin.lookup import find_schema
 from frontend.errors import SqlError, unsupported
 from frontend.sql.binder.coercion import coerce, common_type, to_boolean
 from frontend.sql.binder.collations import inherit
+from frontend.sql.binder.definitions import parse_query
 from frontend.sql.binder.expressions import bind
 from frontend.sql.binder.locking import with_locking
 from frontend.sql.binder.operations import make_operator
@@ -101,10 +102,8 @@ def find_relation(
         virtual = binding.system.find(schema, node.name)
         if virtual is not None:
             return virtual, schema
-        record = binding.catalog.schema(schema)
+        record = find_schema(binding.catalog, binding.search_path, schema, is_written=node.schema is not None)
         if record is not None:
-            if node.schema is not None and not binding.is_in_stored_text:
-                binding.context.principal.require_schema(record, "U")
             relation = binding.catalog.relation(record.oid, node.name)
             if relation is not None:
                 return relation, schema
@@ -148,6 +147,7 @@ def _bind_table_item(query: Query, item: ast.TableItem) -> Bound:
     if isinstance(relation, Table):
         scanned, items = table_item(query, relation, alias, shown_schema, item.alias, position, "r")
         scanned.is_only = item.only
+        binding.use_item(position, items[0])
         return scanned, items
     if isinstance(relation, View):
         return _bind_view(query, relation, alias, shown_schema, item.alias, position)
@@ -233,14 +233,17 @@ def rename(columns: list[ScopeColumn], alias: ast.Alias | None, position: int) -
     ]
 
 
-@lru_cache(maxsize=1000)
-def parse_view(text: str) -> ast.Select:
-    """Parse a view's stored text. The tree is cached and shared, so the binder must not modify it."""
-    from frontend.sql.parser.statements import parse
+def query_of(binding: StatementBinding, view: View) -> ast.Select:
+    """Return the shared syntax tree of a view's query.
 
-    statement = parse(text)[0].statement
-    assert isinstance(statement, ast.Select)
-    return statement
+    Only a client's own statement may read a view AS OF a time when it had another query. For a policy or routine, this
+    raises 42501.
+    """
+    if (binding.securing or binding.variables is not None) and binding.context.reads_history:
+        now = binding.context.authority.objects.get(view.oid)
+        if not isinstance(now, View) or now.query != view.query:
+            raise binding.newer_than_snapshot()
+    return binding.stored(view.query, parse_query)
 
 
 def _view_plan(query: Query, view: View, alias: str) -> logical.Plan:
@@ -249,7 +252,10 @@ def _view_plan(query: Query, view: View, alias: str) -> logical.Plan:
     binding = query.binding
     binding.use_relation(view.oid, view.version)
     binding.check_unrestricted(view)
-    select = parse_view(view.query)
+    if not binding.expands_views:
+        columns = [query.column(column.name, column.type, column.typmod) for column in view.columns]
+        return logical.Values(columns=tuple(columns), rows=())
+    select = query_of(binding, view)
     with binding.inside_view(view.name, view):
         plan = bind_query(binding, with_locking(query, select, alias), None).finish()
     plan = _as_declared(query, plan, view.columns)
@@ -266,12 +272,13 @@ def _bind_view(
     plan = _view_plan(query, view, alias)
     source = PlanSource(query, alias, plan, view.oid)
     source.privileges = privileges
-    source.keeps_locks = bool(parse_view(view.query).locking)
+    source.keeps_locks = bool(query_of(query.binding, view).locking)
     columns = [
         ScopeColumn(column.name, column.type, column.typmod, None, declared.number, reference(column), privileges)
         for column, declared in zip(plan.columns, view.columns, strict=True)
     ]
     item = NamespaceItem(alias, rename(columns, written, position), source, schema=schema, relation_oid=view.oid)
+    query.binding.use_item(position, item)
     return source, [item]
 
 

@@ -66,10 +66,9 @@ def bind_function_item(query: Query, item: ast.FunctionItem) -> tuple[Source, li
     source = FunctionSource(query, alias, plan)
     source.fields = [(call.type, at) for call, shape in zip(calls, shapes, strict=True) for at in range(len(shape))]
     scope = [ScopeColumn(each.name, each.type, each.typmod, source, number) for number, each in enumerate(columns, 1)]
-    for aliased in scope[: len(item.alias.columns) if item.alias else 0]:
-        aliased.value()  # Dropping one of these columns would shift the aliases.
     scalar_item = is_scalar and len(calls) == 1 and not item.ordinality
     names = NamespaceItem(alias, rename(scope, item.alias, item.position), source, scalar=scalar_item)
+    query.binding.use_item(item.position, names)
     return source, [names]
 
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from frontend.sql.binder.statement import Query, StatementBinding
-from frontend.sql.binder.stored_expressions import bind_in_row, parse_stored, row_namespace
+from frontend.sql.binder.stored_expressions import bind_in_row, row_namespace
 from frontend.sql.plan import logical, walk
 from frontend.sql.plan.nodes import replace
 from storage.catalog.objects import Table
@@ -44,7 +44,7 @@ def bind_keys(
             parts = [
                 values[numbers[part.number]]
                 if part.expression is None
-                else bind_in_row(query, parse_stored(part.expression), "index expression")
+                else bind_in_row(query, binding.stored_expression(part.expression), "index expression")
                 for part in each.partition_key.parts
             ]
             usable = [

@@ -60,6 +60,7 @@ class ResolvedOperator:
 
 
 Choice = TypeVar("Choice")
+_SYSTEM_SCHEMAS = ("pg_catalog", "information_schema", "sys")
 
 
 # ── operators ───────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -303,12 +304,8 @@ def _argument_types(binding: StatementBinding, procs: Sequence[Proc], given: Seq
 
 def visible_functions(binding: StatementBinding, names: Sequence[str], position: int) -> list[Proc]:
     """Return the functions that a name can mean. Raise 3F000 for an unknown schema, 42501 without USAGE on it."""
-    if len(names) > 1 and names[-2] not in ("pg_catalog", "information_schema", "sys"):
-        schema = binding.catalog.schema(names[-2])
-        if schema is None:
-            raise SqlError("3F000", f'schema "{names[-2]}" does not exist', position=position or None)
-        if not binding.is_in_stored_text:
-            binding.context.principal.require_schema(schema, "U")
+    if len(names) > 1 and names[-2] not in _SYSTEM_SCHEMAS and binding.catalog.schema(names[-2]) is None:
+        raise SqlError("3F000", f'schema "{names[-2]}" does not exist', position=position or None)
     return functions_named(binding.catalog, binding.search_path, names)
 
 

@@ -24,11 +24,12 @@ from frontend.errors import SqlError
 from frontend.sql.binder.coercion import to_boolean
 from frontend.sql.binder.expressions import bind
 from frontend.sql.binder.scopes import NamespaceItem, ScopeColumn
-from frontend.sql.binder.stored_expressions import parse_stored, row_namespace
+from frontend.sql.binder.stored_expressions import row_namespace
 from frontend.sql.binder.write_targets import by_number
 from frontend.sql.plan import logical
 from frontend.types import oids
 from storage.catalog.objects import Policy, Table
+from storage.catalog.references import SEPARATOR, Definition, joined
 
 if TYPE_CHECKING:
     from frontend.sql.binder.scopes import TableSource
@@ -109,9 +110,16 @@ def _acting(binding: StatementBinding, role: int | None) -> Iterator[None]:
         binding.acting_role = before
 
 
-def bind_condition(query: Query, text: str) -> logical.Expression:
-    """Bind a policy's stored condition against the row in the query's namespace."""
-    return to_boolean(query.binding, bind(query, parse_stored(text)), "POLICY")
+def bind_condition(query: Query, table: Table, policy: Policy, stored: str) -> logical.Expression:
+    """Bind a condition of a current policy of `table` against the row in the query's namespace."""
+    binding = query.binding
+    context = binding.context
+    if SEPARATOR not in stored and context.catalog is not context.authority:
+        from frontend.sql.binder.references import known_references
+
+        definition = Definition("policy", policy.oid, stored, table.oid)
+        stored = joined(stored, known_references(context.authority, binding.system, context, table, definition))
+    return to_boolean(binding, bind(query, binding.stored_expression(stored)), "POLICY")
 
 
 def _any_of(conditions: Sequence[logical.Expression]) -> logical.Expression:
@@ -153,17 +161,23 @@ def policy_condition(source: TableSource) -> logical.Expression | None:
         if not column.dropped
     ]
     parts: list[logical.Expression] = []
-    item = NamespaceItem(table.name, columns, source, relation_oid=table.oid)
+    item = NamespaceItem(source.table.name, columns, source, relation_oid=table.oid)
     with _acting(binding, privileges.acting_role), _expanding(binding, table, item, query):
         for command in ("w", "d", "r"):
             if command not in privilege_codes:
                 continue
             policies = _policies(table, principal, command)
-            alternatives = [bind_condition(query, item.using) for item in policies.permissive if item.using is not None]
+            alternatives = [
+                bind_condition(query, table, item, item.using) for item in policies.permissive if item.using is not None
+            ]
             if not alternatives:
                 parts = [_FALSE]
                 break
-            parts += [bind_condition(query, item.using) for item in policies.restrictive if item.using is not None]
+            parts += [
+                bind_condition(query, table, item, item.using)
+                for item in policies.restrictive
+                if item.using is not None
+            ]
             parts.append(_any_of(alternatives))
     if len(parts) < 2:
         return parts[0] if parts else None
@@ -180,7 +194,8 @@ class _RowChecks:
         self.query = query
         self.table = table
         self.principal = principal
-        self.item = row_namespace(query, table.name, table.columns, by_number(table, row_ids), None, table)
+        then = query.binding.catalog.table(table.oid)
+        self.item = row_namespace(query, then.name, then.columns, by_number(then, row_ids), None, then)
         self.found: list[logical.PolicyCheck] = []
 
     def add(self, command: str, *, using: bool = False, exists: bool = False) -> None:
@@ -194,7 +209,7 @@ class _RowChecks:
 
         def condition(policy: Policy) -> logical.Expression | None:
             text = policy.using if using or policy.check is None else policy.check
-            return None if text is None else bind_condition(self.query, text)
+            return None if text is None else bind_condition(self.query, self.table, policy, text)
 
         with _expanding(self.query.binding, self.table, self.item, self.query):
             alternatives = [bound for policy in policies.permissive if (bound := condition(policy)) is not None]

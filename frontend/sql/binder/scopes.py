@@ -397,6 +397,11 @@ class ScopeColumn:
         assert self._expression is not None
         return replace(self._expression, position=position) if position else self._expression
 
+    @property
+    def relation_oid(self) -> int:
+        """Return the OID of the relation whose privileges protect the column, or 0."""
+        return 0 if self._privileges is None else self._privileges.relation.oid
+
     def renamed(self, name: str) -> ScopeColumn:
         """Return a copy of the column with another name."""
         return ScopeColumn(
@@ -474,6 +479,7 @@ def find_column(query: Query, name: str, position: int) -> logical.Expression | 
                     found, found_in = column, item
         if found is not None and found_in is not None:
             _check_lateral(found_in, position)
+            query.binding.use_column(position, found_in, name)
             return found.reference(position)
         if name in SYSTEM_COLUMNS:
             system: logical.Expression | None = None

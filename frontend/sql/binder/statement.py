@@ -10,25 +10,26 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any, Literal, NamedTuple, cast
+from typing import TYPE_CHECKING, Any, Literal, NamedTuple, NoReturn, cast
 
 from frontend.builtin.lookup import is_routine
 from frontend.builtin.procs import Proc
 from frontend.errors import SqlError
 from frontend.settings.settings import parse_boolean, split_identifiers
 from frontend.sql.binder.collations import Derived, derive, inherit
+from frontend.sql.binder.definitions import StoredLiteral, Tree, stored_tree
 from frontend.sql.binder.types import Types
 from frontend.sql.parser import ast
+from frontend.sql.parser.statements import parse_expression
 from frontend.sql.plan import logical
 from frontend.sql.plan.nodes import replace
 from frontend.sql.plan.required_privileges import RequiredPrivileges
 from frontend.sql.plan.virtual_relations import SystemRelations, VirtualRelation
 from frontend.sql.plan.walk import walk
 from frontend.types import oids
-from storage.catalog.dependencies import RecordingCatalog
 from storage.catalog.objects import is_temporary
 
 if TYPE_CHECKING:
@@ -36,7 +37,7 @@ if TYPE_CHECKING:
 
     from frontend.builtin.procs import Operator
     from frontend.evaluation.context import Context
-    from frontend.sql.binder.scopes import NamespaceItem, Source
+    from frontend.sql.binder.scopes import NamespaceItem, ScopeColumn, Source
     from storage.catalog.catalog import Catalog
     from storage.catalog.objects import Sequence as SequenceRecord
     from storage.catalog.objects import Table, View
@@ -109,6 +110,9 @@ class ResolvedShorthand:
         parameters: (node, its names without the routine's) for each reference to a routine's parameter by name, unless
             the name is unqualified and no relation is in scope.
         inserts: (statement, the columns that it fills if it has no column list) for each INSERT.
+        calls: The OID of each function, by the text position of its call.
+        items: (source, columns) of each FROM item that is a relation or function, by its text position.
+        scoped: (FROM item, column or None for the whole row) for each column name, by its text position.
     """
 
     columns: list[tuple[ast.ColumnReference, str, Query]] = field(default_factory=list)
@@ -120,6 +124,9 @@ class ResolvedShorthand:
     routines: dict[int, tuple[int, list[int]]] = field(default_factory=dict)
     stars: dict[int, tuple[Query, list[tuple[str, logical.Expression]]]] = field(default_factory=dict)
     values: dict[int, tuple[ast.Expression, Query, logical.Expression]] = field(default_factory=dict)
+    calls: dict[int, int] = field(default_factory=dict)
+    items: dict[int, tuple[Source, list[ScopeColumn]]] = field(default_factory=dict)
+    scoped: dict[int, tuple[NamespaceItem, ScopeColumn | None]] = field(default_factory=dict)
 
 
 _RUN_QUERIES = frozenset({"ts_stat1", "ts_stat2", "tsquery_rewrite_query"})
@@ -150,21 +157,30 @@ class Variables(NamedTuple):
 
 
 class LiteralContext:
-    """The context for parsing literals. Records whether any depends on the current time, as 'now' and 'today' do."""
+    """The context for parsing literals, which is the only evaluation that binding does.
 
-    __slots__ = ("_context", "binding_path", "catalog", "is_time_dependent")
+    It runs no code that a user has written: it skips the checks of domains, and has no access to routines.
+
+    Attributes:
+        is_time_dependent: A literal depends on the current time, as 'now' and 'today' do.
+        has_skipped_check: A value in the literal has a domain type (`frontend.sql.compiler.domains`).
+    """
+
+    __slots__ = ("_context", "catalog", "has_skipped_check", "is_stored", "is_time_dependent")
 
     def __init__(self, context: Context, catalog: Catalog) -> None:
         self._context = context
-        if isinstance(catalog, RecordingCatalog):  # A plan depends on the relation that a regclass literal names.
-            self.catalog = catalog
-        self.is_time_dependent = False
-        self.binding_path: Sequence[str] = ()
+        self.catalog = catalog  # A plan depends on the relation that a regclass literal names.
+        self.is_time_dependent = self.has_skipped_check = self.is_stored = False
 
     @property
     def search_path(self) -> Sequence[str]:
         """Return the path for names in literals. In stored text, the session's schemas cannot hide pg_catalog."""
-        return tuple(dict.fromkeys([*self.binding_path, *self._context.search_path]))
+        return ("pg_catalog", *self._context.search_path) if self.is_stored else self._context.search_path
+
+    @property
+    def routines(self) -> NoReturn:
+        raise SqlError("XX000", "a routine cannot run while a statement is bound")
 
     @property
     def transaction_timestamp(self) -> int:
@@ -192,6 +208,7 @@ class StatementBinding:
         row_security: Whether policies and view restrictions apply. False when a definition is only being inspected.
         securing: OIDs of the tables whose policies are being bound.
         shapes: The fields of anonymous records, by column id or negated parameter number.
+        unchecked_literals: (type, text, typmod, position) of the literals that `check_literals` has yet to check.
 
     Args:
         parameter_types: Declared type OIDs of $1, $2, and so on. 0 means unspecified.
@@ -199,6 +216,8 @@ class StatementBinding:
         lifted: Whether the statement's Parameter nodes stand for literals that were extracted for plan caching. Those
             left untyped become text.
     """
+
+    expands_views = True
 
     def __init__(
         self,
@@ -211,7 +230,7 @@ class StatementBinding:
         variables: Variables | None = None,
     ) -> None:
         self.catalog = catalog
-        self.search_path = tuple(search_path) if "pg_catalog" in search_path else ("pg_catalog", *search_path)
+        self.search_path = search_path if "pg_catalog" in search_path else ("pg_catalog", *search_path)
         self.system = system
         self.context = context
         self.literal_context = LiteralContext(context, catalog)
@@ -239,6 +258,7 @@ class StatementBinding:
         self.row_security = True
         self.securing: list[int] = []
         self.spelling: ResolvedShorthand | None = None
+        self.unchecked_literals: list[tuple[int, str, int, int]] = []
         self._last_id = 0
         self.variables = variables
         if variables is not None:
@@ -247,13 +267,20 @@ class StatementBinding:
             if variables.is_stored:
                 self.search_path = ("pg_catalog",)
 
-    @property
-    def is_in_stored_text(self) -> bool:
-        """Check whether names come from the catalog, and so need no USAGE on their schemas."""
-        return bool(self.view_depth) or (self.variables is not None and self.variables.is_stored)
-
     def use_operator(self, operator: Operator, position: int) -> None:
         """Report the operator that was resolved at a text position. Only a subclass records it."""
+
+    def use_column(self, position: int, item: NamespaceItem, name: str | None) -> None:
+        """Record the column, or with None the whole row, that the name at a text position means."""
+        if self.spelling is not None and not self.view_depth:
+            column = next((each for each in item.columns if each.name == name), None)
+            if column is not None or name is None:
+                self.spelling.scoped[position] = item, column
+
+    def use_item(self, position: int, item: NamespaceItem) -> None:
+        """Record the relation or function in FROM at a text position."""
+        if self.spelling is not None and not self.view_depth and item.source is not None:
+            self.spelling.items[position] = item.source, item.columns
 
     def use_field(self, row_type: int, place: int) -> None:
         """Record that the statement reads a field, given by its 0-based index, of a value of this type."""
@@ -270,10 +297,52 @@ class StatementBinding:
         if is_routine(proc.oid) or proc.source in _RUN_QUERIES:
             self.calls_routines = True
 
-    def literal(self, type_oid: int, text: str, typmod: int = -1) -> Any:
-        """Parse a literal as the given type. Raise the type's input errors."""
-        self.literal_context.binding_path = self.search_path
-        return self.types.input(type_oid, text, typmod, cast("Context", self.literal_context))
+    def literal(self, type_oid: int, text: str, typmod: int = -1, position: int = 0) -> Any:
+        """Parse a literal as the given type. Raise the type's input errors, but leave domains to `check_literals`."""
+        context = self.literal_context
+        context.is_stored, context.has_skipped_check = type(text) is StoredLiteral, False
+        try:
+            return self.types.input(type_oid, str(text), typmod, cast("Context", context))
+        finally:
+            if context.has_skipped_check and not context.is_stored:
+                self.unchecked_literals.append((type_oid, text, typmod, position))
+
+    def check_literals(self) -> None:
+        """Run the checks of the domains in the literals that the client has written. Call this after binding.
+
+        The checks can call routines, which run as the current role. Raises their errors, 23502 or 23514.
+        """
+        while self.unchecked_literals:
+            type_oid, text, typmod, position = self.unchecked_literals.pop(0)
+            try:
+                self.types.input(type_oid, text, typmod, self.context)
+            except SqlError as error:
+                error.position = error.position or position or None
+                raise
+
+    def stored(self, text: str, parser: Callable[[str], Tree]) -> Tree:
+        """Return the shared syntax tree of a stored definition.
+
+        Raises:
+            SqlError: 40001, or 42501 under AS OF, if a current definition needs an object that the snapshot lacks.
+        """
+        try:
+            return stored_tree(self.catalog, text, parser)
+        except SqlError:
+            if self.context.catalog is self.context.authority:
+                raise
+            raise self.newer_than_snapshot() from None
+
+    def stored_expression(self, text: str) -> ast.Expression:
+        """Return `stored` of an expression."""
+        return self.stored(text, parse_expression)
+
+    def newer_than_snapshot(self) -> SqlError:
+        """Return the error for a current policy or view that cannot be applied to the transaction's snapshot."""
+        detail = "A policy or view depends on a definition that is newer than the snapshot."
+        if self.context.reads_history:
+            return SqlError("42501", "permission denied to read this data at a past snapshot", detail=detail)
+        return SqlError("40001", "could not serialize access due to a concurrent schema change", detail=detail)
 
     def new_id(self) -> int:
         """Return a column or WITH query id that is unique within the statement."""

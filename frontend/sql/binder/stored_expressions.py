@@ -9,7 +9,6 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence, Set
 from dataclasses import dataclass
-from functools import lru_cache
 from typing import TYPE_CHECKING, Literal
 
 from frontend.errors import SqlError
@@ -36,9 +35,7 @@ ExpressionKind = Literal[
     "DEFAULT", "CHECK", "GENERATED AS", "index expression", "index predicate", "USING", "PUBLICATION WHERE"
 ]
 STORED_PATH = ("pg_catalog",)
-"""The search path for binding stored text, in which all names outside pg_catalog are schema-qualified. With this very
-object as the path, names need no USAGE privilege, because that was checked when the text was stored.
-"""
+"""The search path for binding stored text, in which all names outside pg_catalog are schema-qualified."""
 
 _CONDITIONS: dict[str, str] = {"CHECK": "CHECK", "index predicate": "WHERE", "PUBLICATION WHERE": "PUBLICATION WHERE"}
 """The expression kinds that must be boolean, each with the construct name used in error messages."""
@@ -92,14 +89,6 @@ def row_namespace(
         value = logical.ColumnRef(type=column.type, typmod=column.typmod, id=identifier)
         scope.append(ScopeColumn(column.name, column.type, column.typmod, None, column.number, value, privileges))
     return NamespaceItem(name, scope, source, schema=schema, relation_oid=0 if table is None else table.oid)
-
-
-@lru_cache(maxsize=4000)
-def parse_stored(text: str) -> ast.Expression:
-    """Parse an expression stored in the catalog. The tree is cached and shared; do not modify it."""
-    from frontend.sql.parser.statements import parse_expression
-
-    return parse_expression(text)
 
 
 def bind_in_row(
@@ -186,6 +175,7 @@ def bind_expression(
     if binding.parameters:
         raise SqlError("42P02", "there is no parameter $1", position=node.position or None)
     _check_volatility(expression, kind)
+    binding.check_literals()
     numbers = {identifier: number for number, identifier in ids.items()}
     used = {numbers[item.id] for item in walk(expression) if isinstance(item, logical.ColumnRef) and item.id in numbers}
     relations = {

@@ -37,9 +37,9 @@ def bind_targets(query: Query, targets: Sequence[ast.Target], kind: str = "SELEC
         for target in targets:
             node = target.expression
             if isinstance(node, ast.ColumnReference) and node.star:
-                pairs = _recorded(query, node, expand_star(query, node))
+                pairs = recorded(query, node, expand_star(query, node))
             elif isinstance(node, ast.FieldSelection) and node.name is None:
-                pairs = _recorded(query, node, expand_row(query, node))
+                pairs = recorded(query, node, expand_row(query, node))
             else:
                 value = bind(query, node)
                 name = target.alias
@@ -54,7 +54,7 @@ def bind_targets(query: Query, targets: Sequence[ast.Target], kind: str = "SELEC
     return result
 
 
-def _recorded(
+def recorded(
     query: Query, star: ast.Expression, pairs: list[tuple[str, logical.Expression]]
 ) -> list[tuple[str, logical.Expression]]:
     """Record the expansion of a `*` if the statement will be stored as text, and return `pairs`."""

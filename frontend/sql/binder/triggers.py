@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 from frontend.sql.binder.coercion import to_boolean
 from frontend.sql.binder.expressions import bind
 from frontend.sql.binder.statement import Query, StatementBinding
-from frontend.sql.binder.stored_expressions import parse_stored, row_namespace
+from frontend.sql.binder.stored_expressions import row_namespace
 from frontend.sql.binder.write_targets import any_constraints, bind_write_target, by_number, default_value, new_row_ids
 from frontend.sql.plan import logical
 from frontend.sql.plan.nodes import replace
@@ -68,7 +68,7 @@ def _bind_trigger(binding: StatementBinding, table: Table, trigger: Trigger) -> 
     if trigger.condition is None:
         return logical.BoundTrigger(trigger=trigger)
     with binding.inside_view(table.name):
-        condition, old_ids, new_ids = bind_condition(binding, table, parse_stored(trigger.condition))
+        condition, old_ids, new_ids = bind_condition(binding, table, binding.stored_expression(trigger.condition))
     return logical.BoundTrigger(trigger=trigger, condition=condition, old_ids=old_ids, new_ids=new_ids)
 
 

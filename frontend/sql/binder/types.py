@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any
 
 from frontend.builtin import catalog_rows
 from frontend.builtin.keywords import quote_identifier
+from frontend.builtin.lookup import find_schema
 from frontend.errors import SqlError, unsupported
 from frontend.sql.parser import ast
 from frontend.sql.plan import logical
@@ -302,7 +303,11 @@ class Types:
     # ── names ───────────────────────────────────────────────────────────────────────────────────────────────────────
 
     def lookup(self, names: Sequence[str], search_path: Sequence[str]) -> int | None:
-        """Return the OID of a type given its possibly qualified name, or None if it does not exist."""
+        """Return the OID of a type given its possibly qualified name, or None if it does not exist.
+
+        Raises:
+            SqlError: 42501 if `search_path` is a session's, and its role lacks USAGE on the schema that is named.
+        """
         if len(names) == 1:
             schemas: Sequence[str] = search_path
         else:
@@ -313,7 +318,7 @@ class Types:
                 oid = type_oids_by_name().get(name)
                 if oid is not None:
                     return oid
-            record = self._catalog.schema(schema)
+            record = find_schema(self._catalog, search_path, schema, is_written=len(names) > 1)
             if record is not None:
                 found = self._named(record.oid, name)
                 if not found and name.startswith("_"):

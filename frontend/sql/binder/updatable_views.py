@@ -16,7 +16,7 @@ import msgspec
 from frontend.errors import SqlError
 from frontend.sql.binder.coercion import to_boolean
 from frontend.sql.binder.expressions import bind
-from frontend.sql.binder.from_items import find_relation, parse_view, rename, table_item
+from frontend.sql.binder.from_items import find_relation, query_of, rename, table_item
 from frontend.sql.binder.scopes import NamespaceItem, ScopeColumn, TableSource
 from frontend.sql.binder.statement import Query, StatementBinding, has_option
 from frontend.sql.binder.targets import bind_targets
@@ -72,7 +72,7 @@ class WrittenView:
 def base_table(binding: StatementBinding, view: View, command: str) -> Table:
     """Return the base table of an updatable view. Raise 55000 if the view is not updatable."""
     binding.use_relation(view.oid, view.version)
-    inner = _simple_source(view, command)
+    inner = _simple_source(binding, view, command)
     with binding.inside_view(view.name):
         relation = as_written(find_relation(binding, inner.relation)[0], command)
         if isinstance(relation, Table):
@@ -92,9 +92,9 @@ def _not_updatable(view: View, command: str, what: str) -> SqlError:
     )
 
 
-def _simple_source(view: View, command: str) -> ast.TableItem:
+def _simple_source(binding: StatementBinding, view: View, command: str) -> ast.TableItem:
     """Return the single table or view that `view` selects from. Raise 55000 if it is not that simple."""
-    select = parse_view(view.query)
+    select = query_of(binding, view)
     for condition, what in (
         (select.distinct is not None, "Views containing DISTINCT"),
         (bool(select.group_by), "Views containing GROUP BY"),
@@ -130,8 +130,8 @@ def view_target(
     """
     binding = query.binding
     binding.check_unrestricted(view)
-    select = parse_view(view.query)
-    source = _simple_source(view, command)
+    select = query_of(binding, view)
+    source = _simple_source(binding, view, command)
     inner_alias = source.alias.name if source.alias is not None else source.relation.name
     with binding.inside_view(view.name, view):
         relation = as_written(find_relation(binding, source.relation)[0], command)

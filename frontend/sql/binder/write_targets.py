@@ -17,7 +17,7 @@ from frontend.sql.binder.operations import call_by_name, make_operator
 from frontend.sql.binder.partitions import bind_keys, use_subtree
 from frontend.sql.binder.scopes import Source
 from frontend.sql.binder.statement import Query, StatementBinding
-from frontend.sql.binder.stored_expressions import assign, bind_in_row, parse_stored, row_namespace
+from frontend.sql.binder.stored_expressions import assign, bind_in_row, row_namespace
 from frontend.sql.parser import ast
 from frontend.sql.plan import logical
 from frontend.sql.plan.nodes import replace
@@ -139,11 +139,14 @@ def _bind_table(binding: StatementBinding, table: Table, row_ids: tuple[int, ...
         for column in table.columns:
             if column.generated and not column.dropped and column.default is not None:
                 value = bind_in_row(
-                    query, parse_stored(column.default), "GENERATED AS", (column.name, column.type, column.typmod)
+                    query,
+                    binding.stored_expression(column.default),
+                    "GENERATED AS",
+                    (column.name, column.type, column.typmod),
                 )
                 generated.append((column.number, value))
         checks = [
-            (constraint, bind_in_row(query, parse_stored(constraint.expression), "CHECK"))
+            (constraint, bind_in_row(query, binding.stored_expression(constraint.expression), "CHECK"))
             for constraint in table.constraints
             if constraint.kind == "c" and constraint.expression is not None
         ]
@@ -198,14 +201,14 @@ def _bind_index(query: Query, table: Table, index: Index, ids: dict[int, int]) -
         operators=tuple(operators),
         predicate=None
         if index.predicate is None
-        else bind_in_row(query, parse_stored(index.predicate), "index predicate"),
+        else bind_in_row(query, query.binding.stored_expression(index.predicate), "index predicate"),
     )
 
 
 def bind_key_part(query: Query, table: Table, part: KeyPart, ids: dict[int, int]) -> logical.Expression:
     """Bind one column or expression of an index key over the row."""
     if part.expression is not None:
-        return bind_in_row(query, parse_stored(part.expression), "index expression")
+        return bind_in_row(query, query.binding.stored_expression(part.expression), "index expression")
     column = table.columns[part.number - 1]
     return logical.ColumnRef(type=column.type, typmod=column.typmod, id=ids[part.number])
 
@@ -224,4 +227,6 @@ def default_value(binding: StatementBinding, column: Column) -> logical.Expressi
         return logical.Constant(type=column.type, typmod=column.typmod, value=None)
     with binding.inside_view(column.name):
         query = Query(binding)
-        return bind_in_row(query, parse_stored(default), "DEFAULT", (column.name, column.type, column.typmod))
+        return bind_in_row(
+            query, binding.stored_expression(default), "DEFAULT", (column.name, column.type, column.typmod)
+        )

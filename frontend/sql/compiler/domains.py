@@ -12,7 +12,9 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from frontend.errors import SqlError
 from frontend.evaluation.context import PLAIN_CONTEXT
-from frontend.sql.binder.stored_expressions import STORED_PATH, bind_expression, parse_stored
+from frontend.sql.binder.definitions import stored_expression
+from frontend.sql.binder.statement import LiteralContext
+from frontend.sql.binder.stored_expressions import STORED_PATH, bind_expression
 from frontend.sql.binder.types import Types
 from frontend.sql.compiler.row_functions import row_values
 from frontend.sql.plan.required_privileges import check_functions
@@ -68,7 +70,7 @@ def _compile(records: tuple[Domain, ...], context: Context) -> _Compiled:
     if checks:
         bound = [
             bind_expression(
-                parse_stored(constraint.expression or ""),
+                stored_expression(catalog, constraint.expression or ""),
                 catalog,
                 STORED_PATH,
                 context,
@@ -93,6 +95,9 @@ def check_domain(oid: int, value: Any, context: Context) -> Any:
         SqlError: 23502 for a NOT NULL violation, 23514 for a CHECK violation, 42501 if the current role may not call
             a function of a CHECK.
     """
+    if isinstance(context, LiteralContext):
+        context.has_skipped_check = True
+        return value
     catalog = context.catalog
     found = _latest.get(oid)
     if found is None or any(catalog.objects.get(record.oid) is not record for record in found.records):

@@ -17,10 +17,10 @@ from itertools import islice
 from typing import TYPE_CHECKING, Any
 
 from frontend.access.privileges import may_reveal_values
-from frontend.builtin.keywords import quote_identifier
 from frontend.errors import SqlError
 from frontend.sql.compiler.codegen import Binding, Function, Module, Scope
 from frontend.sql.compiler.expressions import Expressions
+from frontend.sql.deparse.stored_text import key_names
 from frontend.sql.plan import logical
 from frontend.transaction.transaction import EXCLUSIVE
 from frontend.types.ranges import RANGE_TYPES
@@ -123,9 +123,7 @@ class Exclusion:
         table, parts = self._table, self._index.key
         detail = f"Key conflicts with {noun}."
         if may_reveal_values(context.principal, table, [part.number for part in parts]):
-            names = ", ".join(
-                [part.expression or quote_identifier(table.columns[part.number - 1].name) for part in parts]
-            )
+            names = key_names(context.catalog, table, parts)
             mine, theirs = [
                 ", ".join(
                     [

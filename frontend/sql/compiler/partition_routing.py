@@ -6,10 +6,10 @@ from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any
 
 from frontend.access.privileges import may_reveal_values
-from frontend.builtin.keywords import quote_identifier
 from frontend.errors import SqlError
 from frontend.sql.compiler.codegen import Binding, Function, Module
 from frontend.sql.compiler.expressions import Expressions
+from frontend.sql.deparse.stored_text import key_names
 from frontend.sql.partition_bounds import bounds_of
 from frontend.sql.plan import logical
 from frontend.types.registry import type_by_oid
@@ -72,12 +72,12 @@ def _no_partition(table: Table, values: Sequence[Any], context: Context) -> SqlE
     parts = table.partition_key.parts
     detail = None
     if may_reveal_values(context.principal, table, [part.number for part in parts]):
-        names = [part.expression or quote_identifier(table.columns[part.number - 1].name) for part in parts]
+        names = key_names(context.catalog, table, parts)
         texts = [
             "null" if value is None else type_by_oid(part.type).output(value, context)
             for part, value in zip(parts, values, strict=True)
         ]
-        detail = f"Partition key of the failing row contains ({', '.join(names)}) = ({', '.join(texts)})."
+        detail = f"Partition key of the failing row contains ({names}) = ({', '.join(texts)})."
     return SqlError(
         "23514",
         f'no partition of relation "{table.name}" found for row',

@@ -29,7 +29,6 @@ from functools import partial
 from struct import Struct
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from frontend.builtin.keywords import quote_identifier
 from frontend.builtin.lookup import is_routine
 from frontend.errors import SqlError
 from frontend.sql.binder.stored_expressions import is_immutable
@@ -37,6 +36,7 @@ from frontend.sql.compiler.codegen import Binding, Function, Module, Scope
 from frontend.sql.compiler.exclusion import Exclusion
 from frontend.sql.compiler.expressions import Expressions, is_atom
 from frontend.sql.compiler.partition_routing import bound_test
+from frontend.sql.deparse.stored_text import key_names
 from frontend.sql.executor import key_ranges
 from frontend.sql.executor.gin import entry_maker, index_classes
 from frontend.sql.executor.key_types import part_column, row_key_columns
@@ -57,7 +57,7 @@ from frontend.transaction.transaction import (
     UPDATE,
 )
 from frontend.types.registry import type_by_oid
-from storage.catalog.objects import Index, Table
+from storage.catalog.objects import Index, KeyPart, Table
 from storage.catalog.partitions import row_converter
 from storage.encoding.keys import PREFIX_LENGTH, KeyColumn, column_encoder, prefix, successor
 from storage.encoding.rows import heads_decoder, row_encoder, table_decoder
@@ -343,13 +343,14 @@ class RowWriter:
         )
 
     def duplicate(
-        self, index: Index | None, names: str, types: Sequence[int], values: Sequence[Any], context: Context, key: bytes
+        self, index: Index | None, types: Sequence[int], values: Sequence[Any], context: Context, key: bytes
     ) -> SqlError:
         """Build the 23505 error for a duplicate of the row or index entry stored under `key`."""
         from frontend.access.privileges import may_reveal_values
 
         name = index.name if index is not None else f"{self.table.name}_pkey"
-        numbers = self.table.row_key if index is None else [part.number for part in index.key]
+        parts = [KeyPart(number=number) for number in self.table.row_key] if index is None else index.key
+        numbers, names = [part.number for part in parts], key_names(context.catalog, self.table, parts)
         texts = ", ".join([value_text(kind, value, context) for kind, value in zip(types, values, strict=True)])
         error = SqlError(
             "23505",
@@ -553,22 +554,15 @@ class _WriterSource:
         """Return source that raises 23505 for a duplicate of the key in the local `key`."""
         writer = self.module.bind(self.writer, "writer")
         if bound is None:
-            names = ", ".join([quote_identifier(self.table.columns[number - 1].name) for number in self.table.row_key])
             types = tuple([self.table.columns[number - 1].type for number in self.table.row_key])
             values = [f"{row}[{number - 1}]" for number in self.table.row_key]
             index = self.writer.primary
         else:
-            names = ", ".join(
-                [
-                    quote_identifier(self.table.columns[part.number - 1].name) if part.number else str(part.expression)
-                    for part in bound.index.key
-                ]
-            )
             types = tuple([key.type for key in bound.keys])
             index = bound.index
         listed = f"({', '.join(values)},)"
         bound_index = self.module.bind(index, "index") if index is not None else "None"
-        return f"raise {writer}.duplicate({bound_index}, {names!r}, {types!r}, {listed}, context, {key})"
+        return f"raise {writer}.duplicate({bound_index}, {types!r}, {listed}, context, {key})"
 
     # ── inserting ──────────────────────────────────────────────────────────────────────────────────────────────────
 

@@ -95,6 +95,7 @@ def create_aggregate(environment: DdlEnvironment, node: ast.CreateAggregate) -> 
             )
         if f"{mode}initcond" in texts and state not in POLYMORPHIC:
             binding.literal(state, texts[f"{mode}initcond"])
+            binding.check_literals()
         if mode and chosen("minvfunc", [state, *inputs], state)[0].is_strict != step.is_strict:
             raise invalid("strictness of aggregate's forward and inverse transition functions must match")
         extra = inputs if f"{mode}finalfunc_extra" in texts else []

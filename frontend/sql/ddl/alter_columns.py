@@ -16,7 +16,7 @@ import msgspec
 from frontend.errors import SqlError, unsupported
 from frontend.sql.binder.types import Types
 from frontend.sql.compiler.row_functions import Row
-from frontend.sql.ddl import constraints, expressions, names, renames, table_rewrite
+from frontend.sql.ddl import constraints, expressions, names, table_rewrite
 from frontend.sql.ddl.columns import (
     COLUMNS_MAX,
     column_type,
@@ -29,12 +29,21 @@ from frontend.sql.ddl.columns import (
 from frontend.sql.ddl.dependencies import DropTarget, Removal, describe_relation
 from frontend.sql.ddl.environment import as_generator
 from frontend.sql.ddl.indexes import rebound_index
-from frontend.sql.ddl.routine_calls import refuse_if_used
 from frontend.sql.ddl.sequences import altered
 from frontend.sql.parser import ast
 from frontend.sql.system_catalog.publications import identity_index, needed_columns
 from frontend.types import oids
-from storage.catalog.objects import AnyView, Column, Constraint, ExtendedStatistics, Index, Sequence, Table, View
+from storage.catalog.objects import (
+    AnyView,
+    Column,
+    Constraint,
+    ExtendedStatistics,
+    Index,
+    Routine,
+    Sequence,
+    Table,
+    View,
+)
 from storage.catalog.type_oids import is_user_type
 from storage.encoding.rows import encode_value
 
@@ -80,7 +89,6 @@ def _add_column(environment: DdlEnvironment, oid: int, action: Action) -> Work:
                 raise SqlError("42P16", f'multiple primary keys for table "{table.name}" are not allowed')
             column = msgspec.structs.replace(column, not_null=True)
     whole = with_column(whole, column)
-    renames.update_dependent_views(environment, table, whole.columns)
     yield from fill_new_column(environment, table, whole, column)
     for node in table_constraints(defined.constraints):
         yield from constraints.add_constraint(environment, oid, node, fresh=False)
@@ -148,7 +156,6 @@ def _drop_column(environment: DdlEnvironment, oid: int, action: Action) -> Work:
     removal = Removal(environment, cascade=action.cascade)
     removal.add(DropTarget("column", oid, column.number))
     removal.run()
-    renames.update_dependent_views(environment, table, environment.draft.catalog.table(oid).columns)
     if in_key:
         current = environment.draft.catalog.table(oid)
         changed = msgspec.structs.replace(
@@ -358,7 +365,7 @@ def alter_types(environment: DdlEnvironment, before: Table, actions: list[Action
         if rebound != index:
             draft.put(rebound)
     for item in [item for item in draft.catalog.all_members(ExtendedStatistics) if item.table == source.oid]:
-        nodes = map(expressions.parse_expression, item.expressions)
+        nodes = [expressions.stored(environment, text) for text in item.expressions]
         rebound_texts = [
             expressions.bind_row_expression(environment, node, after, "USING", None).text for node in nodes
         ]
@@ -439,7 +446,13 @@ def _require_no_dependents(environment: DdlEnvironment, table: Table, column: Co
                 "cannot alter type of a column used by a view or rule",
                 detail=f'rule _RETURN on {names.kind_name(view)} {view.name} depends on column "{column.name}"',
             )
-    refuse_if_used(environment, "changing the type of a column", lambda each: (oid, column.number) in each.column_uses)
+    for routine in draft.catalog.all_members(Routine):
+        if (oid, column.number) in routine.column_uses:
+            raise SqlError(
+                "0A000",
+                "cannot alter type of a column used by a function or procedure",
+                detail=f'{describe_relation(environment, routine)} depends on column "{column.name}"',
+            )
     for reader in draft.catalog.objects.values():
         for policy in reader.policies if isinstance(reader, Table) else ():
             if (oid, column.number) in policy.column_uses:
@@ -496,7 +509,7 @@ def _converted_default(environment: DdlEnvironment, before: Column, after: Colum
         return before.default
     try:
         return expressions.bind_default(
-            environment, expressions.parse_expression(before.default), after, source=before
+            environment, expressions.stored(environment, before.default), after, source=before
         ).text
     except SqlError as error:
         if error.sqlstate != "42804":
@@ -511,7 +524,7 @@ def _rebound_checks(environment: DdlEnvironment, table: Table, column: Column) -
     rebound = []
     for constraint in table.constraints:
         if constraint.kind == "c" and column.number in constraint.columns and constraint.expression is not None:
-            node = expressions.parse_expression(constraint.expression)
+            node = expressions.stored(environment, constraint.expression)
             bound = expressions.bind_row_expression(environment, node, table, "CHECK", None)
             constraint = msgspec.structs.replace(constraint, expression=bound.text)
         rebound.append(constraint)

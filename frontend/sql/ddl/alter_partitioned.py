@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 from msgspec.structs import replace
 
 from frontend.errors import SqlError
-from frontend.sql.ddl import alter_columns, inherited, names, partition_keys, renames, triggers
+from frontend.sql.ddl import alter_columns, inherited, names, partition_keys, triggers
 from frontend.transaction.write_only_buffer import make_readable
 from storage.catalog.objects import Column, Constraint, Table
 from storage.catalog.partitions import partitions_of, references_to, subtree
@@ -173,5 +173,4 @@ def _add_column(environment: DdlEnvironment, oid: int, column: Column) -> Work:
     names.require_no_pending(environment, table, "ALTER TABLE")
     copy = inherited.column_copy(column, len(table.columns) + 1)
     whole = replace(table, columns=(*table.columns, copy))
-    renames.update_dependent_views(environment, table, whole.columns)
     yield from alter_columns.fill_new_column(environment, table, whole, copy)

@@ -20,7 +20,6 @@ from frontend.sql.binder.collations import is_key
 from frontend.sql.binder.statement import StatementBinding
 from frontend.sql.binder.types import Types
 from frontend.sql.deparse.statements import deparse_expression
-from frontend.sql.deparse.stored_text import walk
 from frontend.sql.parser import ast
 from frontend.sql.parser.statements import parse_expression
 from frontend.sql.plan import logical
@@ -64,11 +63,13 @@ def canonical_text(
         search_path: The search path under which it was bound.
         keeps_qualifiers: Columns are qualified by something other than a table's name, such as OLD or NEW.
     """
-    if any(isinstance(item, ast.SqlValue) for item in walk(node)):
+    if any(isinstance(item, ast.SqlValue) for item in ast.nodes(node)):
         # CURRENT_DATE and similar keywords keep their spelling.
         return _as_written(node, expression, catalog, search_path, keeps_qualifiers)
     try:
-        trims = {item.position for item in walk(node) if isinstance(item, ast.FunctionCall) and item.syntax == "trim"}
+        trims = {
+            item.position for item in ast.nodes(node) if isinstance(item, ast.FunctionCall) and item.syntax == "trim"
+        }
         return _Printer(columns, catalog, trims).top(expression)
     except _NotPrinted:
         return _as_written(node, expression, catalog, search_path, keeps_qualifiers)
@@ -84,7 +85,7 @@ def _as_written(
     calls = [item for item in walk_bound(expression) if isinstance(item, logical.Call) and not item.operator]
     schemas = {item.position: written_name(catalog, function_by_oid(catalog, item.proc_oid))[0] for item in calls}
     qualify_functions(tree, {position: schema for position, schema in schemas.items() if schema is not None})
-    for item in walk(tree):
+    for item in ast.nodes(tree):
         if isinstance(item, ast.ColumnReference) and not (item.star or keeps):
             item.names = item.names[-1:]
     return deparse_expression(tree)
@@ -113,7 +114,7 @@ def spell_out(tree: ast.Node, binding: StatementBinding) -> None:
 
 def qualify_functions(tree: ast.Node, schemas: Mapping[int, str]) -> None:
     """Schema-qualify calls of functions outside pg_catalog in place. `schemas` maps call positions to schemas."""
-    for node in walk(tree) if schemas else ():
+    for node in ast.nodes(tree) if schemas else ():
         if isinstance(node, ast.FunctionCall) and node.position in schemas:
             node.names = [schemas[node.position], node.names[-1]]
 
@@ -135,7 +136,7 @@ def pin_overloads(tree: ast.Node, routines: Mapping[int, tuple[int, list[int]]],
         assert isinstance(typed, ast.Cast)
         return ast.Cast(value, typed.type)
 
-    for node in list(walk(tree)) if routines else ():
+    for node in list(ast.nodes(tree)) if routines else ():
         if isinstance(node, ast.FunctionCall) and node.position in routines:
             node.arguments = list(map(cast, node.arguments, routines[node.position][1]))
 
@@ -164,7 +165,7 @@ def normalize_literals(
     }
     if typed:
         _write_types(tree, typed, types)
-    for node in walk(tree):
+    for node in ast.nodes(tree):
         if written := ast.collation_of(node):
             written[:] = collation_names(catalog, require_collation(catalog, search_path, written).oid)
         if isinstance(node, ast.Constant) and node.kind == "string":
@@ -181,7 +182,7 @@ def normalize_literals(
 
 def _qualify_types(tree: ast.Node, catalog: Catalog, search_path: Sequence[str]) -> None:
     types = Types(catalog)
-    for node in walk(tree):
+    for node in ast.nodes(tree):
         if isinstance(node, ast.TypeName) or (
             isinstance(node, ast.FunctionCall)
             and not procs_by_name(node.names[-1])  # The call may be the constructor of a user-defined range type.

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from frontend.access.acl import owned_by
 from frontend.access.privileges import Principal, not_owner
 from frontend.errors import SqlError, unsupported
-from frontend.sql.ddl import names, user_types
+from frontend.sql.ddl import names
 from frontend.sql.ddl.dependencies import DropTarget, Removal
 from frontend.sql.ddl.environment import as_generator
 from frontend.sql.ddl.locales import LOCALE_HINT, refreshed, standard_tag
@@ -134,7 +134,7 @@ def refresh_collation(environment: DdlEnvironment, node: ast.RefreshCollation) -
 def rename_collation(environment: DdlEnvironment, parts: Sequence[str], name: str) -> str:
     """Execute ALTER COLLATION … RENAME TO."""
     found = _owned(environment, parts, "ALTER COLLATION")
-    _move(environment, found, replace(found, name=name))
+    _move(environment, replace(found, name=name))
     return "ALTER COLLATION"
 
 
@@ -147,12 +147,12 @@ def set_schema(environment: DdlEnvironment, parts: Sequence[str], name: str) -> 
     if is_temporary(schema.oid):
         raise SqlError("0A000", "cannot move objects into or out of temporary schemas")
     if schema.oid != found.schema:
-        _move(environment, found, replace(found, schema=schema.oid))
+        _move(environment, replace(found, schema=schema.oid))
         environment.draft.rely_on(schema.oid)
     return "ALTER COLLATION"
 
 
-def _move(environment: DdlEnvironment, before: Collation, after: Collation) -> None:
+def _move(environment: DdlEnvironment, after: Collation) -> None:
     catalog = environment.draft.catalog
     schema = catalog.objects[after.schema]
     assert isinstance(schema, Schema)
@@ -161,16 +161,6 @@ def _move(environment: DdlEnvironment, before: Collation, after: Collation) -> N
         encoding = "" if after.locale.icu else _ENCODING
         raise SqlError("42710", f'collation "{after.name}"{encoding} already exists in schema "{schema.name}"')
     environment.draft.put(after)
-    old, new = [catalog.objects[before.schema].name, before.name], [schema.name, after.name]
-
-    def change(node: ast.Node) -> bool:
-        written = ast.collation_of(node)
-        if written != old:
-            return False
-        written[:] = new
-        return True
-
-    user_types.edit_stored_texts(environment, old[1], change)
 
 
 def set_owner(environment: DdlEnvironment, parts: Sequence[str], role: ast.RoleName) -> str:

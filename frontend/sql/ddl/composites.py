@@ -12,16 +12,15 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from frontend.access.privileges import not_owner
-from frontend.errors import SqlError, unsupported
+from frontend.errors import SqlError
 from frontend.sql.binder.types import Types
 from frontend.sql.ddl import names
-from frontend.sql.ddl.attributes import dropped_column, refresh_column_fields
+from frontend.sql.ddl.attributes import refresh_column_fields
 from frontend.sql.ddl.columns import column_type
 from frontend.sql.ddl.default_privileges import initial_acl
+from frontend.sql.ddl.dependencies import DropTarget, Removal, users_of
 from frontend.sql.ddl.environment import as_generator
-from frontend.sql.ddl.stored_texts import with_texts
 from frontend.sql.ddl.user_types import require_free_name, require_type
-from frontend.sql.deparse.stored_text import parse_view, parsed_expression, walk
 from frontend.sql.parser import ast
 from storage.catalog import type_oids
 from storage.catalog.objects import Column, CompositeType, Domain, Table, UserMultirange, UserRange
@@ -106,7 +105,7 @@ def alter_composite(environment: DdlEnvironment, node: ast.AlterComposite) -> st
 
 
 def _altered(environment: DdlEnvironment, record: CompositeType, action: ast.AttributeAction) -> list[Column] | None:
-    """Return the type's attributes after the action, or None if IF EXISTS skips the action."""
+    """Return the type's attributes after the action, or None if nothing remains to be stored."""
     attributes = list(record.attributes)
     place = next((at for at, item in enumerate(attributes) if item.name == action.name and not item.dropped), -1)
     if action.kind == "add":
@@ -126,16 +125,25 @@ def _altered(environment: DdlEnvironment, record: CompositeType, action: ast.Att
             raise SqlError("42703", message)
         environment.context.notice("00000", f"{message}, skipping")
         return None
-    _require_unselected(environment, record, action.name)
     if action.kind == "rename":
         if any(item.name == action.new_name and not item.dropped for item in attributes):
             raise SqlError("42701", f'column "{action.new_name}" of relation "{record.name}" already exists')
         attributes[place] = msgspec.structs.replace(attributes[place], name=action.new_name)
     elif action.kind == "drop":
-        attributes[place] = dropped_column(attributes[place])
+        removal = Removal(environment, cascade=action.cascade)
+        removal.add(DropTarget("attribute", record.oid, place + 1))
+        removal.run()
+        return None
     else:
         assert action.definition is not None
         _require_unused(environment, record)
+        for user in users_of(environment.draft.catalog, (record.oid, place + 1)):
+            removal = Removal(environment, cascade=False)
+            raise SqlError(
+                "0A000",
+                "cannot alter type of a column used by a view or rule",
+                detail=f'{removal.describe(user)} depends on column "{action.name}"',
+            )
         attributes[place] = _attribute(environment, action.definition, place + 1)
     return attributes
 
@@ -163,30 +171,3 @@ def _holds(catalog: Catalog, oid: int, record: CompositeType) -> bool:
         case Domain(type=inner) | UserRange(subtype=inner) | UserMultirange(range=inner):
             return _holds(catalog, inner, record)
     return False
-
-
-def _require_unselected(environment: DdlEnvironment, record: CompositeType, name: str) -> None:
-    """Raise 0A000 if a stored expression selects a field called `name`: its text would become invalid."""
-    found = False
-
-    def look(tree: ast.Node) -> None:
-        nonlocal found
-        found = found or any(isinstance(node, ast.FieldSelection) and node.name == name for node in walk(tree))
-
-    def expression(text: str) -> str:
-        if name in text:
-            look(parsed_expression(text))
-        return text
-
-    def query(text: str) -> str:
-        if name in text:
-            look(parse_view(text))
-        return text
-
-    for item in environment.draft.catalog.objects.values():
-        with_texts(item, expression, query)
-        if found:
-            raise unsupported(
-                f'changing attribute "{name}" of type {record.name} while "{item.name}" references a field with that '
-                "name"
-            )

@@ -18,6 +18,7 @@ from frontend.errors import SqlError, unsupported
 from frontend.sql.binder.types import Types
 from frontend.sql.ddl import expressions, indexes, names, table_rewrite
 from frontend.sql.ddl.options import INDEX_OPTIONS, checked_options
+from frontend.sql.deparse.stored_text import comparable
 from frontend.transaction.write_only_buffer import make_readable
 from storage.catalog.objects import (
     Column,
@@ -54,7 +55,9 @@ def add_constraint(environment: DdlEnvironment, table_oid: int, node: ast.Constr
     same = next((constraint for constraint in table.constraints if constraint.name == node.name), None)
     if same is not None:
         check = node.expression if fresh and same.parent and node.kind == "check" else None
-        if check and expressions.bind_row_expression(environment, check, table, "CHECK", None).text == same.expression:
+        text = check and expressions.bind_row_expression(environment, check, table, "CHECK", None).text
+        catalog = environment.draft.catalog
+        if text and comparable(catalog, text) == comparable(catalog, same.expression):
             environment.context.notice("00000", f'merging constraint "{node.name}" with inherited definition')
             return
         raise SqlError("42710", f'constraint "{node.name}" for relation "{table.name}" already exists')

@@ -13,26 +13,26 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterator
+from collections.abc import Sequence as Items
 from dataclasses import dataclass
-from functools import cached_property, lru_cache, partial
+from functools import cached_property, partial
 from typing import TYPE_CHECKING
 
 import msgspec
 
 from frontend.builtin.extensions import EXTENSIONS
 from frontend.builtin.installed_extensions import installed_functions
-from frontend.builtin.keywords import quote_identifier, quote_literal
+from frontend.builtin.keywords import quote_identifier
 from frontend.builtin.lookup import written_name
 from frontend.builtin.procs import proc_by_oid
 from frontend.errors import SqlError
+from frontend.evaluation.context import plain_context
+from frontend.sql.binder.definitions import attributes_of
+from frontend.sql.binder.references import known_references
 from frontend.sql.binder.types import Types
 from frontend.sql.ddl import constraints, names, partition_keys
 from frontend.sql.ddl.attributes import dropped_column, refresh_column_fields
-from frontend.sql.ddl.routine_calls import calls_of
-from frontend.sql.ddl.sequences import regclass_literal, regclass_literals
-from frontend.sql.deparse.stored_text import parse_view, parsed_expression, walk
-from frontend.sql.parser import ast
-from frontend.sql.parser.statements import parse_standard_body
+from frontend.sql.system_catalog import registry
 from frontend.sql.system_catalog.members import member_name
 from frontend.sql.system_catalog.publications import needed_columns
 from frontend.sql.system_catalog.relations import needs_btree_class, operator_class_name
@@ -68,6 +68,16 @@ from storage.catalog.objects import (
     View,
 )
 from storage.catalog.partitions import partitions_of, references_to
+from storage.catalog.references import (
+    SEPARATOR,
+    ColumnReference,
+    Definition,
+    Reference,
+    definitions_of,
+    references_of,
+    used_oids,
+)
+from storage.catalog.type_oids import element_of
 
 if TYPE_CHECKING:
     from frontend.sql.ddl.environment import DdlEnvironment
@@ -103,7 +113,58 @@ def _key_parts(item: CatalogObject) -> tuple[KeyPart, ...]:
     return item.key if isinstance(item, Index) else ()
 
 
-_Parse = Callable[[str], ast.Node | list[ast.Statement]]
+def users_of(catalog: Catalog, used: int | tuple[int, int], name: str = "") -> list[DropTarget]:
+    """Return what has a definition that uses an object, or a column given as (OID, attribute number).
+
+    Args:
+        name: The object's name, if it has no record.
+    """
+    by_use, unresolved = catalog.derived(_definitions_by_use)
+    if not name:
+        name = (
+            attributes_of(catalog.objects[used[0]])[used[1] - 1]
+            if isinstance(used, tuple)
+            else catalog.relation_of_type(used) or catalog.objects[used]
+        ).name
+    word = re.split(r"""["'\\]""", name)[0]
+    found = list(by_use.get(used, ()))
+    for holder, definition in unresolved:
+        if word in definition.stored:
+            references = known_references(catalog, registry, plain_context(catalog), holder, definition)
+            found += [_target(holder, definition)] * (used in _uses(catalog, references))
+    return found
+
+
+def _definitions_by_use(
+    catalog: Catalog,
+) -> tuple[dict[int | tuple[int, int], list[DropTarget]], list[tuple[CatalogObject, Definition]]]:
+    """Return (the users of each object and column, the definitions that have no references)."""
+    by_use: dict[int | tuple[int, int], list[DropTarget]] = {}
+    unresolved = []
+    for item in catalog.objects.values():
+        for definition in definitions_of(item):
+            for used in _uses(catalog, references_of(definition.stored)):
+                by_use.setdefault(used, []).append(_target(item, definition))
+            if SEPARATOR not in definition.stored and "." in definition.stored:
+                unresolved.append((item, definition))
+    return by_use, unresolved
+
+
+def _uses(catalog: Catalog, references: Items[Reference]) -> set[int | tuple[int, int]]:
+    """Return the OIDs of the objects, with element types for array types, and the columns as (OID, number)."""
+    found: set[int | tuple[int, int]] = set()
+    for oid in used_oids(references):
+        relation = catalog.relation_of_type(oid)
+        found.add(element_of(oid) or oid if relation is None else relation.type)
+    return found | {(each.oid, each.number) for each in references if isinstance(each, ColumnReference) and each.oid}
+
+
+def _target(item: CatalogObject, definition: Definition) -> DropTarget:
+    """Return what is dropped together with an object that a definition of `item` uses."""
+    if definition.number:
+        return DropTarget(definition.part, item.oid, definition.number)
+    kind = "member" if isinstance(item, SchemaMember) else "type" if isinstance(item, Domain) else "relation"
+    return DropTarget(kind, item.oid)
 
 
 class Removal:
@@ -272,6 +333,11 @@ class Removal:
         if item.kind in ("member", "extension"):
             yield from self._text_search_users(objects[item.oid])
         yield from self._routine_dependencies(item)
+        if item.kind in ("relation", "schema", "type", "member"):
+            yield from users_of(self.catalog, item.oid)
+        elif item.kind in ("column", "attribute"):  # The table's own indexes and constraints are parts of the column.
+            users = users_of(self.catalog, (item.oid, item.part))
+            yield from [each for each in users if item.oid not in (each.oid, getattr(objects[each.oid], "table", 0))]
         match item.kind:
             case "schema":
                 for other in objects.values():
@@ -288,8 +354,7 @@ class Removal:
             case "type":
                 yield from self._type_users(item.oid)
             case "function":
-                schema, name = written_name(self.catalog, proc_by_oid(item.part))
-                yield from callers(self.catalog).get((schema or "", name), ())
+                yield from users_of(self.catalog, item.part, written_name(self.catalog, proc_by_oid(item.part))[1])
             case "operator class":
                 for index, type_oid in self._classed_indexes(item.oid):
                     if type_oid == item.part:
@@ -307,8 +372,6 @@ class Removal:
                     for referencing, constraint in references_to(self.catalog, relation):
                         if referencing.oid != item.oid:
                             yield DropTarget("constraint", referencing.oid, constraint.oid)
-                if isinstance(relation, Relation):
-                    yield from named_in_constants(self.catalog).get(regclass_literal(self.environment, relation), ())
                 if isinstance(relation, Table | View):
                     yield from self._row_type_users(relation)
                 if isinstance(relation, Index):
@@ -369,8 +432,6 @@ class Removal:
                 is_user = used in owners or item.oid in (*routine.depends_on, *dict(routine.support).values())
             if is_user:
                 yield DropTarget("member", routine.oid)
-        if isinstance(used, Routine):
-            yield from self._calling(used)
 
     def _text_search_users(self, item: CatalogObject) -> Iterator[DropTarget]:
         """Yield the objects that use `item`, if it is a text search object or the extension unaccent."""
@@ -378,7 +439,7 @@ class Removal:
         oid = text_search.UNACCENT_OID if is_unaccent else item.oid
         for other in text_search.outside_pg_catalog(self.catalog):
             if other.oid == oid:
-                yield from callers(self.catalog).get(("", text_search.constant(self.catalog, other)), ())
+                yield from users_of(self.catalog, oid, other.name)
             elif (
                 oid in other.dictionaries
                 if isinstance(other, TextSearchConfiguration)
@@ -410,7 +471,7 @@ class Removal:
                     yield DropTarget("constraint", oid, constraint.oid)
 
     def _row_type_users(self, relation: Table | View) -> Iterator[DropTarget]:
-        yield from self._naming(relation)
+        yield from users_of(self.catalog, relation.type) if relation.type else ()
         for other in self.catalog.objects.values():
             if isinstance(other, Table) and other.oid != relation.oid:
                 for column in other.columns:
@@ -418,7 +479,7 @@ class Removal:
                         yield DropTarget("column", other.oid, column.number)
 
     def _collation_users(self, collation: Collation) -> Iterator[DropTarget]:
-        """Yield the objects that have a collation or name it in stored SQL text."""
+        """Yield the objects that have a collation."""
         for other in self.catalog.objects.values():
             columns = other.attributes if isinstance(other, CompositeType) else getattr(other, "columns", ())
             numbers = [column.number for column in columns if column.collation == collation.oid and not column.dropped]
@@ -431,15 +492,11 @@ class Removal:
             else:
                 kind = "attribute" if isinstance(other, CompositeType) else "column"
                 yield from [DropTarget(kind, other.oid, number) for number in numbers]
-        schema = self.catalog.objects[collation.schema].name
-        yield from callers(self.catalog).get((schema, f"COLLATE {collation.name}"), ())
 
     def _type_users(self, oid: int) -> Iterator[DropTarget]:
-        """Yield the objects that use a user-defined type or its array type, or name it in stored SQL text."""
+        """Yield the objects that use a user-defined type or its array type."""
         record = self.catalog.user_type(oid)
         assert record is not None
-        yield from self._naming(record)
-        yield from self._calling(record)
 
         def is_of_type(column: Column) -> bool:
             return not column.dropped and self.catalog.user_type(column.type) is record
@@ -459,22 +516,6 @@ class Removal:
                 case Table():
                     for column in filter(is_of_type, other.columns):
                         yield DropTarget("column", other.oid, column.number)
-
-    def _naming(self, record: UserType | Table | View) -> Iterator[DropTarget]:
-        """Yield the objects whose stored text names a type, or the row type of a relation."""
-        name = [self.catalog.objects[record.schema].name, record.name]
-        pattern = re.compile(r'\."?' + re.escape(record.name.replace('"', '""')) + r"(?!\w)")
-        for user, text, parse in _stored_texts(self.catalog):
-            nodes = walk(parse(text)) if pattern.search(text) else ()
-            if any(isinstance(node, ast.TypeName) and node.names == name for node in nodes):
-                yield user
-
-    def _calling(self, called: Routine | UserType) -> Iterator[DropTarget]:
-        """Yield the objects whose stored text calls a routine, or a type as a constructor or cast."""
-        objects = self.catalog.objects
-        for caller, trees in callers(self.catalog).get((objects[called.schema].name, called.name), {}).items():
-            if any(calls_of(self.environment, called, objects[caller.oid], tree) for tree in trees):
-                yield caller
 
     def _constraint(self, item: DropTarget) -> Constraint:
         for constraint in self.catalog.table(item.oid).constraints:
@@ -539,7 +580,9 @@ class Removal:
         user, used = self.catalog.objects.get(item.oid), self.catalog.objects.get(cause.oid)
         if cause.kind != "relation" or not isinstance(used, Table | View) or not isinstance(user, Routine | AnyView):
             return 0
-        is_typed = cause.oid not in user.depends_on and (isinstance(user, Routine) or item in self._naming(used))
+        is_typed = cause.oid not in user.depends_on and (
+            isinstance(user, Routine) or item in users_of(self.catalog, used.type)
+        )
         return used.type if is_typed else 0
 
     def _place(self, cause: DropTarget, item: DropTarget) -> int:
@@ -681,7 +724,7 @@ class Removal:
     def _change_column(self, item: DropTarget, *, default: bool) -> None:
         draft = self.environment.draft
         relation = draft.catalog.objects.get(item.oid)
-        if not isinstance(relation, Table):
+        if not isinstance(relation, Table | View):
             return
         columns = list(relation.columns)
         column = columns[item.part - 1]
@@ -691,81 +734,6 @@ class Removal:
         if not default:
             columns[item.part - 1] = dropped_column(column)
         draft.put(msgspec.structs.replace(relation, columns=tuple(columns)))
-
-
-@lru_cache(maxsize=1)
-def named_in_constants(catalog: Catalog) -> dict[str, list[DropTarget]]:
-    """Map each regclass literal, such as the argument of nextval(), to the views and defaults that use it."""
-    found: dict[str, list[DropTarget]] = {}
-    for item in catalog.objects.values():
-        if isinstance(item, AnyView):
-            for literal in regclass_literals(item.query):
-                found.setdefault(literal, []).append(DropTarget("relation", item.oid))
-        elif isinstance(item, Table):
-            for column in item.columns:
-                for literal in () if column.dropped else regclass_literals(column.default):
-                    found.setdefault(literal, []).append(DropTarget("default", item.oid, column.number))
-    return found
-
-
-@lru_cache(maxsize=1)
-def callers(catalog: Catalog) -> dict[tuple[str, str], dict[DropTarget, list[ast.Node]]]:
-    """Map (schema, function name) to the objects whose stored text calls that function with a schema, and that text.
-
-    Stored text qualifies only functions outside pg_catalog. A constant with a cast is listed as ("", its text), and a
-    collation like a function "COLLATE name".
-    """
-    found: dict[tuple[str, str], dict[DropTarget, list[ast.Node]]] = {}
-
-    def look(caller: DropTarget, tree: ast.Node) -> None:
-        for node in walk(tree):
-            if isinstance(node, ast.FunctionCall) and len(node.names) == 2:
-                found.setdefault((node.names[0], node.names[1]), {}).setdefault(caller, []).append(tree)
-            elif len(written := ast.collation_of(node)) == 2:
-                found.setdefault((written[0], f"COLLATE {written[1]}"), {}).setdefault(caller, [])
-            elif isinstance(node, ast.Cast) and isinstance(node.operand, ast.Constant):
-                constant = f"{quote_literal(str(node.operand.value))}::{node.type.names[-1]}"
-                found.setdefault(("", constant), {}).setdefault(caller, [])
-
-    for caller, text, parse in _stored_texts(catalog):
-        parsed = parse(text)
-        for tree in parsed if isinstance(parsed, list) else [parsed]:
-            look(caller, tree)
-    return found
-
-
-@lru_cache(maxsize=1)
-def _stored_texts(catalog: Catalog) -> list[tuple[DropTarget, str, _Parse]]:
-    """Return (the object that has it, the text, its parser) for each stored SQL text."""
-    found: list[tuple[DropTarget, str, _Parse]] = []
-
-    def add(user: DropTarget, *texts: str | None, parse: _Parse = parsed_expression) -> None:
-        found.extend([(user, text, parse) for text in texts if text is not None])
-
-    for relation, trigger in all_triggers(catalog.objects.values()):
-        add(DropTarget("trigger", relation.oid, trigger.oid), trigger.condition)
-    for item in catalog.objects.values():
-        if isinstance(item, AnyView):
-            add(DropTarget("relation", item.oid), item.query, parse=parse_view)
-        elif isinstance(item, Index):
-            add(DropTarget("relation", item.oid), item.predicate, *[part.expression for part in item.key])
-        elif isinstance(item, ExtendedStatistics):
-            add(DropTarget("member", item.oid), *item.expressions)
-        elif isinstance(item, Routine):
-            add(DropTarget("member", item.oid), *[parameter.default for parameter in item.parameters])
-            add(DropTarget("member", item.oid), item.body if item.is_standard_body else None, parse=parse_standard_body)
-        elif isinstance(item, Domain):
-            add(DropTarget("type", item.oid), item.default)
-        elif isinstance(item, Table):
-            add(DropTarget("relation", item.oid), *[part.expression for part in _key_parts(item)])
-            for column in item.columns:
-                kind = "column" if column.generated else "default"
-                add(DropTarget(kind, item.oid, column.number), None if column.dropped else column.default)
-            for policy in item.policies:
-                add(DropTarget("policy", item.oid, policy.oid), policy.using, policy.check)
-        for constraint in item.constraints if isinstance(item, Table | Domain) else ():
-            add(DropTarget("constraint", item.oid, constraint.oid), constraint.expression)
-    return found
 
 
 def describe_relation(

@@ -21,8 +21,7 @@ OF` need no special handling for DDL. The draft writes these keys, all under the
 
 An object that is only depended on (a schema, a referenced table) is locked FOR KEY SHARE. A concurrent DROP then
 conflicts in either commit order, while two transactions that depend on the object do not conflict. A new schema locks
-its database in the same way, except for `postgres`, which cannot be dropped. `apply` itself locks the objects that new
-SQL text names, such as the functions, types and collations in a view or a constraint.
+its database in the same way, except for `postgres`, which cannot be dropped.
 
 **Identifiers.** OIDs and storage ids come from the node's `IdentifierAllocator`, which all its sessions share. They
 ascend, so that OID order is creation order as clients expect (pg_dump, \\d), and two concurrent transactions on a node
@@ -49,7 +48,6 @@ import msgspec
 
 from frontend.errors import SqlError, unsupported
 from frontend.sql.ddl.format_gate import require_readable
-from frontend.sql.ddl.stored_texts import named_objects
 from frontend.transaction.temporary import own_versions
 from frontend.transaction.transaction import (
     DELETE,
@@ -302,9 +300,10 @@ class CatalogDraft:
     Attributes:
         catalog: The catalog for name resolution and planning. Until the first change it is the same object that was
             passed to the constructor.
+        touched: The OIDs of the objects that the running DDL statements have changed, in order.
     """
 
-    __slots__ = ("_allocator", "_base", "_member_formats", "_over", "_transaction", "catalog")
+    __slots__ = ("_allocator", "_base", "_member_formats", "_over", "_transaction", "catalog", "touched")
 
     def __init__(
         self,
@@ -319,6 +318,7 @@ class CatalogDraft:
         self._allocator = allocator
         self._base = catalog
         self._over = (catalog, catalog, catalog)
+        self.touched: list[int] = []
 
     def over(self, newest: Catalog) -> Catalog:
         """Return the newer catalog `newest` with this transaction's uncommitted DDL applied. `self` is unchanged."""
@@ -381,7 +381,7 @@ class CatalogDraft:
     def hold(self, item: CatalogObject) -> None:
         """Write an object unchanged, so that concurrent DDL on it waits or conflicts as if it had changed."""
         if not is_temporary(item.oid) and item.oid not in self._transaction.catalog_changes:
-            require_readable(item, self._base, self._member_formats())
+            require_readable(item, self._base, self._member_formats)
             self._transaction.catalog_changes.add(item.oid)
             self._transaction.put(object_key(item.oid), encode_object(item), KEY_UPDATE)
 
@@ -413,7 +413,7 @@ class CatalogDraft:
             if item is None:
                 transaction.put(object_key(oid), b"", DELETE)
                 continue
-            require_readable(item, self._base, self._member_formats())
+            require_readable(item, self._base, self._member_formats)
             changed_kind = UPDATE if isinstance(item, Database) else KEY_UPDATE
             transaction.put(object_key(oid), encode_object(item), INSERT if old is None else changed_kind)
             if old is None and isinstance(item, _IN_DATABASES) and item.database != DATABASE_OID:
@@ -422,9 +422,16 @@ class CatalogDraft:
                 transaction.put(name, _U32.pack(new_names[name]), UNIQUE_PUT)
         if changed:
             self.catalog = before.replace(changed, next(own_versions))
-        for oid, item in changed.items():
-            if item is not None and not is_temporary(oid):
-                self.rely_on(*sorted(named_objects(self.catalog, item, before.objects.get(oid))))
+        self.touched += changed
+
+    def is_readable(self, item: CatalogObject) -> bool:
+        """Check whether all nodes of the cluster can read a record."""
+        try:
+            if not is_temporary(item.oid):
+                require_readable(item, self._base, self._member_formats)
+        except SqlError:
+            return False
+        return True
 
     def _store_initial_locale(self) -> None:
         """Write the initial databases' records if their locale is still provisional (`first_catalogs`).

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from frontend.builtin.keywords import quote_identifier
 from frontend.errors import SqlError
 from frontend.sql.binder.collations import collation_of_column
+from frontend.sql.binder.definitions import stored_expression
 from frontend.sql.binder.queries import bind_query
 from frontend.sql.binder.scopes import TableSource
 from frontend.sql.binder.statement import ResolvedShorthand, StatementBinding
@@ -23,7 +24,6 @@ from frontend.sql.binder.stored_expressions import (
     ExpressionKind,
     bind_expression,
     is_immutable,
-    parse_stored,
 )
 from frontend.sql.binder.types import POLYMORPHIC, Types
 from frontend.sql.compiler.row_functions import row_values
@@ -70,9 +70,9 @@ class BoundView(NamedTuple):
     grouped_keys: tuple[int, ...]
 
 
-def parse_expression(text: str) -> ast.Expression:
-    """Parse a stored expression into a private syntax tree that the caller may modify."""
-    return deepcopy(parse_stored(text))
+def stored(environment: DdlEnvironment, text: str) -> ast.Expression:
+    """Return the shared syntax tree of a stored expression."""
+    return stored_expression(environment.draft.catalog, text)
 
 
 def _bind(
@@ -203,7 +203,7 @@ def bind_using(
 
 def columns_of_text(environment: DdlEnvironment, text: str, table: Table) -> set[int]:
     """Return the attribute numbers of the table columns that a stored expression reads."""
-    bound = _bind(environment, parse_stored(text), "USING", table=table, search_path=STORED_PATH)
+    bound = _bind(environment, stored(environment, text), "USING", table=table, search_path=STORED_PATH)
     return set(bound.columns_used)
 
 
@@ -211,7 +211,7 @@ def volatility_of_text(environment: DdlEnvironment, text: str, column: Column) -
     """Return the volatility of a stored default: "i" (immutable), "s" (stable) or "v" (volatile)."""
     target = (column.name, column.type, column.typmod)
     return _volatility(
-        _bind(environment, parse_stored(text), "DEFAULT", target=target, search_path=STORED_PATH).expression
+        _bind(environment, stored(environment, text), "DEFAULT", target=target, search_path=STORED_PATH).expression
     )
 
 
@@ -228,7 +228,7 @@ def row_function(
         column = None if targets is None else targets[place]
         target = None if column is None else (column.name, column.type, column.typmod)
         bound.append(
-            _bind(environment, parse_stored(text), "USING", table=table, target=target, search_path=STORED_PATH)
+            _bind(environment, stored(environment, text), "USING", table=table, target=target, search_path=STORED_PATH)
         )
     check_functions(environment.context, {oid for one in bound for oid in one.functions})
     return row_values(table, [one.expression for one in bound], environment.context)
@@ -236,7 +236,7 @@ def row_function(
 
 def is_stored_immutable(environment: DdlEnvironment, text: str, table: Table) -> bool:
     """Check whether the value of a stored expression depends only on the table's row."""
-    bound = _bind(environment, parse_stored(text), "USING", table=table, search_path=STORED_PATH)
+    bound = _bind(environment, stored(environment, text), "USING", table=table, search_path=STORED_PATH)
     return _volatility(bound.expression) == "i"
 
 
@@ -251,6 +251,7 @@ def bind_view(environment: DdlEnvironment, query: ast.Select) -> BoundView:
     plan = bound.finish()
     if binding.parameters:
         raise SqlError("42P02", "there is no parameter $1")
+    binding.check_literals()
     tree = deepcopy(query)
     relations = qualify_view(tree, environment)
     spelling = StatementBinding(catalog, context.search_path, registry, context)

@@ -7,7 +7,7 @@ functions with that schema.
 
 from __future__ import annotations
 
-from collections.abc import Generator, Iterator, Sequence
+from collections.abc import Generator, Sequence
 from typing import TYPE_CHECKING
 
 import msgspec
@@ -15,8 +15,8 @@ import msgspec
 from frontend.builtin.extensions import EXTENSIONS
 from frontend.builtin.keywords import quote_identifier
 from frontend.errors import SqlError, unsupported
-from frontend.sql.ddl import names, privileges, text_search, user_types, views
-from frontend.sql.ddl.dependencies import DropTarget, Removal, callers
+from frontend.sql.ddl import names, privileges, user_types, views
+from frontend.sql.ddl.dependencies import DropTarget, Removal
 from frontend.sql.ddl.environment import as_generator
 from frontend.sql.parser import ast
 from frontend.sql.parser.statements import parse
@@ -128,42 +128,10 @@ def alter_extension(environment: DdlEnvironment, node: ast.AlterExtension) -> st
         return "ALTER EXTENSION"
     schema = names.creation_schema(environment, ast.RelationName(node.name, node.schema))
     if schema.oid != extension.schema:
-        used = callers(environment.draft.catalog)
-        before = environment.draft.catalog.objects[extension.schema].name
-        if any((before, name) in used for name in _names(extension)):
-            raise unsupported("ALTER EXTENSION … SET SCHEMA while views, defaults or constraints use its functions")
-        _move_operators(environment, extension, before, schema.name)
         for _, oid in EXTENSIONS[node.name].types:
             user_types.move(environment, oid, schema)
-        former = environment.draft.catalog
         environment.draft.put(msgspec.structs.replace(require_extension(environment, node.name), schema=schema.oid))
-        text_search.update_constants(environment, former)
     return "ALTER EXTENSION"
-
-
-def _move_operators(environment: DdlEnvironment, extension: Extension, old: str, new: str) -> None:
-    """Replace the schema in each stored OPERATOR(old.name). Raise 0A000 if it may be another extension's operator."""
-    in_schema = [each.name for each in environment.draft.catalog.extensions.values() if each.schema == extension.schema]
-
-    def change(node: ast.Node) -> bool:
-        if not isinstance(node, ast.Operator | ast.Quantified) or node.schema != old:
-            return False
-        owners = [name for name in in_schema if any(each.name == node.name for each in EXTENSIONS[name].operators)]
-        if extension.name not in owners:
-            return False
-        if len(owners) > 1:
-            raise unsupported(
-                f"ALTER EXTENSION … SET SCHEMA while a definition uses OPERATOR({old}.{node.name})",
-                hint=f"The extensions {' and '.join(owners)} have such an operator. Write it without its schema.",
-            )
-        node.schema = new
-        return True
-
-    user_types.edit_stored_texts(environment, "OPERATOR(", change)
-
-
-def _names(extension: Extension) -> Iterator[str]:
-    return (function.signature.partition("(")[0] for function in EXTENSIONS[extension.name].functions)
 
 
 def drop_extensions(environment: DdlEnvironment, node: ast.Drop) -> None:

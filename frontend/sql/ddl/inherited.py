@@ -13,8 +13,10 @@ from msgspec.structs import replace
 
 from frontend.errors import SqlError
 from frontend.sql.ddl import constraints, expressions, indexes, names, table_rewrite
+from frontend.sql.deparse.stored_text import comparable
 from frontend.sql.parser import ast
 from frontend.transaction.write_only_buffer import make_readable
+from storage.catalog.catalog import Catalog
 from storage.catalog.objects import Column, Constraint, Index, Relation, Table
 from storage.catalog.partitions import column_numbers, partitions_of
 
@@ -73,10 +75,15 @@ def _renumbered(parent: Table, index: Index, child: Table) -> Index:
     return replace(index, key=key, include=tuple([numbers[number] for number in index.include]))
 
 
-def _is_equivalent(wanted: Index, found: Index) -> bool:
+def _is_equivalent(catalog: Catalog, wanted: Index, found: Index) -> bool:
     """Check whether two indexes of one table have the same entries and enforce the same rule."""
-    fields = ("method", "key", "include", "unique", "nulls_not_distinct", "predicate", "operators")
-    return all(getattr(wanted, name) == getattr(found, name) for name in fields)
+
+    def described(index: Index) -> object:
+        key = [replace(part, expression=comparable(catalog, part.expression)) for part in index.key]
+        fields = (index.method, index.include, index.unique, index.nulls_not_distinct, index.operators)
+        return key, comparable(catalog, index.predicate), fields
+
+    return described(wanted) == described(found)
 
 
 def _inherit_index(
@@ -89,7 +96,12 @@ def _inherit_index(
         has_owner = owner is None or (
             found.constraint and (found.primary, found.immediate) == (index.primary, index.immediate)
         )
-        if (found.valid or not needs_valid) and not found.parent and has_owner and _is_equivalent(wanted, found):
+        if (
+            (found.valid or not needs_valid)
+            and not found.parent
+            and has_owner
+            and _is_equivalent(draft.catalog, wanted, found)
+        ):
             _link(environment, index, found)
             while not found.valid and (above := draft.catalog.index(found.oid).parent):
                 found = replace(draft.catalog.index(above), valid=False)
@@ -100,7 +112,7 @@ def _inherit_index(
     elements = [
         indexes.element_of(child.columns[part.number - 1].name)
         if part.expression is None
-        else ast.IndexElement(expression=expressions.parse_expression(part.expression))
+        else ast.IndexElement(expression=expressions.stored(environment, part.expression))
         for part in wanted.key
     ]
     including = [indexes.element_of(child.columns[number - 1].name) for number in wanted.include]
@@ -166,7 +178,7 @@ def attach_index(environment: DdlEnvironment, index: Index, found: Relation) -> 
             f'Index "{found.name}" is not an index on any partition of table "{parent.name}".',
         ),
         (
-            child.parent == parent.oid and not _is_equivalent(_renumbered(parent, index, child), found),
+            child.parent == parent.oid and not _is_equivalent(catalog, _renumbered(parent, index, child), found),
             "42P17",
             "The index definitions do not match.",
         ),
@@ -214,7 +226,7 @@ def _inherit_constraint(
         comment=None,
         parent=constraint.oid,
     )
-    found = _equivalent_constraint(child, wanted)
+    found = _equivalent_constraint(draft.catalog, child, wanted)
     if found is not None:
         draft.put(with_replaced(child, replace(found, parent=constraint.oid)))
         return
@@ -235,7 +247,7 @@ def _inherit_constraint(
     yield from to_partitions(environment, child_oid, copy)
 
 
-def _equivalent_constraint(child: Table, wanted: Constraint) -> Constraint | None:
+def _equivalent_constraint(catalog: Catalog, child: Table, wanted: Constraint) -> Constraint | None:
     """Return the partition's own constraint that can serve as `wanted`. Checks are matched by name."""
     for found in child.constraints:
         if wanted.kind == "f":
@@ -246,7 +258,7 @@ def _equivalent_constraint(child: Table, wanted: Constraint) -> Constraint | Non
                 return found
         elif found.name == wanted.name:
             conflict = f'constraint "{found.name}" conflicts with %s constraint on child table "{child.name}"'
-            if found.expression != wanted.expression:
+            if comparable(catalog, found.expression) != comparable(catalog, wanted.expression):
                 message = f'child table "{child.name}" has different definition for check constraint "{found.name}"'
                 raise SqlError("42804", message)
             if found.no_inherit or (wanted.validated and not found.validated):

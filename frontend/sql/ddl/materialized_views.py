@@ -16,13 +16,13 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from frontend.errors import SqlError
+from frontend.sql.binder.definitions import parse_query, stored_tree
 from frontend.sql.compiler.row_writer import value_text
 from frontend.sql.ddl import expressions, names
 from frontend.sql.ddl.default_privileges import initial_acl
 from frontend.sql.ddl.options import TABLE_OPTIONS, checked_options
 from frontend.sql.ddl.table_rewrite import RowSink, as_owner, while_rewriting
 from frontend.sql.ddl.tables import query_columns
-from frontend.sql.deparse.stored_text import parse_view
 from storage.catalog.objects import MaterializedView, Table, is_temporary
 
 if TYPE_CHECKING:
@@ -111,7 +111,7 @@ def _fill(
     environment: DdlEnvironment, view: MaterializedView, *, concurrently: bool = False
 ) -> Generator[Batch, None, int]:
     """Run the view's query, store the resulting rows, and return their number."""
-    run = environment.run_query(parse_view(view.query), stored=True)
+    run = environment.run_query(stored_tree(environment.draft.catalog, view.query, parse_query), stored=True)
     with RowSink(environment, view) as sink:
         for batch in run.batches:
             for row in batch:

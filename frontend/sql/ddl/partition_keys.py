@@ -11,6 +11,7 @@ from frontend.errors import SqlError, unsupported
 from frontend.sql.binder.types import Types
 from frontend.sql.ddl import expressions, indexes, names
 from frontend.sql.ddl.columns import SYSTEM_COLUMN_NAMES
+from frontend.sql.deparse.stored_text import shown
 from frontend.sql.functions.partition_hashing import HASHES
 from frontend.sql.parser import ast
 from frontend.sql.partition_bounds import bounds_of
@@ -152,7 +153,7 @@ def _overlap(environment: DdlEnvironment, child: Table, other: int, position: in
 
 
 def _value(environment: DdlEnvironment, parent: Table, part: KeyPart, node: ast.Expression) -> bytes:
-    name = part.expression or parent.columns[part.number - 1].name
+    name = shown(environment.draft.catalog, part.expression) or parent.columns[part.number - 1].name
     column = Column(number=1, name=name, type=part.type, typmod=part.typmod)
     try:
         return encode_value(expressions.value_for(environment, node, parent, column), column)

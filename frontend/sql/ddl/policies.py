@@ -2,13 +2,13 @@
 
 A policy is stored in its table's catalog record. Its conditions are stored as text, like a view's query: relations are
 qualified with their schema and columns with their relation, so the text has the same meaning under any search path. The
-relations and columns that a condition reads are recorded for DROP and RENAME. The binder applies policies to statements
+relations and columns that a condition reads are recorded for DROP. The binder applies policies to statements
 (`binder/row_security.py`).
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Sequence
 from copy import deepcopy
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -17,6 +17,7 @@ import msgspec
 from frontend.access.privileges import not_owner
 from frontend.errors import SqlError
 from frontend.sql.binder.coercion import to_boolean
+from frontend.sql.binder.definitions import stored_expression
 from frontend.sql.binder.expressions import bind
 from frontend.sql.binder.scopes import PlanSource, RowSource, Source, TableSource
 from frontend.sql.binder.statement import Query, ResolvedShorthand, StatementBinding
@@ -26,7 +27,6 @@ from frontend.sql.ddl.canonical import canonical_text, normalize_literals, pin_o
 from frontend.sql.ddl.environment import as_generator
 from frontend.sql.ddl.view_text import qualify_expression
 from frontend.sql.deparse.statements import deparse_expression
-from frontend.sql.deparse.stored_text import parsed_expression, walk
 from frontend.sql.parser import ast
 from frontend.sql.plan import logical
 from frontend.sql.plan.walk import walk as walk_bound
@@ -227,6 +227,7 @@ def _bind(
         condition = to_boolean(binding, bind(query, node), "POLICY")
     if binding.parameters:
         raise SqlError("42P02", "there is no parameter $1", position=node.position or None)
+    binding.check_literals()
     references = []
     for item in walk_bound(condition):
         if isinstance(item, logical.ColumnRef) and item.position and item.id in binding.provenance:
@@ -242,14 +243,15 @@ def _bound(environment: DdlEnvironment, table: Table, node: ast.Expression | Non
     tree = deepcopy(node)
     condition, references, spelling = _bind(environment, table, tree, path)
     relations = frozenset({table.oid})
-    if not any(isinstance(item, ast.Select) for item in walk(node)):
+    if not any(isinstance(item, ast.Select) for item in ast.nodes(node)):
         columns = {column.number: column.name for column in table.columns}
         text = canonical_text(condition, columns, environment.draft.catalog, node, path)
     else:
         normalize_literals(tree, spelling.literals, environment.draft.catalog, path)
         qualify_functions(tree, spelling.functions)
         pin_overloads(tree, spelling.routines, environment.draft.catalog)
-        _name_sources(tree, references)
+        named = {position for position, (_, column) in spelling.scoped.items() if column is not None}
+        _name_sources(tree, [each for each in references if each.position in named])
         relations |= frozenset(qualify_expression(tree, environment, spelling))
         text = deparse_expression(tree)
     return _Condition(text, relations, _uses(references, relations))
@@ -257,7 +259,7 @@ def _bound(environment: DdlEnvironment, table: Table, node: ast.Expression | Non
 
 def _stored(environment: DdlEnvironment, table: Table, text: str) -> _Condition:
     """Bind an already stored condition to recompute its dependencies."""
-    node = parsed_expression(text)
+    node = stored_expression(environment.draft.catalog, text)
     _, references, _ = _bind(environment, table, node, STORED_PATH)
     relations = frozenset({table.oid}) | frozenset(qualify_expression(deepcopy(node), environment, ResolvedShorthand()))
     return _Condition(text, relations, _uses(references, relations))
@@ -272,79 +274,6 @@ def _uses(references: Sequence[_Reference], relations: frozenset[int]) -> frozen
 def _name_sources(tree: ast.Expression, references: Sequence[_Reference]) -> None:
     """Qualify each column with its relation, so a column added to another relation cannot capture the name."""
     places = {item.position: item.source.alias for item in references}
-    for node in walk(tree):
+    for node in ast.nodes(tree):
         if isinstance(node, ast.ColumnReference) and len(node.names) == 1 and places.get(node.position):
             node.names = [places[node.position], *node.names]
-
-
-# ── propagating renames ─────────────────────────────────────────────────────────────────────────────────────────────
-
-
-Edit = Callable[[ast.Expression, Sequence[_Reference]], None]
-_Name = tuple[str, str]
-
-
-def _edit(environment: DdlEnvironment, relations: Collection[int], edit: Edit) -> None:
-    """Apply `edit` to the syntax trees of all policies that read one of `relations`, and store the text.
-
-    Call this only once, before the relations change: the edited text uses names that do not exist yet and cannot be
-    bound.
-    """
-    for table in list(environment.draft.catalog.objects.values()):
-        if not isinstance(table, Table):
-            continue
-        reading = [not set(policy.depends_on).isdisjoint(relations) for policy in table.policies]
-        if not any(reading):
-            continue
-        edited = []
-        for policy, reads in zip(table.policies, reading, strict=True):
-            texts = [policy.using, policy.check]
-            for place, text in enumerate(texts):
-                if text is not None and reads:
-                    tree = deepcopy(parsed_expression(text))
-                    edit(tree, _bind(environment, table, tree, STORED_PATH)[1])
-                    texts[place] = deparse_expression(tree)
-            edited.append(msgspec.structs.replace(policy, using=texts[0], check=texts[1]))
-        _put(environment, table, edited)
-
-
-def column_renamed(environment: DdlEnvironment, relation: int, attribute: int, new: str) -> None:
-    """Update all policies for a column's new name. Call this before the column is renamed."""
-
-    def edit(tree: ast.Expression, references: Sequence[_Reference]) -> None:
-        places = {item.position for item in references if (item.relation, item.attribute) == (relation, attribute)}
-        for node in walk(tree):
-            if isinstance(node, ast.ColumnReference) and node.position in places:
-                node.names = [*node.names[:-1], new]
-
-    _edit(environment, (relation,), edit)
-
-
-def relations_renamed(environment: DdlEnvironment, renames: Mapping[int, tuple[_Name, _Name]]) -> None:
-    """Update all policies for the new names of tables and views. Call this before they are renamed.
-
-    Args:
-        renames: The old and the new (schema, name), by relation OID.
-    """
-    by_name = dict(renames.values())
-
-    def edit(tree: ast.Expression, references: Sequence[_Reference]) -> None:
-        own = {
-            item.position: renames[item.relation][1][1]
-            for item in references
-            if isinstance(item.source, RowSource) and item.relation in renames
-        }
-        for node in walk(tree):
-            if isinstance(node, ast.ColumnReference) and node.position in own and len(node.names) > 1:
-                node.names = [own[node.position], node.names[-1]]
-            elif isinstance(node, ast.TableItem):
-                before = (node.relation.schema or "", node.relation.name)
-                after = by_name.get(before)
-                if after is None:
-                    continue
-                node.relation = msgspec.structs.replace(node.relation, schema=after[0], name=after[1])
-                if node.alias is None and after[1] != before[1]:
-                    # Column references are still qualified with the old name.
-                    node.alias = ast.Alias(name=before[1])
-
-    _edit(environment, renames.keys(), edit)

@@ -25,7 +25,7 @@ from frontend.sql.ddl.canonical import canonical_text
 from frontend.sql.ddl.columns import SYSTEM_COLUMN_NAMES
 from frontend.sql.ddl.environment import as_generator
 from frontend.sql.ddl.utility_options import boolean_option
-from frontend.sql.deparse.stored_text import walk
+from frontend.sql.deparse.stored_text import comparable
 from frontend.sql.parser import ast
 from frontend.sql.system_catalog import registry
 from frontend.sql.system_catalog.publications import bound_filter, is_publishable
@@ -296,7 +296,7 @@ def _filter_text(environment: DdlEnvironment, named: _Named) -> str | None:
     node, table = named.node.condition, named.relation
     if node is None or not isinstance(table, Table):
         return None  # A relation that is not a table is rejected later, with its own error.
-    for item in walk(node):
+    for item in ast.nodes(node):
         if isinstance(item, ast.ColumnReference) and item.names[-1] in SYSTEM_COLUMN_NAMES:
             raise invalid_filter("System columns are not allowed.")
         if isinstance(item, ast.SqlValue):
@@ -407,17 +407,21 @@ def _keeping(
     environment: DdlEnvironment, publication: Publication, tables: Sequence[_Named], schemas: Sequence[int]
 ) -> Publication:
     """Return the publication with only the entries that SET lists again with the same columns and filter."""
+    catalog = environment.draft.catalog
     wanted = {
         (
             relation.oid,
             _column_list(relation, node.columns) if node.columns and isinstance(relation, Table) else None,
-            condition,
+            comparable(catalog, condition),
         )
         for relation, node, condition in tables
     }
+    kept = [
+        each for each in publication.tables if (each.table, each.columns, comparable(catalog, each.filter)) in wanted
+    ]
     return msgspec.structs.replace(
         publication,
-        tables=tuple([entry for entry in publication.tables if (entry.table, entry.columns, entry.filter) in wanted]),
+        tables=tuple(kept),
         schemas=tuple([entry for entry in publication.schemas if entry.schema in schemas]),
     )
 

@@ -17,7 +17,7 @@ from frontend.builtin.lookup import variadic_element
 from frontend.errors import SqlError, unsupported
 from frontend.settings.settings import IDENTITY, READ_ONLY_SESSION, TOKENS_VALID_FROM, definitions, parse_boolean
 from frontend.sql.binder.types import POLYMORPHIC, Types
-from frontend.sql.ddl import expressions, names, routine_calls
+from frontend.sql.ddl import expressions, names, standard_bodies
 from frontend.sql.ddl.columns import require_usage
 from frontend.sql.ddl.default_privileges import initial_acl
 from frontend.sql.ddl.dependencies import DropTarget, Removal
@@ -256,7 +256,6 @@ def store(environment: DdlEnvironment, routine: Routine, *, may_replace: bool) -
         owner = names.current_role_oid(environment)
         acl = initial_acl(draft.catalog, "f", owner, routine.schema)
         routine = replace(routine, oid=draft.new_oid(routine.schema), owner=owner, acl=acl)
-        routine_calls.require_no_capture(environment, routine)
     elif not may_replace:
         raise SqlError("42723", f'function "{routine.name}" already exists with same argument types')
     else:
@@ -305,7 +304,7 @@ def _check_body(environment: DdlEnvironment, routine: Routine, position: int) ->
         try:
             validate(context, routine)
             if routine.is_standard_body:
-                environment.draft.put(routine_calls.with_qualified_body(environment, routine))
+                environment.draft.put(standard_bodies.with_qualified_body(environment, routine))
         except SqlError as error:
             if error.position is not None and position:
                 error.position += position - 1
@@ -346,9 +345,7 @@ def alter_routine(environment: DdlEnvironment, node: ast.AlterRoutine) -> str:
         if _with_signature(environment, moved) is not None:
             shown = shown_signature(environment, [moved.name], moved.signature)
             raise SqlError("42723", f'function {shown} already exists in schema "{target.name}"')
-        routine_calls.require_no_capture(environment, moved)
-        routine_calls.calls_moved(environment, routine, [target.name, moved.name])
-        draft.put(replace(draft.catalog.objects[routine.oid], schema=moved.schema, name=moved.name))
+        draft.put(moved)
         draft.rely_on(target.oid)
     return f"ALTER {node.kind.upper()}"
 

@@ -8,11 +8,11 @@ the meantime. A new sequence also gets a new generation, because a rolled-back s
 
 from __future__ import annotations
 
-import re
 from typing import TYPE_CHECKING, Any, TypedDict
 
 import msgspec
 
+from frontend.builtin.keywords import quote_literal
 from frontend.errors import SqlError
 from frontend.sql.binder.types import Types
 from frontend.sql.ddl import names
@@ -23,11 +23,9 @@ from frontend.types import oids
 from storage.catalog.objects import Sequence, Table, View
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
     from collections.abc import Sequence as Items
 
     from frontend.sql.ddl.environment import DdlEnvironment
-    from storage.catalog.objects import Relation
 
 _LIMITS = {oids.INT2: (-(2**15), 2**15 - 1), oids.INT4: (-(2**31), 2**31 - 1), oids.INT8: (-(2**63), 2**63 - 1)}
 _TYPE_NAMES = {oids.INT2: "smallint", oids.INT4: "integer", oids.INT8: "bigint"}
@@ -41,8 +39,6 @@ SERIAL_TYPES = {
     "serial2": oids.INT2,
 }
 """The serial pseudo-types of CREATE TABLE, which create a sequence, and their integer types."""
-
-_REGCLASS_LITERAL = re.compile(r"'((?:[^']|'')*)'::regclass")
 
 
 class _Fields(TypedDict, total=False):
@@ -60,22 +56,9 @@ class _Fields(TypedDict, total=False):
     owned_by_column: int
 
 
-def regclass_literal(environment: DdlEnvironment, relation: Relation) -> str:
-    """Return the regclass constant for a relation as it appears in canonical text, such as in nextval(…)."""
-    text = names.qualified(environment, relation).replace("'", "''")
-    return f"'{text}'::regclass"
-
-
 def next_value_expression(environment: DdlEnvironment, sequence: Sequence) -> str:
     """Return the nextval(…) call that the catalog stores as a serial column's default."""
-    return f"nextval({regclass_literal(environment, sequence)})"
-
-
-def regclass_literals(text: str | None) -> set[str]:
-    """Return the regclass constants in the canonical text of an expression or query, with quotes and cast."""
-    if text is None or "::regclass" not in text:
-        return set()
-    return {match.group(0) for match in _REGCLASS_LITERAL.finditer(text)}
+    return f"nextval({quote_literal(names.qualified(environment, sequence))}::regclass)"
 
 
 def new_sequence(
@@ -316,8 +299,3 @@ def is_identity(environment: DdlEnvironment, sequence: Sequence) -> bool:
 
 def _owner_name(environment: DdlEnvironment, sequence: Sequence) -> str:
     return environment.draft.catalog.objects[sequence.owned_by_table].name
-
-
-def renamed_in(text: str, renamed: Mapping[str, str]) -> str:
-    """Return the text with regclass constants replaced. `renamed` maps constants, with quotes and cast."""
-    return _REGCLASS_LITERAL.sub(lambda match: renamed.get(match.group(0), match.group(0)), text)

@@ -15,7 +15,6 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 import msgspec
 
-from frontend.builtin.keywords import quote_identifier
 from frontend.errors import SqlError
 from frontend.evaluation.context import steps_as
 from frontend.sql.binder.statement import Query, StatementBinding
@@ -25,6 +24,7 @@ from frontend.sql.compiler.foreign_keys import PendingCheck, parent_finder, pref
 from frontend.sql.compiler.row_writer import RowWriter, value_text
 from frontend.sql.ddl import expressions, names
 from frontend.sql.ddl.sorted_writes import DuplicateKey, SortedWrites
+from frontend.sql.deparse.stored_text import key_names
 from frontend.sql.executor.key_types import in_parent_types
 from frontend.sql.plan.required_privileges import check_functions
 from frontend.sql.system_catalog import registry
@@ -260,7 +260,6 @@ def entries_maker(
 
 def index_key_text(environment: DdlEnvironment, table: Table, index: Index, row: Row) -> str:
     """Format the row's key in an index as error messages do: `(a, lower(b))=(1, x)`."""
-    labels: list[str] = []
     texts: list[str] = []
     expression_texts = [part.expression for part in index.key if part.expression is not None]
     computed = (
@@ -268,13 +267,11 @@ def index_key_text(environment: DdlEnvironment, table: Table, index: Index, row:
     )
     for part in index.key:
         if part.expression is None:
-            labels.append(quote_identifier(table.columns[part.number - 1].name))
             value = row[part.number - 1]
         else:
-            labels.append(part.expression)
             value = next(computed)
         texts.append(value_text(part.type, value, environment.context))
-    return f"({', '.join(labels)})=({', '.join(texts)})"
+    return f"({key_names(environment.draft.catalog, table, index.key)})=({', '.join(texts)})"
 
 
 def not_unique(environment: DdlEnvironment, table: Table, index: Index, row: Row) -> SqlError:

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from frontend.errors import SqlError, unsupported
+from frontend.sql.binder.definitions import stored_expression
 from frontend.sql.binder.types import Types
 from frontend.sql.ddl import constraints, indexes, names, partition_keys, partitions
 from frontend.sql.ddl.columns import (
@@ -31,7 +32,6 @@ from frontend.sql.ddl.extended_statistics import copy_statistics
 from frontend.sql.ddl.options import TABLE_OPTIONS, checked_options, without_oids
 from frontend.sql.ddl.sequences import owned_sequence
 from frontend.sql.ddl.table_rewrite import RowSink
-from frontend.sql.deparse.stored_text import parsed_expression
 from frontend.sql.parser import ast
 from frontend.types import oids
 from frontend.types.collations import key_locale, with_version
@@ -254,7 +254,7 @@ def _like_constraints(
     source: Table | View,
     mapping: dict[int, int],
 ) -> str:
-    """Copy the checks, keys and indexes that LIKE includes. Their text stays valid: column names are equal."""
+    """Copy the checks, keys and indexes that LIKE includes."""
     if isinstance(source, View):
         return ""
     draft = environment.draft
@@ -293,7 +293,7 @@ def _copy_index(
     elements = [
         indexes.element_of(table.columns[number - 1].name)
         if part.expression is None
-        else ast.IndexElement(expression=parsed_expression(part.expression))
+        else ast.IndexElement(expression=stored_expression(draft.catalog, part.expression))
         for part, number in zip(index.key, numbers, strict=True)
     ]
     including = [indexes.element_of(table.columns[mapping[number] - 1].name) for number in index.include]

@@ -1,7 +1,7 @@
 """Creates a database as a copy of its template: catalog objects, rows and sequence positions.
 
 All databases allocate OIDs and storage ids from the same series, so a copy consists of the same records with new
-numbers. Names do not change, so neither does the SQL text stored in the catalog. Rows are copied in their stored form,
+numbers. In stored definitions only the references change. Rows are copied in their stored form,
 because apart from the storage id prefix nothing in a key or value identifies the table. Only values of regclass and
 similar types are renumbered. The copy reflects the template at the transaction's snapshot; a concurrent change to the
 template on another node is ordered after the copy.
@@ -17,8 +17,10 @@ import msgspec
 
 from frontend.builtin.keywords import quote_identifier
 from frontend.errors import unsupported
+from frontend.sql.binder.references import OBJECT_TYPES
 from frontend.sql.binder.types import Types
 from frontend.sql.ddl.sequence_allocator import state_row
+from frontend.sql.deparse.stored_text import shown
 from frontend.sql.planner.statistics import statistics_key
 from frontend.transaction.transaction import ENTRY_PUT, INSERT
 from frontend.types import oids
@@ -37,6 +39,14 @@ from storage.catalog.objects import (
     Table,
 )
 from storage.catalog.partitions import ancestors
+from storage.catalog.references import (
+    ValueReference,
+    definitions_of,
+    joined,
+    references_of,
+    with_definitions,
+    written_text,
+)
 from storage.encoding import keys
 from storage.encoding.rows import row_encoder, table_decoder
 
@@ -59,8 +69,7 @@ OID_FIELDS: Final = frozenset(
 Role OIDs are not included, because roles are shared by all databases.
 """
 
-_REFERENCES = {oids.REGCLASS, oids.REGTYPE, oids.REGPROC, oids.REGPROCEDURE, oids.REGNAMESPACE, oids.REGCOLLATION}
-_REFERENCES |= {oids.REGCONFIG, oids.REGDICTIONARY}
+_REFERENCES = OBJECT_TYPES - {oids.REGROLE}
 
 Renumberer = Callable[[bytes], bytes]
 
@@ -86,7 +95,8 @@ def copy_database(environment: DdlEnvironment, source: Catalog, made: Database) 
     )
     copies: list[CatalogObject] = []
     for item in items:
-        copy = _renumbered(item, numbers)
+        stored = {each: _renumbered_definition(each.stored, numbers) for each in definitions_of(item)}
+        copy = _renumbered(with_definitions(item, stored) if stored else item, numbers)
         if isinstance(copy, Table):
             copy = msgspec.structs.replace(copy, storage=draft.new_storage_id(copy.oid))
         elif isinstance(copy, Schema | Publication | Extension):
@@ -147,6 +157,22 @@ def _renumbered(value: Any, numbers: dict[int, int], *, is_oid: bool = False) ->
     return numbers.get(value, value) if is_oid else value
 
 
+def _renumbered_definition(stored: str, numbers: dict[int, int]) -> str:
+    references = [
+        msgspec.structs.replace(each, value=_renumbered_value(each.value, numbers))
+        if isinstance(each, ValueReference)
+        else each
+        for each in references_of(stored)
+    ]
+    return joined(written_text(stored), [_renumbered(each, numbers) for each in references])
+
+
+def _renumbered_value(value: Any, numbers: dict[int, int]) -> Any:
+    return (
+        [_renumbered_value(each, numbers) for each in value] if isinstance(value, list) else numbers.get(value, value)
+    )
+
+
 def _row_renumberer(catalog: Catalog, table: Table, numbers: dict[int, int]) -> Renumberer | None:
     """Return a function that renumbers the `_REFERENCES` in a stored row, or None if the table has no such columns.
 
@@ -165,16 +191,13 @@ def _row_renumberer(catalog: Catalog, table: Table, numbers: dict[int, int]) -> 
     parts = [(table, part) for index in catalog.indexes_of(table) for part in index.key if part.type != oids.TSVECTOR]
     for ancestor in ancestors(catalog, table):
         parts += [(ancestor, part) for part in (ancestor.partition_key.parts if ancestor.partition_key else ())]
-    keyed = {word for _, part in parts for word in re.findall(r'"[^"]*"|[\w$]+', part.expression or "")}
+    keyed = {word for _, part in parts for word in re.findall(r'"[^"]*"|[\w$]+', shown(catalog, part.expression) or "")}
     keyed |= {quote_identifier(each.columns[part.number - 1].name) for each, part in parts if not part.expression}
-
-    def renumbered(value: Any) -> Any:
-        return [renumbered(each) for each in value] if isinstance(value, list) else numbers.get(value, value)
 
     def renumber(stored: bytes) -> bytes:
         row = decode(stored)
         for column in columns:
-            value = renumbered(row[column.number - 1])
+            value = _renumbered_value(row[column.number - 1], numbers)
             if value != row[column.number - 1] and quote_identifier(column.name) in keyed:
                 raise unsupported(
                     f'copying a template whose key column "{table.name}.{column.name}" refers to its objects by OID',

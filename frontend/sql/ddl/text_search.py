@@ -17,16 +17,13 @@ from frontend.errors import SqlError, unsupported
 from frontend.sql.ddl import names
 from frontend.sql.ddl.dependencies import DropTarget, Removal
 from frontend.sql.ddl.environment import as_generator
-from frontend.sql.ddl.stored_texts import with_texts
 from frontend.sql.parser import ast
 from frontend.sql.system_catalog.object_names import split_name
 from frontend.sql.system_catalog.registry import SYSTEM_SCHEMAS
 from frontend.sql.text_search import objects
 from frontend.sql.text_search.dictionaries import lexizer
 from frontend.sql.text_search.objects import TokenType
-from storage.catalog.catalog import Catalog
 from storage.catalog.objects import (
-    Routine,
     TextSearchConfiguration,
     TextSearchDictionary,
     TextSearchObject,
@@ -195,23 +192,7 @@ def alter_object(environment: DdlEnvironment, node: Change) -> str:
         moved = replace(item, schema=schema.oid, name=node.new_name if isinstance(node, ast.Rename) else item.name)
         _require_free_name(environment, moved, "42710")
         draft.put(moved)
-        update_constants(environment, before)
     return f"ALTER {node.kind.upper()}"
-
-
-def update_constants(environment: DdlEnvironment, before: Catalog) -> None:
-    """Edit stored text for the objects whose name or schema has changed since the catalog `before`."""
-    draft = environment.draft
-    old = {item.oid: objects.constant(before, item) for item in objects.outside_pg_catalog(before)}
-    for item in list(objects.outside_pg_catalog(draft.catalog)):
-        if old[item.oid] != (new := objects.constant(draft.catalog, item)):
-
-            def edited(text: str, old: str = old[item.oid], new: str = new) -> str:
-                return text.replace(old, new)
-
-            draft.put(*[with_texts(other, edited, edited) for other in draft.catalog.objects.values()])
-            routines = [each for each in draft.catalog.all_members(Routine) if each.is_standard_body]
-            draft.put(*[replace(each, body=edited(each.body)) for each in routines])
 
 
 def drop(environment: DdlEnvironment, node: ast.Drop) -> None:

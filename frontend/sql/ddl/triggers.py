@@ -22,7 +22,6 @@ from frontend.sql.binder.triggers import bind_condition
 from frontend.sql.ddl import names
 from frontend.sql.ddl.canonical import Word, canonical_text
 from frontend.sql.ddl.environment import as_generator
-from frontend.sql.deparse.stored_text import expression_with_column_renamed, walk
 from frontend.sql.parser import ast
 from frontend.sql.plan import logical
 from frontend.sql.plan.walk import references, rewrite
@@ -205,7 +204,7 @@ def _condition(
     """Check the WHEN condition, and return (its stored text, the attribute numbers of the columns that it names)."""
     if node.condition is None:
         return None, ()
-    for item in walk(node.condition):
+    for item in ast.nodes(node.condition):
         if isinstance(item, ast.ColumnReference) and item.names[-1:] and item.names[-1] in SYSTEM_COLUMNS:
             if node.timing == "BEFORE" and item.names[0] == "new":
                 message = "BEFORE trigger's WHEN condition cannot reference NEW system columns"
@@ -217,6 +216,7 @@ def _condition(
     condition, old_ids, new_ids = bind_condition(binding, table, node.condition)
     if binding.parameters:
         raise SqlError("42P02", "there is no parameter $1", position=node.condition.position or None)
+    binding.check_literals()
     written: dict[int, str] = {}
     whole_rows: dict[frozenset[int], int] = {}
     for side, ids in (("old", old_ids), ("new", new_ids)):
@@ -390,15 +390,6 @@ def change_constraint(environment: DdlEnvironment, table: Table, constraint: str
     if trigger is not None and trigger.constraint is not None:
         change_trigger(environment, table, trigger, constraint=replace(trigger.constraint, **changes))
     return trigger is not None
-
-
-def with_column_renamed(table: Table, old: str, new: str) -> Table:
-    """Return the table with a column renamed in its triggers' conditions."""
-    triggers = [
-        replace(each, condition=expression_with_column_renamed(each.condition, old, new)) if each.condition else each
-        for each in table.triggers
-    ]
-    return replace(table, triggers=tuple(triggers))
 
 
 @as_generator

@@ -6,7 +6,6 @@ policies and views are stored as text, such as `'sad'::public.mood`. Renaming a 
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from struct import Struct
 from typing import TYPE_CHECKING
 
@@ -18,13 +17,9 @@ from frontend.errors import SqlError, unsupported
 from frontend.sql.binder.types import Types
 from frontend.sql.ddl import names
 from frontend.sql.ddl.default_privileges import initial_acl
-from frontend.sql.ddl.dependencies import DropTarget, Removal, callers
+from frontend.sql.ddl.dependencies import DropTarget, Removal
 from frontend.sql.ddl.environment import as_generator
-from frontend.sql.ddl.routine_calls import calls_moved
-from frontend.sql.ddl.stored_texts import edited
-from frontend.sql.deparse.stored_text import walk
 from frontend.sql.parser import ast
-from frontend.types.arrays import format_array, parse_array
 from frontend.types.enums import first_keys, key_after, key_between
 from storage.catalog import type_oids
 from storage.catalog.objects import (
@@ -33,11 +28,9 @@ from storage.catalog.objects import (
     EnumLabel,
     EnumType,
     ExtensionType,
-    Routine,
     Schema,
     Table,
     UserMultirange,
-    UserRange,
     UserType,
     View,
 )
@@ -220,25 +213,9 @@ def _shown_order(orders: list[float], place: int) -> float:
 
 
 def _rename_label(environment: DdlEnvironment, record: EnumType, old: str, new: str) -> None:
-    schema = environment.draft.catalog.objects[record.schema].name
-
-    def change(node: ast.Node) -> bool:
-        if not isinstance(node, ast.Cast) or not isinstance(node.operand, ast.Constant):
-            return False
-        if node.type.names != [schema, record.name] or node.operand.kind != "string":
-            return False
-        text = node.operand.value
-        changed = new if text == old else text
-        if node.type.dimensions:
-            items = parse_array(text, ",", lambda label: new if label == old else label)
-            changed = format_array(items, ",", str)
-        node.operand.value = changed
-        return changed != text
-
     labels = tuple(
         [msgspec.structs.replace(label, name=new) if label.name == old else label for label in record.labels]
     )
-    edit_stored_texts(environment, record.name, change)
     environment.draft.put(msgspec.structs.replace(record, labels=labels))
 
 
@@ -250,7 +227,7 @@ def rename_type(environment: DdlEnvironment, kind: str, parts: list[str], new_na
     record = require_type(environment, parts, kind)
     names.require_owner(environment, record)
     require_free_name(environment, record.schema, new_name)
-    _move(environment, record, msgspec.structs.replace(record, name=new_name))
+    environment.draft.put(msgspec.structs.replace(record, name=new_name))
 
 
 def set_schema(environment: DdlEnvironment, kind: str, parts: list[str], schema_name: str) -> None:
@@ -264,7 +241,7 @@ def set_schema(environment: DdlEnvironment, kind: str, parts: list[str], schema_
     if environment.draft.catalog.type(schema.oid, record.name) is not None:
         raise SqlError("42710", f'type "{record.name}" already exists in schema "{schema.name}"')
     require_free_name(environment, schema.oid, record.name)
-    _move(environment, record, msgspec.structs.replace(record, schema=schema.oid))
+    environment.draft.put(msgspec.structs.replace(record, schema=schema.oid))
     environment.draft.rely_on(schema.oid)
 
 
@@ -273,44 +250,7 @@ def move(environment: DdlEnvironment, oid: int, schema: Schema) -> None:
     record = environment.draft.catalog.objects[oid]
     assert isinstance(record, UserType)
     require_free_name(environment, schema.oid, record.name)
-    _move(environment, record, msgspec.structs.replace(record, schema=schema.oid))
-
-
-def _move(environment: DdlEnvironment, before: UserType, after: UserType) -> None:
-    catalog = environment.draft.catalog
-    old, new = [catalog.objects[before.schema].name, before.name], [catalog.objects[after.schema].name, after.name]
-    is_range = isinstance(before, UserRange | UserMultirange)
-    if is_range or (old[0], old[1]) in callers(catalog):
-        if catalog.members(Routine, after.schema, after.name):  # It would take over the calls of the type's name.
-            raise unsupported(f'giving a {"range " * is_range}type the name of the function "{after.name}"')
-        calls_moved(environment, before, new)
-    type_moved(environment, old, new)
-    environment.draft.put(after)
-
-
-def type_moved(environment: DdlEnvironment, old: list[str], new: list[str]) -> None:
-    """Replace the [schema, name] of a user-defined type, or of a relation's row type, in all stored text."""
-
-    def change(node: ast.Node) -> bool:
-        if isinstance(node, ast.TypeName) and node.names == old:
-            node.names = list(new)
-            return True
-        return False
-
-    edit_stored_texts(environment, old[1].replace('"', '""'), change)
-
-
-def edit_stored_texts(environment: DdlEnvironment, word: str, change: Callable[[ast.Node], bool]) -> None:
-    """Apply `change` to each syntax node of every stored text that contains `word`.
-
-    `change` edits a node in place and returns whether it changed the node.
-    """
-
-    def edit(tree: ast.Node) -> bool:
-        return True in [change(node) for node in walk(tree)]
-
-    draft = environment.draft
-    draft.apply({item.oid: edited(item, word, edit) for item in draft.catalog.objects.values()})
+    environment.draft.put(msgspec.structs.replace(record, schema=schema.oid))
 
 
 def set_owner(environment: DdlEnvironment, kind: str, parts: list[str], role: ast.RoleName) -> None:

@@ -9,7 +9,7 @@ from __future__ import annotations
 from copy import deepcopy
 from typing import TYPE_CHECKING
 
-from frontend.errors import SqlError, unsupported
+from frontend.errors import SqlError
 from frontend.sql.binder.queries import bind_query
 from frontend.sql.binder.scopes import qualifier_of
 from frontend.sql.binder.statement import Query, ResolvedShorthand, StatementBinding
@@ -48,29 +48,6 @@ def qualify_expression(expression: ast.Node, environment: DdlEnvironment, spelli
     writer = _Qualifier(environment, spelling)
     writer.inside(expression, ())
     return list(writer.relations)
-
-
-def spell_out_joins(query: ast.Select, environment: DdlEnvironment, relation: tuple[str, str]) -> bool:
-    """Rewrite a stored query before columns are added to a relation it reads. Return whether it changed.
-
-    `(a CROSS JOIN b) j (x, y, z)` names columns by position, so a new column of `a` would shift those of `b`. Such a
-    join becomes a subquery that lists the current columns.
-
-    Args:
-        relation: The (schema, name) of the relation that gets new columns.
-    """
-    writer = _Joins(environment, relation)
-    writer.query(query, ())
-    if writer.changed:
-        try:
-            qualify_view(query, environment)
-        except SqlError as error:
-            if error.sqlstate != "42P01":
-                raise
-            raise unsupported(
-                "adding a column to a relation that a view reads in a join with an alias and LATERAL"
-            ) from error
-    return writer.changed
 
 
 class _Qualifier:
@@ -116,6 +93,9 @@ class _Qualifier:
         elif isinstance(value, ast.FromItem):
             self.item(value, scope)
         elif isinstance(value, ast.Node):
+            if isinstance(value, ast.Row):
+                targets = [each for element in value.elements for each in self.target(None, ast.Target(element))]
+                value.elements = [each.expression for each in targets]
             for name in value.__struct_fields__:
                 self.inside(getattr(value, name), scope)
         elif isinstance(value, list):
@@ -157,7 +137,7 @@ class _Qualifier:
 
     # ── stars ──────────────────────────────────────────────────────────────────────────────────────────────────────
 
-    def target(self, query: ast.Select, target: ast.Target) -> list[ast.Target]:
+    def target(self, query: ast.Select | None, target: ast.Target) -> list[ast.Target]:
         """Return a target unchanged, or a star expanded to the columns that the binder resolved for it."""
         node = target.expression
         if id(node) not in self.spelling.stars:
@@ -169,7 +149,7 @@ class _Qualifier:
                 ast.Target(expression=ast.FieldSelection(operand=deepcopy(node.operand), name=name)) for name in names
             ]
         assert isinstance(node, ast.ColumnReference)
-        leaves = [leaf for item in query.from_ for leaf in _leaves(item)]
+        leaves = [leaf for item in (query.from_ if query else ()) for leaf in _leaves(item)]
         if node.names or (len(leaves) == 1 and leaves[0] is not None):
             return _columns(node.names, names)
         if None in leaves:
@@ -181,40 +161,6 @@ class _Qualifier:
             for leaf in leaves
             for column in _columns([leaf or ""], [column.name for column in items[leaf].columns])
         ]
-
-
-class _Joins(_Qualifier):
-    """Replaces each aliased join that reads the given relation with a subquery."""
-
-    def __init__(self, environment: DdlEnvironment, relation: tuple[str, str]) -> None:
-        super().__init__(environment, ResolvedShorthand())
-        self.relation_name = relation
-        self.changed = False
-
-    def query(self, node: ast.Select, scope: Scope) -> None:
-        super().query(node, scope)
-        node.from_ = [self.without_alias(item) for item in node.from_]
-
-    def item(self, item: ast.FromItem, scope: Scope) -> None:
-        super().item(item, scope)
-        if isinstance(item, ast.JoinItem):
-            item.left = self.without_alias(item.left)
-            item.right = self.without_alias(item.right)
-
-    def without_alias(self, item: ast.FromItem) -> ast.FromItem:
-        """Wrap an aliased join of the relation in a subquery, so that added columns do not shift its names."""
-        if not isinstance(item, ast.JoinItem) or item.alias is None or not self._reads(item):
-            return item
-        alias, item.alias = item.alias, None
-        star = ast.Target(expression=ast.ColumnReference(names=[], star=True))
-        self.changed = True
-        return ast.SubqueryItem(query=ast.Select(targets=[star], from_=[item]), alias=alias)
-
-    def _reads(self, item: ast.FromItem) -> bool:
-        """Check whether the relation contributes columns to a FROM item."""
-        if isinstance(item, ast.JoinItem):
-            return self._reads(item.left) or self._reads(item.right)
-        return isinstance(item, ast.TableItem) and (item.relation.schema, item.relation.name) == self.relation_name
 
 
 def _spelled(level: Query, column: str, found: logical.Expression, ambiguous: bool, types: Types) -> ast.Target:

@@ -2,8 +2,7 @@
 
 A view stores its query as SQL text with every relation schema-qualified and every star expanded, so the text keeps its
 meaning under any search path and after columns are added. The relations and columns that it reads are recorded for DROP
-and ALTER to check. Renaming one of them rewrites the text: the new name gets the old name as an alias, exactly as
-PostgreSQL prints such a view.
+and ALTER to check.
 """
 
 from __future__ import annotations
@@ -21,7 +20,6 @@ from frontend.sql.ddl.columns import derived_collation, require_usage
 from frontend.sql.ddl.default_privileges import initial_acl
 from frontend.sql.ddl.environment import as_generator
 from frontend.sql.ddl.options import VIEW_OPTIONS, checked_options
-from frontend.sql.ddl.renames import update_dependent_views
 from frontend.sql.parser import ast
 from frontend.sql.system_catalog import registry
 from frontend.types import oids
@@ -92,8 +90,6 @@ def create_view(environment: DdlEnvironment, node: ast.CreateView) -> str:
     )
     if old is not None and old.oid in query.relations:
         raise SqlError("42P17", f'infinite recursion detected in rules for relation "{old.name}"')
-    if old is not None:
-        update_dependent_views(environment, old, view.columns)
     put_view(environment, view, check_option)
     draft.rely_on(schema.oid, *query.relations)
     return "CREATE VIEW"

@@ -20,7 +20,6 @@ from typing import TypeGuard
 from frontend.builtin.keywords import quote_identifier
 from frontend.sql.binder.column_names import NO_NAME, label
 from frontend.sql.deparse.statements import Deparser
-from frontend.sql.deparse.stored_text import walk
 from frontend.sql.parser import ast
 from frontend.sql.parser.ast import Expression, FromItem, Select, Target
 
@@ -150,11 +149,11 @@ class LayoutDeparser(Deparser):
 
 def name_targets(query: Select, names: Sequence[str]) -> None:
     """Add explicit output column aliases in place: `names` at the top level, default names elsewhere."""
-    expressions = [node.query for node in walk(query) if isinstance(node, ast.SubqueryExpression)]
+    expressions = [node.query for node in ast.nodes(query) if isinstance(node, ast.SubqueryExpression)]
     unnamed = {id(leaf) for inner in expressions for leaf in _leaves(inner)}
-    for node in walk(query):
+    for node in ast.nodes(query):
         if isinstance(node, Select):
-            labels = {id(inner): _first_label(inner.query) for inner in walk(node.targets) if _is_scalar(inner)}
+            labels = {id(inner): _first_label(inner.query) for inner in ast.nodes(node.targets) if _is_scalar(inner)}
             for target in node.targets:
                 name = target.alias or label(target.expression, labels)
                 if name != NO_NAME or id(node) not in unnamed:
@@ -169,7 +168,7 @@ def qualify_columns(query: Select, columns_of: Callable[[ast.TableItem], Collect
 
     Only queries that read a single table are changed. In other queries the names stay as written.
     """
-    for node in walk(query):
+    for node in ast.nodes(query):
         if not isinstance(node, Select) or len(node.from_) != 1 or not isinstance(node.from_[0], ast.TableItem):
             continue
         table = node.from_[0]

@@ -16,7 +16,6 @@ even when nested in a view without that option.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Set
-from operator import attrgetter
 from typing import TYPE_CHECKING, NamedTuple
 
 from frontend.access.acl import HISTORY
@@ -35,9 +34,9 @@ from frontend.builtin.procs import proc_by_oid
 from frontend.errors import SqlError
 from frontend.evaluation.context import Context, is_plain
 from frontend.settings import read_only
-from frontend.types import oids
 from storage.catalog.catalog import Catalog
 from storage.catalog.objects import READ_ALL_DATA_ROLE_OID, CatalogObject, Routine, Sequence, Table, View
+from storage.catalog.partitions import subtree
 
 if TYPE_CHECKING:
     from frontend.sql.plan.virtual_relations import VirtualRelation
@@ -190,11 +189,13 @@ class Snapshot(NamedTuple):
         is_historical: True if the client chose the snapshot with AS OF. Otherwise it was current when the transaction
             began.
         last_known: Looks up an object by OID, and returns its current state or its state when it was dropped.
+        is_in_routine: The statement is part of a routine's body.
     """
 
     catalog: Catalog
     is_historical: bool
     last_known: Callable[[int], CatalogObject | None]
+    is_in_routine: bool = False
 
 
 def history_denial(
@@ -220,24 +221,26 @@ def history_denial(
     return None
 
 
-def may_act_as_definer(principal: Principal, then: Routine, catalog: Catalog, is_historical: bool) -> bool:
-    """Check whether a role that has EXECUTE now may run a SECURITY DEFINER routine as it is defined in `catalog`.
+def require_definer(context: Context, routine: Routine) -> None:
+    """Refuse to run a SECURITY DEFINER routine if the transaction's snapshot would give its caller too much.
 
-    As with views, the privilege must not reach a definition that was replaced before the grant.
+    Raises:
+        SqlError: 42501 if the routine was dropped, or would read the past for a role that may not. 40001 if it is
+            newer than the snapshot, in which the names in its body may mean other objects.
     """
-    if (catalog is principal.catalog and not is_historical) or principal.owns(then):
-        return True
-    now = principal.catalog.objects.get(then.oid)
-    is_current = isinstance(now, Routine) and _definition(now) == _definition(then)
-    if is_historical:
-        return is_current and principal.reads_all_history
-    if is_current or then.type == oids.TRIGGER:  # A trigger function needs no EXECUTE when it fires.
-        return True
-    earlier = earlier_principal(principal, catalog)
-    return earlier is not None and earlier.may_execute(then.oid)
-
-
-_definition = attrgetter("body", "owner", "is_security_definer", "settings")
+    then, principal = context.catalog, context.principal
+    now = principal.catalog
+    if (then is now and not context.reads_history) or principal.owns(routine):
+        return
+    if routine.oid not in now.objects or (context.reads_history and not principal.reads_all_history):
+        raise SqlError("42501", f"permission denied for function {routine.name} at a past snapshot")
+    earlier = earlier_principal(principal, then)
+    is_new = then.objects.get(routine.oid) != routine or earlier is None or not earlier.may_execute(routine.oid)
+    if (is_new or context.reads_history) and then.has_names_unlike(now):
+        if context.reads_history:
+            raise SqlError("42501", f"permission denied for function {routine.name} at a past snapshot")
+        detail = f"Function {routine.name} has changed since the snapshot, and so have the names of other objects."
+        raise SqlError("40001", "could not serialize access due to a concurrent schema change", detail=detail)
 
 
 def _may_read_past(principal: Principal, one: RequiredPrivileges, snapshot: Snapshot) -> bool:
@@ -261,6 +264,8 @@ def _may_read_past(principal: Principal, one: RequiredPrivileges, snapshot: Snap
         is_secured(now, principal)
         or is_secured(then, Principal(snapshot.catalog, principal.role))
         or _reads_dropped_column(one, now)
+        or _has_lost_partition(principal, then, snapshot)
+        or snapshot.is_in_routine  # A policy may have called it (see `_has_history_of_policies`).
     ) and _was_granted(principal, one, snapshot)
 
 
@@ -286,13 +291,18 @@ def _may_read_superseded(principal: Principal, one: RequiredPrivileges, snapshot
     A privilege granted after the snapshot must not expose a definition that was replaced before the grant.
     """
     then, now = one.relation, principal.catalog.objects.get(one.relation.oid)
-    if isinstance(then, View) and isinstance(now, View):
-        is_superseded = then.query != now.query
-    elif isinstance(then, Table) and isinstance(now, Table):
-        is_superseded = then.storage != now.storage or _reads_dropped_column(one, now)
-    else:
+    if not (isinstance(then, Table) and isinstance(now, Table)):
         return True
+    is_superseded = (
+        then.storage != now.storage or _reads_dropped_column(one, now) or _has_lost_partition(principal, then, snapshot)
+    )
     return not is_superseded or HISTORY in principal.relation_privileges(now) or _was_granted(principal, one, snapshot)
+
+
+def _has_lost_partition(principal: Principal, then: Table, snapshot: Snapshot) -> bool:
+    """Check whether a partition that a table had at the snapshot has been detached, dropped or truncated since."""
+    now = {each.oid: each.storage for each in subtree(principal.catalog, principal.catalog.table(then.oid))}
+    return any(now.get(each.oid) != each.storage for each in subtree(snapshot.catalog, then)[1:])
 
 
 def _reads_dropped_column(one: RequiredPrivileges, now: Table) -> bool:

@@ -19,6 +19,7 @@ from typing import Any, Protocol
 from frontend.errors import SqlError
 from frontend.evaluation.context import plain_context
 from frontend.sql.binder.collations import as_key, is_key
+from frontend.sql.binder.definitions import stored_expression
 from frontend.sql.executor.gin import operator_class
 from frontend.sql.executor.key_types import is_key_compatible, part_column, row_key_columns
 from frontend.sql.functions.key_conversions import BETWEEN_TYPES, OF_PATTERNS
@@ -267,10 +268,10 @@ def _bind_parts(
 
 def _expression_binder(table: Table, catalog: Catalog) -> Callable[[str, Any], logical.Expression]:
     def bind(text: str, kind: Any) -> logical.Expression:
-        from frontend.sql.binder.stored_expressions import STORED_PATH, bind_expression, parse_stored
+        from frontend.sql.binder.stored_expressions import STORED_PATH, bind_expression
 
         bound = bind_expression(
-            parse_stored(text),
+            stored_expression(catalog, text),
             catalog,
             STORED_PATH,
             plain_context(catalog),

@@ -20,6 +20,7 @@ import msgspec
 from frontend.types.collators import collator_of
 from frontend.types.registry import hash_key, sort_key
 from storage.catalog.objects import Column
+from storage.catalog.references import written_text
 from storage.encoding.keys import is_indexable
 from storage.encoding.rows import row_decoder, row_encoder
 
@@ -96,7 +97,7 @@ class IndexedExpression(NamedTuple):
     @property
     def name(self) -> str:
         """Return the expression's key in `Analysis.expressions`."""
-        return f"{self.type} {self.text}"
+        return f"{self.type} {written_text(self.text)}"
 
     @property
     def column(self) -> Column:

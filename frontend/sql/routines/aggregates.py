@@ -59,7 +59,7 @@ def compile_body(context: Context, routine: Routine, types: CallTypes, scope: in
     ]
 
     def compiled(name: str, parameters: Sequence[logical.ColumnRef], extra: Sequence[int] = ()) -> Callable[..., Any]:
-        proc = function_by_oid(context.catalog, support[name])
+        proc = function_by_oid(context.definitions, support[name])
         arguments = [*parameters, *[logical.Constant(type=oid, value=None) for oid in extra]]
         converted, result = convert_arguments(binding, Candidate(proc, proc.argument_types), arguments)
         return expression_function(call(binding, proc, result, converted), *parameters)
@@ -67,6 +67,7 @@ def compile_body(context: Context, routine: Routine, types: CallTypes, scope: in
     step = compiled("sfunc", columns)
     extra = given if "finalfunc_extra" in options else ()
     final = compiled("finalfunc", columns[:1], extra) if "finalfunc" in support else None
-    is_strict = function_by_oid(context.catalog, support["sfunc"]).is_strict
+    is_strict = function_by_oid(context.definitions, support["sfunc"]).is_strict
     initial = binding.literal(state_type, options["initcond"]) if "initcond" in options else None
+    binding.check_literals()
     return lambda session, context, arguments: _Accumulator(context, step, final, is_strict, initial)

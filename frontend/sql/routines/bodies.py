@@ -26,8 +26,10 @@ def validate(context: Context, routine: Routine) -> None:
         language.validate(
             context, routine, call_types(context, routine, direct_call(context, routine, routine.signature))
         )
+    elif routine.language == "sql":
+        sql_functions.parsed_body(context.catalog, routine)
     else:
-        language.parsed_body(routine)
+        plpgsql.parsed_body(routine)
 
 
 def compile_routine(context: Context, routine: Routine, site: CallSite, scope: int) -> Body:

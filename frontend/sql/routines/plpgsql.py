@@ -198,7 +198,7 @@ class _Compiler:
         )
         self.is_row = types.binding.types.is_row(types.result)
         self.row_type = None if types.fields is None else conversions.RowType(types.fields)
-        name = member_name(context.catalog, routine, context.search_path) if routine.oid else routine.name
+        name = member_name(context.definitions, routine, context.search_path) if routine.oid else routine.name
         self.title = f"PL/pgSQL function {name}"
         self.places: list[str] = [self.title] * 2  # Python numbers lines from 1, and the first is the `def`.
         self.place = self.title

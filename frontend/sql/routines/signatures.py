@@ -45,7 +45,7 @@ class CallTypes(NamedTuple):
 
 
 def _new_binding(context: Context) -> StatementBinding:
-    return StatementBinding(context.catalog, context.search_path, registry, context)
+    return StatementBinding(context.definitions, context.search_path, registry, context)
 
 
 def call_types(context: Context, routine: Routine, site: CallSite) -> CallTypes:
@@ -63,5 +63,5 @@ def call_types(context: Context, routine: Routine, site: CallSite) -> CallTypes:
 
 def direct_call(context: Context, routine: Routine, argument_types: tuple[int, ...]) -> CallSite:
     """Describe a call that is not part of a plan, as of a procedure. The result must not be polymorphic."""
-    columns = output_columns(_new_binding(context), proc_of(context.catalog, routine), argument_types)
+    columns = output_columns(_new_binding(context), proc_of(context.definitions, routine), argument_types)
     return CallSite(routine.oid, argument_types, routine.type, tuple([(each.name, each.type, -1) for each in columns]))

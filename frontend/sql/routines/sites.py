@@ -199,7 +199,7 @@ class Site:
     def new_query(self, context: Context, variables: binder.Variables) -> binder.Query:
         """Return a query level at which to bind expressions over the variables."""
         path = context.search_path
-        return binder.Query(binder.StatementBinding(context.catalog, path, registry, context, variables=variables))
+        return binder.Query(binder.StatementBinding(context.definitions, path, registry, context, variables=variables))
 
     def locate(self, error: SqlError) -> None:
         """Make an error's position refer to the site's text, because it does not refer to the client's statement."""
@@ -295,6 +295,7 @@ class Conversion(Site):
         if not is_simple(query, expression):
             raise unsupported("a subquery in the subscript of an assignment")
         check_functions(session.context, binding.functions)
+        binding.check_literals()
         columns = [logical.ColumnRef(type=oid, id=number) for number, oid in enumerate(binding.parameters, 1)]
         function = expression_function(as_columns(expression, range(1, len(columns) + 1)), *columns)
         scope = session.scope()
@@ -375,7 +376,8 @@ def is_simple(query: binder.Query, expression: logical.Expression) -> bool:
 
 def is_shareable(binding: binder.StatementBinding) -> bool:
     """Check whether an expression stays valid while its body runs, even if the body runs DDL or changes the role."""
-    return not (binding.literal_context.is_time_dependent or any(map(is_routine, binding.functions)))
+    has_routines = binding.unchecked_literals or any(map(is_routine, binding.functions))
+    return not (binding.literal_context.is_time_dependent or has_routines)
 
 
 def as_columns(expression: logical.Expression, ids: Sequence[int]) -> logical.Expression:

@@ -10,7 +10,8 @@ from frontend.errors import SqlError
 from frontend.evaluation.safepoints import STATEMENT_METHODS
 from frontend.sql import binder
 from frontend.sql.binder.coercion import can_coerce, coerce_to
-from frontend.sql.binder.statement import Query, StatementBinding, Variables, reference
+from frontend.sql.binder.definitions import stored_tree
+from frontend.sql.binder.statement import Query, StatementBinding, reference
 from frontend.sql.binder.types import Types
 from frontend.sql.parser import ast
 from frontend.sql.parser.ast.plpgsql import Namespace, Sql, Variable
@@ -21,27 +22,21 @@ from frontend.sql.routines.results import ALL, Result
 from frontend.sql.routines.signatures import Body, CallTypes
 from frontend.sql.system_catalog import registry
 from frontend.types import oids
+from storage.catalog.references import written_text
 
 if TYPE_CHECKING:
     from frontend.evaluation.context import Context
+    from storage.catalog.catalog import Catalog
     from storage.catalog.objects import Routine
 
 _NO_RESULT = "Function's final statement must be SELECT or INSERT/UPDATE/DELETE RETURNING."
 
 
-def parsed_body(routine: Routine) -> list[ast.Statement]:
+def parsed_body(catalog: Catalog, routine: Routine) -> list[ast.Statement]:
     """Parse the body of a routine. The positions refer to the whole body."""
-    body = routine.body
-    return parse_standard_body(body) if routine.is_standard_body else [parsed.statement for parsed in parse(body)]
-
-
-def parameters_of(routine: Routine) -> Variables:
-    """Describe the parameters of a routine with an SQL-standard body to the binder, for all its statements."""
-    inputs = [logical.Column(id=0, name=each.name, type=each.type) for each in routine.inputs]
-    variables, namespace = _namespace(routine.name, inputs)
-    everything = Sql(ast.Select(), "", namespace)
-    more = parsed_body(routine) if routine.is_standard_body else None
-    return sites.Site(sites.Layout(inputs, 0), everything, variables, more).binder_variables(None)
+    if routine.is_standard_body:
+        return stored_tree(catalog, routine.body, parse_standard_body)
+    return [parsed.statement for parsed in parse(routine.body)]
 
 
 def _namespace(label: str, inputs: Sequence[logical.Column]) -> tuple[list[Variable], Namespace]:
@@ -56,12 +51,12 @@ def queries_of(routine: Routine, types: CallTypes, scope: int, *, is_stored: boo
     """Return the statements of a body. Each is passed the values of all input parameters."""
     inputs = [column for column, each in zip(types.parameters, routine.parameters, strict=True) if each.mode in "ibv"]
     variables, namespace = _namespace(routine.name, inputs)
-    statements = parsed_body(routine)
+    statements = parsed_body(types.binding.catalog, routine)
     rows_max = 0 if types.result == oids.VOID else ALL if routine.returns_set else 1
     return [
         sites.Query(
             sites.Layout(inputs, scope, is_stored=is_stored),
-            Sql(statement, routine.body, namespace),
+            Sql(statement, written_text(routine.body), namespace),
             rows_max if place == len(statements) else 0,
             variables,
             f'SQL function "{routine.name}" statement {place}',
@@ -78,7 +73,7 @@ def validate(context: Context, routine: Routine, types: CallTypes) -> None:
         bound = None
         if query.is_planned:
             variables = query.binder_variables(None)
-            binding = StatementBinding(context.catalog, context.search_path, registry, context, variables=variables)
+            binding = StatementBinding(context.definitions, context.search_path, registry, context, variables=variables)
             binding.row_security = False
             bound = binder.bind_statement(binding, query.node)
     if types.result == oids.VOID:

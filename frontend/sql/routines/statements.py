@@ -335,7 +335,7 @@ class ProcedureCall:
         if result.record is None:
             return list(new.values())
         (row,) = result.rows
-        targets = tuple(self._output_targets(session.context.catalog.objects.get(result.processed)))
+        targets = tuple(self._output_targets(session.context.definitions.objects.get(result.processed)))
         store = self._stores.get(targets) or self._stores.setdefault(targets, into(self._layout, targets, False))
         changed = store.apply(session, [new[variable] for variable in store.variables], row, oids.RECORD)
         new.update(zip(store.variables, changed, strict=True))

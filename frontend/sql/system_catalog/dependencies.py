@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterator
 
-from frontend.builtin.keywords import quote_identifier
-from frontend.evaluation.context import Context
+from frontend.evaluation.context import Context, plain_context
+from frontend.sql.binder.references import known_references
+from frontend.sql.system_catalog import registry
 from frontend.sql.system_catalog.initial_objects import extension_members
 from frontend.sql.system_catalog.publications import needed_columns
 from frontend.sql.system_catalog.registry import Row, rows_of
@@ -17,6 +17,7 @@ from frontend.sql.system_catalog.relations import (
     COLLATION_OID,
     CONSTRAINT_OID,
     NAMESPACE_OID,
+    POLICY_OID,
     PROC_OID,
     PUBLICATION_NAMESPACE_OID,
     PUBLICATION_OID,
@@ -35,11 +36,13 @@ from storage.catalog.catalog import Catalog
 from storage.catalog.objects import (
     BOOTSTRAP_ROLE_OID,
     FIRST_USER_OID,
+    CatalogObject,
     Collation,
     CompositeType,
     Database,
     Domain,
     ExtendedStatistics,
+    Extension,
     Index,
     MaterializedView,
     Publication,
@@ -52,17 +55,8 @@ from storage.catalog.objects import (
     UserType,
     View,
 )
+from storage.catalog.references import SEPARATOR, definitions_of, used_oids
 from storage.catalog.type_oids import array_of, is_user_type
-
-_REGCLASS = re.compile(r"'((?:[^']|'')*)'::regclass")
-
-
-def _sequences_by_text(catalog: Catalog) -> dict[str, int]:
-    found: dict[str, int] = {}
-    for item in catalog.objects.values():
-        if isinstance(item, Sequence):
-            found[f"{quote_identifier(catalog.objects[item.schema].name)}.{quote_identifier(item.name)}"] = item.oid
-    return found
 
 
 @rows_of("pg_catalog", "pg_depend")
@@ -71,8 +65,8 @@ def _pg_depend(context: Context) -> Iterator[Row]:
     catalog = context.catalog
     yield from text_search_dependencies(catalog)
     yield from routine_dependencies(catalog)
-    sequences = _sequences_by_text(catalog)
     for item in catalog.objects.values():
+        yield from dict.fromkeys(_definitions(catalog, item))
         if isinstance(item, ExtendedStatistics):
             yield (STATISTICS_OID, item.oid, 0, NAMESPACE_OID, item.schema, 0, "n")
             for number in item.numbers or (0,):
@@ -121,7 +115,7 @@ def _pg_depend(context: Context) -> Iterator[Row]:
                     yield (REWRITE_OID, rule, 0, CONSTRAINT_OID, constraint, 0, "n")
             case Table():
                 yield (TYPE_OID, item.type, 0, CLASS_OID, item.oid, 0, "i")
-                yield from _table(item, sequences)
+                yield from _table(item)
             case Index():
                 if item.parent:
                     yield (CLASS_OID, item.oid, 0, CLASS_OID, item.parent, 0, "P")
@@ -137,6 +131,34 @@ def _pg_depend(context: Context) -> Iterator[Row]:
                     identity = isinstance(table, Table) and table.columns[item.owned_by_column - 1].identity
                     kind = "i" if identity else "a"
                     yield (CLASS_OID, item.oid, 0, CLASS_OID, item.owned_by_table, item.owned_by_column, kind)
+
+
+def _definitions(catalog: Catalog, item: CatalogObject) -> Iterator[Row]:
+    """Yield the dependencies on the objects that an object's stored definitions name, apart from its `depends_on`."""
+    for definition in definitions_of(item):
+        if SEPARATOR not in definition.stored and "." not in definition.stored:
+            continue
+        part, number = definition.part, definition.number
+        if part == "query":
+            user = REWRITE_OID, rule_oid(item.oid)
+        elif part in ("default", "column"):
+            user = ATTRDEF_OID, default_oid(item.oid, number)
+        else:
+            user = (_PARTS[part], number) if number else (class_of(item), item.oid)
+        references = known_references(catalog, registry, plain_context(catalog), item, definition)
+        for oid in sorted(used_oids(references).difference(getattr(item, "depends_on", ()))):
+            if (used := catalog.objects.get(oid)) is not None and not isinstance(used, Role | Extension):
+                yield (*user, 0, class_of(used), oid, 0, "n")
+            elif catalog.user_type(oid) or catalog.relation_of_type(oid):
+                yield (*user, 0, TYPE_OID, oid, 0, "n")
+
+
+_PARTS = {
+    "constraint": CONSTRAINT_OID,
+    "policy": POLICY_OID,
+    "trigger": TRIGGER_OID,
+    "publication entry": PUBLICATION_REL_OID,
+}
 
 
 def _triggers(relation: Table | View) -> Iterator[Row]:
@@ -162,7 +184,7 @@ def _types_of_columns(relation: Table | View) -> Iterator[Row]:
             yield (CLASS_OID, relation.oid, column.number, COLLATION_OID, column.collation, 0, "n")
 
 
-def _table(table: Table, sequences: dict[str, int]) -> Iterator[Row]:
+def _table(table: Table) -> Iterator[Row]:
     yield from _types_of_columns(table)
     if table.parent:
         yield (CLASS_OID, table.oid, 0, CLASS_OID, table.parent, 0, "a")
@@ -171,10 +193,6 @@ def _table(table: Table, sequences: dict[str, int]) -> Iterator[Row]:
             continue
         oid = default_oid(table.oid, column.number)
         yield (ATTRDEF_OID, oid, 0, CLASS_OID, table.oid, column.number, "a")
-        for match in _REGCLASS.finditer(column.default):
-            sequence = sequences.get(match.group(1).replace("''", "'"))
-            if sequence is not None:
-                yield (ATTRDEF_OID, oid, 0, CLASS_OID, sequence, 0, "n")
     for constraint in table.constraints:
         if constraint.parent and constraint.kind != "c":
             yield (CONSTRAINT_OID, constraint.oid, 0, CONSTRAINT_OID, constraint.parent, 0, "P")

@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from frontend.builtin.keywords import quote_identifier
 from frontend.builtin.registry import scalar
 from frontend.evaluation.context import Context
+from frontend.sql.deparse.stored_text import shown
 from frontend.sql.system_catalog import members, object_ddl
 from frontend.sql.system_catalog.registry import Row, rows_of
 from storage.catalog.objects import ExtendedStatistics, KeyPart
@@ -18,7 +19,7 @@ KINDS = {"d": "ndistinct", "f": "dependencies", "m": "mcv"}
 def _pg_statistic_ext(context: Context) -> Iterator[Row]:
     for item in context.catalog.all_members(ExtendedStatistics):
         kinds = [*item.kinds, *"e" * bool(item.expressions)]
-        texts = ", ".join(item.expressions) or None
+        texts = shown(context.catalog, *item.expressions)
         yield (item.oid, item.table, item.name, item.schema, item.owner, item.target, [*item.numbers], kinds, texts)
 
 

@@ -15,7 +15,7 @@ from frontend.access.memberships import roles_of
 from frontend.builtin import catalog_rows
 from frontend.evaluation.context import Context
 from frontend.sql.binder.types import Types
-from frontend.sql.deparse.stored_text import parsed_expression, walk
+from frontend.sql.deparse.stored_text import private_tree
 from frontend.sql.parser import ast
 from frontend.sql.system_catalog import registry
 from frontend.sql.system_catalog.collations import collation_columns
@@ -458,7 +458,7 @@ def _column_column_usage(context: Context) -> Iterator[Row]:
     for schema, item in _relations(context):
         for column in item.columns if isinstance(item, Table) else ():
             if column.generated and not column.dropped:
-                nodes = walk(parsed_expression(column.default or ""))
+                nodes = ast.nodes(private_tree(context.catalog, column.default or ""))
                 names = {node.names[-1] for node in nodes if isinstance(node, ast.ColumnReference) and node.names}
                 for used in item.columns:
                     if used.name in names and not used.dropped:

@@ -15,7 +15,8 @@ from frontend.builtin.extensions import EXTENSIONS
 from frontend.builtin.keywords import quote_identifier, quote_literal
 from frontend.builtin.lookup import functions_named
 from frontend.sql.deparse.statements import deparse_expression, is_call
-from frontend.sql.deparse.stored_text import parsed_expression, walk
+from frontend.sql.deparse.stored_text import current_text, parsed_expression, private_tree
+from frontend.sql.parser import ast
 from frontend.sql.parser.ast import FunctionCall, Node, TableItem
 from frontend.sql.system_catalog.operator_schemas import operator_text, qualify_operators, with_qualified_operators
 from frontend.sql.text_search import objects as text_search
@@ -116,6 +117,7 @@ def expression_text(context: Context, text: str, holder: object = None) -> str:
             that the search path makes necessary.
     """
     catalog = context.catalog
+    text = current_text(catalog, text)
     if catalog.extensions:
         text = with_qualified_operators(context, text, holder if isinstance(holder, Table | View | Domain) else None)
     if "." in text and (
@@ -157,7 +159,7 @@ def _without_schemas(context: Context, text: str) -> str:
     """Remove unnecessary schemas from function calls, leaving the rest of the text exactly as it is."""
     places = [
         (node.position - 5, f"{quote_identifier(node.names[0])}.")
-        for node in walk(parsed_expression(f"ROW({text})"))  # pg_proc.proargdefaults is a list
+        for node in ast.nodes(parsed_expression(f"ROW({text})"))  # pg_proc.proargdefaults is a list
         if isinstance(node, FunctionCall) and is_function_visible(context, node.names)
     ]
     for place, qualifier in sorted(places, reverse=True):
@@ -259,10 +261,7 @@ def _exclusion_definition(context: Context, table: Table, index: Index, *, reada
 
 def _stands_alone(text: str) -> bool:
     """Check whether a stored condition is a single column or function call."""
-    from frontend.sql.binder.stored_expressions import parse_stored
-    from frontend.sql.parser import ast
-
-    node = parse_stored(text)
+    node = parsed_expression(text)
     return isinstance(node, ast.ColumnReference) or is_call(node)
 
 
@@ -273,9 +272,7 @@ def parenthesised(text: str) -> str:
 
 def pretty(text: str) -> str:
     """Return a stored expression without redundant parentheses, as PostgreSQL's pretty-printing does."""
-    from frontend.sql.binder.stored_expressions import parse_stored
-
-    return deparse_expression(parse_stored(text), pretty=True)
+    return deparse_expression(parsed_expression(text), pretty=True)
 
 
 def _is_parenthesised(text: str) -> bool:
@@ -327,7 +324,7 @@ def _key_text(context: Context, table: Table, part: KeyPart, *, readable: bool =
     text = expression_text(context, part.expression, table)
     if readable:
         text = pretty(text)
-    return text if is_call(parsed_expression(part.expression)) else f"({text})"
+    return text if is_call(parsed_expression(text)) else f"({text})"
 
 
 def _operator_class_text(context: Context, name: str) -> str:
@@ -395,9 +392,8 @@ def index_definition(context: Context, index: Index, *, qualified: bool = True) 
 def view_definition(context: Context, view: AnyView, *, readable: bool = False) -> str:
     """Return a view's query as pg_get_viewdef does: schemas only where needed, and a final semicolon."""
     from frontend.sql.deparse.layout import deparse_view
-    from frontend.sql.deparse.stored_text import parse_view
 
-    query = parse_view(view.query)
+    query = private_tree(context.catalog, view.query, "query")
     qualify_operators(context, query)
     tables = remove_visible_schemas(context, query)
     names = [column.name for column in view.columns]
@@ -407,11 +403,10 @@ def view_definition(context: Context, view: AnyView, *, readable: bool = False) 
 
 def remove_visible_schemas(context: Context, tree: Node) -> dict[int, list[str]]:
     """Unqualify in place what the search path finds. Return the column names of each table, by its node's `id`."""
-    from frontend.sql.deparse.stored_text import walk
 
     catalog = context.catalog
     tables: dict[int, list[str]] = {}
-    for node in walk(tree):
+    for node in ast.nodes(tree):
         if isinstance(node, TableItem) and node.relation.schema is not None:
             schema = catalog.schema(node.relation.schema)
             found = None if schema is None else catalog.relation(schema.oid, node.relation.name)

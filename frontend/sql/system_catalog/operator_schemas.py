@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Container, Iterator
 from copy import deepcopy
 from itertools import count
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from frontend.builtin.installed_extensions import schema_of
 from frontend.builtin.keywords import quote_identifier
@@ -19,11 +19,9 @@ from frontend.sql.binder.resolution import resolve_operator
 from frontend.sql.binder.statement import StatementBinding, Variables
 from frontend.sql.binder.stored_expressions import STORED_PATH
 from frontend.sql.deparse.statements import deparse_expression
-from frontend.sql.deparse.stored_text import walk
 from frontend.sql.parser import ast
 from frontend.sql.parser.statements import parse_expression
 from frontend.sql.system_catalog import registry
-from frontend.types import oids
 from storage.catalog.objects import Domain, Table, View
 
 if TYPE_CHECKING:
@@ -46,11 +44,6 @@ class Inspection(StatementBinding):
             schema = "pg_catalog" if operator.name == operator.symbol else schema_of(self.catalog, operator.name)
             is_visible = schema == "pg_catalog" or schema in self.context.search_path
             self.schemas.setdefault(position, set()).add(None if is_visible else schema)
-
-    def literal(self, type_oid: int, text: str, typmod: int = -1) -> Any:
-        # Reading a value of a user-defined type could run the check of a domain, with the privileges of the reader.
-        is_skipped = type_oid >= oids.FIRST_USER_OID or type_oid == oids.REGCLASS
-        return None if is_skipped else super().literal(type_oid, text, typmod)
 
 
 def _has_hidden_extensions(context: Context) -> bool:
@@ -76,7 +69,7 @@ def qualify_operators(
         hidden = {position: schemas for position, schemas in binding.schemas.items() if any(schemas)}
         if not hidden or not _Expansion(hidden, positions).apply(tree):
             break
-    for node in walk(tree) if hidden else ():
+    for node in ast.nodes(tree) if hidden else ():
         if (
             isinstance(node, ast.Operator | ast.Quantified | ast.OperatorName)
             and len(hidden.get(node.position, ())) == 1
@@ -110,7 +103,7 @@ class _Expansion:
 
     def apply(self, tree: ast.Node) -> bool:
         """Edit the tree below its root, and return whether it has changed."""
-        for node in list(walk(tree))[::-1]:  # Operands come first, because they may be copied.
+        for node in list(ast.nodes(tree))[::-1]:  # Operands come first, because they may be copied.
             for name in node.__struct_fields__:
                 setattr(node, name, self._replaced(getattr(node, name)))
         return self._has_changed

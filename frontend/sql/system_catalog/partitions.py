@@ -8,6 +8,7 @@ from typing import Any
 
 from frontend.builtin.registry import scalar, set_returning
 from frontend.evaluation.context import Context
+from frontend.sql.deparse.stored_text import shown
 from frontend.sql.system_catalog import object_ddl
 from frontend.sql.system_catalog.registry import Objects, Row, rows_by_object
 from frontend.sql.system_catalog.relations import key_collation, operator_class_oid
@@ -43,7 +44,7 @@ def _pg_partitioned_table(context: Context, objects: Objects) -> Iterator[Row]:
                 [part.number for part in key.parts],
                 [operator_class_oid(part, "hash" if key.strategy == "h" else "btree") for part in key.parts],
                 [key_collation(item, part) for part in key.parts],
-                ", ".join([part.expression for part in key.parts if part.expression]) or None,
+                shown(context.catalog, *[part.expression for part in key.parts]),
             )
 
 

@@ -6,6 +6,7 @@ from collections.abc import Iterator
 
 from frontend.builtin.registry import scalar
 from frontend.evaluation.context import Context
+from frontend.sql.deparse.stored_text import shown
 from frontend.sql.system_catalog.object_ddl import expression_text, schema_name
 from frontend.sql.system_catalog.registry import Row, rows_of
 from frontend.types import oids
@@ -26,8 +27,8 @@ def _policies(context: Context) -> Iterator[tuple[Table, Policy]]:
 def _pg_policy(context: Context) -> Iterator[Row]:
     for table, policy in _policies(context):
         yield (
-            policy.oid, policy.name, table.oid, policy.command, policy.permissive, list(policy.roles), policy.using,
-            policy.check,
+            policy.oid, policy.name, table.oid, policy.command, policy.permissive, list(policy.roles),
+            shown(context.catalog, policy.using), shown(context.catalog, policy.check),
         )  # fmt: skip
 
 

@@ -13,7 +13,9 @@ from frontend.builtin.keywords import quote_identifier
 from frontend.builtin.registry import scalar, set_returning
 from frontend.errors import SqlError
 from frontend.evaluation.context import Context, plain_context
-from frontend.sql.binder.stored_expressions import BoundExpression, bind_expression, parse_stored
+from frontend.sql.binder.definitions import stored_expression
+from frontend.sql.binder.stored_expressions import STORED_PATH, BoundExpression, bind_expression
+from frontend.sql.deparse.stored_text import shown
 from frontend.sql.system_catalog.object_ddl import expression_text, relation_text, schema_name
 from frontend.sql.system_catalog.registry import Row, find_by_oid, rows_of
 from frontend.types.arrays import flatten
@@ -90,7 +92,7 @@ def published_columns(table: Table, entry: PublishedRelation | None) -> tuple[in
 def bound_filter(catalog: Catalog, table: Table, text: str) -> BoundExpression:
     """Bind a stored row filter over its table. The column ids are the attribute numbers."""
     return bind_expression(
-        parse_stored(text), catalog, ("pg_catalog",), plain_context(catalog), "PUBLICATION WHERE", table=table
+        stored_expression(catalog, text), catalog, STORED_PATH, plain_context(catalog), "PUBLICATION WHERE", table=table
     )
 
 
@@ -130,7 +132,7 @@ def _pg_publication_rel(context: Context) -> Iterator[Row]:
                 entry.oid,
                 item.oid,
                 entry.table,
-                entry.filter,
+                shown(context.catalog, entry.filter),
                 None if entry.columns is None else list(entry.columns),
             )
 
@@ -187,7 +189,7 @@ def pg_get_publication_tables(context: Context, names: list[str | None]) -> Iter
         for table in published_tables(catalog, publication):
             entry = entry_of(publication, table)
             columns = list(published_columns(table, entry))
-            yield (publication.oid, table.oid, columns or None, None if entry is None else entry.filter)
+            yield (publication.oid, table.oid, columns or None, None if entry is None else shown(catalog, entry.filter))
 
 
 @scalar("pg_relation_is_publishable(regclass)", context=True)

@@ -15,6 +15,8 @@ from frontend.builtin.extensions import EXTENSIONS, VECTOR_CLASSES, VECTOR_METHO
 from frontend.builtin.procs import operator_named
 from frontend.errors import SqlError
 from frontend.evaluation.context import Context
+from frontend.sql.binder.definitions import parse_query
+from frontend.sql.deparse.stored_text import shown
 from frontend.sql.system_catalog import registry
 from frontend.sql.system_catalog.object_ddl import acl_texts
 from frontend.sql.system_catalog.registry import Objects, Row, VirtualRelation, rows_by_object, rows_of
@@ -51,6 +53,7 @@ from storage.catalog.objects import (
     is_temporary,
 )
 from storage.catalog.objects import Sequence as SequenceRecord
+from storage.catalog.references import written_text
 from storage.catalog.type_oids import element_of, form_of, holds_labels
 
 CLASS_OID = 1259
@@ -392,7 +395,7 @@ def key_column_name(table: Table, part: KeyPart, used: Sequence[str]) -> str:
     """Return an index attribute's name: its column's name, or else a function name or expr, expr1 and so on."""
     if part.number:
         return table.columns[part.number - 1].name
-    text = part.expression or ""
+    text = written_text(part.expression or "")
     head = text.split("(", 1)[0]
     base = head if head.isidentifier() and "(" in text else "expr"
     name, suffix = base, 0
@@ -439,7 +442,12 @@ def _pg_attrdef(context: Context, objects: Objects) -> Iterator[Row]:
         if isinstance(item, Table | View):
             for column in item.columns:
                 if column.default is not None and not column.dropped:
-                    yield (default_oid(item.oid, column.number), item.oid, column.number, column.default)
+                    yield (
+                        default_oid(item.oid, column.number),
+                        item.oid,
+                        column.number,
+                        shown(context.catalog, column.default),
+                    )
 
 
 # ── pg_index, pg_constraint ─────────────────────────────────────────────────────────────────────────────────────────
@@ -555,7 +563,6 @@ def _pg_index(context: Context, objects: Objects) -> Iterator[Row]:
             continue
         table = catalog.table(item.table)
         constraint = next((each for each in table.constraints if each.oid == item.constraint), None)
-        texts = [part.expression for part in item.key if part.expression is not None]
         collations = [key_collation(table, part) for part in item.key]
         yield (
             item.oid,
@@ -577,8 +584,8 @@ def _pg_index(context: Context, objects: Objects) -> Iterator[Row]:
             collations,
             [operator_class_oid(part, item.method) for part in item.key],
             [(1 if part.descending else 0) | (2 if part.nulls_first else 0) for part in item.key],
-            ", ".join(texts) if texts else None,
-            item.predicate,
+            shown(catalog, *[part.expression for part in item.key]),
+            shown(catalog, item.predicate),
         )
 
 
@@ -658,7 +665,7 @@ def _constraint_row(catalog: Catalog, table: Table | Domain, constraint: Constra
         foreign,
         list(constraint.on_delete_columns) or None,
         operators,
-        constraint.expression,
+        shown(catalog, constraint.expression),
     )
 
 
@@ -689,13 +696,12 @@ def _query_tree(context: Context, view: AnyView) -> str:
     """Return a view's pg_rewrite.ev_action: a node tree with only the target list and each column's origin."""
     from frontend.sql.binder.queries import bind_query
     from frontend.sql.binder.statement import StatementBinding
-    from frontend.sql.deparse.stored_text import parse_view
 
     binding = StatementBinding(context.catalog, (), registry, context)
     binding.row_security = False
     try:
         with binding.inside_view(view.name):
-            targets = bind_query(binding, parse_view(view.query), None).finish().columns
+            targets = bind_query(binding, binding.stored(view.query, parse_query), None).finish().columns
     except SqlError:
         return "<>"  # An unreadable view, such as a circular one, must not make pg_rewrite unreadable.
     entries = []

@@ -11,12 +11,13 @@ from typing import TYPE_CHECKING
 from frontend.errors import SqlError
 from frontend.sql import binder
 from frontend.sql.binder.column_names import NO_NAME
-from frontend.sql.binder.statement import ResolvedShorthand, Variables
+from frontend.sql.binder.references import parameters_of
+from frontend.sql.binder.statement import ResolvedShorthand
 from frontend.sql.deparse.layout import LayoutDeparser, name_targets
 from frontend.sql.deparse.statements import Deparser
-from frontend.sql.deparse.stored_text import walk
+from frontend.sql.deparse.stored_text import private_tree
 from frontend.sql.parser import ast
-from frontend.sql.parser.statements import parse_expression, parse_standard_body
+from frontend.sql.parser.statements import parse_expression
 from frontend.sql.plan import logical
 from frontend.sql.plan.walk import expressions_of
 from frontend.sql.system_catalog.object_ddl import remove_visible_schemas, shortened
@@ -34,9 +35,9 @@ _KEYWORD_ARGUMENTS = {"extract": 0, "normalize": 1, "is normalized": 1}
 
 def standard_body(context: Context, routine: Routine) -> str:
     """Return the text of a RETURN or BEGIN ATOMIC body, for the session's search path."""
-    statements = parse_standard_body(routine.body)
+    statements = private_tree(context.catalog, routine.body, "body")
     for statement in statements:
-        qualify_operators(context, statement, variables=_parameters(routine, statement))
+        qualify_operators(context, statement, variables=parameters_of(routine, statement))
         with suppress(SqlError):  # A definition that can no longer be bound must still be printed.
             _Speller(context, routine, statement).spell_out(statement)
         remove_visible_schemas(context, statement)
@@ -49,7 +50,7 @@ def standard_body(context: Context, routine: Routine) -> str:
 
 def _statement_text(statement: ast.Statement) -> str:
     if not isinstance(statement, ast.Select) or any(
-        isinstance(each, ast.Select) and each.locking for each in walk(statement)
+        isinstance(each, ast.Select) and each.locking for each in ast.nodes(statement)
     ):
         return " " + Deparser().row_statement(statement)
     deparser = LayoutDeparser()
@@ -57,28 +58,12 @@ def _statement_text(statement: ast.Statement) -> str:
     return deparser.query(statement)
 
 
-def _parameters(routine: Routine, statement: ast.Statement) -> Variables:
-    """Describe the routine's parameters, and the names in the statement that begin with one, to the binder."""
-    numbers = {each.name: number for number, each in enumerate(routine.inputs, 1) if each.name}
-    references: dict[tuple[str, ...], tuple[int, tuple[str, ...]]] = {
-        (f"${number}",): (number, ()) for number in range(1, len(routine.inputs) + 1)
-    }
-    for names in [
-        tuple(node.names) for node in walk(statement) if isinstance(node, ast.ColumnReference) and node.names
-    ]:
-        own = names[1:] if names[0] == routine.name and len(names) > 1 and names[1] in numbers else names
-        if own[0] in numbers:
-            references[names] = numbers[own[0]], own[1:]
-    columns = [logical.Column(id=0, name=each.name, type=each.type) for each in routine.inputs]
-    return Variables(columns, references, {}, is_stored=True)
-
-
 class _Speller:
     """Binds one statement of a body, and writes what the binder has inferred into its syntax tree."""
 
     def __init__(self, context: Context, routine: Routine, statement: ast.Statement) -> None:
         self._routine, self._has_target = routine, not isinstance(statement, ast.Select)
-        self._binding = binding = Inspection(context, _parameters(routine, statement))
+        self._binding = binding = Inspection(context, parameters_of(routine, statement))
         self._spelling = binding.spelling = ResolvedShorthand()
         binder.bind_statement(binding, statement)
 
@@ -90,7 +75,7 @@ class _Speller:
             name_targets(statement, ())
             for target in statement.targets:
                 target.alias = None if target.alias == NO_NAME else target.alias
-        for node in walk(statement):
+        for node in ast.nodes(statement):
             if isinstance(node, ast.Select):
                 self._name_function_columns(node)
         self._spelled(statement, None)

@@ -11,23 +11,18 @@ from frontend.builtin.registry import scalar
 from frontend.errors import SqlError
 from frontend.evaluation.context import Context
 from frontend.settings.settings import split_identifiers
+from frontend.sql.deparse.stored_text import current_text, shown
 from frontend.sql.system_catalog.object_ddl import acl_texts, expression_text, type_text
 from frontend.sql.system_catalog.registry import Row
 from frontend.sql.system_catalog.relations import (
-    ATTRDEF_OID,
-    CLASS_OID,
     CONSTRAINT_OID,
     NAMESPACE_OID,
-    POLICY_OID,
     PROC_OID,
-    REWRITE_OID,
     TYPE_OID,
     class_of,
-    default_oid,
-    rule_oid,
 )
 from storage.catalog.catalog import Catalog
-from storage.catalog.objects import AnyView, Domain, Index, Routine, Table
+from storage.catalog.objects import Routine
 
 LANGUAGE_CLASS_OID = 2612
 LANGUAGES = {"internal": 12, "sql": 14, "plpgsql": 12760}
@@ -160,7 +155,8 @@ def proc_rows(catalog: Catalog) -> Iterator[Row]:
             item.oid, item.name, item.schema, item.owner, LANGUAGES[item.language], item.cost, item.rows,
             proc.variadic, 0, item.kind, item.is_security_definer, item.is_leakproof, item.is_strict, item.returns_set,
             item.volatility, item.parallel, proc.argument_count, proc.default_count, item.type, list(item.signature),
-            *arrays, proc.default_expressions, None, source, None, item.body if item.is_standard_body else None,
+            *arrays, shown(catalog, *[each.default for each in item.parameters]), None, source, None,
+            current_text(catalog, item.body, "body") if item.is_standard_body else None,
             [f"{name}={value}" for name, value in item.settings] or None, acl_texts(catalog, item.acl),
         )  # fmt: skip
 
@@ -185,12 +181,8 @@ def aggregate_rows(catalog: Catalog) -> Iterator[Row]:
 
 
 def routine_dependencies(catalog: Catalog) -> Iterator[Row]:
-    """Yield the rows of pg_depend from and to routines. A call in stored text counts for all overloads of its name."""
-    routines = catalog.all_members(Routine)
-    texts = (
-        [(kind, oid, text) for kind, oid, text in _stored_texts(catalog) if text and "." in text] if routines else []
-    )
-    for item in routines:
+    """Yield the rows of pg_depend for what routines depend on, apart from their stored definitions."""
+    for item in catalog.all_members(Routine):
         yield (PROC_OID, item.oid, 0, NAMESPACE_OID, item.schema, 0, "n")
         if item.language == "plpgsql":
             yield (PROC_OID, item.oid, 0, LANGUAGE_CLASS_OID, LANGUAGES["plpgsql"], 0, "n")
@@ -203,26 +195,3 @@ def routine_dependencies(catalog: Catalog) -> Iterator[Row]:
                 yield (PROC_OID, item.oid, 0, class_of(catalog.objects[oid]), oid, 0, "n")
         for oid in item.constraint_uses:
             yield (PROC_OID, item.oid, 0, CONSTRAINT_OID, oid, 0, "n")
-        call = f"{quote_identifier(catalog.objects[item.schema].name)}.{quote_identifier(item.name)}("
-        for kind, oid in dict.fromkeys([(kind, oid) for kind, oid, text in texts if call in text]):
-            yield (kind, oid, 0, PROC_OID, item.oid, 0, "n")
-
-
-def _stored_texts(catalog: Catalog) -> Iterator[tuple[int, int, str | None]]:
-    """Yield (OID of a system relation, OID of an object in it, text) for the text that can call functions."""
-    for item in catalog.objects.values():
-        if isinstance(item, AnyView):
-            yield REWRITE_OID, rule_oid(item.oid), item.query
-        if isinstance(item, Table | Domain):
-            yield from [(CONSTRAINT_OID, each.oid, each.expression) for each in item.constraints]
-        if isinstance(item, Table):
-            yield from [(ATTRDEF_OID, default_oid(item.oid, each.number), each.default) for each in item.columns]
-            yield from [(POLICY_OID, each.oid, text) for each in item.policies for text in (each.using, each.check)]
-        elif isinstance(item, Domain):
-            yield TYPE_OID, item.oid, item.default
-        elif isinstance(item, Index):
-            yield from [
-                (CLASS_OID, item.oid, text) for text in (item.predicate, *[each.expression for each in item.key])
-            ]
-        elif isinstance(item, Routine):
-            yield from [(PROC_OID, item.oid, each.default) for each in item.parameters]

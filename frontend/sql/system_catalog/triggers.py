@@ -9,6 +9,7 @@ from frontend.builtin.keywords import quote_identifier
 from frontend.builtin.procs import proc_by_oid
 from frontend.builtin.registry import scalar
 from frontend.evaluation.context import Context
+from frontend.sql.deparse.stored_text import shown
 from frontend.sql.system_catalog import object_ddl
 from frontend.sql.system_catalog.members import member_name
 from frontend.sql.system_catalog.registry import Objects, Row, rows_by_object, rows_of
@@ -33,7 +34,7 @@ def _pg_trigger(context: Context, objects: Objects) -> Iterator[Row]:
             trigger.oid, relation.oid, trigger.parent, trigger.name, trigger.function, kind, trigger.enabled, False,
             trigger.foreign_table, 0, own.oid if own else 0, bool(own and own.deferrable),
             bool(own and own.initially_deferred), len(trigger.arguments), list(trigger.columns),
-            "".join([f"{text}\0" for text in trigger.arguments]).encode(), trigger.condition,
+            "".join([f"{text}\0" for text in trigger.arguments]).encode(), shown(context.catalog, trigger.condition),
             trigger.old_table or None, trigger.new_table or None,
         )  # fmt: skip
 
@@ -85,7 +86,7 @@ def _triggers(context: Context) -> Iterator[Row]:
     counts = Counter[tuple[int, str, bool, str]]()
     for relation, trigger in all_triggers(context.catalog.objects.values()):
         schema = object_ddl.schema_name(context.catalog, relation)
-        condition = trigger.condition if context.principal.owns(relation) else None
+        condition = shown(context.catalog, trigger.condition) if context.principal.owns(relation) else None
         for operation in trigger.operations:
             counts[group := (relation.oid, operation, trigger.per_row, trigger.timing)] += 1
             if operation != "TRUNCATE":  # The SQL standard has no such triggers.

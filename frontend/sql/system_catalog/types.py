@@ -10,6 +10,7 @@ from functools import cache
 from frontend.builtin import catalog_rows
 from frontend.builtin.procs import procs_by_name
 from frontend.evaluation.context import Context
+from frontend.sql.deparse.stored_text import shown
 from frontend.sql.system_catalog.object_ddl import acl_texts
 from frontend.sql.system_catalog.registry import Objects, Row, rows_by_object, rows_of
 from frontend.types.registry import like_built_in
@@ -103,8 +104,8 @@ def _user_row(catalog: Catalog, item: UserType) -> Row:
     return (
         item.oid, item.name, item.schema, item.owner, *source[4:6], "d", source[7], False, True, source[10], 0, 0, 0,
         array_of(item.oid), _function("domain_in"), source[_OUTPUT], _function("domain_recv"), source[_SEND], 0, 0, 0,
-        *source[_ALIGNMENT:24], item.not_null, item.type, item.typmod, 0, item.collation, item.default, item.default,
-        acl,
+        *source[_ALIGNMENT:24], item.not_null, item.type, item.typmod, 0, item.collation,
+        *[shown(catalog, item.default)] * 2, acl,
     )  # fmt: skip
 
 

@@ -13,8 +13,9 @@ from functools import cache
 from typing import TypeVar
 
 from frontend.builtin.keywords import quote_identifier, quote_literal
+from frontend.builtin.lookup import find_schema
 from frontend.errors import SqlError
-from frontend.evaluation.context import Context, is_plain
+from frontend.evaluation.context import Context
 from storage.catalog.catalog import Catalog
 from storage.catalog.objects import PG_CATALOG_OID, TextSearchConfiguration, TextSearchDictionary, TextSearchObject
 
@@ -148,9 +149,7 @@ def find(context: Context, kind: type[Kind], names: Sequence[str]) -> Kind | Non
         item = None
         if schema_name == "pg_catalog":
             item = _built_in_names().get((kind, names[-1]))
-        elif (schema := context.catalog.schema(schema_name)) is not None:
-            if len(names) > 1 and not is_plain(context):
-                context.principal.require_schema(schema, "U")
+        elif schema := find_schema(context.catalog, context.search_path, schema_name, is_written=len(names) > 1):
             item = in_schema(context.catalog, kind, schema.oid, names[-1])
         if isinstance(item, kind):
             return item

@@ -87,7 +87,6 @@ SELECT * FROM spot ORDER BY id;
 CREATE TYPE pair AS (a int, b float8, c int);
 CREATE DOMAIN rising AS pair CHECK ((VALUE).a < (VALUE).b);
 CREATE TYPE pairs AS (many pair[], top rising);
--- diverges: rejected with a different SQLSTATE
 ALTER TYPE pair DROP ATTRIBUTE a;
 -- diverges: rejected with a different SQLSTATE
 ALTER TYPE pair ALTER ATTRIBUTE b TYPE text;

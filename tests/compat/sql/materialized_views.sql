@@ -64,7 +64,6 @@ ALTER TABLE t2 RENAME COLUMN b TO c;
 ALTER TABLE t2 ADD COLUMN d int;
 REFRESH MATERIALIZED VIEW m;
 SELECT * FROM m ORDER BY a;
--- diverges: a view keeps the names with which it was written, as aliases
 SELECT pg_get_viewdef('m'::regclass);
 -- ALTER and COMMENT
 ALTER MATERIALIZED VIEW m RENAME TO n;

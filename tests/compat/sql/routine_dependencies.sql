@@ -14,7 +14,6 @@ ALTER TABLE t DROP a;
 ALTER TABLE t RENAME e TO f;
 SELECT * FROM by_item, by_field, whole, by_body();
 ALTER TABLE t DROP b CASCADE;
--- diverges: the view's text would name a field that no longer exists
 ALTER TABLE t RENAME c TO g;
 -- EXECUTE cannot end the transaction
 CREATE PROCEDURE commits() LANGUAGE plpgsql AS $$ BEGIN COMMIT; END $$;
@@ -82,7 +81,6 @@ SELECT * FROM spans;
 ALTER FUNCTION described(bool) RENAME TO span;
 ALTER TYPE span RENAME TO stretch;
 SELECT * FROM spans;
--- diverges: the constructor is renamed with the type, and the function could take over its calls
 ALTER TYPE stretch RENAME TO span;
 -- columns and FROM items keep the names that they have from a renamed function
 CREATE FUNCTION two_columns(OUT a int, OUT b int) LANGUAGE sql AS 'SELECT 1, 2';

@@ -80,15 +80,11 @@ CREATE TRIGGER guard AFTER INSERT ON guarded FOR EACH ROW WHEN (same(new.b)) EXE
 -- connection coder
 CREATE FUNCTION same(uuid) RETURNS boolean RETURN false;
 CREATE FUNCTION alike(date) RETURNS boolean RETURN false;
--- diverges: PostgreSQL stores the OID of the function
 CREATE FUNCTION same(int) RETURNS boolean RETURN false;
--- diverges: the same
 CREATE FUNCTION same(text) RETURNS boolean RETURN false;
--- diverges: the same
 ALTER FUNCTION alike RENAME TO same;
 CREATE TYPE span AS RANGE (SUBTYPE = int8);
 CREATE VIEW spans AS SELECT span(1, 2);
--- diverges: the same
 CREATE FUNCTION span(int, int) RETURNS span RETURN NULL::span;
 -- connection one
 INSERT INTO guarded VALUES ('2020-01-01');
@@ -121,7 +117,6 @@ SELECT count(*) > 0 FROM pg_class;
 CREATE OR REPLACE FUNCTION replaced() RETURNS text SECURITY DEFINER RETURN 'public';
 GRANT EXECUTE ON FUNCTION replaced TO code_user;
 -- connection user
--- diverges: the snapshot has the old definition, which was never granted
 SELECT length(replaced());
 ROLLBACK;
 -- connection one

@@ -68,6 +68,8 @@ class FunctionCall(Expression):
     normalized", "at time zone", "overlaps" or "collation for". The arguments are then in the order of the pg_catalog
     function: extract(text, source), position(string, substring), timezone(zone, value), btrim/ltrim/rtrim(string[,
     characters]).
+
+    `oid` is 0, except in a stored definition, where it identifies the function or the type that is called.
     """
 
     names: list[str]
@@ -80,6 +82,7 @@ class FunctionCall(Expression):
     filter: Expression | None = None
     over: WindowDefinition | None = None
     syntax: str = ""
+    oid: int = 0
 
 
 class NamedArgument(Expression):

@@ -41,6 +41,7 @@ class AttributeAction(Node):
     definition: ColumnDefinition | None = None
     new_name: str = ""
     if_exists: bool = False
+    cascade: bool = False
 
 
 class AlterComposite(Statement):

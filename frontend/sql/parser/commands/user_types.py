@@ -84,7 +84,7 @@ def _parse_attribute_action(parser: Parser) -> ast.AttributeAction:
         if parser.accept("collate"):
             definition.collation = parser.qualified_name()
         result = ast.AttributeAction("alter", name, definition, position=position)
-    parser.cascade()
+    result.cascade = parser.cascade()
     return result
 
 

@@ -1,0 +1,372 @@
+"""Turns a stored definition into a syntax tree in which every object and column has its current name.
+
+    stored text ──parse──▶ tree as written ──references, catalog──▶ tree with current names ──▶ binder, or deparser
+
+`storage.catalog.references` describes the stored form. A qualified name identifies a relation, type or collation, and a
+call carries its function's OID. Names of columns and FROM items depend on their scope, so a new name could capture
+another one. Where it could, the tree keeps the old names through aliases, as PostgreSQL's ruleutils does. The printed
+definition therefore means the same as the bound one.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Hashable, Iterable, Sequence
+from functools import lru_cache
+from itertools import count
+from typing import Any, TypeVar
+
+from frontend.builtin.lookup import function_by_oid, is_routine, written_name
+from frontend.errors import SqlError
+from frontend.evaluation.context import plain_context
+from frontend.sql.binder.column_names import label
+from frontend.sql.binder.types import Types
+from frontend.sql.parser import ast
+from frontend.sql.parser.statements import parse, parse_expression, parse_standard_body
+from frontend.types.registry import type_by_oid
+from storage.catalog.catalog import Catalog
+from storage.catalog.objects import Column, CompositeType, Table, View
+from storage.catalog.references import (
+    SEPARATOR,
+    ColumnReference,
+    ConstraintReference,
+    ItemReference,
+    ObjectReference,
+    Reference,
+    ValueReference,
+    references_of,
+    written_text,
+)
+from storage.encoding.rows import table_decoder
+
+Tree = TypeVar("Tree")
+Names = tuple[Any, ...]
+"""For each reference of a definition, what it is called now. None stands for an object that does not exist."""
+_Columns = tuple[tuple[int, str], ...]
+
+
+class StoredLiteral(str):
+    """A string literal of a stored definition. It passed the checks of domains and schemas when it was stored."""
+
+
+def parse_query(text: str) -> ast.Select:
+    """Parse the text of a view's query."""
+    statement = parse(text)[0].statement
+    assert isinstance(statement, ast.Select)
+    return statement
+
+
+PARSERS: dict[str, Callable[[str], Any]] = {"query": parse_query, "body": parse_standard_body}
+"""The parser for each `Definition.part` that is not an expression."""
+
+
+def stored_expression(catalog: Catalog, stored: str) -> ast.Expression:
+    """Return `stored_tree` of an expression."""
+    return stored_tree(catalog, stored, parse_expression)
+
+
+def stored_tree(catalog: Catalog, stored: str, parser: Callable[[str], Tree]) -> Tree:
+    """Return a definition's syntax tree with the names of `catalog`. The tree is shared; do not modify it.
+
+    Raises:
+        SqlError: 42704 if an object does not exist, which another session's temporary object cannot prevent.
+    """
+    names = current_names(catalog, stored) if SEPARATOR in stored else ()
+    if None in names:
+        raise SqlError("42704", "a stored definition refers to an object that no longer exists")
+    tree: Tree = _shared_tree(stored, parser, names)
+    return tree
+
+
+def current_names(catalog: Catalog, stored: str) -> Names:
+    """Look up the references of a definition."""
+    return tuple([_current(catalog, each) for each in references_of(stored)])
+
+
+def renamed_tree(stored: str, parser: Callable[[str], Tree], names: Names) -> Tree:
+    """Return a new syntax tree of a definition, with these names. An object that does not exist keeps its old one."""
+    tree = parser(written_text(stored))
+    if names:
+        _Renaming(tree).apply([pair for pair in zip(references_of(stored), names, strict=True) if pair[1] is not None])
+    for node in ast.nodes(tree):
+        if isinstance(node, ast.Constant) and node.kind == "string":
+            node.value = StoredLiteral(node.value)
+    return tree
+
+
+_shared_tree = lru_cache(maxsize=4000)(renamed_tree)
+
+
+def attributes_of(item: object) -> Sequence[Column]:
+    """Return the columns of a table or view or the attributes of a composite type, including dropped ones."""
+    return (
+        item.attributes if isinstance(item, CompositeType) else item.columns if isinstance(item, Table | View) else ()
+    )
+
+
+def value_column(catalog: Catalog, type_oid: int) -> Column:
+    """Return the column as which a `ValueReference` of this type is encoded."""
+    return Column(number=1, name="", type=type_oid, fields=Types(catalog).stored_fields(type_oid))
+
+
+def _current(catalog: Catalog, reference: Reference) -> Hashable:
+    objects = catalog.objects
+    match reference:
+        case ColumnReference(oid=0):
+            return ""
+        case ColumnReference(oid=oid, number=number):
+            found = attributes_of(objects.get(oid))[number - 1 : number]
+            return found[0].name if found and not found[0].dropped else None
+        case ItemReference(lists=lists):
+            return tuple([_live_columns(objects.get(each.oid)) if each.oid else each.columns for each in lists])
+        case ObjectReference(kind="function", oid=oid):
+            exists = oid in objects or not is_routine(oid)
+            return written_name(catalog, function_by_oid(catalog, oid)) if exists else None
+        case ObjectReference(kind="type" | "constructor", oid=oid):
+            record = catalog.user_type(oid) or catalog.relation_of_type(oid)
+            return tuple(Types(catalog).qualified_name(oid)) if record else None
+        case ObjectReference(kind=kind, oid=oid):
+            item: Any = objects.get(oid)
+            if kind == "row":
+                return item and (item.name, _live_columns(item))
+            return item and (objects[item.schema].name, item.name)
+        case ConstraintReference(oid=oid, constraint=constraint):
+            table = objects.get(oid)
+            constraints = table.constraints if isinstance(table, Table) else ()
+            return next((each.name for each in constraints if each.oid == constraint), None)
+        case ValueReference(type=type_oid, value=value):
+            try:
+                if isinstance(value, str):
+                    value = table_decoder((value_column(catalog, type_oid),))(bytes.fromhex(value))[0]
+                return type_by_oid(type_oid).output(value, plain_context(catalog))
+            except SqlError:  # The type or one of its labels is missing.
+                return None
+
+
+def _live_columns(item: object) -> _Columns:
+    return tuple([(column.number, column.name) for column in attributes_of(item) if not column.dropped])
+
+
+def _unused(name: str, used: set[str]) -> str:
+    """Return `name` with the first numeric suffix that is not in `used`, and add it there."""
+    fresh = next(each for number in count(1) if (each := f"{name[:55]}_{number}") not in used)
+    used.add(fresh)
+    return fresh
+
+
+_COLUMN_NODES = (ast.ColumnReference, ast.FieldSelection, ast.FunctionCall, ast.InsertColumn, ast.IndexElement)
+
+
+class _Renaming:
+    """Puts current names into a syntax tree."""
+
+    def __init__(self, tree: object) -> None:
+        self.tree = tree
+        self.nodes = list(ast.nodes(tree))
+        self.by_position: dict[int, list[Any]] = {}
+        for node in self.nodes:
+            self.by_position.setdefault(node.position, []).append(node)
+        self.whole_rows: list[ast.ColumnReference] = []
+        # The name by which the text refers to each FROM item and target.
+        self.ranges: list[tuple[Any, str]] = [(node, name) for node in self.nodes if (name := _range_name(node))]
+
+    def at(self, position: int, kinds: Any) -> Any:
+        """Return the innermost node of these kinds that has the position."""
+        return [node for node in self.by_position[position] if isinstance(node, kinds)][-1]
+
+    def of(self, kinds: Any) -> list[Any]:
+        return [node for node in self.nodes if isinstance(node, kinds)]
+
+    def apply(self, references: Sequence[tuple[Reference, Any]]) -> None:
+        unnamed = [(node, label(node.expression, {})) for node in self.of(ast.Target) if not node.alias]
+        columns = [(each, now) for each, now in references if isinstance(each, ColumnReference)]
+        self.whole_rows = [self.at(each.position, ast.ColumnReference) for each, _ in columns if not each.oid]
+        items = [(each, now) for each, now in references if isinstance(each, ItemReference)]
+        changed = [(each, now) for each, now in items if now != tuple([one.columns for one in each.lists])]
+        aliased = self._alias_columns(changed, [each for each, _ in columns if each.oid]) if changed else set()
+        column_names = {name for _, now in items for listed in now for _, name in listed}
+        own: dict[str, str] = {}
+        for reference, now in references:
+            if isinstance(reference, ObjectReference) and reference.kind == "row":
+                own[reference.name] = now[0]
+                column_names.update([name for _, name in now[1]])
+            elif not isinstance(reference, ColumnReference) or (reference.oid and reference.item not in aliased):
+                self._rename(reference, now)
+        self._rename_ranges({old: new for old, new in own.items() if old != new})
+        for node in self.whole_rows:
+            if len(node.names) == 1 and not node.star and node.names[0] in column_names:
+                node.star = True
+                self._replace(node, ast.Coalesce([node]))  # In a list, a bare star would be expanded.
+        for target, name in unnamed:
+            if label(target.expression, {}) != name and not _is_expanded(target.expression):
+                target.alias = name
+
+    def _rename(self, reference: Reference, now: Any) -> None:
+        position = reference.position
+        match reference:
+            case ObjectReference(kind="relation"):
+                name = self.at(position, ast.RelationName)
+                for node in self.of(ast.ColumnReference):
+                    if _qualifier(node)[-2:] == [name.schema, name.name]:
+                        node.names[len(_qualifier(node)) - 2] = now[0]
+                name.catalog, (name.schema, name.name) = None, now
+            case ObjectReference(kind="type"):
+                self.at(position, ast.TypeName).names = list(now)
+            case ObjectReference(kind="function" | "constructor"):
+                call = self.at(position, ast.FunctionCall)
+                call.names, call.oid = list(now), reference.oid
+            case ObjectReference(kind="collation"):
+                ast.collation_of(self.at(position, (ast.Collate, ast.RecordColumn)))[:] = now
+            case ObjectReference(kind="operator"):
+                self.at(position, (ast.Operator, ast.Quantified, ast.OperatorName)).schema = now[0]
+            case ConstraintReference():
+                self.at(position, ast.ConflictTarget).constraint = now
+            case ValueReference():
+                self.at(position, ast.Constant).value = now
+            case ColumnReference(is_step=True):
+                self.at(position, ast.InsertColumn).steps[0] = now
+            case ColumnReference():
+                node = self.at(position, _COLUMN_NODES)
+                if isinstance(node, ast.ColumnReference):
+                    node.names[-1] = now
+                elif not isinstance(node, ast.FunctionCall):
+                    node.name = now
+                elif node.names != [now]:  # The new name may be that of a function.
+                    self._replace(node, ast.FieldSelection(node.arguments[0], now))
+
+    def _alias_columns(
+        self, changed: Sequence[tuple[ItemReference, Sequence[_Columns]]], columns: Iterable[ColumnReference]
+    ) -> set[int]:
+        """Give column aliases to the FROM items whose new names could be misread, and return their positions."""
+        followed = {each.position for each in columns}
+        written = self.of(ast.ColumnReference | ast.FieldSelection)
+        # These names do not follow a rename, and only these can be captured by a new column.
+        fixed = {name for join in self.of(ast.JoinItem) for name in join.using}
+        fixed |= {
+            node.name for node in written if isinstance(node, ast.FieldSelection) and node.position not in followed
+        }
+        every = fixed | {label(node, {}) for node in written}
+        exposed = fixed | {
+            node.names[-1]
+            for node in self.of(ast.ColumnReference)
+            if node.names and (node.position not in followed or (len(node.names) == 1 and len(self.ranges) > 1))
+        }
+        labels = {target.alias or label(target.expression, {}) for target in self.of(ast.Target)}
+        joins = [(join.alias, _leaves(join)) for join in self.of(ast.JoinItem) if join.alias is not None]
+        aliased = set()
+        for reference, now in changed:
+            item, name = next(pair for pair in self.ranges if _item_position(pair[0]) == reference.position)
+            known = [dict(each.columns) for each in reference.lists]
+            pairs = [(old.get(number), new) for old, listed in zip(known, now, strict=True) for number, new in listed]
+            renamed = [(old, new) for old, new in pairs if old != new]
+            around = [alias for alias, leaves in joins if any(leaf is item for leaf in leaves)]
+            if not (
+                around
+                or (item.alias is not None and item.alias.columns)
+                or any(old in fixed or new in exposed or (old and new in labels) for old, new in renamed)
+            ):
+                continue
+            aliased.add(reference.position)
+            used = every | {old for listed in known for old in listed.values()}
+            shown = [old or (new if new not in used else _unused(new, used)) for old, new in pairs]
+            used.update(shown)
+            item.alias = ast.Alias(name, shown)
+            if any(alias.columns for alias in around):  # They name the join's columns by position.
+                self._keep_columns(item, [old for listed in known for old in listed.values()])
+        return aliased
+
+    def _keep_columns(self, item: ast.TableItem | ast.FunctionItem, names: Sequence[str]) -> None:
+        """Replace a FROM item with a subquery that has exactly the columns that the item once had."""
+        assert item.alias is not None
+        values = [ast.ColumnReference([name]) if name in item.alias.columns else ast.Constant("null") for name in names]
+        query = ast.Select(targets=list(map(ast.Target, values, names)), from_=[item])
+        wrapped = ast.SubqueryItem(query, ast.Alias(item.alias.name), lateral=isinstance(item, ast.FunctionItem))
+        self._replace(item, wrapped)
+        self.ranges.append((wrapped, item.alias.name))
+
+    def _rename_ranges(self, forced: dict[str, str]) -> None:
+        """Make qualifiers follow the renames of relations where that is unambiguous, and add aliases elsewhere.
+
+        Renaming every FROM item and qualifier of one name to an unused name never changes the meaning.
+
+        Args:
+            forced: The old and new name of the definition's own table or routine, which cannot have an alias.
+        """
+        qualified = [
+            (node.names, len(_qualifier(node)) - 1) for node in self.of(ast.ColumnReference) if _qualifier(node)
+        ]
+        qualified += [(node.names, 0) for node in self.whole_rows if not node.star]
+        locked = [name for clause in self.of(ast.Locking) for name in clause.relations]
+        needed = {names[0] for names, place in qualified if not place} | {each.name for each in locked}
+        used = needed | {name for _, name in self.ranges}
+        mapping = dict(forced)
+        mapping.update({new: _unused(new, used) for new in forced.values() if new in used})
+        used.update(forced.values())
+        for item, old in self.ranges:
+            new = _own_name(item)
+            is_alone = all(_own_name(other) == new for other, name in self.ranges if name == old)
+            if not isinstance(item, ast.FunctionItem) and new not in used and old not in mapping and new and is_alone:
+                mapping[old] = new
+                used.add(new)
+        for item, old in self.ranges:
+            name, own = mapping.get(old, old), _own_name(item)
+            if isinstance(item, ast.JoinItem) and item.alias is None:
+                item.using_alias = name
+            elif item.alias is not None:
+                item.alias.name = name
+            elif name != own and (isinstance(item, ast.FunctionItem) or old in needed or own in used):
+                item.alias = ast.Alias(name)
+            relation: Any = getattr(item, "relation", None)
+            for names, place in qualified if relation is not None else ():
+                if place and names[place - 1 : place + 1] == [relation.schema, old]:
+                    names[: place + 1] = [old] if item.alias else [relation.schema, relation.name]
+        for names, _ in qualified:
+            if len(names) <= 2 or names[0] in forced:
+                names[0] = mapping.get(names[0], names[0])
+        for each in locked:
+            each.name = mapping.get(each.name, each.name)
+
+    def _replace(self, old: ast.Node, new: ast.Node) -> None:
+        for parent in self.nodes:
+            for field in parent.__struct_fields__:
+                setattr(parent, field, _replaced(getattr(parent, field), old, new))
+
+
+def _replaced(value: object, old: ast.Node, new: ast.Node) -> object:
+    if isinstance(value, list):
+        value[:] = [_replaced(each, old, new) for each in value]
+    return new if value is old else value
+
+
+def _is_expanded(node: ast.Expression) -> bool:
+    return (isinstance(node, ast.ColumnReference) and node.star) or (
+        isinstance(node, ast.FieldSelection) and node.name is None
+    )
+
+
+def _qualifier(node: ast.ColumnReference) -> list[str]:
+    return node.names if node.star else node.names[:-1]
+
+
+def _own_name(item: Any) -> str | None:
+    """Return the name that a FROM item or target has of itself, or None if it has an alias or no name."""
+    if item.alias is not None:
+        return None
+    if isinstance(item, ast.FunctionItem):
+        return label(item.calls[0].call, {})
+    return item.relation.name if isinstance(item, ast.TableItem | ast.Insert) else None
+
+
+def _range_name(node: Any) -> str | None:
+    if not isinstance(node, ast.FromItem | ast.Insert):
+        return None
+    item: Any = node
+    return item.alias.name if item.alias is not None else _own_name(item) or getattr(item, "using_alias", None)
+
+
+def _item_position(item: Any) -> int:
+    position: int = item.relation.position if isinstance(item, ast.TableItem | ast.Insert) else item.position
+    return 0 if isinstance(item, ast.JoinItem) else position
+
+
+def _leaves(item: ast.FromItem) -> list[ast.FromItem]:
+    return [*_leaves(item.left), *_leaves(item.right)] if isinstance(item, ast.JoinItem) else [item]

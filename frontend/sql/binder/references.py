@@ -1,0 +1,251 @@
+"""Finds the references of a definition, by binding its text and recording what each name means.
+
+`storage.catalog.references` describes them, and `definitions.py` applies them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from itertools import groupby
+from typing import TYPE_CHECKING, Any
+
+from frontend.errors import SqlError
+from frontend.sql import binder
+from frontend.sql.binder.definitions import PARSERS, attributes_of, stored_tree, value_column
+from frontend.sql.binder.scopes import FunctionSource
+from frontend.sql.binder.statement import ResolvedShorthand, StatementBinding, Variables
+from frontend.sql.parser import ast
+from frontend.sql.parser.statements import parse_expression
+from frontend.sql.plan import logical
+from frontend.types import oids
+from frontend.types.collations import find_collation
+from storage.catalog import type_oids
+from storage.catalog.objects import FIRST_USER_OID, CatalogObject, CompositeType, Routine, Table, View
+from storage.catalog.references import (
+    SEPARATOR,
+    ColumnList,
+    ColumnReference,
+    ConstraintReference,
+    Definition,
+    ItemReference,
+    ObjectReference,
+    Reference,
+    ValueReference,
+    references_of,
+)
+from storage.encoding.rows import row_encoder
+
+if TYPE_CHECKING:
+    from frontend.builtin.procs import Operator
+    from frontend.evaluation.context import Context
+    from frontend.sql.plan.virtual_relations import SystemRelations
+    from storage.catalog.catalog import Catalog
+
+OBJECT_TYPES = frozenset(
+    {oids.REGCLASS, oids.REGTYPE, oids.REGPROC, oids.REGPROCEDURE, oids.REGNAMESPACE, oids.REGCOLLATION}
+    | {oids.REGCONFIG, oids.REGDICTIONARY, oids.REGROLE}
+)
+"""The types whose values are the OIDs of objects that can be renamed."""
+
+
+def parameters_of(routine: Routine, tree: object) -> Variables:
+    """Describe a routine's parameters, and the names in a stored statement that begin with one, to the binder."""
+    numbers = {each.name: number for number, each in enumerate(routine.inputs, 1) if each.name}
+    references: dict[tuple[str, ...], tuple[int, tuple[str, ...]]] = {
+        (f"${number}",): (number, ()) for number in range(1, len(routine.inputs) + 1)
+    }
+    for names in [
+        tuple(node.names) for node in ast.nodes(tree) if isinstance(node, ast.ColumnReference) and node.names
+    ]:
+        own = names[1:] if names[0] == routine.name and len(names) > 1 and names[1] in numbers else names
+        if own[0] in numbers:
+            references[names] = numbers[own[0]], own[1:]
+    columns = [logical.Column(id=0, name=each.name, type=each.type) for each in routine.inputs]
+    return Variables(columns, references, {}, is_stored=True)
+
+
+def known_references(
+    catalog: Catalog, system: SystemRelations, context: Context, holder: CatalogObject, definition: Definition
+) -> Sequence[Reference]:
+    """Return a definition's references. Find them if it has none, as far as its text can still be bound."""
+    if SEPARATOR in definition.stored:
+        return references_of(definition.stored)
+    tree = stored_tree(catalog, definition.stored, PARSERS.get(definition.part, parse_expression))
+    return find_references(catalog, system, context, holder, definition, tree)[0]
+
+
+def find_references(
+    catalog: Catalog,
+    system: SystemRelations,
+    context: Context,
+    holder: CatalogObject,
+    definition: Definition,
+    tree: Any,
+) -> tuple[list[Reference], SqlError | None]:
+    """Bind the tree of one of the definitions of `holder`, and return (its references, the first error or None)."""
+    own = catalog.objects[definition.table] if definition.table else holder
+    found: list[Reference] = []
+    errors = []
+    for part in tree if isinstance(tree, list) else [tree]:
+        variables = parameters_of(own, part) if definition.part == "body" and isinstance(own, Routine) else None
+        binding = _Recording(catalog, system, context, variables)
+        errors.append(binder.bind_stored(binding, own, part, is_trigger=definition.part == "trigger"))
+        found += binding.references(part)
+    has_rows = any(isinstance(each, ColumnReference) and not each.oid for each in found)
+    if (definition.table or definition.part == "body") and (has_rows or _qualifies(tree, own.name)):
+        found.append(ObjectReference(0, "row", own.oid, "" if definition.part == "trigger" else own.name))
+    return found, next(filter(None, errors), None)
+
+
+def _qualifies(tree: object, name: str) -> bool:
+    """Check whether a name qualifies a column."""
+    return any(
+        isinstance(node, ast.ColumnReference) and name in (node.names if node.star else node.names[:-1])
+        for node in ast.nodes(tree)
+    )
+
+
+class _Recording(StatementBinding):
+    """A binding of stored text that can tell afterward what its names have meant."""
+
+    spelling: ResolvedShorthand
+    expands_views = False
+
+    def __init__(
+        self, catalog: Catalog, system: SystemRelations, context: Context, variables: Variables | None
+    ) -> None:
+        super().__init__(catalog, (), system, context, variables=variables)
+        self.row_security, self.spelling = False, ResolvedShorthand()
+        self.extensions: dict[int, int] = {}
+        self.item_of: dict[int, tuple[int, int, int]] = {}
+
+    def use_operator(self, operator: Operator, position: int) -> None:
+        extension = self.catalog.extensions.get(operator.name.partition(".")[0])
+        if extension is not None and not self.view_depth:
+            self.extensions[position] = extension.oid
+
+    def references(self, tree: ast.Node) -> list[Reference]:
+        """Return the references of the tree that has been bound."""
+        nodes = list(ast.nodes(tree))
+        targets = {id(node.target) for node in nodes if isinstance(node, ast.Update | ast.Delete)}
+        items = [
+            node for node in nodes if isinstance(node, ast.TableItem | ast.FunctionItem) and id(node) not in targets
+        ]
+        return [
+            *[each for item in items for each in self._item(item)],
+            *[each for node in nodes for each in self._node(node)],
+        ]
+
+    def _relation(self, name: ast.RelationName) -> Any:
+        schema = None if name.schema is None else self.catalog.schema(name.schema)
+        return None if schema is None else self.catalog.relation(schema.oid, name.name)
+
+    def _row_owner(self, type_oid: int) -> Table | View | CompositeType | None:
+        """Return the object that defines the fields of a type, or None."""
+        base = self.types.base(type_oid)[0]
+        made = self.catalog.user_type(base)
+        return made if isinstance(made, CompositeType) and made.oid == base else self.types.row_relation(base)
+
+    def _item(self, item: ast.TableItem | ast.FunctionItem) -> Iterator[Reference]:
+        position = item.relation.position if isinstance(item, ast.TableItem) else item.position
+        source, scope = self.spelling.items.get(position, (None, []))
+        if isinstance(source, FunctionSource):
+            owners = [(self._row_owner(type_oid), place) for type_oid, place in source.fields] + [(None, 0)]
+        else:
+            relation = self._relation(item.relation) if isinstance(item, ast.TableItem) else None
+            owners = [(relation if attributes_of(relation) else None, place) for place in range(len(scope))]
+        described = []
+        for index, (column, (owner, place)) in enumerate(zip(scope, owners, strict=False)):
+            live = [each.number for each in attributes_of(owner) if not each.dropped]
+            described.append(
+                ((owner.oid if owner else 0, index - place), (live[place] if owner else place, column.name))
+            )
+            if owner is not None:
+                self.item_of[id(column)] = owner.oid, live[place], position
+        lists = [
+            ColumnList(oid, tuple([column for _, column in group]))
+            for (oid, _), group in groupby(described, key=lambda pair: pair[0])
+        ]
+        if any(each.oid for each in lists):
+            yield ItemReference(position, tuple(lists))
+
+    def _column(self, position: int, owner: Any, name: object, *, is_step: bool = False) -> Iterator[Reference]:
+        for column in attributes_of(owner):
+            if column.name == name and not column.dropped:
+                yield ColumnReference(position, owner.oid, column.number, is_step=is_step)
+
+    def _field(self, position: int, operand: ast.Expression, name: str | None) -> Iterator[Reference]:
+        if id(operand) in self.spelling.values:
+            yield from self._column(position, self._row_owner(self.spelling.values[id(operand)][2].type), name)
+
+    def _node(self, node: ast.Node) -> Iterator[Reference]:
+        position, spelling = node.position, self.spelling
+        if written := ast.collation_of(node):
+            collation = find_collation(self.catalog, (), written)
+            if collation is not None and collation.oid >= FIRST_USER_OID:
+                yield ObjectReference(position, "collation", collation.oid)
+        match node:
+            case ast.RelationName() if (relation := self._relation(node)) is not None:
+                yield ObjectReference(position, "relation", relation.oid)
+            case ast.TypeName() if (oid := self.types.lookup(node.names, ()) or 0) >= FIRST_USER_OID:
+                yield ObjectReference(position, "type", oid)
+            case ast.FunctionCall() if position in spelling.calls:
+                if position in spelling.functions and node.names[-2:-1] not in (["sys"], ["information_schema"]):
+                    yield ObjectReference(position, "function", spelling.calls[position])
+            case ast.FunctionCall() if (oid := self.types.lookup(node.names, ()) or 0) >= FIRST_USER_OID:
+                yield ObjectReference(position, "constructor", oid)
+            case ast.FunctionCall(arguments=[operand]):
+                yield from self._field(position, operand, node.names[-1])
+            case ast.Operator() | ast.Quantified() | ast.OperatorName() if node.schema and position in self.extensions:
+                yield ObjectReference(position, "operator", self.extensions[position])
+            case ast.FieldSelection():
+                yield from self._field(position, node.operand, node.name)
+            case ast.ColumnReference():
+                yield from self._column_reference(node)
+            case ast.Constant(kind="string") if position in spelling.literals:
+                yield from self._value(position, *spelling.literals[position])
+            case ast.Insert():
+                yield from self._targets(node.relation, node.columns, node.on_conflict)
+            case ast.Update():
+                yield from self._targets(node.target.relation, [c for each in node.assignments for c in each.columns])
+
+    def _column_reference(self, node: ast.ColumnReference) -> Iterator[Reference]:
+        value = self.spelling.values[id(node)][2] if id(node) in self.spelling.values else None
+        item, column = self.spelling.scoped.get(node.position, (None, None))
+        if id(column) in self.item_of:
+            yield ColumnReference(node.position, *self.item_of[id(column)])
+        elif item is not None and column is None:
+            yield ColumnReference(node.position, 0, 0)
+        elif item is not None and column is not None:
+            yield from self._column(
+                node.position, self.catalog.objects.get(column.relation_oid or item.relation_oid), column.name
+            )
+        elif isinstance(value, logical.FieldSelect) and isinstance(value.operand, logical.ParameterRef):
+            yield from self._column(node.position, self._row_owner(value.operand.type), node.names[-1])
+
+    def _value(self, position: int, type_oid: int, value: Any) -> Iterator[Reference]:
+        member = self.types.base(self.types.element(type_oid) or type_oid)[0]
+        if member in OBJECT_TYPES:
+            yield ValueReference(position, type_oid, value)
+        elif type_oids.is_user_type(member) and type_oids.number_of(member):
+            encoded = row_encoder((value_column(self.catalog, type_oid),))([value])
+            yield ValueReference(position, type_oid, encoded.hex())
+
+    def _targets(
+        self, name: ast.RelationName, columns: Sequence[ast.InsertColumn], conflict: ast.OnConflict | None = None
+    ) -> Iterator[Reference]:
+        relation = self._relation(name)
+        assignments = conflict.assignments or () if conflict else ()
+        for target in (*columns, *[column for each in assignments for column in each.columns]):
+            yield from self._column(target.position, relation, target.name)
+            for column in attributes_of(relation) if target.steps else ():
+                if column.name == target.name and not column.dropped:
+                    yield from self._column(
+                        target.position, self._row_owner(column.type), target.steps[0], is_step=True
+                    )
+        if conflict is not None and conflict.target is not None and isinstance(relation, Table):
+            for element in conflict.target.elements:
+                yield from self._column(element.position, relation, element.name)
+            for constraint in relation.constraints:
+                if constraint.name == conflict.target.constraint:
+                    yield ConstraintReference(conflict.target.position, relation.oid, constraint.oid)

@@ -1,0 +1,129 @@
+"""Gives stored definitions their references (`storage.catalog.references`), at the end of each DDL statement.
+
+The DDL modules store plain text with qualified names, or copy another object's definition. They need not know about
+references, and a rename needs no code for the definitions that use the object.
+
+Definitions without references come from an earlier release, or from the time of a rolling upgrade. One gets its
+references when a statement changes what its names would mean. That statement fails with 55000 during the upgrade.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Sequence
+from typing import TYPE_CHECKING, Any
+
+from frontend.evaluation.context import Context, plain_context
+from frontend.sql.binder.definitions import attributes_of
+from frontend.sql.binder.references import find_references, known_references
+from frontend.sql.deparse.stored_text import current_text, private_tree
+from frontend.sql.parser import ast
+from frontend.sql.system_catalog import registry
+from storage.catalog.catalog import Catalog
+from storage.catalog.objects import CatalogObject, EnumType, Extension, Routine, Schema, is_temporary
+from storage.catalog.references import (
+    SEPARATOR,
+    Definition,
+    ObjectReference,
+    Reference,
+    definitions_of,
+    joined,
+    references_of,
+    used_oids,
+    with_definitions,
+)
+
+if TYPE_CHECKING:
+    from frontend.sql.ddl.environment import DdlEnvironment
+
+
+def add_references(environment: DdlEnvironment, before: Catalog, oids: Sequence[int]) -> None:
+    """Finish a DDL statement that began with the catalog `before` and has changed these objects."""
+    draft = environment.draft
+    changed = [name for oid in oids for name in _changed_names(draft.catalog, before.objects.get(oid), oid)]
+    words = {re.split(r"""["'\\]""", name)[0] for name in changed}  # What follows may be escaped in a text.
+    for holder in list(draft.catalog.objects.values()) if words else ():
+        _keep_meaning(environment, before, holder, words)
+    for oid in oids:
+        item, old = draft.catalog.objects.get(oid), before.objects.get(oid)
+        if item is None:
+            continue
+        known = set(definitions_of(old) if old is not None else ())
+        new = [each for each in definitions_of(item) if each not in known]
+        stored = {each: _resolved(draft.catalog, environment.context, item, each) for each in new}
+        if not is_temporary(oid):  # A concurrent DROP must conflict.
+            used = {each for text in stored.values() for each in used_oids(references_of(text))}
+            draft.rely_on(*sorted([record_of(draft.catalog, each) for each in used]))
+        if any(each.stored != text for each, text in stored.items()):
+            resolved = with_definitions(item, stored)
+            if draft.is_readable(resolved):
+                draft.put(resolved)
+
+
+def record_of(catalog: Catalog, oid: int) -> int:
+    """Return the OID of the record that defines an array type or row type. Return any other OID unchanged."""
+    item = catalog.user_type(oid) or catalog.relation_of_type(oid)
+    return oid if item is None else item.oid
+
+
+def _resolved(catalog: Catalog, context: Context, holder: CatalogObject, definition: Definition) -> str:
+    """Return a new or copied definition with its own references. Raise the errors of binding it."""
+    text = current_text(catalog, definition.stored, definition.part)
+    tree = private_tree(catalog, text, definition.part)
+    if SEPARATOR in definition.stored:
+        copied = private_tree(catalog, definition.stored, definition.part)
+        for call, source in zip(_calls(tree), _calls(copied), strict=True):
+            call.oid = source.oid
+    references, error = find_references(catalog, registry, context, holder, definition, tree)
+    if error is not None:
+        error.position = None
+        raise error
+    return joined(text, references)
+
+
+def _calls(tree: Any) -> list[ast.FunctionCall]:
+    return [node for node in ast.nodes(tree) if isinstance(node, ast.FunctionCall)]
+
+
+def _changed_names(catalog: Catalog, old: Any, oid: int) -> Iterator[str]:
+    """Yield names of which a text without references has one, if the change of an object can affect its meaning."""
+    new: Any = catalog.objects.get(oid)
+    if new is None:
+        return
+    is_moved = old is not None and (old.name, getattr(old, "schema", 0)) != (new.name, getattr(new, "schema", 0))
+    if is_moved:
+        yield catalog.objects[old.schema].name if isinstance(old, Extension) else old.name
+    if isinstance(new, Routine) and (is_moved or old is None):
+        is_overload = len(catalog.members(Routine, new.schema, new.name)) > 1 or catalog.type(new.schema, new.name)
+        if is_overload or any(each.schema == new.schema for each in catalog.extensions.values()):
+            yield new.name
+    if old is not None and not isinstance(old, Schema):
+        then, now = [{(each.number, each.name) for each in attributes_of(item)} for item in (old, new)]
+        if isinstance(old, EnumType):
+            then, now = [{(each.oid, each.name) for each in item.labels} for item in (old, new)]
+        if then != now:
+            yield from [old.name, *[name for _, name in then ^ now]]
+
+
+def _keep_meaning(environment: DdlEnvironment, before: Catalog, item: CatalogObject, words: set[str]) -> None:
+    """Give references to those of an object's old definitions that would otherwise change their meaning."""
+    old = before.objects.get(item.oid)
+    catalog, changed = environment.draft.catalog, {}
+    for each in definitions_of(item):
+        if SEPARATOR in each.stored or not any(word in each.stored for word in words):
+            continue
+        if old is not None and each in definitions_of(old):
+            references = known_references(before, registry, plain_context(before), old, each)
+            stored = joined(each.stored, references)
+            if current_text(catalog, stored, each.part) != each.stored or _functions(references) != _functions(
+                known_references(catalog, registry, plain_context(catalog), item, each)
+            ):
+                changed[each] = stored
+    if changed:
+        environment.draft.put(with_definitions(item, changed))
+
+
+def _functions(references: Sequence[Reference]) -> list[Reference]:
+    return [
+        each for each in references if isinstance(each, ObjectReference) and each.kind in ("function", "constructor")
+    ]

@@ -1,0 +1,216 @@
+"""The stored form of a definition: SQL text, and the objects that its names meant when it was stored.
+
+    (public.positive(a) AND (m <> 'sad'::public.mood))  NUL  [["object",2,"function",16410],["column",18,16400,1],…]
+    └──────────── the text, as first written ─────────┘      └──────────── its references, as JSON ────────────────┘
+
+A reference gives the OID of an object or the number of a column, for the name at one position of the text. The text is
+never edited. `frontend.sql.binder.definitions` puts the current names in when a definition is bound or printed, so a
+rename changes only the renamed object's record.
+
+A text without references names only built-in objects, or was stored by an earlier release. Its names are looked up, and
+DDL adds the references before it changes what any of them means (`frontend.sql.ddl.definitions`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from functools import lru_cache
+from typing import Any, Literal, NamedTuple
+
+import msgspec
+
+from storage.catalog.objects import (
+    AnyView,
+    CatalogObject,
+    Domain,
+    ExtendedStatistics,
+    Index,
+    Publication,
+    Routine,
+    Table,
+    View,
+)
+
+SEPARATOR = "\0"
+"""Ends the SQL text, which cannot contain this character."""
+
+
+class _Reference(msgspec.Struct, frozen=True, array_like=True, tag_field="reference"):
+    """The meaning of the syntax node whose 1-based character position in the text is `position`."""
+
+    position: int
+
+
+class ObjectReference(_Reference, frozen=True, tag="object"):
+    """The name of an object.
+
+    Attributes:
+        kind: "constructor" is a type that is called like a function. The `oid` of an operator is that of its
+            extension. "row" is the table or routine whose name qualifies the definition's own columns or parameters.
+        name: For "row", that name.
+    """
+
+    kind: Literal["relation", "type", "function", "constructor", "collation", "operator", "row"]
+    oid: int
+    name: str = ""
+
+
+class ColumnReference(_Reference, frozen=True, tag="column"):
+    """The name of a column or field.
+
+    Attributes:
+        oid, number: The relation or composite type, and the attribute number. Both are 0 for a whole row.
+        item: The position of the FROM item that has the column, or 0 if the column belongs to none.
+        is_step: The name is that of the field in a target such as `SET column.field = …`.
+    """
+
+    oid: int
+    number: int
+    item: int = 0
+    is_step: bool = False
+
+
+class ColumnList(msgspec.Struct, frozen=True, array_like=True):
+    """The columns of a relation or composite type as (attribute number, name), or other columns if `oid` is 0."""
+
+    oid: int
+    columns: tuple[tuple[int, str], ...]
+
+
+class ItemReference(_Reference, frozen=True, tag="item"):
+    """The columns that a FROM item had, under the names by which the text knows them. A function adds one list."""
+
+    lists: tuple[ColumnList, ...]
+
+
+class ConstraintReference(_Reference, frozen=True, tag="constraint"):
+    """The name in ON CONFLICT ON CONSTRAINT. `oid` is that of the table."""
+
+    oid: int
+    constraint: int
+
+
+class ValueReference(_Reference, frozen=True, tag="value"):
+    """A literal whose text form has names in it.
+
+    Attributes:
+        value: An OID or nested lists of OIDs for the reg* types. Otherwise the stored row of one column, in hex.
+    """
+
+    type: int
+    value: Any
+
+
+Reference = ObjectReference | ColumnReference | ItemReference | ConstraintReference | ValueReference
+
+_decoder = msgspec.json.Decoder(tuple[Reference, ...])
+
+
+def joined(text: str, references: Sequence[Reference]) -> str:
+    """Return the stored form of an SQL text and its references."""
+    return text + SEPARATOR + msgspec.json.encode(references).decode() if references else text
+
+
+def written_text(stored: str) -> str:
+    """Return a definition's SQL text, with the names that the objects had when it was stored."""
+    return stored.partition(SEPARATOR)[0]
+
+
+@lru_cache(maxsize=16000)
+def references_of(stored: str) -> tuple[Reference, ...]:
+    """Return a definition's references, which are () if it has none."""
+    encoded = stored.partition(SEPARATOR)[2]
+    return _decoder.decode(encoded) if encoded else ()
+
+
+def used_oids(references: Sequence[Reference]) -> set[int]:
+    """Return the OIDs of the objects that a definition depends on. Those of types may be array and row types."""
+    named = {each.oid for each in references if isinstance(each, ObjectReference) and each.kind != "row"}
+    return named | {each.value for each in references if isinstance(each, ValueReference) and type(each.value) is int}
+
+
+class Definition(NamedTuple):
+    """One stored definition of a catalog object.
+
+    Attributes:
+        part: What the definition belongs to. "object" is the object as a whole: an index key or predicate, a
+            partition key, statistics, or the default of a domain or parameter.
+        number: The attribute number for "default" and "column" (a generation expression), or else the part's OID.
+        table: The OID of the relation whose row the definition can read, or 0.
+    """
+
+    part: Literal[
+        "object", "query", "body", "default", "column", "constraint", "policy", "trigger", "publication entry"
+    ]
+    number: int
+    stored: str
+    table: int = 0
+
+
+def definitions_of(item: CatalogObject) -> Iterator[Definition]:
+    """Yield all stored definitions of an object."""
+    oid = item.oid
+    found: list[tuple[Any, int, str | None, int]] = []
+    if isinstance(item, Table | View):
+        for column in item.columns:
+            if not column.dropped and column.default is not None:
+                part = "column" if column.generated else "default"
+                found.append((part, column.number, column.default, oid * column.generated))
+        found += [("trigger", each.oid, each.condition, oid) for each in item.triggers]
+    if isinstance(item, AnyView):
+        found.append(("query", 0, item.query, 0))
+    if isinstance(item, Table):
+        found += [
+            ("object", 0, part.expression, oid) for part in (item.partition_key.parts if item.partition_key else ())
+        ]
+        found += [("constraint", each.oid, each.expression, oid) for each in item.constraints]
+        found += [("policy", each.oid, text, oid) for each in item.policies for text in (each.using, each.check)]
+    elif isinstance(item, Index):
+        found += [("object", 0, text, item.table) for text in (item.predicate, *[part.expression for part in item.key])]
+    elif isinstance(item, Domain):
+        found.append(("object", 0, item.default, 0))
+        found += [("constraint", each.oid, each.expression, 0) for each in item.constraints]
+    elif isinstance(item, Routine):
+        found += [("object", 0, each.default, 0) for each in item.parameters]
+        found.append(("body", 0, item.body if item.is_standard_body else None, 0))
+    elif isinstance(item, ExtendedStatistics):
+        found += [("object", 0, text, item.table) for text in item.expressions]
+    elif isinstance(item, Publication):
+        found += [("publication entry", each.oid, each.filter, each.table) for each in item.tables]
+    return (Definition(part, number, stored, table) for part, number, stored, table in found if stored is not None)
+
+
+def with_definitions(item: CatalogObject, changed: dict[Definition, str]) -> CatalogObject:
+    """Return the object with some of `definitions_of(item)` replaced by new stored forms."""
+    by_part = {(each.number, each.stored): stored for each, stored in changed.items()}
+
+    def visit(value: Any, number: int) -> Any:
+        if isinstance(value, tuple):
+            return tuple([visit(each, number) for each in value])
+        if isinstance(value, str):
+            return by_part.get((number, value), value)
+        if not isinstance(value, msgspec.Struct):
+            return value
+        number = 0 if value is item else getattr(value, _PART_NUMBERS.get(type(value).__name__, ""), 0)
+        fields = {name: visit(getattr(value, name), number) for name in value.__struct_fields__ if name in _FIELDS}
+        return msgspec.structs.replace(value, **fields)
+
+    replaced: CatalogObject = visit(item, 0)
+    return replaced
+
+
+_PART_NUMBERS = {"Column": "number", **dict.fromkeys(("Constraint", "Policy", "Trigger", "PublishedRelation"), "oid")}
+_FIELDS = {
+    "default",
+    "expression",
+    "expressions",
+    "predicate",
+    "query",
+    "body",
+    "using",
+    "check",
+    "condition",
+    "filter",
+}
+_FIELDS |= {"columns", "constraints", "policies", "triggers", "tables", "key", "partition_key", "parts", "parameters"}
+"""The fields of records that are definitions, or lead to some."""

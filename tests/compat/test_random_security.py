@@ -1,0 +1,18 @@
+"""Generated cases find no fault in privileges and stored definitions. Each module of `random_security` has a method."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.compat.random_security import KINDS, run
+from tests.oracle import Oracle
+from tests.server import Server
+from tests.soak import SOAK
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("kind", KINDS)
+def test_no_findings(boreal: Server, oracle: Oracle, kind: str) -> None:
+    for seed in range(100 if SOAK else 3):
+        found = run(kind, seed, boreal.dsn, oracle.dsn)
+        assert not found, "\n".join(found)
