@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 from frontend.errors import SqlError
 from frontend.types.interface import TypeBehavior, malformed_binary
 from storage.catalog.objects import Column
-from storage.encoding.records import record_class
+from storage.encoding.records import record_class_for
 
 if TYPE_CHECKING:
     from frontend.evaluation.context import Context
@@ -82,9 +82,7 @@ def composite_behavior(
     """
     attributes = [column for column in columns if not column.dropped]
     behaviors = [find(attribute.type) for attribute in attributes]
-    make = record_class(
-        tuple([attribute.type for attribute in attributes]), tuple([attribute.name for attribute in attributes])
-    )
+    make = record_class_for(attributes)
 
     def read(text: str, typmod: int, context: Context) -> Any:
         fields = list(split_record(text, len(attributes)))

@@ -37,6 +37,11 @@ def field_types(value: tuple[Any, ...]) -> tuple[int, ...]:
     return tuple(_infer(item) for item in value)
 
 
+def field_typmods(value: tuple[Any, ...]) -> tuple[int, ...]:
+    """Return the type modifiers of a record's fields, with -1 where there is none or it is unknown."""
+    return getattr(value, "typmods", ()) or (-1,) * len(value)
+
+
 def _infer(item: Any) -> int:
     if item is None:
         return oids.TEXT

@@ -18,6 +18,7 @@ from __future__ import annotations
 import sys
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from contextlib import ExitStack
+from dataclasses import replace
 from functools import partial
 from itertools import islice
 from time import perf_counter, thread_time
@@ -44,7 +45,7 @@ from frontend.sql.routines.stack import add_stack
 from frontend.transaction.locks import LockConflict, MustRetry, WritesTooMuch
 from frontend.types import oids
 from storage.catalog.objects import Parameter, Routine
-from storage.encoding.records import Record, record_class
+from storage.encoding.records import Record, record_class_for
 from storage.optimizations import ENABLED
 from storage.waiting import ReadFailed
 
@@ -633,8 +634,8 @@ def _as_steps(run: Callable[[], Value]) -> Generator[Signal, None, Value]:
 
 
 def _record_class(columns: Sequence[Column]) -> type[Record]:
-    types, names = tuple([column.type for column in columns]), tuple([column.name for column in columns])
-    return record_class(types, names, field_collations(columns))
+    declared = [replace(column, type=column.domain, typmod=-1) if column.domain else column for column in columns]
+    return record_class_for(declared, field_collations(columns))
 
 
 def _matches(conditions: frozenset[str], code: str) -> bool:

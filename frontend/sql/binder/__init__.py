@@ -74,11 +74,9 @@ def _described(column: logical.Column, binding: StatementBinding) -> logical.Col
     """Add the collation, and replace a domain type by its base type, which PostgreSQL reports to clients."""
     base, typmod = binding.types.base(column.type, column.typmod)
     collation = collation_of_column(binding, column)
-    return (
-        column
-        if base == column.type and not collation
-        else replace(column, type=base, typmod=typmod, collation=collation)
-    )
+    if base != column.type:
+        return replace(column, type=base, typmod=typmod, collation=collation, domain=column.type)
+    return replace(column, collation=collation) if collation else column
 
 
 def bind(

@@ -403,7 +403,10 @@ def bind_row(query: Query, node: ast.Row) -> logical.Expression:
     if len(fields) > 1664:
         raise SqlError("54011", "ROW expressions can have at most 1664 entries", position=node.position or None)
     names = tuple([f"f{place + 1}" for place in range(len(fields))])
-    return logical.RowConstructor(type=oids.RECORD, fields=tuple(fields), names=names, position=node.position)
+    typmods = tuple([field.typmod for field in fields])
+    return logical.RowConstructor(
+        type=oids.RECORD, fields=tuple(fields), names=names, typmods=typmods, position=node.position
+    )
 
 
 @binds(ast.ArrayConstructor)

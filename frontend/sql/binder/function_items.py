@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from frontend.builtin.lookup import function_by_oid
-from frontend.errors import SqlError, unsupported
+from frontend.builtin.procs import proc_by_signature
+from frontend.errors import SqlError
 from frontend.sql.binder.calls import bind_any_call
 from frontend.sql.binder.coercion import coerce
 from frontend.sql.binder.collations import inherit
@@ -21,6 +22,8 @@ from frontend.types import oids
 from frontend.types.collations import require_collation
 
 Shape = list[tuple[str, int, int]]  # (name, type, typmod)
+
+UNNEST = "unnest(anyarray)"
 
 
 def bind_function_item(query: Query, item: ast.FunctionItem) -> tuple[Source, list[NamespaceItem]]:
@@ -190,36 +193,11 @@ def _with_definitions(
             )
         shape.append((definition.name, type_oid, typmod))
     columns = tuple([logical.Column(id=0, name=name, type=type_oid, typmod=typmod) for name, type_oid, typmod in shape])
-    if not isinstance(bound, logical.SetReturningCall | logical.Call):
-        _check_record(query, bound, columns)
     return _as_rows(bound, columns), shape, False
 
 
-def _check_record(query: Query, bound: logical.Expression, columns: Sequence[logical.Column]) -> None:
-    """Raise 42804 if a record that is not a function result differs from the column definition list."""
-    value = bound.arguments[0] if isinstance(bound, logical.Coalesce) else bound
-    types = query.binding.types
-    fields = types.shape_of(value, query.binding.shapes)
-    if fields is None:
-        raise unsupported("a column definition list for this expression", position=bound.position or None)
-    detail = None
-    if len(fields) != len(columns):
-        count = f"{len(fields)} attribute{'s' if len(fields) != 1 else ''}"
-        detail = f"Returned row contains {count}, but query expects {len(columns)}."
-    else:
-        for place, (field, column) in enumerate(zip(fields, columns, strict=True), 1):
-            if field.type != column.type:
-                detail = (
-                    f"Returned type {types.name(field.type)} at ordinal position {place}, "
-                    f"but query expects {types.name(column.type)}."
-                )
-                break
-    if detail is not None:
-        raise SqlError("42804", "function return row and query-specified return row do not match", detail=detail)
-
-
 def _as_rows(bound: logical.Expression, columns: Sequence[logical.Column]) -> logical.Expression:
-    """Convert a call to one that yields rows of `columns`. A plain function yields exactly one row."""
+    """Convert an expression to a call that yields rows of `columns`. Unless it returns a set, that is one row."""
     if isinstance(bound, logical.SetReturningCall):
         return replace(bound, columns=tuple(columns))
     if isinstance(bound, logical.Call):
@@ -233,4 +211,15 @@ def _as_rows(bound: logical.Expression, columns: Sequence[logical.Column]) -> lo
             columns=tuple(columns),
             position=bound.position,
         )
-    return bound
+    proc = proc_by_signature(UNNEST)
+    assert proc is not None
+    array = logical.ArrayConstructor(type=oids.RECORDARRAY, elements=(bound,))
+    return logical.SetReturningCall(
+        type=bound.type,
+        proc_oid=proc.oid,
+        signature=UNNEST,
+        arguments=(array,),
+        strict=True,
+        volatile=False,
+        columns=tuple(columns),
+    )

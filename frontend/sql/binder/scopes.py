@@ -615,7 +615,8 @@ def whole_row(query: Query, item: NamespaceItem, position: int) -> logical.Expre
         names = tuple([column.name for column in source.table.columns if not column.dropped])
     elif isinstance(source, RowSource):
         row_type = source.row_type
-    row = logical.RowConstructor(type=row_type, fields=tuple(columns), names=names, position=position)
+    typmods = tuple([column.typmod for column in columns])
+    row = logical.RowConstructor(type=row_type, fields=tuple(columns), names=names, typmods=typmods, position=position)
     if source is None or not source.nullable:
         return row
     missing: logical.Expression

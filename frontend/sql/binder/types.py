@@ -248,8 +248,8 @@ class Types:
                 return shapes.get(-number)
             case logical.SetReturningCall(columns=columns) | logical.Call(columns=columns) if columns:
                 return columns
-            case logical.CaseExpression(otherwise=otherwise) if isinstance(otherwise, logical.RowConstructor):
-                return self.shape_of(otherwise, shapes)
+            case logical.CaseExpression(branches=((_, logical.Constant(value=None)),), otherwise=otherwise):
+                return self.shape_of(otherwise, shapes) if isinstance(otherwise, logical.RowConstructor) else None
             case logical.ScalarSubquery(plan=plan):
                 return shapes.get(plan.columns[0].id)
         return None

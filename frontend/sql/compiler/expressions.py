@@ -729,8 +729,8 @@ class Expressions:
     def _row(self, expression: logical.RowConstructor, scope: Scope) -> Binding:
         fields = "".join([self.code(field, scope) + ", " for field in expression.fields])
         types = tuple([field.type for field in expression.fields])
-        row = self.module.bind(record_class(types, tuple(expression.names), expression.collations), "row")
-        return Binding(f"{row}(({fields}))", False)
+        record = record_class(types, tuple(expression.names), expression.collations, expression.typmods)
+        return Binding(f"{self.module.bind(record, 'row')}(({fields}))", False)
 
     def _field(self, expression: logical.FieldSelect, scope: Scope) -> Binding:
         operand = self.value(expression.operand, scope)

@@ -13,17 +13,20 @@ from typing import Any
 from frontend.builtin import registry
 from frontend.builtin.lookup import is_routine
 from frontend.errors import unsupported
+from frontend.sql.binder.function_items import UNNEST
 from frontend.sql.compiler.codegen import Binding, Scope
 from frontend.sql.compiler.pipeline import SOME, Consume, Needed, Pipeline
 from frontend.sql.executor import operators, spilling, values
 from frontend.sql.executor.cte_rows import CteRows
+from frontend.sql.functions.record_columns import checked_record
 from frontend.sql.plan import logical, walk
 from frontend.sql.plan.physical import ColumnarScan, OneTimeFilter, VirtualPath
 from frontend.sql.plan.virtual_relations import Condition, VirtualScanRequest
 from frontend.sql.plan.walk import produced_columns, references
 from frontend.transaction import locks
+from frontend.types import oids
 from frontend.types.collators import equality_key
-from storage.encoding.records import record_class
+from storage.encoding.records import record_class_for
 
 _ROW_LOCKS = {
     "key share": locks.KEY_SHARE,
@@ -280,21 +283,25 @@ def rows_of_call(pipe: Pipeline, call: logical.Expression, scope: Scope) -> str:
     return f"({result.code} or ())" if result.nullable else result.code
 
 
+def _checked_rows(pipe: Pipeline, call: logical.Expression, rows: str) -> str:
+    """Check the rows of unnest against a column definition list. Other functions with such a list are passed it."""
+    if not isinstance(call, logical.SetReturningCall) or (call.signature, call.type) != (UNNEST, oids.RECORD):
+        return rows
+    wanted = tuple([column.type for column in call.columns])
+    check = f"{pipe.module.bind(checked_record, 'checked_record')}, {pipe.function.need('context')}, {wanted}"
+    return f"{pipe.module.bind(map, 'map')}({pipe.module.bind(partial, 'partial')}({check}), {rows})"
+
+
 def produce_function_scan(
     pipe: Pipeline, node: logical.FunctionScan, scope: Scope, needed: Needed, consume: Consume
 ) -> None:
     """Emit FROM f(…): zip the functions' rows, pad shorter results with NULLs, and add WITH ORDINALITY."""
     function, module = pipe.function, pipe.module
-    calls = [rows_of_call(pipe, call, scope) for call in node.calls]
+    calls = [_checked_rows(pipe, call, rows_of_call(pipe, call, scope)) for call in node.calls]
     widths = [
         len(call.columns) if isinstance(call, logical.SetReturningCall) and call.columns else 1 for call in node.calls
     ]
     spreads = [isinstance(call, logical.SetReturningCall) and bool(call.columns) for call in node.calls]
-    if len(spreads) == 1 and not spreads[0]:
-        # A single scalar call can still return a row type, which the scan expands into columns.
-        plain = len(node.columns) - node.ordinality
-        if plain > 1:
-            spreads, widths = [True], [plain]
     row = module.fresh("r")
     names: dict[int, Binding] = {}
     if len(calls) == 1 and not node.ordinality:
@@ -335,9 +342,8 @@ def produce_project_set(
             if isinstance(expression, logical.SetReturningCall):
                 rows = rows_of_call(pipe, expression, inner)
                 if expression.columns and not is_routine(expression.proc_oid):
-                    fields = [(item.type, item.name) for item in expression.columns]
-                    types, names = zip(*fields, strict=True)
-                    rows = f"{module.bind(map, 'map')}({module.bind(record_class(types, names), 'record')}, {rows})"
+                    record = module.bind(record_class_for(expression.columns), "record")
+                    rows = f"{module.bind(map, 'map')}({record}, {rows})"
                 sets.append((column.id, rows))
             elif column.id in needed:
                 found[column.id] = pipe.stored(expression, inner)

@@ -11,7 +11,7 @@ from frontend.errors import SqlError, unsupported
 from frontend.evaluation.context import Context
 from frontend.sql.functions.hashing import hash_text, hash_text_extended
 from frontend.sql.functions.json_construction import field_names, json_string
-from frontend.sql.functions.json_records import columns_of_row_type
+from frontend.sql.functions.json_records import columns_of_row_type, record_of
 from frontend.types import oids
 from frontend.types.arrays import flatten, map_elements
 from frontend.types.hstore import hstore_of, json_text, members
@@ -20,7 +20,7 @@ from frontend.types.records import field_types
 from frontend.types.registry import type_by_oid
 from frontend.types.user_types import checked_in_domain
 from storage.catalog.objects import Domain
-from storage.encoding.records import Record, record_class
+from storage.encoding.records import Record
 
 Texts = list[Any]
 
@@ -213,7 +213,7 @@ def populate_record(
         else:
             is_domain = isinstance(context.catalog.user_type(oid), Domain)
             row.append(checked_in_domain(oid, None, context) if is_domain else None)
-    return record_class(tuple([oid for _, oid, _ in columns]), tuple([name for name, _, _ in columns]))(row)
+    return record_of(columns, row)
 
 
 # ── JSON ────────────────────────────────────────────────────────────────────────────────────────────────────────────

@@ -20,11 +20,12 @@ from frontend.errors import SqlError
 from frontend.evaluation.context import Context
 from frontend.sql.functions.json_construction import field_names
 from frontend.sql.functions.json_scanning import as_text, elements, kind_of, members, readable
+from frontend.sql.functions.record_columns import checked_record
 from frontend.types import oids
 from frontend.types.arrays import DIMENSIONS_MAX
 from frontend.types.json_types import canonical_jsonb
-from frontend.types.records import field_types
-from frontend.types.registry import element_type, format_type, is_array, is_known_type, type_by_oid
+from frontend.types.records import field_types, field_typmods
+from frontend.types.registry import element_type, is_array, is_known_type, type_by_oid
 from frontend.types.user_types import checked_in_domain
 from storage.catalog.objects import CompositeType, Domain
 from storage.catalog.type_oids import element_of
@@ -51,7 +52,7 @@ def _value(context: Context, text: str, oid: int, typmod: int, key: str, base: A
             return _Array(context, text, element, typmod, key).value()
         columns = _columns(context, oid)
         if columns is not None:
-            return _record(columns, _row(context, text, columns, base))
+            return record_of(columns, _row(context, text, columns, base))
     entry = type_by_oid(oid)
     value = entry.input(as_text(text) or "", typmod, context)
     return entry.apply_typmod(value, typmod, False) if typmod >= 0 else value
@@ -179,7 +180,7 @@ def columns_of_row_type(context: Context, oid: int, function: str, base: tuple[A
                 "list."
             ),
         )
-    return [(name, kind, -1) for name, kind in zip(field_names(base), field_types(base), strict=True)]
+    return list(zip(field_names(base), field_types(base), field_typmods(base), strict=True))
 
 
 def _populated_columns(
@@ -193,25 +194,14 @@ def _populated_columns(
         return columns_of_row_type(context, oid, function, base)
     if base is None:
         return wanted
-    own = columns_of_row_type(context, oid, function, base)
-    detail = None
-    if len(own) != len(wanted):
-        count = f"{len(own)} attribute{'s' if len(own) != 1 else ''}"
-        detail = f"Returned row contains {count}, but query expects {len(wanted)}."
-    for place, ((_, kind, _), (_, expected, _)) in enumerate(zip(own, wanted, strict=False), 1):
-        if detail is None and kind != expected:
-            detail = (
-                f"Returned type {format_type(kind)} at ordinal position {place}, "
-                f"but query expects {format_type(expected)}."
-            )
-    if detail is not None:
-        raise SqlError("42804", "function return row and query-specified return row do not match", detail=detail)
-    return own
+    checked_record(context, tuple([kind for _, kind, _ in wanted]), base)
+    return columns_of_row_type(context, oid, function, base)
 
 
-def _record(columns: Sequence[Column], values: tuple[Any, ...]) -> tuple[Any, ...]:
+def record_of(columns: Sequence[Column], values: Sequence[Any]) -> tuple[Any, ...]:
+    """Return a record with these columns."""
     names, types = tuple(name for name, _, _ in columns), tuple(oid for _, oid, _ in columns)
-    return record_class(types, names)(values)
+    return record_class(types, names, (), tuple(typmod for _, _, typmod in columns))(values)
 
 
 def _make_to_record(prefix: str, checked: Callable[[str], str]) -> None:
@@ -239,7 +229,7 @@ def _make_populate(prefix: str, extra: str, checked: Callable[[str], str]) -> No
         columns = _populated_columns(context, argument_types[0], f"{prefix}_populate_record", base, columns)
         if document is None:
             return base
-        row = _record(columns, _row(context, checked(document).strip(), columns, base))
+        row = record_of(columns, _row(context, checked(document).strip(), columns, base))
         return _in_domain(context, argument_types[0], row)
 
     def populate_recordset(
@@ -256,7 +246,7 @@ def _make_populate(prefix: str, extra: str, checked: Callable[[str], str]) -> No
         if document is None:
             return
         for values in _rows(context, checked(document), columns, base, f"{prefix}_populate_recordset"):
-            yield _in_domain(context, argument_types[0], _record(columns, values))
+            yield _in_domain(context, argument_types[0], record_of(columns, values))
 
     def populated_row(*arguments: Any, **types: Any) -> Iterable[tuple[Any, ...]]:
         row = populate_record(*arguments, **types)

@@ -260,12 +260,13 @@ class ArrayConstructor(Expression):
 class RowConstructor(Expression):
     """ROW(...) or a whole-row reference, represented as a tuple at run time.
 
-    `names` are the field names, used by to_json and `(row).field`. `collations` is as in `Record`.
+    `names` are the field names, used by to_json and `(row).field`. `collations` and `typmods` are as in `Record`.
     """
 
     fields: tuple[Expression, ...]
     names: tuple[str, ...] = ()
     collations: tuple[int, ...] = ()
+    typmods: tuple[int, ...] = ()
 
 
 @plan_node
@@ -386,7 +387,8 @@ class SetReturningCall(Expression):
 class Column:
     """An output column of a plan node.
 
-    `table` and `attribute` identify its source column for RowDescription, and are 0 if there is none.
+    `table` and `attribute` identify its source column for RowDescription, and are 0 if there is none. In the result
+    columns of a statement, `type` is never a domain: `domain` is the one that it stands for, or 0.
     """
 
     id: int
@@ -396,6 +398,7 @@ class Column:
     collation: int = 0
     table: int = 0
     attribute: int = 0
+    domain: int = 0
 
 
 @plan_node

@@ -11,7 +11,7 @@ from frontend.sql.routines import aggregates, plpgsql, sql_functions
 from frontend.sql.routines.signatures import Body, call_types, direct_call
 from frontend.types import oids
 from storage.catalog.objects import Routine, Table, View
-from storage.encoding.records import record_class
+from storage.encoding.records import record_class_for
 
 if TYPE_CHECKING:
     from frontend.evaluation.context import Context
@@ -48,7 +48,7 @@ def compile_routine(context: Context, routine: Routine, site: CallSite, scope: i
 def _as_trigger(body: Body, relation: Table | View) -> Body:
     """Convert between the executor's rows, which have a place for each dropped column, and values of the row type."""
     live = [column for column in relation.columns if not column.dropped]
-    record = record_class(tuple([column.type for column in live]), tuple([column.name for column in live]))
+    record = record_class_for(live)
     places, oid, name = [column.number - 1 for column in live], relation.oid, relation.name
     has_gaps = len(live) < len(relation.columns)
 

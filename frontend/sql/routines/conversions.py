@@ -23,8 +23,9 @@ from frontend.sql.routines.sites import UnknownFields
 from frontend.types import oids
 from frontend.types.casts import CastPath
 from frontend.types.records import field_types
+from frontend.types.registry import type_by_oid
 from storage.catalog.objects import Column
-from storage.encoding.records import record_class
+from storage.encoding.records import record_class_for
 
 if TYPE_CHECKING:
     from frontend.evaluation.context import Context
@@ -41,7 +42,7 @@ def assigned(query: Query, value: logical.Expression, type_oid: int, typmod: int
     if type_oid == oids.RECORD:
         if value != NULL and not types.is_row(value.type):
             raise SqlError("42804", "cannot assign non-composite value to a record variable")
-        return _with_collations(query, value)
+        return self_describing(query, value)
     fields = types.fields(type_oid)
     if fields is not None and types.is_row(value.type) and types.base(value.type)[0] != types.base(type_oid)[0]:
         return by_fields(query, value, lambda values: assigned_row(query, values, type_oid))
@@ -53,15 +54,15 @@ def assigned(query: Query, value: logical.Expression, type_oid: int, typmod: int
     return converted
 
 
-def _with_collations(query: Query, row: logical.Expression) -> logical.Expression:
-    """Return a row whose value carries the collations of its fields, as that of a record variable must."""
+def self_describing(query: Query, row: logical.Expression) -> logical.Expression:
+    """Return a row whose value carries the collations and modifiers of its fields, as a record variable's must."""
     binding = query.binding
     shape = binding.types.shape_of(row, binding.shapes)
     if shape is None or (row.type == oids.RECORD and not isinstance(row, logical.RowConstructor)):
         return row
     pairs = zip(shape, field_values(query, row), strict=True)
     fields = [replace(field, collation=derive(binding, value).oid) for field, value in pairs]
-    if not field_collations(fields):
+    if row.type == oids.RECORD and not field_collations(fields):
         return row
     return by_fields(query, row, lambda values: new_row(query, values, fields, oids.RECORD))
 
@@ -112,7 +113,8 @@ def new_row(query: Query, values: Sequence[logical.Expression], fields: Fields, 
     """Build a row of a composite type, a domain over one or `record`, from values that have the fields' types."""
     names, base = tuple([field.name for field in fields]), query.binding.types.base(type_oid)[0]
     collations = field_collations(fields) if base == oids.RECORD else ()
-    row = logical.RowConstructor(type=base, fields=tuple(values), names=names, collations=collations)
+    typmods = tuple([field.typmod for field in fields])
+    row = logical.RowConstructor(type=base, fields=tuple(values), names=names, collations=collations, typmods=typmods)
     return coerce(query.binding, row, type_oid, "a")
 
 
@@ -185,31 +187,48 @@ def _field(row: logical.Expression, place: int, field: logical.Column) -> logica
 class RowType:
     """The structure that a function's result rows must have. PL/pgSQL does not convert their fields.
 
+    Callers rely on the declared types, so a field must have exactly its column's type, and its modifier if any.
+
+    Args:
+        takes_domains: A field may also have a domain over its column's type.
+
     Attributes:
         record: The class of the rows.
     """
 
-    def __init__(self, fields: Fields) -> None:
-        self.record = record_class(tuple([field.type for field in fields]), tuple([field.name for field in fields]))
-        self._accepted = {self.record.types}
+    def __init__(self, fields: Fields, *, takes_domains: bool = False) -> None:
+        self.record = record_class_for(fields)
+        self._takes_domains = takes_domains
+        self._accepted: set[tuple[tuple[int, ...], ...]] = set()
+        self._modified = [(place, field) for place, field in enumerate(fields) if field.typmod >= 0]
 
-    def require(self, context: Context, given: tuple[int, ...], message: str) -> None:
-        """Raise 42804 with this message unless the types `given` are those of the fields."""
-        if given in self._accepted:
+    def require(self, context: Context, given: tuple[int, ...], typmods: tuple[int, ...], message: str) -> None:
+        """Raise 42804 with this message unless the types `given` and their modifiers are those of the fields."""
+        if (given, typmods) in self._accepted:
             return
         types, wanted = Types(context.catalog), self.record.types
-        for place, (one, other) in enumerate(zip(given, wanted, strict=False), 1):
-            if types.base(one)[0] != types.base(other)[0]:
-                detail = f"Returned type {types.name(one)} does not match expected type {types.name(other)}"
-                raise SqlError("42804", message, detail=f"{detail} in column {place}.")
+        pairs = zip(given, typmods or self.record.typmods, wanted, self.record.typmods, strict=False)
+        for place, (one, typmod, other, declared) in enumerate(pairs, 1):
+            if (types.base(one)[0] if self._takes_domains else one) != other or declared not in (-1, typmod):
+                names = f"{types.name(one, typmod)} does not match expected type {types.name(other, declared)}"
+                raise SqlError("42804", message, detail=f"Returned type {names} in column {place}.")
         if len(given) != len(wanted):
             detail = f"Number of returned columns ({len(given)}) does not match expected column count ({len(wanted)})."
             raise SqlError("42804", message, detail=detail)
-        self._accepted.add(given)
+        self._accepted.add((given, typmods))
 
     def conform(self, context: Context, row: Any, message: str) -> Any:
-        """Return a row, or None, as an instance of `record`. Raise 42804 if it has another structure."""
+        """Return a row, or None, as an instance of `record`. Raise 42804 if it has another structure.
+
+        If the row does not know its modifiers, its values are fitted to those of the fields, as by an assignment.
+        """
         if row is None or type(row) is self.record:
             return row
-        self.require(context, field_types(row), message)
+        typmods = getattr(row, "typmods", ())
+        self.require(context, field_types(row), typmods, message)
+        if not typmods and self._modified:
+            row = list(row)
+            for place, field in self._modified:
+                if row[place] is not None:
+                    row[place] = type_by_oid(field.type).apply_typmod(row[place], field.typmod, False)
         return self.record(row)

@@ -40,6 +40,7 @@ from frontend.sql.system_catalog.members import member_name
 from frontend.types import oids
 from frontend.types.collations import DEFAULT_COLLATION, require_collation
 from frontend.types.user_types import checked_in_domain
+from storage.encoding.records import Record
 from storage.optimizations import ENABLED
 
 if TYPE_CHECKING:
@@ -57,6 +58,8 @@ TRIGGER_VARIABLES = {
 
 _WRITES = (ast.Insert, ast.Update, ast.Delete, ast.Merge)
 _APPENDS = ("array_append", "array_cat")
+_CASTING_RESULT = "while casting return value to function's return type"
+_WRONG_RECORD = "returned record type does not match expected record type"
 _WRONG_QUERY = "structure of query does not match function result type"
 
 
@@ -197,7 +200,9 @@ class _Compiler:
             f"v{each.number}" for each in body.variables[len(routine.parameters) :] if each.name == "found"
         )
         self.is_row = types.binding.types.is_row(types.result)
-        self.row_type = None if types.fields is None else conversions.RowType(types.fields)
+        self.row_type = (
+            None if types.fields is None else conversions.RowType(types.fields, takes_domains=not routine.oid)
+        )
         name = member_name(context.catalog, routine, context.search_path) if routine.oid else routine.name
         self.title = f"PL/pgSQL function {name}"
         self.places: list[str] = [self.title] * 2  # Python numbers lines from 1, and the first is the `def`.
@@ -215,7 +220,7 @@ class _Compiler:
             inputs = variables[: len(TRIGGER_VARIABLES)]
         self.line(" = ".join([*[f"v{each.number}" for each in variables if each not in inputs], "None"]))
         self.line(f"{self.values(inputs)} = arguments")
-        self.line(f"{self.found} = False; count = jump = 0")
+        self.line(f"{self.found} = has_returned = False; count = jump = 0")
         if routine.returns_set:
             self.line("output = session.new_rows()")
         self.statement(self.body.block)
@@ -421,6 +426,7 @@ class _Compiler:
         with function.block("try:"):
             self.statements(node.body)
         with function.block("except BaseException as error:"):
+            self.line("if has_returned: raise")
             self.line(f"{chosen}, {caught} = session.catch(error, {level}, {conditions})")
         with function.block("finally:"):
             self.line(f"session.end_block({level})")
@@ -495,12 +501,18 @@ class _Compiler:
             self.line("return output.rows")
         elif self.routine.type == oids.TRIGGER:
             message = "returned row structure does not match the structure of the triggering table"
-            self.line(f"return {self.returned(node, message)}")
+            self.line(f"return {self.returned(node, message, 'during function exit')}")
         else:
-            self.line(f"return {self.returned(node, 'returned record type does not match expected record type')}")
+            self.line(f"return {self.returned(node, _WRONG_RECORD, _CASTING_RESULT)}")
 
-    def returned(self, node: tree.Return, mismatch: str) -> str:
-        routine, result = self.routine, self.types.result
+    def returned(self, node: tree.Return, mismatch: str, leaving: str = "") -> str:
+        """Emit the evaluation of a result, and return the code that checks it against the declared type.
+
+        Args:
+            mismatch: The message for a row of another structure.
+            leaving: For RETURN, the CONTEXT of that code. The body's exception handlers do not catch its errors.
+        """
+        routine, result, types = self.routine, self.types.result, self.types.binding.types
         if node.value is None:
             pairs = zip(self.body.variables, routine.parameters, strict=False)
             outputs = [variable for variable, parameter in pairs if parameter.mode in "obt"]
@@ -509,13 +521,26 @@ class _Compiler:
                 return self.call(self.row_type.record, self.values(outputs))
             return f"v{outputs[0].number}" if outputs else "''"
         assert isinstance(node.value, tree.Sql)
+        self.line(f"new = {self.value(node.value, self.result_value)}")
+        if leaving:
+            self.line("has_returned = True")
+            self.at(f"{self.title} {leaving}")
         if not self.is_row:
-            return self.typed(node.value, result)
-        row = self.value(node.value, _returned_row)
-        if self.row_type is not None:
-            row = f"{self.name(self.row_type)}.conform(context, {row}, {mismatch!r})"
-        is_domain = self.types.binding.types.base(result)[0] != result
-        return self.call(checked_in_domain, result, row, "context") if is_domain else row
+            cast = sites.Conversion(self.layout, lambda query, value: conversions.assigned(query, value, result))
+            is_wrapped = self.call(isinstance, "new", self.name(Record))
+            return f"{self.name(cast)}.apply(session, (), new[0], new.types[0]) if {is_wrapped} else new"
+        row = "new" if self.row_type is None else f"{self.name(self.row_type)}.conform(context, new, {mismatch!r})"
+        return self.call(checked_in_domain, result, row, "context") if types.base(result)[0] != result else row
+
+    def result_value(self, query: Query, value: logical.Expression) -> logical.Expression:
+        """Prepare the expression of RETURN for `returned`. A scalar that needs a cast is wrapped by `with_type`."""
+        types = query.binding.types
+        if not self.is_row:
+            value = conversions.typed(query, value)
+            return value if value.type == self.types.result else conversions.with_type(query, value)
+        if value != conversions.NULL and not types.is_row(value.type):
+            raise SqlError("42804", "cannot return non-composite value from function returning composite type")
+        return value if types.fields(value.type) == self.types.fields else conversions.self_describing(query, value)
 
     def return_query(self, node: tree.Return) -> None:
         assert node.value is not None
@@ -527,7 +552,7 @@ class _Compiler:
         if row_type is not None:
             place = self.place
             self.at(f'SQL statement "{node.value.text}"\n{place}' if isinstance(node.value, tree.Sql) else place)
-            self.line(f"{self.name(row_type)}.require(context, record.types, {_WRONG_QUERY!r})")
+            self.line(f"{self.name(row_type)}.require(context, record.types, record.typmods, {_WRONG_QUERY!r})")
             self.at(place)
             self.line(f"record = {self.name(row_type.record)}")
         rows = f"map(record, {result}.rows)" if self.is_row else f"(row[0] for row in {result}.rows)"
@@ -649,12 +674,6 @@ def _addition(value: logical.Expression) -> logical.Expression:
             if name in _APPENDS:
                 is_element = logical.Constant(type=oids.BOOL, value=name == "array_append")
                 return logical.RowConstructor(type=oids.RECORD, fields=(is_element, added))
-    return value
-
-
-def _returned_row(query: Query, value: logical.Expression) -> logical.Expression:
-    if value != conversions.NULL and not query.binding.types.is_row(value.type):
-        raise SqlError("42804", "cannot return non-composite value from function returning composite type")
     return value
 
 

@@ -33,7 +33,7 @@ from frontend.sql.planner.rewrite import simplify_tree
 from frontend.sql.routines.results import Result
 from frontend.sql.system_catalog import registry
 from frontend.types import oids
-from frontend.types.records import field_types
+from frontend.types.records import field_types, field_typmods
 from storage.encoding.records import Record
 
 if TYPE_CHECKING:
@@ -133,8 +133,11 @@ def record_fields(value: tuple[Any, ...]) -> tuple[logical.Column, ...]:
     """Return the names, types and collations of a record's fields."""
     types = field_types(value)
     names = getattr(value, "names", ()) or [f"f{place}" for place in range(1, len(types) + 1)]
-    fields = zip(names, types, getattr(value, "collations", ()) or [0] * len(types), strict=True)
-    return tuple([logical.Column(id=0, name=name, type=oid, collation=collation) for name, oid, collation in fields])
+    fields = zip(names, types, field_typmods(value), getattr(value, "collations", ()) or [0] * len(types), strict=True)
+    return tuple(
+        logical.Column(id=0, name=name, type=oid, typmod=typmod, collation=collation)
+        for name, oid, typmod, collation in fields
+    )
 
 
 class Site:

@@ -120,7 +120,10 @@ def _row(
     types = query.binding.types
     if fields is None:
         values = [conversions.typed(query, value) for value in values]
-        fields = [logical.Column(id=0, name=f"f{place}", type=value.type) for place, value in enumerate(values, 1)]
+        fields = [
+            logical.Column(id=0, name=f"f{place}", type=value.type, typmod=value.typmod)
+            for place, value in enumerate(values, 1)
+        ]
     converted = []
     for place, (value, field) in enumerate(zip(values, fields, strict=False), 1):
         if value.type == oids.RECORD and types.is_row(field.type):

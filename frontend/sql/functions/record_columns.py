@@ -1,0 +1,27 @@
+"""The check of a record against the column definition list of a built-in function in FROM."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+from frontend.errors import SqlError
+from frontend.evaluation.context import Context
+from frontend.sql.binder.types import Types
+from frontend.types.casts import is_binary_coercible
+from frontend.types.records import field_types
+
+
+def checked_record(context: Context, wanted: Sequence[int], row: tuple[Any, ...] | None) -> tuple[Any, ...] | None:
+    """Return `row`. Raise 42804 unless it is NULL, or its fields can be read as the types `wanted`."""
+    if row is None or (given := field_types(row)) == wanted:
+        return row
+    types, message = Types(context.catalog), "function return row and query-specified return row do not match"
+    if len(given) != len(wanted):
+        count = f"{len(given)} attribute{'s' if len(given) != 1 else ''}"
+        raise SqlError("42804", message, detail=f"Returned row contains {count}, but query expects {len(wanted)}.")
+    for place, (one, other) in enumerate(zip(given, wanted, strict=True), 1):
+        if one != other and (types.base(other)[0] != other or not is_binary_coercible(types.base(one)[0], other)):
+            detail = f"Returned type {types.name(one)} at ordinal position {place}, but query expects"
+            raise SqlError("42804", message, detail=f"{detail} {types.name(other)}.")
+    return row

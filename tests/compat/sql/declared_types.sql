@@ -1,0 +1,296 @@
+-- A value gets a declared type only with its length, scale and domain checked.
+
+create domain pos as int not null check (value > 0);
+create domain short as varchar(3);
+create type pair as (v varchar(3), n numeric(4,1));
+create type checked as (p pos, s short);
+create domain ordered as pair check ((value).n > 0);
+create table t (v varchar(3), n numeric(4,1));
+create table loose (v varchar, n numeric);
+create table wide (v varchar(10), n numeric(4,1));
+create table d (p pos);
+insert into loose values ('toolong', 1.2345);
+insert into wide values ('toolong', 1);
+
+-- For errors whose CONTEXT differs, mostly because PostgreSQL computes constants while it plans.
+create function outcome(q text) returns text language plpgsql as $$ declare detail text; begin
+  execute q;
+  return 'no error';
+exception when others then
+  get stacked diagnostics detail = pg_exception_detail;
+  return concat_ws(' ', sqlstate, sqlerrm, detail);
+end $$;
+
+-- RETURN QUERY
+create function query_rows(q text) returns setof t language plpgsql as $$ begin return query execute q; end $$;
+create function f() returns setof t language plpgsql as $$ begin return query select 'toolong'::varchar, 1.2345; end $$;
+insert into t select * from f();
+select * from t;
+select outcome($q$ select * from query_rows('table wide') $q$);
+select outcome($q$ select * from query_rows('select ''a''::varchar(3), 1.25') $q$);
+select * from query_rows('select ''a''::varchar(3), 1.25::numeric(4,1)');
+select outcome($q$ select * from query_rows('select ''a''::short, 1.25::numeric(4,1)') $q$);
+select * from query_rows('select v::varchar(3), n from wide union all select * from t');
+select outcome($q$ select * from query_rows('select * from loose where false') $q$);
+select * from query_rows('select null::varchar(3), null::numeric(4,1)');
+create function positives(q text) returns table (p pos) language plpgsql as $$ begin return query execute q; end $$;
+create function g() returns table (p pos) language plpgsql as $$ begin return query select -5; end $$;
+insert into d select * from g();
+select * from d;
+select outcome($q$ select * from positives('select 5') $q$);
+select * from positives('select 5::pos');
+select * from positives('insert into d values (1) returning p');
+create function integers(q text) returns setof int language plpgsql as $$ begin return query execute q; end $$;
+select outcome($q$ select * from integers('select 5::pos') $q$);
+create function two(q text) returns table (p pos, s short[]) language plpgsql as $$ begin return query execute q; end $$;
+select outcome($q$ select * from two('select 1::pos, array[''toolong''::varchar]') $q$);
+select * from two('select 1::pos, array[''a''::short]');
+create function any_rows(q text) returns setof record language plpgsql as $$ begin return query execute q; end $$;
+select outcome($q$ select * from any_rows('table loose') as (v varchar(3), n numeric(4,1)) $q$);
+select * from any_rows('table wide') as (v varchar, n numeric);
+select outcome($q$ select * from any_rows('select -1') as (p pos) $q$);
+select outcome($q$ select * from any_rows('select array[1.25]') as (a numeric(4,1)[]) $q$);
+create function like_rows(e anyelement, q text) returns setof anyelement language plpgsql as $$
+begin return query execute q; end $$;
+select outcome($q$ select * from like_rows(null::t, 'table loose') $q$);
+select outcome($q$ select * from like_rows(1::pos, 'select -1') $q$);
+create function ordered_rows(q text) returns setof ordered language plpgsql as $$ begin return query execute q; end $$;
+select * from ordered_rows('select ''a''::varchar(3), (-1)::numeric(4,1)');
+select * from ordered_rows('select ''a''::varchar(3), 1::numeric(4,1)');
+create function cursor_rows() returns setof t language plpgsql as $$
+declare c cursor for select v::varchar(3), n from wide; r record;
+begin open c; fetch c into r; return next r; close c; end $$;
+select * from cursor_rows();
+
+-- RETURN and RETURN NEXT
+create function one_row(k int) returns t language plpgsql as $$
+declare r record; l loose; w wide; p pair := ('a', 1); begin
+  case k
+  when 1 then return row('toolong'::varchar, 1.2345);
+  when 2 then select * into r from loose; return r;
+  when 3 then select * into l from loose; return l;
+  when 4 then return (select wide from wide);
+  when 5 then return row('a'::varchar(3), 1.25::numeric(4,1));
+  when 6 then return p;
+  when 7 then r := p; return r;
+  when 8 then r := '(a,1)'::pair; r.n := 1.25; return r;
+  when 9 then select v::varchar(3), n into r from wide; return r;
+  when 10 then return jsonb_populate_record(p, '{"n": 1.25}');
+  when 11 then return coalesce(null, p);
+  when 12 then return row(p.v, p.n);
+  else return case when k > 0 then row(p.v, p.n) end;
+  end case;
+end $$;
+select one_row(1);
+select one_row(2);
+select one_row(3);
+select one_row(4);
+select k, one_row(k) from generate_series(5, 13) k;
+create function next_rows(k int) returns setof checked language plpgsql as $$
+declare r record; begin
+  if k = 1 then return next row(-1, 'toolong'::varchar); end if;
+  if k = 2 then for r in select -1, 'a'::short loop return next r; end loop; end if;
+  if k = 3 then for r in select 1::pos, 'a'::short loop return next r; end loop; end if;
+end $$;
+select left(outcome('select * from next_rows(1)'), 5);
+select * from next_rows(2);
+select * from next_rows(3);
+create function any_row(k int) returns record language plpgsql as $$
+declare r record; begin
+  if k = 1 then return row('toolong'::varchar, 1.2345); end if;
+  if k = 2 then select * into r from loose; return r; end if;
+  return ('a', 1)::pair;
+end $$;
+select * from any_row(1) as (v varchar(3), n numeric(4,1));
+select * from any_row(2) as (v varchar(3), n numeric(4,1));
+select * from any_row(3) as (v varchar(3), n numeric(4,1));
+create function scalar(x int) returns pos language plpgsql as $$ begin return x; end $$;
+select scalar(-1);
+select scalar(null);
+create function scalars(x int) returns setof pos language plpgsql as $$ begin return next x; end $$;
+select scalars(-1);
+create function elements(x text) returns short[] language plpgsql as $$ begin return array[x]; end $$;
+select elements('toolong');
+create function like_value(e anyelement) returns anyelement language plpgsql as $$ begin return -1; end $$;
+select like_value(1::pos);
+create function in_order(x numeric) returns ordered language plpgsql as $$ begin return ('a', x)::pair; end $$;
+select in_order(-1);
+select in_order(1);
+create function handled(x int) returns pos language plpgsql as $$ begin return x; exception when others then return 1; end $$;
+select handled(-1);
+create function handled_row() returns t language plpgsql as $$
+begin return row(1, 2); exception when others then return null; end $$;
+select handled_row();
+create type loose_pair as (v varchar, n numeric);
+create table stored (p pair, l loose_pair);
+insert into stored values (('a', 1), ('toolong', 1));
+create function passed(r record) returns t language plpgsql as $$ begin return r; end $$;
+select passed(p), passed(('b', 2)::pair), passed('(c,3)'::pair) from stored;
+select outcome('select passed(l) from stored') = 'no error';
+create function through(k int) returns t language plpgsql as $$ declare r record; begin
+  if k = 1 then return (select p from stored); end if;
+  if k = 2 then return (select l from stored); end if;
+  r := (select p from stored);
+  r.n := 1.25;
+  return r;
+end $$;
+select through(1), through(3);
+select through(2);
+create function fetched() returns setof d language plpgsql as $$
+declare c cursor for select 1::pos; r record; begin open c; fetch c into r; return next r; close c; end $$;
+select * from fetched();
+create domain words as tsvector;
+select * from ts_stat('select ''a b''::words') order by 1;
+
+-- Output parameters
+create function unset(out p pos) language plpgsql as $$ begin end $$;
+select unset();
+create function unset_two(out p pos, out q int) language plpgsql as $$ begin end $$;
+select * from unset_two();
+create function unset_rows() returns table (p pos) language plpgsql as $$ begin return next; end $$;
+select * from unset_rows();
+create procedure change(inout v varchar, inout p int) language plpgsql as $$ begin v := 'toolong'; p := -1; end $$;
+do $$ declare v varchar(3) := 'a'; p int; begin call change(v, p); end $$;
+
+-- Variables, fields and elements
+select outcome($q$ do $$ declare r record; begin select * into r from t right join d on false; r.v := 'toolong'; end $$ $q$);
+do $$ declare r record; begin select * into r from d; r.p := -1; end $$;
+do $$ declare r record; begin select * into r from wide; r.n := 1.25; raise notice '%', r; r.n := 2.25; raise notice '%', r; end $$;
+select outcome($q$ do $$ declare r record; begin r := ('a', 1)::pair; r.v := 'toolong'; end $$ $q$);
+select outcome($q$ do $$ declare r record; begin r := row('a'::varchar(3)); r.f1 := 'toolong'; end $$ $q$);
+do $$ declare r record; begin select * into r from wide; select 1.25 into r.n; raise notice '%', r; end $$;
+do $$ declare r t; begin select * into r from loose; end $$;
+do $$ declare r t; l loose := ('a', 1.25); begin r := l; raise notice '%', r; r.n := 2.25; raise notice '%', r; end $$;
+do $$ declare r checked; begin r.s := 'a'; raise notice '%', r; end $$;
+do $$ declare r checked; begin r := row(); end $$;
+do $$ declare r ordered := ('a', 1); begin r.n := -1; end $$;
+select outcome($q$ do $$ declare a varchar(3)[]; begin a[1] := 'toolong'; end $$ $q$);
+do $$ declare a varchar(3)[] := '{a}'; begin a := a || 'toolong'::varchar; end $$;
+do $$ declare a numeric(4,1)[] := '{1}'; begin a := array_append(a, 1.25); a[3:3] := array[2.25]; raise notice '%', a; end $$;
+do $$ declare a pos[] := '{1}'; begin a := a || -1; end $$;
+do $$ declare a pos[] := '{1}'; begin a[2] := null; end $$;
+select outcome($q$ do $$ declare a pair[]; begin a[1].v := 'toolong'; end $$ $q$);
+do $$ declare a pair[]; begin a := array[row('toolong', 1)]; end $$;
+select outcome($q$ do $$ declare a pair[]; begin a := array(select loose from loose); end $$ $q$);
+do $$ declare v t.v%type; begin foreach v in array array['toolong'] loop end loop; end $$;
+do $$ declare a numeric(4,1)[]; begin foreach a slice 1 in array array[[1.25]] loop raise notice '%', a; end loop; end $$;
+do $$ declare p pos := 1; begin for p in select -1 loop end loop; end $$;
+do $$ declare v short; begin execute 'select ''toolong''' into v; end $$;
+do $$ declare v varchar(3); begin get diagnostics v = pg_context; end $$;
+do $$ declare c cursor (v varchar(3)) for select v; begin open c('toolong'); end $$;
+
+-- Functions in SQL
+create function sql_rows() returns setof t language sql as 'select * from loose';
+select outcome($q$ select * from sql_rows() $q$);
+create function sql_scale() returns t language sql as 'select ''a''::varchar, 1.25';
+select sql_scale();
+create function sql_whole() returns t language sql as 'select row(''toolong''::varchar, 1.25)';
+select outcome($q$ select sql_whole() $q$);
+create function sql_positive() returns table (p pos, q int) language sql as 'select -1, 1';
+select outcome($q$ select * from sql_positive() $q$);
+create function sql_nothing() returns pos language sql as 'select 1 where false';
+select sql_nothing();
+create function sql_any() returns setof record language sql as 'select * from loose';
+select outcome($q$ select * from sql_any() as (v varchar(3), n numeric) $q$);
+select * from sql_any() as (v varchar, n numeric(4,1));
+create function sql_like(e anyelement) returns anyelement language sql as 'select -1';
+select outcome($q$ select sql_like(1::pos) $q$);
+create function sql_ordered() returns ordered language sql as 'select (''a'', -1)::pair';
+select sql_ordered();
+
+-- Aggregates
+create function less(s int, x int) returns int language sql return s - x;
+create function less_positive(s pos, x int) returns pos language sql return s - x;
+create aggregate falling(int) (sfunc = less, stype = pos, initcond = '1');
+create aggregate sinking(int) (sfunc = less_positive, stype = pos, initcond = '1');
+select sinking(x) from generate_series(1, 2) x;
+create aggregate sunk(int) (sfunc = less_positive, stype = pos, initcond = '-1');
+create function keep(s pos, x int) returns pos strict language sql return s;
+create aggregate first_value_of(int) (sfunc = keep, stype = pos);
+
+-- Rows of triggers
+create function replace_row() returns trigger language plpgsql as $$
+declare r record; begin
+  if new.v = 'a' then select * into r from loose; return r; end if;
+  if new.v = 'b' then return row('toolong'::varchar, 1.2345); end if;
+  if new.v = 'c' then return (select wide from wide); end if;
+  if new.v = 'd' then new.v := 'toolong'; end if;
+  if new.v = 'f' then new := ('g', 1.25)::t; end if;
+  if new.v = 'h' then r := new; r.n := 2.25; return r; end if;
+  if new.v = 'i' then return ('j', 3.25)::pair; end if;
+  if new.v = 'k' then return jsonb_populate_record(new, '{"n": 4.25}'); end if;
+  return new;
+end $$;
+create trigger replace_row before insert on t for each row execute function replace_row();
+insert into t values ('a', 1);
+insert into t values ('b', 1);
+insert into t values ('c', 1);
+select outcome($q$ insert into t values ('d', 1) $q$);
+insert into t values ('f', 1), ('h', 1), ('i', 1), ('k', 1) returning *;
+create view shown as select * from t;
+create trigger replace_row instead of insert on shown for each row execute function replace_row();
+insert into shown values ('a', 1) returning *;
+insert into shown values ('f', 1), ('h', 1) returning *;
+create function negative() returns trigger language plpgsql as $$ begin return row(-1); end $$;
+create trigger negative before insert on d for each row execute function negative();
+insert into d values (2);
+
+-- Records in FROM, and rows from JSON and text
+select * from json_to_record('{"v": "toolong"}') as (v varchar(3));
+select * from json_to_record('{"n": [1.25], "r": {"n": 1.25}, "s": "(a,1.25)"}') as (n numeric(4,1)[], r pair, s pair);
+select * from jsonb_to_recordset('[{}]') as (p pos);
+select json_populate_record(null::checked, '{"p": -1}');
+select json_populate_record(null::checked, '{"s": "a"}');
+select json_populate_record(null::ordered, '{"n": -1}');
+select json_populate_record(row(1.0::numeric(4,1)), '{"f1": 1.25}');
+select * from json_populate_record(row('toolong'::varchar), '{}') as (f1 varchar(3));
+select * from json_populate_record(row('toolong'::varchar), null) as (f1 varchar(3));
+select * from json_populate_recordset(row(1.25), '[{}]') as (f1 numeric(4,1));
+select * from json_populate_record(null::record, '{"v": "toolong"}') as (v varchar(3));
+select * from coalesce(row('toolong'::varchar)) as (v varchar(3));
+select * from coalesce(null::record, row(-1)) as (p pos);
+select * from coalesce(case when false then row('a'::varchar(3)) end, row('toolong'::varchar)) as (v varchar(3));
+select * from unnest(array[row('toolong'::varchar, 1.25)]) as (v varchar(3), n numeric(4,1));
+select * from unnest(array[row('a'::varchar, 1::pos), null]) as (v text, p int);
+select * from rows from (coalesce(row(1, 2)) as (a int, b int), coalesce(null, row(3)::d)) with ordinality;
+select * from coalesce(null::pair);
+select * from unnest(array[row(-1)]) as (p pos);
+select * from unnest(array[row(1, 2)]) as (a text);
+select * from unnest(array[row('a'::varchar(3), 1)]) as (v varchar(3), n int);
+select * from unnest(array[row('a'::varchar(3), 1)]) as (v varchar, n int);
+select * from array_to_json(array[1]), nullif(row('toolong'::varchar), row('a'::varchar)) as (v varchar(3));
+select outcome($q$ select (case when x = 1 then row('toolong'::varchar) else row('a'::varchar(3)) end).f1::varchar(3) from generate_series(1, 2) x $q$);
+select '(toolong,1)'::pair;
+select '{"(a,1.25)"}'::pair[];
+select '(,a)'::checked;
+select loose::t from loose;
+select row(v, n)::t from loose;
+select array[row('a', 1.25)]::pair[];
+create type positives as range (subtype = pos);
+select '[-1,1)'::positives;
+select positives(-1, 1);
+select '{[-1,1)}'::positives_multirange;
+select array_fill(null::int, array[1])::pos[];
+select '{1,NULL}'::pos[];
+create table parts (a pos[], c checked, s short[], p pair[]);
+insert into parts (a[1]) values (-1);
+insert into parts (c.s) values ('a');
+insert into parts (s) select array_agg(v) from loose;
+
+-- Expressions whose type is not that of all their values
+truncate t;
+drop trigger replace_row on t;
+insert into t (v) select lag(v::varchar(3), 1, 'toolong') over () from wide;
+insert into t (v) select nullif(v, 'a'::varchar(3)) from wide;
+insert into t (v) select greatest('a'::varchar(3), v) from wide;
+insert into t (v) select x from (values ('a'::varchar(3)), ('toolong')) s (x);
+insert into t (n) select sum(x) from (values (999.9::numeric(4,1)), (1::numeric(4,1))) s (x);
+insert into t (v) select v from (select 'a'::varchar(3) v) a full join wide using (v);
+insert into t (v) with recursive r (v) as (select 'a'::varchar(3) union all select (v || 'bb')::varchar from r where length(v) < 5) table r;
+drop trigger negative on d;
+insert into d select p from wide left join d on false;
+insert into d select (select p from d where false);
+insert into d select nullif(p, 1) from d;
+insert into d select (array[1::pos])[2];
+select * from t;
+select * from d;
