@@ -184,6 +184,10 @@ class Context(Protocol):
         """Return a context manager that applies the SET clauses of a routine."""
 
     @property
+    def known_scope(self) -> int:
+        """Return the session's scope while a routine runs, or 0 if it may have changed since it was last computed."""
+
+    @property
     def routines(self) -> Routines:
         """Return the part of the session that runs user-defined routines."""
 

@@ -10,6 +10,8 @@ run in one of two ways:
   may end the transaction.
 
 Routines never run in a forked worker, because they can change any state of the session.
+Whatever can change the scope while a body runs must clear `Context.known_scope`, by which the body notices it.
+
 docs/internals/statement-execution.md describes what nested statements see. Hot path: `call` and `execute`.
 """
 
@@ -250,6 +252,7 @@ class SessionRoutines:
         """Apply SECURITY DEFINER and the SET clauses until `stack` is closed."""
         context = self.context
         stack.callback(setattr, self, "_may_commit", self._may_commit)
+        stack.callback(setattr, context, "known_scope", 0)
         self._may_commit = False
         if routine.is_security_definer:
             if not may_act_as_definer(context.principal, routine, context.catalog, context.reads_history):
@@ -372,7 +375,7 @@ class SessionRoutines:
                 block.rollback()
             block.set_modes(modes)
         finally:
-            self._is_top = True
+            self._is_top, self.context.known_scope = True, 0
             block.restorers.clear()
             block.current()
             block.begin_compound()
@@ -422,6 +425,7 @@ class SessionRoutines:
         rows, count = self._rows_of(planned, state, query.rows_max)
         if writes and transaction.has_remote_locks:
             transaction.confirm_locks()
+        self.context.known_scope = 0
         return Result(rows, count if planned.tag == "SELECT" else state.processed, record)
 
     def _plan(self, query: Query, values: Values, key: Any) -> tuple[PlannedStatement, type[Record] | None]:
@@ -490,6 +494,7 @@ class SessionRoutines:
             result = self.tasks.run_here(self._command(client, node, text, arguments))
         finally:
             self._is_top, block.is_nested, block.is_alone = outer
+            self.context.known_scope = 0
         if isinstance(node, _CURSOR_COMMANDS):
             self._note_cursor(node, text)
         count = result.tag.rpartition(" ")[2]
@@ -572,6 +577,7 @@ class SessionRoutines:
             self._client.portals.rolled_back_to(block.rollback_to(INTERNAL_SAVEPOINT))
         if is_ours:
             note_error(self._client, error)  # A handler must not hide a denial from the audit log.
+        self.context.known_scope = 0
         return chosen, error
 
     def _failed_wait(self, conflict: LockConflict) -> SqlError:

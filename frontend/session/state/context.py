@@ -75,7 +75,7 @@ class SessionContext:
         "_principal", "_scope", "_scope_key", "_settings_version", "_zone", "block", "connection", "gateway",
         "login_role_oid", "notices", "random", "role_oid", "sequences", "session_role_oid", "settings", "statement_us",
         "system", "transaction_us", "is_read_only_session", "firing", "routines", "_acting_role", "is_restricted",
-        "plan_scope",
+        "plan_scope", "known_scope",
     )  # fmt: skip
 
     system: SystemInformation
@@ -113,7 +113,7 @@ class SessionContext:
         self._acting_role = 0
         self._principal: Principal | None = None
         self.firing: list[TriggerData | None] = []
-        self._scope = self.plan_scope = 0
+        self._scope = self.plan_scope = self.known_scope = 0
         self._scope_key: object = None
 
     # ── time ───────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -273,7 +273,7 @@ class SessionContext:
         )
 
     def scope(self) -> int:
-        """Return the scope in which plans and compiled routines are valid, and update `plan_scope`.
+        """Return the scope in which plans and compiled routines are valid, and update `plan_scope` and `known_scope`.
 
         Two sessions get the same number exactly if they resolve names identically and have the same privileges.
         """
@@ -297,6 +297,7 @@ class SessionContext:
                 catalog, authority.version, role, tuple(self.search_path), self.settings, block.is_historical
             )
             self._scope_key = key
+        self.known_scope = self._scope
         return self._scope
 
     @property
@@ -431,6 +432,7 @@ class SessionContext:
             inside.ask("set_parameter", name, value, is_local)
         lowered, block = name.lower(), self.block
         block.remember_settings()
+        self.known_scope = 0
         if lowered in MODES:
             value = block.set_mode(lowered, value)
             is_local = True  # a mode is reset at transaction end, however it was set

@@ -201,16 +201,19 @@ class Types:
         """Check whether the type is `record`, a composite or row type, or a domain over one."""
         return oid == oids.RECORD or (oid not in pg_type_rows() and self.fact(self.base(oid)[0]).kind == "c")
 
-    def fields(self, oid: int) -> tuple[logical.Column, ...] | None:
-        """Return the fields of a composite or row type, with ids of 0, or None for other types."""
+    def attributes(self, oid: int) -> Sequence[Column] | None:
+        """Return the columns of a composite or row type, including dropped ones, or None for other types."""
         oid = self.base(oid)[0]
         record = self._catalog.user_type(oid)
-        relation = self.row_relation(oid)
         if isinstance(record, CompositeType) and record.oid == oid:
-            columns = record.attributes
-        elif relation is not None:
-            columns = relation.columns
-        else:
+            return record.attributes
+        relation = self.row_relation(oid)
+        return None if relation is None else relation.columns
+
+    def fields(self, oid: int) -> tuple[logical.Column, ...] | None:
+        """Return the fields of a composite or row type, with ids of 0, or None for other types."""
+        columns = self.attributes(oid)
+        if columns is None:
             return None
         return tuple(
             logical.Column(id=0, name=column.name, type=column.type, typmod=column.typmod, collation=column.collation)

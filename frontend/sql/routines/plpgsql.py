@@ -2,7 +2,9 @@
 
 Variables are Python locals, and loops and conditions are Python's. An expression that can be bound now and needs no
 table is compiled in place. Every other expression and every statement becomes a site (`sites.py`), which is bound when
-it first runs, so that errors appear when PostgreSQL would report them.
+it first runs, so that errors appear when PostgreSQL would report them. The code in place is guarded by the scope
+(left out below): once search_path, the role, a setting or the catalog has changed, it runs only if the expression still
+binds to the same thing, and the site runs otherwise.
 
     FOR i IN 1..n LOOP           for v3 in counted(session, numbers_of(1, v0, 1, False)):
       total := total + i;            v2 = None if v2 is None else int8_checked(v2 + v3)
@@ -31,8 +33,7 @@ from frontend.sql.parser import ast
 from frontend.sql.parser.ast import plpgsql as tree
 from frontend.sql.parser.plpgsql import STACKED_ITEMS, parse_body
 from frontend.sql.plan import logical
-from frontend.sql.plan.required_privileges import check_functions
-from frontend.sql.routines import conversions, sites, statements
+from frontend.sql.routines import conversions, row_variables, sites, statements
 from frontend.sql.routines.results import ALL
 from frontend.sql.routines.stack import PLACES
 from frontend.sql.system_catalog import registry
@@ -200,9 +201,8 @@ class _Compiler:
             f"v{each.number}" for each in body.variables[len(routine.parameters) :] if each.name == "found"
         )
         self.is_row = types.binding.types.is_row(types.result)
-        self.row_type = (
-            None if types.fields is None else conversions.RowType(types.fields, takes_domains=not routine.oid)
-        )
+        is_builtin = not routine.oid  # `Routines.query`
+        self.row_type = None if types.fields is None else conversions.RowType(types.fields, takes_domains=is_builtin)
         name = member_name(context.catalog, routine, context.search_path) if routine.oid else routine.name
         self.title = f"PL/pgSQL function {name}"
         self.places: list[str] = [self.title] * 2  # Python numbers lines from 1, and the first is the `def`.
@@ -210,6 +210,11 @@ class _Compiler:
         self.loops: list[_Loop] = []
         self.jump_numbers: dict[tuple[tree.Labeled, bool], int] = {}
         self.caught: str | None = None
+        self.rows = [
+            each
+            for each in body.variables
+            if row_variables.has_fields(context.catalog, layout.columns[each.number].type)
+        ]
 
     def compile(self) -> Body:
         routine, variables = self.routine, self.body.variables
@@ -221,6 +226,8 @@ class _Compiler:
         self.line(" = ".join([*[f"v{each.number}" for each in variables if each not in inputs], "None"]))
         self.line(f"{self.values(inputs)} = arguments")
         self.line(f"{self.found} = has_returned = False; count = jump = 0")
+        if self.rows:
+            self.line(f"row_scope, row_catalog = {self.layout.scope}, context.catalog")
         if routine.returns_set:
             self.line("output = session.new_rows()")
         self.statement(self.body.block)
@@ -259,16 +266,15 @@ class _Compiler:
         return self.evaluated(sites.Evaluation(self.layout, sql, finish), is_test=is_test)
 
     def evaluated(self, site: sites.Evaluation, *, is_test: bool = False) -> str:
-        query = site.new_query(self.context, site.binder_variables(None))
+        name, site.in_place = self.name(site), site.bind_in_place(self.context)
+        call = f"{name}.evaluate(session, {self.values(site.variables)})"
+        if site.in_place is None:
+            return call
         try:
-            expression = site.bind_simple(query)
-            if expression is not None and sites.is_shareable(query.binding) and sites.is_simple(query, expression):
-                check_functions(self.context, query.binding.functions)
-                expression = sites.as_columns(expression, [variable.number for variable in site.variables])
-                return (self.expressions.test if is_test else self.expressions.code)(expression, self.scope)
+            code = (self.expressions.test if is_test else self.expressions.code)(site.in_place, self.scope)
         except SqlError:
-            pass  # The site raises the error again, if it still applies when the expression runs.
-        return f"{self.name(site)}.evaluate(session, {self.values(site.variables)})"
+            return call  # The site raises the error again if the expression runs.
+        return f"(({code}) if context.known_scope == {self.layout.scope} or {name}.holds(session) else {call})"
 
     def typed(self, sql: tree.Sql, type_oid: int) -> str:
         return self.value(sql, lambda query, value: conversions.assigned(query, value, type_oid))
@@ -365,6 +371,12 @@ class _Compiler:
     def statement(self, node: tree.Statement) -> None:
         outer = self.place
         self.at(f"{self.title} line {node.line} at {node.kind}")
+        if self.rows:
+            with self.function.block("if context.known_scope != row_scope and session.scope() != row_scope:"):
+                types = tuple([self.layout.columns[variable.number].type for variable in self.rows])
+                rows = self.values(self.rows)
+                self.line(f"{rows} = {self.call(row_variables.reshaped, 'context', 'row_catalog', types, rows)}")
+                self.line("row_scope, row_catalog = session.scope(), context.catalog")
         _STATEMENTS[type(node)](self, node)
         self.at(outer)
 

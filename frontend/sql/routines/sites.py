@@ -274,11 +274,12 @@ class Conversion(Site):
 
     def apply(self, session: Session, values: Values, value: Any, type_oid: int) -> Any:
         """Convert `value`, which has the type `type_oid`."""
-        key = (type(value) if type_oid == oids.RECORD else type_oid), self.classes(values)
-        function = self.compiled.get(key) or self.compiled.get((session.scope(), key))
+        context, kind = session.context, type(value) if type_oid == oids.RECORD else type_oid
+        key = context.known_scope or session.scope(), kind, self.classes(values)
+        function = self.compiled.get(key)
         if function is None:
             last = logical.Column(id=0, name="", type=type_oid)
-            query = self.new_query(session.context, self.binder_variables((*values, value), last))
+            query = self.new_query(context, self.binder_variables((*values, value), last))
             given: logical.Expression = parameter_value(query.binding, len(values) + 1)
             if value is None and type_oid == oids.RECORD:
                 given = logical.Constant(type=oids.UNKNOWN, value=None)
@@ -289,7 +290,7 @@ class Conversion(Site):
             except SqlError as error:
                 self.locate(error)
                 raise
-        return function(session.context, *values, value)
+        return function(context, *values, value)
 
     def _compile(
         self, session: Session, key: object, query: binder.Query, expression: logical.Expression
@@ -300,14 +301,17 @@ class Conversion(Site):
         check_functions(session.context, binding.functions)
         columns = [logical.ColumnRef(type=oid, id=number) for number, oid in enumerate(binding.parameters, 1)]
         function = expression_function(as_columns(expression, range(1, len(columns) + 1)), *columns)
-        scope = session.scope()
         if not binding.literal_context.is_time_dependent:
-            self.keep(key if scope == self.layout.scope and is_shareable(binding) else (scope, key), function)
+            self.keep(key, function)
         return function
 
 
 class Evaluation(Conversion):
-    """An expression. One without subqueries is compiled together with its conversion; any other runs as a query."""
+    """An expression. One without subqueries is compiled together with its conversion; any other runs as a query.
+
+    Attributes:
+        in_place: What the body has compiled into its own code, if anything, for the scope in which it began.
+    """
 
     def __init__(
         self, layout: Layout, sql: Sql, finish: Finish, given: Iterable[Variable] = (), more: object = None
@@ -315,6 +319,30 @@ class Evaluation(Conversion):
         super().__init__(layout, finish, given, sql, more)
         kind = "SQL expression" if more is None else "PL/pgSQL assignment"
         self._query = Query(layout, sql, 2, self.variables, f'{kind} "{sql.text}"')
+        self.in_place: logical.Expression | None = None
+
+    def bind_in_place(self, context: Context) -> logical.Expression | None:
+        """Bind the expression over the body's variables, or return None if the body cannot compute it by itself."""
+        query = self.new_query(context, self.binder_variables(None))
+        binding = query.binding
+        try:
+            expression = self.bind_simple(query)
+            if expression is None or not is_simple(query, expression):
+                return None
+            if binding.literal_context.is_time_dependent or any(map(is_routine, binding.functions)):
+                return None
+            check_functions(context, binding.functions)
+            return as_columns(expression, [variable.number for variable in self.variables])
+        except SqlError:
+            return None  # `evaluate` raises the error again, if it still applies when the expression runs.
+
+    def holds(self, session: Session) -> bool:
+        """Check whether the expression still means `in_place`. Otherwise the body must call `evaluate`."""
+        scope = session.context.known_scope or session.scope()
+        found: bool | None = scope == self.layout.scope or self.compiled.get(scope)
+        if found is None:
+            self.keep(scope, found := self.bind_in_place(session.context) == self.in_place)
+        return found
 
     def bind_simple(self, query: binder.Query) -> logical.Expression | None:
         """Bind the expression and its conversion, or return None if it must run as a query."""
@@ -330,10 +358,11 @@ class Evaluation(Conversion):
 
     def evaluate(self, session: Session, values: Values) -> Any:
         """Return the converted value. Raise 42601 or 21000 if the query has several columns or rows."""
-        key = self.classes(values)
-        function = self.compiled.get(key) or self.compiled.get((session.scope(), key)) or self._prepare(session, values)
+        context = session.context
+        key = context.known_scope or session.scope(), self.classes(values)
+        function = self.compiled.get(key) or self._prepare(session, values, key)
         if function is not self._query:
-            return function(session.context, *values)
+            return function(context, *values)
         rows, _, record = self._query.run(session, values)
         assert record is not None
         if len(record.types) != 1:
@@ -342,8 +371,8 @@ class Evaluation(Conversion):
             raise SqlError("21000", "query returned more than one row", context=f"query: {self._query.text}")
         return self.apply(session, values, rows[0][0] if rows else None, record.types[0])
 
-    def _prepare(self, session: Session, values: Values) -> Any:
-        query, key = self.new_query(session.context, self.binder_variables(values)), self.classes(values)
+    def _prepare(self, session: Session, values: Values, key: object) -> Any:
+        query = self.new_query(session.context, self.binder_variables(values))
         try:
             expression = self.bind_simple(query)
         except SqlError as error:
@@ -374,11 +403,6 @@ def is_simple(query: binder.Query, expression: logical.Expression) -> bool:
     if query.aggregates or query.windows or query.set_returning or query.groupings:
         return False
     return can_run_inline(expression) and not any(isinstance(item, logical.Plan) for item in walk.walk(expression))
-
-
-def is_shareable(binding: binder.StatementBinding) -> bool:
-    """Check whether an expression stays valid while its body runs, even if the body runs DDL or changes the role."""
-    return not (binding.literal_context.is_time_dependent or any(map(is_routine, binding.functions)))
 
 
 def as_columns(expression: logical.Expression, ids: Sequence[int]) -> logical.Expression:
