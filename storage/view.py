@@ -577,7 +577,7 @@ class StorageView:
         if table is None or index_id == 0:
             return table is not None
         indexes = [self.catalogs.find(oid) for oid in table.indexes]
-        return any(isinstance(index, Index) and index.index_id == index_id for index in indexes)
+        return any(isinstance(index, Index) and index_id in index.index_ids for index in indexes)
 
     def _collect_objects(self, event: Event) -> None:
         """Record the catalog changes of an event or part, and queue dropped data for garbage collection."""
@@ -602,8 +602,9 @@ class StorageView:
                 is_pending = not event.part and before.table in earlier
                 table = earlier[before.table] if is_pending else self.catalogs.find(before.table)
                 if isinstance(table, Table):
-                    place = keys.prefix(table.storage, before.index_id)
-                    self._waiting_records.append(dropped_record(place, event.commit_ts))
+                    for index_id in before.index_ids:
+                        place = keys.prefix(table.storage, index_id)
+                        self._waiting_records.append(dropped_record(place, event.commit_ts))
 
     def _change_catalog(self) -> None:
         if self._changed_objects:
@@ -972,7 +973,7 @@ def owned_prefixes(catalogs: Catalogs) -> set[bytes]:
     owned = set()
     for table in catalogs.tables():
         indexes = [catalogs.find(oid) for oid in table.indexes]
-        index_ids = [0, *[index.index_id for index in indexes if isinstance(index, Index)]]
+        index_ids = [0, *[each for index in indexes if isinstance(index, Index) for each in index.index_ids]]
         owned.update([keys.prefix(table.storage, index_id) for index_id in index_ids])
     return owned
 

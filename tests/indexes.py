@@ -12,7 +12,7 @@ from typing import Any
 
 from frontend.evaluation.context import plain_context
 from frontend.sql import functions
-from frontend.sql.ddl.table_rewrite import entries_maker
+from frontend.sql.ddl.table_rewrite import writes_maker
 from storage.catalog.catalog import Catalog
 from storage.catalog.objects import Index, Table
 from storage.encoding import keys
@@ -44,14 +44,14 @@ def index_differences(view: StorageView) -> list[str]:
 
 def _difference(view: StorageView, catalog: Catalog, table: Table, index: Index) -> str:
     environment: Any = SimpleNamespace(draft=SimpleNamespace(catalog=catalog), context=plain_context(catalog))
-    entries_of = entries_maker(environment, table, index)
+    entries_of = writes_maker(environment, table, index)
     decode = table_decoder(table.columns)
     wanted = {
         entry: suffix
         for key, value in _all(view, table.storage, 0)
         for entry, suffix, _ in entries_of(decode(value), key)
     }
-    there = dict(_all(view, table.storage, index.index_id))
+    there = dict([pair for index_id in index.index_ids for pair in _all(view, table.storage, index_id)])
     missing = wanted.keys() - there.keys() if index.valid else set()
     stale = {entry for entry, suffix in there.items() if wanted.get(entry) != suffix}
     return f"{len(missing)} entries are missing, {len(stale)} belong to no row" if missing or stale else ""

@@ -554,7 +554,7 @@ def _entries_of(environment: DdlEnvironment, table: Table, index: Index, work: _
     """Return the function that computes index entries, cached per version of the table and the index."""
     made_for = work.made_for
     if work.entries is None or made_for is None or made_for[0] is not table or made_for[1] is not index:
-        work.entries = table_rewrite.entries_maker(environment, table, index)
+        work.entries = table_rewrite.writes_maker(environment, table, index)
         work.made_for = table, index
     return work.entries
 

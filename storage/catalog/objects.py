@@ -199,6 +199,7 @@ class Index(Record, frozen=True, kw_only=True, tag="index"):
             an index without entries, which only exists in the catalog because no structure would speed its queries up.
         operators: For the index of an exclusion constraint, the operator of each key part.
         parent: OID of the partitioned table's index that this index of a partition is attached to, or 0.
+        has_entry_lists: Each row's entries are listed under the next index id (`frontend.sql.executor.entry_lists`).
     """
 
     schema: int
@@ -219,6 +220,12 @@ class Index(Record, frozen=True, kw_only=True, tag="index"):
     structure: IndexStructure = ""
     operators: tuple[str, ...] = ()
     parent: int = 0
+    has_entry_lists: bool = False
+
+    @property
+    def index_ids(self) -> range:
+        """Return the index ids under which the index stores anything."""
+        return range(self.index_id, self.index_id + 1 + self.has_entry_lists)
 
     @property
     def entry_order(self) -> list[int]:

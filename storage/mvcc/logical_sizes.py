@@ -239,7 +239,7 @@ def prefixes_of(catalog: Catalog, table: Table) -> Iterator[bytes]:
     yield keys.prefix(table.storage, 0)
     for index in catalog.indexes_of(table):
         if not index.holds_rows:
-            yield keys.prefix(table.storage, index.index_id)
+            yield from [keys.prefix(table.storage, index_id) for index_id in index.index_ids]
 
 
 def database_bytes(catalog: Catalog, sizes: Sizes) -> int:

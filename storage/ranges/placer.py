@@ -219,8 +219,8 @@ def _relation_names(catalogs: Catalogs) -> dict[bytes, str]:
     for catalog in catalogs.by_database.values():
         for table in catalog.objects.values():
             if isinstance(table, Table) and (schema := catalog.objects.get(table.schema)) is not None:
-                parts = {**{index.index_id: index.name for index in catalog.indexes_of(table)}, 0: table.name}
-                for index_id, name in parts.items():
+                parts = {each: index.name for index in catalog.indexes_of(table) for each in index.index_ids}
+                for index_id, name in {**parts, 0: table.name}.items():
                     names[keys.prefix(table.storage, index_id)] = f"{catalog.database.name}.{schema.name}.{name}"
     return names
 

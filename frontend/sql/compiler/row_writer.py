@@ -10,6 +10,7 @@ place:
     row      prefix(storage, 0) + primary key columns, or an 8-byte row id                     → msgpack array
     entry    prefix(storage, index) + key columns with NULL markers [+ the row key's suffix]   → the row key's suffix
              an inverted index has one entry per item of the value: see frontend.sql.executor.gin
+    list     a row's entries in an index that calls a function: see frontend.sql.executor.entry_lists
 
 The suffix is appended in non-unique indexes, and in unique indexes if a key part is NULL and NULLs are distinct. Such
 entries never collide and are not checked at COMMIT. Deferrable unique constraints store their entries like non-unique
@@ -25,6 +26,7 @@ from __future__ import annotations
 
 from collections import OrderedDict
 from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
+from contextlib import AbstractContextManager, nullcontext
 from functools import partial
 from struct import Struct
 from typing import TYPE_CHECKING, Any, NamedTuple
@@ -38,6 +40,7 @@ from frontend.sql.compiler.exclusion import Exclusion
 from frontend.sql.compiler.expressions import Expressions, is_atom
 from frontend.sql.compiler.partition_routing import bound_test
 from frontend.sql.executor import key_ranges
+from frontend.sql.executor.entry_lists import EntryLists
 from frontend.sql.executor.gin import entry_maker, index_classes
 from frontend.sql.executor.key_types import part_column, row_key_columns
 from frontend.sql.executor.prefetching import prefetch_keys
@@ -86,6 +89,8 @@ _LOCK_OLD_ROW = f"transaction.lock(key, {EXCLUSIVE}); "
 """Source that locks the row before an UPDATE reports a duplicate key. Another transaction may be deleting the row, in
 which case there is nothing to update.
 """
+
+_PUT_LIST = "transaction.put(*write)"
 
 _writers: OrderedDict[tuple[Hashable, ...], tuple[tuple[object, ...], RowWriter]] = OrderedDict()
 
@@ -404,6 +409,11 @@ def value_text(type_oid: int, value: Any, context: Context | None) -> str:
     return type_by_oid(type_oid).output(value, context)  # type: ignore[arg-type]
 
 
+def _with_suffix(items: str) -> str:
+    """Return the source of a row's entry keys in an inverted index, given that of its items."""
+    return f"[item + suffix for item in {items}]"
+
+
 class _Moved(NamedTuple):
     """Names of the locals that hold one index's old and new entry in an UPDATE, and whether each must be unique."""
 
@@ -549,6 +559,26 @@ class _WriterSource:
         self._with_predicate(function, bound, row, body)
         return name
 
+    def _lists(self, bound: logical.BoundIndex) -> str:
+        """Return the name of the index's `EntryLists`, or "" if it has none."""
+        return self.module.bind(EntryLists(self.storage, bound.index), "lists") if bound.index.has_entry_lists else ""
+
+    def _add_list(self, function: Function, bound: logical.BoundIndex, entries: str, unique: str, add: str) -> None:
+        """Emit code that runs the statement `add` for the `write` of a new row's entry list, if there is one."""
+        if lists := self._lists(bound):
+            function.line(f"for write in {lists}.writes(suffix, {entries}, {unique or False}): {add}")
+
+    def _unless_listed(
+        self, function: Function, bound: logical.BoundIndex, is_listed: str
+    ) -> AbstractContextManager[object]:
+        """Open a block for computing an old row's entries, where no entry list names them.
+
+        While an index is being built, the build may commit a row's entries after this transaction's snapshot.
+        """
+        if not bound.index.has_entry_lists:
+            return nullcontext()
+        return function.block(f"if not {is_listed} and {not bound.index.valid}:")
+
     def _duplicate(self, bound: logical.BoundIndex | None, values: list[str], row: str, key: str) -> str:
         """Return source that raises 23505 for a duplicate of the key in the local `key`."""
         writer = self.module.bind(self.writer, "writer")
@@ -583,18 +613,20 @@ class _WriterSource:
                 function.line(f"if transaction.find(key) is not None: {self._duplicate(None, [], 'row', 'key')}")
             if self.writer.secondary or self.writer.inverted:
                 function.line("suffix = key[6:]")
-            puts: list[tuple[str, str, str]] = []
+            puts: list[tuple[logical.BoundIndex, str, str]] = []
             for bound in self.writer.secondary:
                 entry = self.module.fresh("entry")
                 self._with_predicate(function, bound, "row", partial(self._check_entry, function, bound, entry, puts))
             self._exclude(function, self.writer.secondary, "row, context")
             function.line(f"transaction.put(key, {encode}(row), {INSERT})")
-            for entry, kind, partial_index in puts:
-                put = f"transaction.put({entry}, suffix, {kind})"
-                function.line(f"if {entry} is not None: {put}" if partial_index else put)
+            for bound, entry, kind in puts:
+                with nullcontext() if bound.predicate is None else function.block(f"if {entry} is not None:"):
+                    function.line(f"transaction.put({entry}, suffix, {kind})")
+                    self._add_list(function, bound, f"[{entry}]", f"({kind}) == {UNIQUE_PUT}", _PUT_LIST)
             for bound in self.writer.inverted:
                 items = self._items(function, bound, "row")
                 function.line(f"for item in {items}: transaction.put(item + suffix, suffix, {ENTRY_PUT})")
+                self._add_list(function, bound, _with_suffix(items), "", _PUT_LIST)
             function.finish("key")
 
     def _exclude(
@@ -617,7 +649,7 @@ class _WriterSource:
             body()
 
     def _check_entry(
-        self, function: Function, bound: logical.BoundIndex, entry: str, puts: list[tuple[str, str, str]]
+        self, function: Function, bound: logical.BoundIndex, entry: str, puts: list[tuple[logical.BoundIndex, str, str]]
     ) -> None:
         """Emit code that computes an index entry's key and, if it is unique, checks for a duplicate."""
         unique, values = self._entry(function, bound, "row", "suffix", entry)
@@ -637,7 +669,7 @@ class _WriterSource:
             function.preamble.append(f"{entry} = None")
             if unique not in ("", "True"):
                 function.preamble.append(f"{unique} = False")
-        puts.append((entry, kind, "" if bound.predicate is None else "partial"))
+        puts.append((bound, entry, kind))
 
     def write_conflict(self, arbiters: tuple[int, ...]) -> None:
         """Generate `conflict`, which returns the key of the row that a new row conflicts with, or None."""
@@ -775,11 +807,13 @@ class _WriterSource:
                         function.line(f"if {test}: {self._duplicate(bound, values, 'row', entry)}")
                     kind = f"{UNIQUE_PUT} if {unique} else {ENTRY_PUT}" if unique else str(ENTRY_PUT)
                     function.line(f"entries[{entry}] = (suffix, {kind})")
+                    self._add_list(function, bound, f"[{entry}]", unique, "entries[write[0]] = write[1:]")
 
                 self._with_predicate(function, bound, "row", add_entry)
             for bound in self.writer.inverted:
                 items = self._items(function, bound, "row")
                 function.line(f"for item in {items}: entries[item + suffix] = (suffix, {ENTRY_PUT})")
+                self._add_list(function, bound, _with_suffix(items), "", "entries[write[0]] = write[1:]")
         function.line(f"transaction.meter.read += skipped * {ACCESS_BYTES_MIN}")  # as for lookups that find nothing
         # A key that this transaction deleted earlier is not new, so the two kinds of write must be combined.
         with function.block("if writes and not writes.keys().isdisjoint(entries):"):
@@ -814,11 +848,13 @@ class _WriterSource:
                 unique, _ = self._entry(function, bound, "row", "suffix", entry)
                 kind = f"{UNIQUE_PUT} if {unique} else {ENTRY_PUT}" if unique else str(ENTRY_PUT)
                 function.line(f"append(({entry}, suffix, {kind}))")
+                self._add_list(function, bound, f"[{entry}]", unique, "append(write)")
 
             self._with_predicate(function, bound, "row", add)
         for bound in inverted:
             items = self._items(function, bound, "row")
             function.line(f"for item in {items}: append((item + suffix, suffix, {ENTRY_PUT}))")
+            self._add_list(function, bound, _with_suffix(items), "", "append(write)")
 
     # ── deleting and updating ──────────────────────────────────────────────────────────────────────────────────────
 
@@ -827,10 +863,7 @@ class _WriterSource:
         function.line(f"transaction.put(key, b'', {DELETE})")
         if self.writer.secondary or self.writer.inverted:
             function.line("suffix = key[6:]")
-        for bound in self.writer.inverted:
-            items = self._items(function, bound, "row")
-            function.line(f"for item in {items}: transaction.put(item + suffix, b'', {ENTRY_DELETE})")
-        for bound in self.writer.secondary:
+        for bound in (*self.writer.inverted, *self.writer.secondary):
 
             def remove(bound: logical.BoundIndex = bound) -> None:
                 entry = self.module.fresh("entry")
@@ -838,7 +871,15 @@ class _WriterSource:
                 kind = f"{UNIQUE_DELETE} if {unique} else {ENTRY_DELETE}" if unique else str(ENTRY_DELETE)
                 function.line(f"transaction.put({entry}, b'', {kind})")
 
-            self._with_predicate(function, bound, "row", remove)
+            lists = self._lists(bound)
+            with self._unless_listed(function, bound, f"{lists}.remove_entries(transaction, suffix)"):
+                if bound.index.is_inverted:
+                    items = self._items(function, bound, "row")
+                    function.line(f"for item in {items}: transaction.put(item + suffix, b'', {ENTRY_DELETE})")
+                else:
+                    self._with_predicate(function, bound, "row", remove)
+                if lists:
+                    function.line(f"{lists}.remove(transaction, suffix)")
         function.finish("None")
 
     def write_update(self, changed: frozenset[int]) -> None:
@@ -889,7 +930,11 @@ class _WriterSource:
                             f"{_LOCK_OLD_ROW}{self._duplicate(bound, values, 'new', names.new)}"
                         )
 
-            self._with_predicate(function, bound, "old", of_old)
+            if lists := self._lists(bound):
+                function.line(f"listed, {names.unique_old} = {lists}.read(transaction, old_suffix)")
+                function.line(f"if listed: ({names.old},) = listed")
+            with self._unless_listed(function, bound, "listed"):
+                self._with_predicate(function, bound, "old", of_old)
             self._with_predicate(function, bound, "new", of_new)
             self._exclude(function, [bound], "new, context, key", f"if {names.new} != {names.old}: ")
         kind = self._update_kind(touched)
@@ -900,13 +945,16 @@ class _WriterSource:
             function.line(f"else: transaction.put(key, {encode}(new), {kind})")
         else:
             function.line(f"transaction.put(key, {encode}(new), {kind})")
-        for names in entries:
+        for bound, names in zip(affected, entries, strict=True):
             old, new = names.old, names.new
             with function.block(f"if {old} != {new}" + (" or new_key != key:" if moves else ":")):
                 removal = f"transaction.put({old}, b'', {UNIQUE_DELETE} if {names.unique_old} else {ENTRY_DELETE})"
                 function.line(f"if {old} is not None: {removal}")
                 addition = f"transaction.put({new}, suffix, {UNIQUE_PUT} if {names.unique_new} else {ENTRY_PUT})"
                 function.line(f"if {new} is not None: {addition}")
+                if lists := self._lists(bound):
+                    function.line(f"if {old} is not None: {lists}.remove(transaction, old_suffix)")
+                self._add_list(function, bound, f"[{new}] if {new} else ()", names.unique_new, _PUT_LIST)
         for bound in inverted:
             self._move_items(function, bound)
         function.finish("new_key")
@@ -916,12 +964,23 @@ class _WriterSource:
 
         If the row key changed, all items are rewritten.
         """
-        before, after = self._items(function, bound, "old"), self._items(function, bound, "new")
+        before, lists = self.module.fresh("items"), self._lists(bound)
+        if lists:
+            function.line(
+                f"{before} = {{each[: -len(old_suffix)] for each in {lists}.read(transaction, old_suffix)[0]}}"
+            )
+        with self._unless_listed(function, bound, before):
+            function.line(f"{before} = {self._items(function, bound, 'old')}")
+        after = self._items(function, bound, "new")
         function.line(f"same = {before} & {after} if new_key == key else ()")
         with function.block(f"for item in {before}:"):
             function.line(f"if item not in same: transaction.put(item + old_suffix, b'', {ENTRY_DELETE})")
         with function.block(f"for item in {after}:"):
             function.line(f"if item not in same: transaction.put(item + suffix, suffix, {ENTRY_PUT})")
+        if lists:
+            with function.block(f"if {before} != {after} or new_key != key:"):
+                function.line(f"if {before}: {lists}.remove(transaction, old_suffix)")
+                self._add_list(function, bound, _with_suffix(after), "", _PUT_LIST)
 
     def _update_kind(self, touched: frozenset[int]) -> str:
         """Return the source of the write kind: KEY_UPDATE if a referenceable column changed, else UPDATE."""

@@ -12,6 +12,8 @@ from copy import deepcopy
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from frontend.builtin.keywords import quote_identifier
+from frontend.builtin.lookup import may_call_routine
+from frontend.builtin.procs import all_operators
 from frontend.errors import SqlError
 from frontend.sql.binder.collations import collation_of_column
 from frontend.sql.binder.queries import bind_query
@@ -238,6 +240,15 @@ def is_stored_immutable(environment: DdlEnvironment, text: str, table: Table) ->
     """Check whether the value of a stored expression depends only on the table's row."""
     bound = _bind(environment, parse_stored(text), "USING", table=table, search_path=STORED_PATH)
     return _volatility(bound.expression) == "i"
+
+
+def calls_function(environment: DdlEnvironment, text: str, table: Table) -> bool:
+    """Check whether a stored expression calls any function other than that of a built-in operator or cast."""
+    bound = _bind(environment, parse_stored(text), "USING", table=table, search_path=STORED_PATH)
+    called = {item.proc_oid for item in walk(bound.expression) if isinstance(item, logical.Call)}
+    return not called <= {each.function for each in all_operators()} or may_call_routine(
+        environment.draft.catalog, text
+    )
 
 
 def bind_view(environment: DdlEnvironment, query: ast.Select) -> BoundView:

@@ -80,7 +80,8 @@ def rebuild_index(environment: DdlEnvironment, oid: int, *, concurrently: bool) 
     # A failed build clears `immediate`; a deferrable constraint keeps its value.
     immediate = index.immediate or not index.valid
     index = msgspec.structs.replace(index, index_id=table.next_index_id, valid=not concurrently, immediate=immediate)
-    table = msgspec.structs.replace(table, next_index_id=index.index_id + 1)
+    index = _with_entry_lists(environment, table, index)
+    table = msgspec.structs.replace(table, next_index_id=index.index_ids.stop)
     environment.draft.put(table, index)
     if concurrently:
         index_jobs.submit(environment, table, index, "REINDEX CONCURRENTLY")
@@ -144,11 +145,21 @@ def check_exclusion(environment: DdlEnvironment, index: Index) -> None:
 def attach(environment: DdlEnvironment, table: Table, index: Index) -> Table:
     """Add the index to the table, write both catalog records in this transaction, and return the updated table."""
     check_unique_index(table, index)
+    index = _with_entry_lists(environment, table, index)
     changed = msgspec.structs.replace(
-        table, indexes=(*table.indexes, index.oid), next_index_id=max(table.next_index_id, index.index_id + 1)
+        table, indexes=(*table.indexes, index.oid), next_index_id=max(table.next_index_id, index.index_ids.stop)
     )
     environment.draft.put(changed, index)
     return changed
+
+
+def _with_entry_lists(environment: DdlEnvironment, table: Table, index: Index) -> Index:
+    """Give an index that has no entries yet entry lists, unless its entries depend only on built-in operators."""
+    texts = [text for text in (index.predicate, *[part.expression for part in index.key]) if text is not None]
+    needs_lists = index.structure != "none" and any(
+        expressions.calls_function(environment, each, table) for each in texts
+    )
+    return msgspec.structs.replace(index, has_entry_lists=needs_lists)
 
 
 def index_record(

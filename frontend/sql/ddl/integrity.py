@@ -4,6 +4,9 @@ Each table is scanned once. Every index entry that a row should have is looked u
 with more entries than hits is scanned again to name the stale ones. Uniqueness is derived from the rows, because a
 unique index has one entry for two duplicates, and none after one of them was deleted.
 
+User-defined functions cannot run here. An index that calls one is checked against its entry lists, which must belong to
+rows and name exactly its entries.
+
 Memory is bounded: rows are read in batches, and the unique keys that lack an entry are remembered on disk.
 """
 
@@ -31,6 +34,7 @@ from frontend.sql.compiler.foreign_keys import parent_finder
 from frontend.sql.compiler.row_writer import value_text
 from frontend.sql.ddl import expressions
 from frontend.sql.ddl.table_rewrite import Row, entries_maker, index_key_text, table_writer
+from frontend.sql.executor.entry_lists import EntryLists
 from frontend.sql.executor.key_types import in_parent_types, row_key_columns, types_of
 from frontend.transaction.transaction import Transaction
 from frontend.types import oids
@@ -48,6 +52,7 @@ BATCH_ROWS = 64
 NAMED_MAX = 1000
 """Maximum number of violations listed for each index or constraint. Further ones are only counted."""
 KEY_CHARACTERS_MAX = 300
+_STALE = "index entry without a row"
 
 RowCheck = Callable[[bytes, Row], None]
 
@@ -75,8 +80,8 @@ class Integrity:
     Attributes:
         violations: at most `NAMED_MAX` for each index or constraint and problem.
         counts: all violations, by (database, table, name, problem).
-        skipped: constraints that are not immutable, so that a valid row may fail them now; constraints and indexes that
-            call user-defined functions.
+        skipped: constraints that are not immutable, so that a valid row may fail them now; constraints that call
+            user-defined functions, and such indexes without entry lists, whose entries must only point to rows.
     """
 
     table_count: int = 0
@@ -122,7 +127,7 @@ def key_text(view: StorageView, key: bytes, value: bytes | None) -> str:
                         return f"the row {row[:KEY_CHARACTERS_MAX]} of {name}"
                     except (msgspec.MsgspecError, ValueError, TypeError, LookupError):  # the value itself is damaged
                         pass
-                index = next((each for each in catalog.indexes_of(table) if each.index_id == index_id), None)
+                index = next((each for each in catalog.indexes_of(table) if index_id in each.index_ids), None)
                 kind = f"entry of index {index.name}" if index_id and index is not None else "row"
                 return f"the {kind} with the key 0x{key[keys.PREFIX_LENGTH :].hex()} of {name}"
     return f"the key 0x{key.hex()}"
@@ -160,9 +165,8 @@ class _TableCheck:
         self._decode = table_decoder(table.columns)
         self._required = [column for column in table.columns if column.not_null and not column.dropped]
         self._indexes = [index for index in catalog.indexes_of(table) if index.is_maintained]
-        for index in [each for each in self._indexes if index_calls_routine(catalog, each)]:
-            self._indexes.remove(index)
-            self._skip(index.name)
+        self._with_routines = [index for index in self._indexes if index_calls_routine(catalog, index)]
+        self._indexes = [index for index in self._indexes if index not in self._with_routines]
         self._entries_of = {
             index.oid: entries_maker(self._environment, table, index) for index in self._indexes if not index.holds_rows
         }
@@ -187,6 +191,14 @@ class _TableCheck:
                 self._check_stale_entries(index)
                 if index.unique and not index.immediate:
                     self._check_deferrable_unique(index)
+        for index in (*self._indexes, *self._with_routines):
+            if index.has_entry_lists:
+                self._check_entry_lists(index)
+            elif index in self._with_routines:
+                self._skip(index.name)
+                for entry, suffix in self._scan(index.index_id):
+                    if self._get(keys.prefix(self._table.storage, 0) + suffix) is None:
+                        self._report_key(index, _STALE, entry)
         stored_count = self._view.row_count(self._table.storage).rows
         if stored_count != row_count:
             self._report("", f"the stored row count is {stored_count}, but there are {row_count} rows", "")
@@ -202,9 +214,7 @@ class _TableCheck:
                     self._skip(constraint.name)
                 else:
                     yield constraint.name, self._foreign_key_check(constraint)
-            elif constraint.kind == "x" and not index_calls_routine(
-                self._catalog, self._catalog.index(constraint.index)
-            ):
+            elif constraint.kind == "x" and self._catalog.index(constraint.index) not in self._with_routines:
                 yield constraint.name, self._exclusion_check(constraint)
             elif constraint.validated and constraint.kind == "c" and constraint.expression is not None:
                 if self._can_evaluate(constraint.expression, self._table):
@@ -364,7 +374,27 @@ class _TableCheck:
             return
         for entry, suffix in self._scan(index.index_id):
             if not self._belongs_to_row(index, entry, suffix):
-                self._report(index.name, "index entry without a row", f"0x{entry[keys.PREFIX_LENGTH :].hex()}")
+                self._report_key(index, _STALE, entry)
+
+    def _check_entry_lists(self, index: Index) -> None:
+        lists, rows_at = EntryLists(self._table.storage, index), keys.prefix(self._table.storage, 0)
+        hits = 0
+        for key, value in self._scan(index.index_ids[1]):
+            suffix = key[keys.PREFIX_LENGTH :]
+            if self._get(rows_at + suffix) is None:
+                self._report_key(index, "entry list without a row", key)
+            for entry in lists.decode(value)[0]:
+                if self._get(entry) == suffix:
+                    hits += 1
+                elif index.valid:
+                    self._report_key(index, "listed entry missing", entry)
+        if index.valid and sum(1 for _ in self._scan(index.index_id)) != hits:
+            for entry, suffix in self._scan(index.index_id):
+                if entry not in lists.decode(self._get(lists.start + suffix))[0]:
+                    self._report_key(index, "index entry not listed for its row", entry)
+
+    def _report_key(self, index: Index, problem: str, key: bytes) -> None:
+        self._report(index.name, problem, f"0x{key[keys.PREFIX_LENGTH :].hex()}")
 
     def _check_deferrable_unique(self, index: Index) -> None:
         """Report duplicate keys in the index of a deferrable unique constraint.

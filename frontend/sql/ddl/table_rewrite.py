@@ -25,6 +25,7 @@ from frontend.sql.compiler.foreign_keys import PendingCheck, parent_finder, pref
 from frontend.sql.compiler.row_writer import RowWriter, value_text
 from frontend.sql.ddl import expressions, names
 from frontend.sql.ddl.sorted_writes import DuplicateKey, SortedWrites
+from frontend.sql.executor.entry_lists import EntryLists
 from frontend.sql.executor.key_types import in_parent_types
 from frontend.sql.plan.required_privileges import check_functions
 from frontend.sql.system_catalog import registry
@@ -256,6 +257,24 @@ def entries_maker(
         return [] if entry is None else [entry]
 
     return entries
+
+
+def writes_maker(
+    environment: DdlEnvironment, table: Table, index: Index
+) -> Callable[[Row, bytes], list[tuple[bytes, bytes, bool]]]:
+    """Return a function like that of `entries_maker`, which adds the row's entry list if the index has such lists."""
+    entries_of = entries_maker(environment, table, index)
+    if not index.has_entry_lists:
+        return entries_of
+    lists = EntryLists(table.storage, index)
+
+    def writes(row: Row, key: bytes) -> list[tuple[bytes, bytes, bool]]:
+        entries = entries_of(row, key)
+        is_unique = any(unique for _, _, unique in entries)
+        listed = lists.writes(key[keys.PREFIX_LENGTH :], [entry for entry, _, _ in entries], is_unique)
+        return [*entries, *[(list_key, value, False) for list_key, value, _ in listed]]
+
+    return writes
 
 
 def index_key_text(environment: DdlEnvironment, table: Table, index: Index, row: Row) -> str:

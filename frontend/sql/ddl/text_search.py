@@ -26,6 +26,7 @@ from frontend.sql.text_search.dictionaries import lexizer
 from frontend.sql.text_search.objects import TokenType
 from storage.catalog.catalog import Catalog
 from storage.catalog.objects import (
+    Index,
     Routine,
     TextSearchConfiguration,
     TextSearchDictionary,
@@ -59,6 +60,18 @@ def _require_free_name(environment: DdlEnvironment, item: TextSearchObject, sqls
     if objects.in_schema(environment.draft.catalog, type(item), item.schema, item.name):
         raise SqlError(sqlstate, f'{item.kind_name} "{item.name}" already exists in schema "{schema}"')
     environment.draft.rely_on(item.schema)
+
+
+def _require_no_build(environment: DdlEnvironment, item: TextSearchObject) -> None:
+    """Raise 55006 while a job builds an index that may use `item`.
+
+    A writer that does not see a row's entry list yet computes the entries, and must get the same ones as the job.
+    """
+    catalog = environment.draft.catalog
+    for index in catalog.objects.values():
+        is_built = isinstance(index, Index) and index.has_entry_lists and index.immediate and not index.valid
+        if is_built and catalog.table(index.table).partition_key is None:
+            raise SqlError("55006", f'cannot alter "{item.name}" while index "{index.name}" is being built')
 
 
 def _option_values(options: Sequence[ast.Option]) -> dict[str, str]:
@@ -139,6 +152,7 @@ def alter_dictionary(environment: DdlEnvironment, node: ast.AlterTextSearchDicti
     options = {name: value for name, value in item.options.items() if name not in named}
     options |= _option_values([option for option in node.options if option.value is not None])
     lexizer(item.template, options)
+    _require_no_build(environment, item)
     environment.draft.put(replace(item, options=options))
     return "ALTER TEXT SEARCH DICTIONARY"
 
@@ -167,6 +181,7 @@ def alter_mapping(environment: DdlEnvironment, node: ast.AlterTextSearchMapping)
             context.notice("00000", f'mapping for token type "{alias}" does not exist, skipping')
         else:
             mappings[kind] = given
+    _require_no_build(environment, item)
     environment.draft.put(replace(item, mappings=tuple(sorted([pair for pair in mappings.items() if pair[1]]))))
     return "ALTER TEXT SEARCH CONFIGURATION"
 

@@ -226,7 +226,8 @@ def pg_relation_size(context: Context, oid: int, fork: str = "main") -> int | No
     if not isinstance(item, Index) or item.holds_rows:
         return 0
     table = context.catalog.table(item.table)
-    return table_sizes(context, table)[keys.prefix(table.storage, item.index_id)]
+    sizes = table_sizes(context, table)
+    return sum([sizes[keys.prefix(table.storage, index_id)] for index_id in item.index_ids])
 
 
 @scalar("pg_table_size(regclass)", context=True)

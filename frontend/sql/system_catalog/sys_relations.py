@@ -65,7 +65,7 @@ def _storage(context: Context) -> Iterator[Row]:
             yield (schema, item.name, item.oid, item.storage, None, 0, size)
             for index in catalog.indexes_of(item):
                 if not index.holds_rows:
-                    size = sizes.get(keys.prefix(item.storage, index.index_id), 0)
+                    size = sum([sizes.get(keys.prefix(item.storage, each), 0) for each in index.index_ids])
                     yield (schema, item.name, item.oid, item.storage, index.name, index.index_id, size)
 
 

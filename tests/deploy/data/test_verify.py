@@ -121,6 +121,12 @@ CREATE DOMAIN bygone AS timestamptz CHECK (VALUE < now());
 CREATE TABLE typed (n small, at bygone);
 INSERT INTO typed VALUES (5, NULL);
 ALTER DOMAIN positive ADD CHECK (VALUE <> 5) NOT VALID;
+CREATE FUNCTION shifted(n int) RETURNS int IMMUTABLE RETURN n + 1;
+CREATE TABLE computed (id int PRIMARY KEY, n int);
+CREATE UNIQUE INDEX by_routine ON computed (shifted(n));
+INSERT INTO computed VALUES (1, 1), (2, 2), (3, 3);
+CREATE OR REPLACE FUNCTION shifted(n int) RETURNS int IMMUTABLE RETURN n + 10;
+DELETE FROM computed WHERE id = 3;
 """
 
 
@@ -138,7 +144,7 @@ def healthy() -> Iterator[Path]:
 def test_a_healthy_database_passes(healthy: Path) -> None:
     report = verify_directory(healthy)
     assert report.ok, report.to_text()
-    assert (report.integrity.table_count, report.integrity.row_count) == (5, 10)
+    assert (report.integrity.table_count, report.integrity.row_count) == (6, 12)
     assert sorted(report.integrity.skipped) == [
         "postgres: public.t: t_at_check",
         "postgres: public.typed: at: bygone_check",
@@ -177,6 +183,18 @@ def deferrable_duplicate(view: StorageView) -> list[Write]:
     return changed("t", place=2)(view) + entries
 
 
+def without(index_name: str, is_list: bool = False) -> Fault:
+    """Delete the first row of `computed`, or else its entry or its entry list in an index, and nothing else."""
+
+    def writes(view: StorageView) -> list[Write]:
+        table, key, suffix = first_pair(view, "computed", index_name)
+        if is_list:
+            key = keys.prefix(table.storage, table.next_index_id - 1) + suffix
+        return [(key, b"", int(WriteKind.ENTRY_DELETE if index_name else WriteKind.DELETE))]
+
+    return writes
+
+
 MISSING, STALE = "index entry missing", "index entry without a row"
 FAULTS: dict[str, tuple[Fault, set[tuple[str, str]]]] = {
     "not null": (changed("t", amount=None), {("amount", "NULL in a NOT NULL column")}),
@@ -190,6 +208,9 @@ FAULTS: dict[str, tuple[Fault, set[tuple[str, str]]]] = {
     "deferrable": (deferrable_duplicate, {("t_place_key", "duplicate key")}),
     "row key": (changed("parent", id=2), {("parent_pkey", "row stored under a different key")}),
     "late key": (changed("late", id=2), {("late_pkey", "duplicate key"), ("late_pkey", STALE)}),
+    "routine, row": (without(""), {("by_routine", "entry list without a row")}),
+    "routine, entry": (without("by_routine"), {("by_routine", "listed entry missing")}),
+    "routine, list": (without("by_routine", True), {("by_routine", "index entry not listed for its row")}),
     "row count": (changed("parent", WriteKind.INSERT), {("", "the stored row count is 3, but there are 2 rows")}),
 }
 
