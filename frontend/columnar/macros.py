@@ -10,17 +10,22 @@ QUOTIENT_SCALE = 24
 DIGITS_MAX = 38
 
 _POWERS = ", ".join(str(10**exponent) for exponent in range(DIGITS_MAX + 1))
+_TIMESTAMP = "make_timestamp(v + 946684800000000)"
 
 MACROS = {
     "fail()": "1 // 0",  # error() is volatile, which would keep conditions and joins from being moved
-    # The years 83 to 3916, which excludes BC and the infinities.
-    "near_days(v)": "CASE WHEN v NOT BETWEEN -700000 AND 700000 THEN fail() ELSE v END",
-    "near_us(v)": "CASE WHEN v NOT BETWEEN -60480000000000000 AND 60480000000000000 THEN fail() ELSE v END",
-    "days_to_us(v)": "near_days(v)::BIGINT * 86400000000",
-    "days_to_date(v)": "DATE '2000-01-01' + near_days(v)",
-    "us_to_timestamp(v)": "make_timestamp(near_us(v) + 946684800000000)",
-    "us_to_days(v)": "(us_to_timestamp(v)::DATE - DATE '2000-01-01')::INTEGER",
-    "truncate_us(unit, v)": "epoch_us(date_trunc(unit, us_to_timestamp(v))::TIMESTAMP) - 946684800000000",
+    # The years 83 to 3916, which excludes BC and the infinities. The check must enclose the whole computation: DuckDB
+    # can decide a comparison from the range of the outermost function alone, without evaluating its arguments.
+    "if_near_days(v, result)": "CASE WHEN v NOT BETWEEN -700000 AND 700000 THEN fail() ELSE result END",
+    "if_near_us(v, result)": (
+        "CASE WHEN v NOT BETWEEN -60480000000000000 AND 60480000000000000 THEN fail() ELSE result END"
+    ),
+    "near_days(v)": "if_near_days(v, v)",
+    "days_to_us(v)": "if_near_days(v, v::BIGINT * 86400000000)",
+    "part_of_days(unit, v)": "if_near_days(v, date_part(unit, DATE '2000-01-01' + v))",
+    "part_of_us(unit, v)": f"if_near_us(v, date_part(unit, {_TIMESTAMP}))",
+    "us_to_days(v)": f"if_near_us(v, ({_TIMESTAMP}::DATE - DATE '2000-01-01')::INTEGER)",
+    "truncate_us(unit, v)": f"if_near_us(v, epoch_us(date_trunc(unit, {_TIMESTAMP})::TIMESTAMP) - 946684800000000)",
     "ten_to(n)": f"CASE WHEN n BETWEEN 0 AND {DIGITS_MAX} THEN ('[{_POWERS}]'::HUGEINT[])[n + 1] ELSE fail() END",
     "round_to(v, unit)": "(v + sign(v) * (unit // 2)) // unit",
     "within(v, bound)": "CASE WHEN abs(v) >= bound THEN fail() ELSE v END",

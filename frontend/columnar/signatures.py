@@ -239,7 +239,7 @@ def _field(site: Site, field: Value, known: Sequence[str]) -> Sql:
 def _extract(site: Site, field: Value, value: Value) -> Value:
     is_date = site.types[1] == DATE
     name = _field(site, field, (*_DATE_FIELDS, "dow", "isodow", "doy", *(() if is_date else _TIME_FIELDS)))
-    found = call("date_part", name, call("days_to_date" if is_date else "us_to_timestamp", value.sql))
+    found = call("part_of_days" if is_date else "part_of_us", name, value.sql)
     return Value(cast(found, site.numeric if site.result == NUMERIC else "DOUBLE"))
 
 

@@ -136,6 +136,33 @@ def test_errors_are_those_of_the_row_engine(session: Session) -> None:
     assert on_columns(session, "select sum(id::numeric * 1e12 * 1e12) from t") == [(500500 * 10**24,)]
 
 
+_DATES = ("'infinity'", "'-infinity'", "'0044-03-15 BC'", "'290000-01-01'")
+_NUMBERS = ("-44", "0", "12", "290000", "1e15")
+_OF_TIMES = {
+    **dict.fromkeys(
+        ["date_trunc('day', at)", "date_trunc('year', at::timestamptz)", "d::timestamp", "at::date"], _DATES
+    ),
+    **dict.fromkeys(["d + 1", "d - 1"], _DATES),
+    **dict.fromkeys(["extract(year from d)", "extract(month from at)", "date_part('hour', at)"], _NUMBERS),
+}
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("extreme", [_DATES[0], *[pytest.param(each, marks=soak) for each in _DATES[1:]]])
+def test_duckdb_does_not_simplify_away_the_checks_of_dates(session: Session, extreme: str) -> None:
+    session.execute("drop table t; create table t (d date, at timestamp)")
+    session.execute(f"insert into t values ({extreme}, {extreme}), ('2026-02-01', '2026-02-01')")
+    tests = [f"{value} is {negation} null" for value in _OF_TIMES for negation in ("", "not")]
+    tests += [
+        f"{value} {sign} {each}" for value, some in _OF_TIMES.items() for each in some for sign in ("=", "<", ">=")
+    ]
+    on_columns(session, "select count(*) from t where d > '2000-01-01' and at is not null")
+    queries = [f"select count(*) from t where {test}" for test in (*tests, "d = at", "d < at")]
+    assert [
+        sql for sql in queries if session.outcome(sql) != session.outcome(sql, setting="boreal.analytics=off")
+    ] == []
+
+
 def test_collations_are_left_to_the_row_engine(session: Session) -> None:
     ordered = "select s, count(*) from t where s <> '' group by s order by s"
     assert on_columns(session, ordered) == [("a", 333), ("B", 334), ("c", 333)]
