@@ -11,6 +11,7 @@ Steps may fail, as long as they fail under every plan. These rules keep outcomes
 - A table has one foreign key at most, to itself or to an earlier table. One to itself has no ON UPDATE action, and no
   statement assigns both `id` and `p`.
 - A statement that writes twice inserts into `LOG`, which takes no part in foreign keys.
+- While the function in a table's indexes is redefined, the table's rows are only deleted.
 """
 
 from __future__ import annotations
@@ -60,11 +61,13 @@ _UNIQUE_INDEXES = (
     "(g, u)",
     "(u desc) where u > 5",
     "(u) nulls not distinct",
+    "(shifted_{table}(u))",
 )
 _INDEXES = (
     "(a)", "(b)", "(g)", "(p)", "(u)", "(id)", "(s)", "(d)", "(ts)", "(n)", "(a, b)", "(g, a desc)",
     "(b desc nulls last, id)", "(lower(s))", "((a % 3))", "(b) where a is not null", "using gin (tags)",
-    "using gin (to_tsvector('simple', s))",
+    "using gin (to_tsvector('simple', s))", "(shifted_{table}(a))", "(shifted_{table}(a))",
+    "(b) where shifted_{table}(a) = 3",
 )  # fmt: skip
 _PARTITIONINGS = (
     ("range (id)", *[f"for values from ({low}) to ({high})" for low, high in ((-9, 4), (4, 9), (12, 500))], "default"),
@@ -96,6 +99,12 @@ class _View:
     columns: tuple[Column, ...]
     estimate: _Estimate
     table: str = ""
+
+
+def _shifted(table: str, offset: int) -> Step:
+    """Define the function in a table's indexes. It is in PL/pgSQL, because PostgreSQL keeps an inlined SQL body."""
+    header = f"function shifted_{table}(bigint) returns bigint immutable language plpgsql"
+    return Step(f"create or replace {header} as $$ begin return $1 + {offset}; end $$")
 
 
 class Histories(Queries):
@@ -175,6 +184,9 @@ class Histories(Queries):
             (1.5, lambda: [self._writing_cte(table)]),
             (4, self._repeat),
             (1.5, lambda: self._routine(table)),
+            (1 * self._is_owner, lambda: self._redefinition(table)),
+            (0.5 * self._is_owner, lambda: self._setting_in_body(table)),
+            (0.5 * self._is_owner, lambda: self._declared_result(table)),
             (4 * self._is_owner, lambda: self._ddl(table)),
             (1.5 if self._is_owner else 3, lambda: [Step(f"set role {ROLE}" if self._is_owner else "reset role")]),
             (2 * (not in_block), self._begin),
@@ -488,6 +500,7 @@ class Histories(Queries):
             else:
                 yield Step(f"create table {table}_{number} partition of {table} {bound}")
         yield Step(f"grant all on {table} to {ROLE}")
+        yield _shifted(table, 0)
 
     def _populate(self, table: str) -> Iterator[Step]:
         """Yield indexes, rows and constraints in random order, so that keys come before or after the rows."""
@@ -510,12 +523,13 @@ class Histories(Queries):
         return self._indexes[-1]
 
     def _index(self, table: str) -> Step:
-        return Step(f"create index {self._index_name()} on {table} {self.pick(*_INDEXES)}")
+        return Step(f"create index {self._index_name()} on {table} {self.pick(*_INDEXES).format(table=table)}")
 
     def _unique_index(self, table: str) -> Step:
         if self.chance(0.3):
             return Step(f"alter table {table} add unique ({self.pick('u', 'id', 's', 'g, u')})")
-        return Step(f"create unique index {self._index_name()} on {table} {self.pick(*_UNIQUE_INDEXES)}")
+        key = self.pick(*_UNIQUE_INDEXES).format(table=table)
+        return Step(f"create unique index {self._index_name()} on {table} {key}")
 
     def _primary_key(self, table: str) -> Step:
         return Step(f"alter table {table} add primary key ({self.pick(*_PRIMARY_KEYS)})", many_rows=True)
@@ -580,6 +594,38 @@ class Histories(Queries):
             return [replace(write, template=f"do {body}", prepared=False)]
         header, call = self.pick((f"procedure {name}()", "call"), (f"function {name}() returns void", "select"))
         return [Step(f"create {header} language plpgsql as {body}"), replace(write, template=f"{call} {name}()")]
+
+    def _redefinition(self, table: str) -> list[Step]:
+        """Delete rows while the function in the table's indexes gives other results, and look for their entries."""
+        sets_null = f"select count(*) > 0 from pg_constraint where conrelid = '{table}'::regclass and confdeltype = 'n'"
+        delete = Step(f"delete from {table} where id % 4 = {self.pick(0, 1, 2, 3)}", many_rows=True)
+        probes = [Step(f"select count(*) from {table} where shifted_{table}(a) = {value}") for value in (1, 3)]
+        return [_shifted(table, 1), replace(delete, undefined_if=sets_null), _shifted(table, 0), *probes]
+
+    def _setting_in_body(self, table: str) -> list[Step]:
+        """Call a function that changes a setting, and then evaluates an expression that depends on it."""
+        setting, value, expression = self.pick(
+            ("timezone", "Asia/Tokyo", "extract(epoch from timestamptz '2024-01-02 06:00')"),
+            ("datestyle", "ISO, DMY", "extract(month from date '01/02/2024')"),
+            ("search_path", "pg_catalog", f"length('{table}'::regclass::text)"),
+        )
+        change = self.pick(f"set local {setting} = '{value}'", f"perform set_config('{setting}', '{value}', true)")
+        name = self.name("f")
+        header = f"function {name}() returns numeric set {setting} from current language plpgsql"
+        return [Step(f"create {header} as $$ begin {change}; return {expression}; end $$"), Step(f"select {name}()")]
+
+    def _declared_result(self, table: str) -> list[Step]:
+        """Call a function whose rows may lack the length or scale that the caller declares."""
+        items = f"{self.pick('n', 'n', 'n * 1.005')}, s::{self.pick('varchar(3)', 'varchar(3)', 'varchar')}"
+        body = self.pick("return query {}", "for r in {} loop return next r; end loop").format(
+            f"select {items} from {table}"
+        )
+        name, language = self.name("f"), f"plpgsql as $$ declare r record; begin {body}; end $$"
+        language = self.pick(language, language, f"sql as $$ select {items} from {table} $$")
+        return [
+            Step(f"create function {name}() returns setof record language {language}"),
+            Step(f"select * from {name}() as (n numeric(8,2), s varchar(3))"),
+        ]
 
     def _create_view(self, table: str) -> list[Step]:
         name, scope = self.name("v"), replace(self._scope(), repeats=10, depth=1)

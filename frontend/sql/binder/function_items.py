@@ -220,6 +220,6 @@ def _as_rows(bound: logical.Expression, columns: Sequence[logical.Column]) -> lo
         signature=UNNEST,
         arguments=(array,),
         strict=True,
-        volatile=False,
+        volatile="i",
         columns=tuple(columns),
     )
