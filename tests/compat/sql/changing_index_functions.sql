@@ -125,6 +125,6 @@ create or replace function span(int) returns int4range language plpgsql immutabl
 begin return int4range($1 - 1, $1 + 9); end $$;
 delete from x;
 insert into x values (1, 100), (2, 200), (3, 0);
-insert into x values (4, 8);
+insert into x values (4, 8) on conflict do nothing;
 insert into x values (5, 12);
 select count(*) from x;
