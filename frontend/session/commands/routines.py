@@ -10,6 +10,8 @@ run in one of two ways:
   may end the transaction.
 
 Routines never run in a forked worker, because they can change any state of the session.
+Whatever can change the scope while a body runs must clear `Context.known_scope`, by which the body notices it.
+
 docs/internals/statement-execution.md describes what nested statements see. Hot path: `call` and `execute`.
 """
 
@@ -19,6 +21,7 @@ import sys
 import traceback
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from contextlib import ExitStack
+from dataclasses import replace
 from functools import partial
 from itertools import islice
 from time import perf_counter, thread_time
@@ -46,7 +49,7 @@ from frontend.transaction.locks import LockConflict, MustRetry, WritesTooMuch
 from frontend.types import oids
 from storage import optimizations
 from storage.catalog.objects import Parameter, Routine
-from storage.encoding.records import Record, record_class
+from storage.encoding.records import Record, record_class_for
 from storage.optimizations import ENABLED
 from storage.waiting import ReadFailed
 
@@ -254,6 +257,7 @@ class SessionRoutines:
         """Apply SECURITY DEFINER and the SET clauses until `stack` is closed."""
         context = self.context
         stack.callback(setattr, self, "_may_commit", self._may_commit)
+        stack.callback(setattr, context, "known_scope", 0)
         self._may_commit = False
         if routine.is_security_definer:
             require_definer(context, routine)
@@ -377,7 +381,7 @@ class SessionRoutines:
                 block.rollback()
             block.set_modes(modes)
         finally:
-            self._is_top = True
+            self._is_top, self.context.known_scope = True, 0
             block.restorers.clear()
             block.current()
             block.begin_compound()
@@ -427,6 +431,7 @@ class SessionRoutines:
         rows, count = self._rows_of(planned, state, query.rows_max)
         if writes and transaction.has_remote_locks:
             transaction.confirm_locks()
+        self.context.known_scope = 0
         return Result(rows, count if planned.tag == "SELECT" else state.processed, record)
 
     def _plan(self, query: Query, values: Values, key: Any) -> tuple[PlannedStatement, type[Record] | None]:
@@ -495,6 +500,7 @@ class SessionRoutines:
             result = self.tasks.run_here(self._command(client, node, text, arguments))
         finally:
             self._is_top, block.is_nested, block.is_alone = outer
+            self.context.known_scope = 0
         if isinstance(node, _CURSOR_COMMANDS):
             self._note_cursor(node, text)
         count = result.tag.rpartition(" ")[2]
@@ -577,6 +583,7 @@ class SessionRoutines:
             self._client.portals.rolled_back_to(block.rollback_to(INTERNAL_SAVEPOINT))
         if is_ours:
             note_error(self._client, error)  # A handler must not hide a denial from the audit log.
+        self.context.known_scope = 0
         return chosen, error
 
     def _failed_wait(self, conflict: LockConflict) -> SqlError:
@@ -639,8 +646,8 @@ def _as_steps(run: Callable[[], Value]) -> Generator[Signal, None, Value]:
 
 
 def _record_class(columns: Sequence[Column]) -> type[Record]:
-    types, names = tuple([column.type for column in columns]), tuple([column.name for column in columns])
-    return record_class(types, names, field_collations(columns))
+    declared = [replace(column, type=column.domain, typmod=-1) if column.domain else column for column in columns]
+    return record_class_for(declared, field_collations(columns))
 
 
 def _matches(conditions: frozenset[str], code: str) -> bool:
@@ -668,7 +675,7 @@ def _require_no_inspection() -> None:
     frames = [frame for frame, _ in traceback.walk_stack(None)]
     if any(
         frame.f_code.co_name == "check_literals" for frame in frames
-    ):  # The client wrote these, and binding is over.
+    ):  # The client wrote these.
         return
     for frame in frames:
         if (module := frame.f_globals.get("__name__", "")).startswith(_INSPECTING):

@@ -24,6 +24,8 @@ from frontend.sql.text_search import objects
 from frontend.sql.text_search.dictionaries import lexizer
 from frontend.sql.text_search.objects import TokenType
 from storage.catalog.objects import (
+    Index,
+    Routine,
     TextSearchConfiguration,
     TextSearchDictionary,
     TextSearchObject,
@@ -56,6 +58,17 @@ def _require_free_name(environment: DdlEnvironment, item: TextSearchObject, sqls
     if objects.in_schema(environment.draft.catalog, type(item), item.schema, item.name):
         raise SqlError(sqlstate, f'{item.kind_name} "{item.name}" already exists in schema "{schema}"')
     environment.draft.rely_on(item.schema)
+
+
+def _require_no_build(environment: DdlEnvironment, item: TextSearchObject) -> None:
+    """Raise 55006 while a job builds an index that may use `item`.
+
+    A writer that does not see a row's entry list yet computes the entries, and must get the same ones as the job.
+    """
+    catalog = environment.draft.catalog
+    for index in [each for each in catalog.objects.values() if isinstance(each, Index) and each.has_entry_lists]:
+        if index.immediate and not index.valid and catalog.table(index.table).partition_key is None:
+            raise SqlError("55006", f'cannot alter "{item.name}" while index "{index.name}" is being built')
 
 
 def _option_values(options: Sequence[ast.Option]) -> dict[str, str]:
@@ -136,6 +149,7 @@ def alter_dictionary(environment: DdlEnvironment, node: ast.AlterTextSearchDicti
     options = {name: value for name, value in item.options.items() if name not in named}
     options |= _option_values([option for option in node.options if option.value is not None])
     lexizer(item.template, options)
+    _require_no_build(environment, item)
     environment.draft.put(replace(item, options=options))
     return "ALTER TEXT SEARCH DICTIONARY"
 
@@ -164,6 +178,7 @@ def alter_mapping(environment: DdlEnvironment, node: ast.AlterTextSearchMapping)
             context.notice("00000", f'mapping for token type "{alias}" does not exist, skipping')
         else:
             mappings[kind] = given
+    _require_no_build(environment, item)
     environment.draft.put(replace(item, mappings=tuple(sorted([pair for pair in mappings.items() if pair[1]]))))
     return "ALTER TEXT SEARCH CONFIGURATION"
 
