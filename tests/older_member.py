@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from deploy.cli.main import main
-from journal.raft import transport
+from tests.tiny_thresholds import replace_constants
 
 if __name__ == "__main__":
-    transport.RECORD_FORMAT = 1
+    replace_constants({"journal.raft.transport": {"RECORD_FORMAT": 1}})
     main()

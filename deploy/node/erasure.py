@@ -38,7 +38,7 @@ from deploy.data_directory import ASIDE_NAME
 from deploy.monitoring.status import utc_text
 from deploy.node.journal_part import JournalPart
 from deploy.node.member import Member
-from frontend.gateway.node_leases import gateway_names
+from frontend.gateway.node_leases import gateway_formats
 from journal.errors import CorruptData
 from journal.event import Verdict
 from storage.erasure import RETRY_SECONDS, erase_view, erased_us
@@ -231,7 +231,7 @@ async def request_erasure(member: Member, order: ErasureOrder) -> ErasureStatus:
     if (refusal := await asyncio.shield(confirmed)) is not None:
         raise ControlError(f"the state of the cluster is unknown: {refusal.reason}")
     names = [each.name for each in replica.membership.configuration.members]
-    names += [*RangeMap.read(view.store, view.snapshot).nodes, *gateway_names(view)]
+    names += [*RangeMap.read(view.store, view.snapshot).nodes, *sorted(gateway_formats(view))]
     wanted_us = replica.clock.now_us() if order.before_us == "now" else order.before_us
     if wanted_us > replica.clock.present_us:
         raise ControlError("the time is in the future; use `now` or an earlier time")

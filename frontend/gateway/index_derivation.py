@@ -16,7 +16,7 @@ import asyncio
 from collections.abc import Callable, Generator
 from typing import TYPE_CHECKING
 
-from frontend.sql.ddl.format_gate import is_new_format
+from frontend.sql.ddl.format_gate import uses_format
 from frontend.sql.executor.state import Sleep
 from frontend.transaction.dpu import ACCESS_BYTES_MIN
 from journal.event import FIRST_TABLE, Write, WriteKind
@@ -64,7 +64,7 @@ def derive_index(
     if range_map.nodes or range_map.ranges or view.row_count(storage).rows < ROWS_MIN:
         return False
     # An ordinary statement must not be what makes a downgrade impossible.
-    if not any(is_new_format(item) for each in view.catalogs.by_database.values() for item in each.objects.values()):
+    if not any(uses_format(each, 2) for each in view.catalogs.by_database.values()):
         return False
     txid = transaction.txid
     buffer.begun = begin_large(txid, transaction.snapshot)

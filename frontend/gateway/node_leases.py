@@ -29,6 +29,7 @@ from journal.configuration import Peer
 from journal.errors import BorealError
 from journal.event import Outcome, Proposal, Verdict, WriteKind
 from journal.proposals.transaction_ids import LEASED_NODES, TransactionIds
+from journal.raft.transport import RECORD_FORMAT
 from journal.remote.channel import resolve_future
 from storage.encoding import keys
 from storage.encoding.messages import RANGES_STORAGE_ID
@@ -70,6 +71,7 @@ class LeaseRow(msgspec.Struct, array_like=True, frozen=True):
         mark_us: Ids up to this timestamp may have been used.
         holder: The transaction id with which the holder first asked for a number, or 0 if the number is free.
         name, region, peer: The holder's name, its region, and where it accepts channels.
+        record_format: The holder's `RECORD_FORMAT`, or 0 from a release that did not store it.
     """
 
     mark_us: int = 0
@@ -77,6 +79,7 @@ class LeaseRow(msgspec.Struct, array_like=True, frozen=True):
     name: str = ""
     region: str = ""
     peer: Peer | None = None
+    record_format: int = 0
 
 
 _encode = msgspec.msgpack.Encoder().encode
@@ -125,9 +128,9 @@ def gateways_in(view: StorageView, region: str) -> dict[str, Peer]:
     return {row.name: row.peer for row in rows if row.region == region and row.peer is not None}
 
 
-def gateway_names(view: StorageView) -> list[str]:
-    """Return the names of all stateless gateways that hold a lease."""
-    return sorted({row.name for _, row, _ in _held(view)})
+def gateway_formats(view: StorageView) -> dict[str, int]:
+    """Return the `LeaseRow.record_format` of all stateless gateways that hold a lease, by name."""
+    return {row.name: row.record_format for _, row, _ in sorted(_held(view), key=lambda each: each[2])}
 
 
 class NodeLease:
@@ -153,7 +156,7 @@ class NodeLease:
         self._view = view
         self._journal = journal
         self._clock = clock
-        self._row = LeaseRow(0, 0, name, region, peer)
+        self._row = LeaseRow(0, 0, name, region, peer, RECORD_FORMAT)
         self._mark_us = 0  # as far as this holder knows it to be committed
         self._renewed_at = 0.0
         self._is_renewing = self._is_released = self._is_exhausted = False

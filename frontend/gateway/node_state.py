@@ -32,7 +32,7 @@ from frontend.gateway.connection_limits import ConnectionLimits
 from frontend.gateway.database_usage import DatabaseUsage
 from frontend.gateway.index_builds import IndexBuilds
 from frontend.gateway.index_derivation import BeginLarge
-from frontend.gateway.node_leases import has_left
+from frontend.gateway.node_leases import gateway_formats, has_left
 from frontend.gateway.notifications import Notifications
 from frontend.gateway.plan_cache import (
     NO_ARGUMENTS,
@@ -96,6 +96,7 @@ from storage.catalog.objects import MaterializedView
 from storage.local.temporary_tables import TemporaryStore
 from storage.local.write_spill import Overflow
 from storage.optimizations import ENABLED
+from storage.ranges.range_map import RangeMap
 from storage.ranges.reports import Overview
 
 if TYPE_CHECKING:
@@ -380,7 +381,7 @@ class Gateway:
         self.presence = DatabaseUsage(node_id, next_transaction_id, view, journal, is_alone=is_alone)
         self.slot_retention: SlotRetention | None = None
         self.fetch_ranges: Callable[[], Coroutine[Any, Any, Overview | None]] = _no_ranges
-        self.member_formats: Callable[[], Mapping[str, int]] = dict  # see `frontend.sql.ddl.format_gate`
+        self.member_formats: Callable[[], Mapping[str, int]] = dict  # see `node_formats`
         self.begin_derivation: BeginLarge = lambda txid, snapshot: None  # only a member has the rows
         self.member_room_bytes: Callable[[], int] = int  # see `frontend.gateway.index_derivation`
         self.started_us = time.time_ns() // 1000
@@ -398,6 +399,12 @@ class Gateway:
     def has_left(self, node_id: int) -> bool:
         """Check whether a node number belonged to a stateless gateway that has ended."""
         return has_left(self.view, node_id)
+
+    def node_formats(self) -> dict[str, int]:
+        """Return the record format that each node reads, by name (`frontend.sql.ddl.format_gate`)."""
+        view = self.view
+        storage = {name: each.record_format for name, each in RangeMap.read(view.store, view.snapshot).nodes.items()}
+        return {**gateway_formats(view), **storage, **self.member_formats()}
 
     def counts_of(self, database: int) -> DatabaseCounts:
         """Return the activity counters of the database with this OID, creating them if necessary."""

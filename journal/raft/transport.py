@@ -516,9 +516,10 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
         return name in self._hellos and self._hellos[name].has_gateway
 
     def member_formats(self) -> dict[str, int]:
-        """Return the `record_format` of each peer with a storage view, or 0 if it has not connected to this process."""
+        """Return the `record_format` of each member but the witnesses, or 0 if it has not connected to this one."""
         names = [peer.name for peer in self.peers if not peer.witness]
-        return {name: self._hellos[name].record_format if name in self._hellos else 0 for name in names}
+        formats = {name: self._hellos[name].record_format if name in self._hellos else 0 for name in names}
+        return formats | {self._own.name: RECORD_FORMAT}
 
     def all_read(self, record_format: int) -> bool:
         """Check whether every peer, including a witness, has told this process that it reads the format."""

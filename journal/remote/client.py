@@ -157,8 +157,9 @@ class JournalClient:
 
     def member_formats(self) -> Mapping[str, int]:
         """Return the record formats that the members read, as the current member knows them. 0 means unknown."""
-        formats = self.status.member_formats
-        return {"the member that serves this gateway": 1} if formats is None else formats
+        formats, channel = self.status.member_formats, self._links.channel
+        assert channel is not None
+        return {channel.name: 1} if formats is None else {channel.name: 2} | formats
 
     def now_us(self) -> int:
         """Return a timestamp from this host's clock that is later than every event that the subscriber has."""

@@ -69,7 +69,8 @@ class Status(msgspec.Struct, array_like=True):
         first_position: The oldest position in its event log.
         members: Each member with its region, or "" if that is not known yet.
         entry_bytes_max, transaction_bytes_max, bulk_keys_max: As in `journal.settings.ReplicaSettings`.
-        member_formats: As in `journal.raft.transport`. None from a release that reads only format 1.
+        member_formats: As in `journal.raft.transport`. None from a release that reads only format 1. Releases up to
+            format 3 leave out the member itself.
     """
 
     is_ready: bool

@@ -120,9 +120,7 @@ class Placer:
             return f"{name} is not a storage node; the storage nodes are: {', '.join(current.nodes) or 'none'}"
         if is_draining and all(each.is_draining or each is node for each in current.nodes.values()):
             return f"{name} is the last storage node, so its ranges have nowhere to go; add a storage node first"
-        record = _encode(msgspec.structs.replace(node, is_draining=is_draining))
-        writes = [(NODE_PREFIX + name.encode(), record, int(WriteKind.UPDATE))]
-        verdict = await self._commit(writes, self._view.snapshot, ())
+        verdict = await self._commit([_changed(node, is_draining=is_draining)], self._view.snapshot, ())
         return "" if verdict.outcome is Outcome.COMMITTED else verdict.reason or verdict.outcome.name.lower()
 
     def overview(self) -> Overview:
@@ -199,6 +197,9 @@ class Placer:
             return False  # this member may have been the one that was cut off, or the journal may have had no quorum
         wanted = next_map(current, reports, lost, self._limits)
         writes = _difference(current, wanted)
+        for name, node in wanted.nodes.items():  # a node that was downgraded does not see the field in its record
+            if name in reports and reports[name].record_format < node.record_format:
+                writes.append(_changed(node, record_format=reports[name].record_format))
         if wanted.durable_position >= current.durable_position + DURABLE_EVENTS_MIN:
             writes.append((DURABLE_KEY, wanted.durable_position.to_bytes(8), int(WriteKind.UPDATE)))
         if writes and (await self._commit(writes, snapshot, (DURABLE_KEY,))).outcome is Outcome.COMMITTED:
@@ -223,6 +224,10 @@ def _relation_names(catalogs: Catalogs) -> dict[bytes, str]:
                 for index_id, name in parts.items():
                     names[keys.prefix(table.storage, index_id)] = f"{catalog.database.name}.{schema.name}.{name}"
     return names
+
+
+def _changed(node: StorageNodeRecord, **fields: object) -> Write:
+    return NODE_PREFIX + node.name.encode(), _encode(msgspec.structs.replace(node, **fields)), int(WriteKind.UPDATE)
 
 
 def _difference(current: RangeMap, wanted: RangeMap) -> list[Write]:

@@ -75,6 +75,7 @@ class StorageNodeRecord(msgspec.Struct, array_like=True, frozen=True):
 
     Attributes:
         is_draining: Whether an operator has asked for all its replicas to be moved to other nodes.
+        record_format: The node's `RECORD_FORMAT`, or 0 from a release that did not store it.
     """
 
     name: str
@@ -82,6 +83,7 @@ class StorageNodeRecord(msgspec.Struct, array_like=True, frozen=True):
     host: str
     port: int
     is_draining: bool = False
+    record_format: int = 0
 
 
 _decode_range = msgspec.msgpack.Decoder(KeyRange).decode

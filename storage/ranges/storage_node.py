@@ -34,6 +34,7 @@ from journal.configuration import Peer
 from journal.errors import CorruptData, NodeFatal
 from journal.event import Event, Proposal, Verdict, WriteKind
 from journal.proposals.transaction_ids import TRANSACTION_ID
+from journal.raft.transport import RECORD_FORMAT
 from journal.remote.channel import Endpoint
 from journal.remote.client import EventsUnavailable, JournalClient
 from storage.base_snapshot import link_files
@@ -143,7 +144,7 @@ class StorageNode:
         self._client = client
         self._lifetime = client.lifetime
         self._system_view = system_view
-        self._record = record
+        self._record = msgspec.structs.replace(record, record_format=RECORD_FORMAT)
         self._limits = limits
         self._needed_us = needed_us
         self._files = ReplicaFiles(directory)
@@ -245,7 +246,8 @@ class StorageNode:
             durable = replica.durable_position if replica.is_checked else 0
             reports.append(ReplicaReport(*view.bounds, position, durable, replica.is_current, size, middle))
         total, _, free = shutil.disk_usage(self._files.folder)
-        return StorageReport(self._system_view.frontier.position, total, free, tuple(reports), self._client.has_quorum)
+        position, has_feed = self._system_view.frontier.position, self._client.has_quorum
+        return StorageReport(position, total, free, tuple(reports), has_feed, RECORD_FORMAT)
 
     def _served(self) -> list[Bounds]:
         """Return the ranges that the map gives to this node, and that a current view covers."""

@@ -1,16 +1,20 @@
-"""During a rolling upgrade, DDL that the previous release cannot read waits until all members are upgraded.
+"""During a rolling upgrade, DDL that the previous release cannot read waits until all nodes are upgraded.
 
-One of three members announces the previous record format. It is then upgraded, and later stopped.
+One of three members announces the previous record format. It is then upgraded, and later stopped. A storage node and
+a gateway are downgraded and upgraded in the same way.
 """
 
 from __future__ import annotations
 
 import time
+from functools import partial
 
 import psycopg
 import pytest
 
 from tests.region import region
+from tests.server import ScaleOut, Server, start_together
+from tests.soak import soak
 
 NEW = (
     "CREATE FUNCTION f() RETURNS int LANGUAGE sql RETURN 1",
@@ -28,6 +32,15 @@ NEW = (
 )
 
 
+def refusal(node: Server, sql: str) -> str:
+    with node.connect() as connection:
+        try:
+            connection.execute(sql)
+        except psycopg.errors.ObjectNotInPrerequisiteState as error:
+            return error.diag.message_detail or ""
+    return ""
+
+
 @pytest.mark.long
 def test_new_records_wait_for_the_last_member() -> None:
     with region(is_split=True) as (first, _, last):
@@ -37,14 +50,7 @@ def test_new_records_wait_for_the_last_member() -> None:
         with last.connect() as connection:  # The commit shows that the member has connected to the others.
             connection.execute("CREATE TABLE t (a int, b text)")
 
-        def attempt(sql: str) -> str:
-            with first.connect() as connection:
-                try:
-                    connection.execute(sql)
-                except psycopg.errors.ObjectNotInPrerequisiteState as error:
-                    return error.diag.message_detail or ""
-            return ""
-
+        attempt = partial(refusal, first)
         while not attempt(f"BEGIN; {NEW[0]}; ROLLBACK"):
             time.sleep(0.1)
         assert [attempt(sql) for sql in NEW] == ["n3 runs an earlier release."] * len(NEW)
@@ -58,3 +64,25 @@ def test_new_records_wait_for_the_last_member() -> None:
         first.stop()
         first.start()  # It now knows nothing of the last member, but the catalog has a record of the new format.
         assert [attempt(sql) for sql in NEW[1:]] == [""] * len(NEW[1:])
+
+
+@soak
+def test_new_records_wait_for_storage_nodes_and_gateways() -> None:
+    with ScaleOut(gateways=2) as cluster:
+        first, storage, gateway = cluster.gateways[0], cluster.storage_nodes[1], cluster.gateways[1]
+
+        def restart(module: str) -> None:
+            for node in (storage, gateway):
+                node.kill()
+                node.module = module
+            start_together([storage, gateway])
+
+        restart("tests.older_member")
+        both = "g2 runs an earlier release. s2 runs an earlier release."
+        while refusal(first, f"BEGIN; {NEW[0]}; ROLLBACK") != both:
+            time.sleep(0.1)
+        storage.kill()
+        assert refusal(first, NEW[0]) == both
+        restart(first.module)
+        while refusal(first, NEW[0]):
+            time.sleep(0.1)

@@ -548,7 +548,7 @@ class TransactionBlock:
         """Return the transaction's catalog draft, which DDL modifies. Create it on first use."""
         if self.draft is None:
             transaction, gateway = self.current(), self._gateway
-            self.draft = CatalogDraft(self.snapshot_catalog, transaction, gateway.identifiers, gateway.member_formats)
+            self.draft = CatalogDraft(self.snapshot_catalog, transaction, gateway.identifiers, gateway.node_formats)
         return self.draft
 
     # ── BEGIN and modes ────────────────────────────────────────────────────────────────────────────────────────────

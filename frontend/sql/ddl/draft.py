@@ -297,24 +297,24 @@ class CatalogDraft:
     """The catalog as one transaction sees and changes it.
 
     Args:
-        member_formats: Returns the record formats of the other members (`frontend.sql.ddl.format_gate`).
+        node_formats: Returns the record formats of the nodes (`frontend.sql.ddl.format_gate`).
 
     Attributes:
         catalog: The catalog for name resolution and planning. Until the first change it is the same object that was
             passed to the constructor.
     """
 
-    __slots__ = ("_allocator", "_base", "_member_formats", "_over", "_transaction", "catalog")
+    __slots__ = ("_allocator", "_base", "_node_formats", "_over", "_transaction", "catalog")
 
     def __init__(
         self,
         catalog: Catalog,
         transaction: Transaction,
         allocator: IdentifierAllocator,
-        member_formats: Callable[[], Mapping[str, int]] = dict,
+        node_formats: Callable[[], Mapping[str, int]] = dict,
     ) -> None:
         self.catalog = catalog
-        self._member_formats = member_formats
+        self._node_formats = node_formats
         self._transaction = transaction
         self._allocator = allocator
         self._base = catalog
@@ -341,7 +341,7 @@ class CatalogDraft:
 
     def for_database(self, catalog: Catalog) -> CatalogDraft:
         """Return a `CatalogDraft` through which the same transaction can change another database's catalog."""
-        return CatalogDraft(catalog, self._transaction, self._allocator, self._member_formats)
+        return CatalogDraft(catalog, self._transaction, self._allocator, self._node_formats)
 
     # ── identifiers ────────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -381,7 +381,7 @@ class CatalogDraft:
     def hold(self, item: CatalogObject) -> None:
         """Write an object unchanged, so that concurrent DDL on it waits or conflicts as if it had changed."""
         if not is_temporary(item.oid) and item.oid not in self._transaction.catalog_changes:
-            require_readable(item, self._base, self._member_formats())
+            require_readable(item, self._base, self._node_formats)
             self._transaction.catalog_changes.add(item.oid)
             self._transaction.put(object_key(item.oid), encode_object(item), KEY_UPDATE)
 
@@ -413,7 +413,7 @@ class CatalogDraft:
             if item is None:
                 transaction.put(object_key(oid), b"", DELETE)
                 continue
-            require_readable(item, self._base, self._member_formats())
+            require_readable(item, self._base, self._node_formats)
             changed_kind = UPDATE if isinstance(item, Database) else KEY_UPDATE
             transaction.put(object_key(oid), encode_object(item), INSERT if old is None else changed_kind)
             if old is None and isinstance(item, _IN_DATABASES) and item.database != DATABASE_OID:

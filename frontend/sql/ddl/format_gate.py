@@ -1,12 +1,14 @@
-"""Refuses DDL during a rolling upgrade if a member of the previous release could not read its catalog records.
+"""Refuses DDL during a rolling upgrade if a node of an earlier release could not read its catalog records.
 
-Such a member would stop at a record of an unknown kind. An unknown field is worse, because the member ignores it: it
-would write rows without firing a table's triggers, or encode keys without their collation.
+Such a node would stop at a record of an unknown kind. An unknown field is worse, because the node ignores it: it would
+write rows without firing a table's triggers, or encode keys without their collation.
+
+The formats are those of `journal.raft.transport.RECORD_FORMAT`. Format 3 added no catalog records.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 
 from frontend.errors import SqlError
 from frontend.types import oids
@@ -29,13 +31,21 @@ from storage.catalog.objects import (
     View,
 )
 
-_NEW_FORMAT = 2  # see `journal.raft.transport.RECORD_FORMAT`
 _NEW_TYPES = {oids.TSVECTOR, oids.TSQUERY, oids.JSONPATH, oids.REGCONFIG, oids.REGDICTIONARY}
 _NEW_TYPES |= {type_oids.VECTOR, type_oids.HALFVEC, type_oids.LTREE}
 
 
-def is_new_format(item: CatalogObject) -> bool:
-    """Check whether a record has anything that record format 1 lacks."""
+def required_format(item: CatalogObject) -> int:
+    """Return the oldest record format that has everything in a record."""
+    return 2 if _needs_format_2(item) else 1
+
+
+def uses_format(catalog: Catalog, record_format: int) -> bool:
+    """Check whether a catalog has a record that requires this format or a later one."""
+    return any(required_format(item) >= record_format for item in catalog.objects.values())
+
+
+def _needs_format_2(item: CatalogObject) -> bool:
     columns = item.attributes if isinstance(item, CompositeType) else getattr(item, "columns", ())
     if any(map(_is_new_column, columns)):
         return True
@@ -68,27 +78,26 @@ def _is_new_type(oid: int) -> bool:
     return form in _NEW_TYPES or (is_known_type(form) and type_by_oid(form).element in _NEW_TYPES)
 
 
-def require_readable(item: CatalogObject, committed: Catalog, member_formats: Mapping[str, int]) -> None:
-    """Raise 55000 unless all members can read the record.
+def require_readable(item: CatalogObject, committed: Catalog, node_formats: Callable[[], Mapping[str, int]]) -> None:
+    """Raise 55000 unless all nodes can read the record.
 
     Args:
         committed: The catalog without the transaction's own changes.
-        member_formats: The format that each other member reads, or 0 if it has not said so.
+        node_formats: Returns the format that each node reads, or 0 if it has not said so.
     """
-    older = {name: known for name, known in member_formats.items() if known < _NEW_FORMAT}
-    if not older or not is_new_format(item):
-        return
-    # A member that is down must not block DDL for good. It is current if an earlier statement has passed this check. A
+    required = required_format(item)
+    older = {name: known for name, known in node_formats().items() if known < required} if required > 1 else {}
+    # A node that is down must not block DDL for good. It is current if an earlier statement has passed this check. A
     # provisional locale (`storage.catalog.databases.first_catalogs`) counts too, so that a new cluster can begin.
-    if any(map(is_new_format, committed.objects.values())):
+    if older and uses_format(committed, required):
         older = {name: known for name, known in older.items() if known}
     if older:
         raise SqlError(
             "55000",
-            f'cannot store "{item.name}" until all members of the cluster are upgraded',
+            f'cannot store "{item.name}" until all nodes of the cluster are upgraded',
             detail=" ".join(
-                f"{name} runs an earlier release." if known else f"{name} has not connected since this node started."
+                f"{name} runs an earlier release{'' if known else ', or has not connected since this node started'}."
                 for name, known in sorted(older.items())
             ),
-            hint="Finish the upgrade, and start or remove the members that are down.",
+            hint="Finish the upgrade, and start or remove the nodes that are down.",
         )
