@@ -43,6 +43,9 @@ class Context(Protocol):
     def clock_timestamp(self) -> int:
         """Return the current wall-clock time."""
 
+    def observe_clock(self) -> int:
+        """Return `clock_timestamp` for SQL to see. Later READ COMMITTED statements see all commits up to that time."""
+
     @property
     def catalog(self) -> Catalog:
         """Return the catalog that this transaction sees, including its own DDL."""

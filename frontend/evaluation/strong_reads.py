@@ -1,14 +1,18 @@
-"""Strong reads: what a node must do before a transaction takes its snapshot of the local storage view.
+"""Strong reads: what a node must do before a transaction or a READ COMMITTED statement takes its snapshot.
 
 A strong read sees every transaction that was acknowledged anywhere in the cluster before the read began. On a single
 node, and on a leader with a valid lease, the local storage view already contains all of them. On other nodes it may
-lag, so the gateway first requests a read barrier (`barrier`). The connection holds back the message that would begin
-the transaction until the barrier completes, so the session itself never has to wait.
+lag, so the gateway first requests a read barrier (`barrier`). The connection holds back a message that takes a
+snapshot until the barrier completes. A statement that is not the first of its message, such as one in a routine, waits
+in its task (`frontend.session.state.context.SessionContext.catch_up`).
+
+**Sharing.** A round trip for each statement of a trigger or a pipeline would be too slow, so statements share the
+session's last barrier as long as no client can tell that they began later. That ends when more input arrives, when the
+session waits (for a lock, in pg_sleep, for its client), when it calls clock_timestamp(), and after `SHARED_SECONDS`.
 
 Parse and Describe-statement messages also wait for a barrier, because they read the catalog and must see tables created
-on other nodes. One barrier covers the messages of a statement that had arrived when it was requested. It does not cover
-later messages, because the client may have learned of newer commits by then. AS OF reads need no barrier unless they
-name a position that this node has not reached (`frontend.session.state.as_of`).
+on other nodes. AS OF reads need no barrier unless they name a position that this node has not reached
+(`frontend.session.state.as_of`).
 
 Architecture §3 describes the read paths; `deploy` implements them on top of the journal replica.
 """
@@ -19,6 +23,9 @@ from collections.abc import Callable
 from typing import Protocol
 
 from frontend.errors import SqlError
+
+SHARED_SECONDS = 0.1
+"""How long after its end a barrier may be shared."""
 
 BarrierDone = Callable[[SqlError | None], None]
 """A callback that is called once: with None if the storage view is up to date, or with a 57P03 error if unknown."""

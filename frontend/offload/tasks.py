@@ -324,6 +324,12 @@ class TaskRunner:
         self._park(seconds)
         switch_back()
 
+    def wait_for_answer(self, seconds: float) -> None:
+        """Call `wait_for_wake` for a reply that waits for no other session, and keep sharing the last read barrier."""
+        fresh_until = self._connection.fresh_until
+        self.wait_for_wake(seconds)
+        self._connection.fresh_until = fresh_until
+
     def wait_for_read(self, pending: Pending) -> None:
         """Suspend the task, from any call depth, until a read from a storage node is done.
 
@@ -550,6 +556,7 @@ class TaskRunner:
             return
         self._suspend()
         self._parked = True
+        self._connection.fresh_until = 0.0
         loop = self._connection.loop
         if seconds is not None:
             remaining = self.deadline - perf_counter() if self.deadline else seconds

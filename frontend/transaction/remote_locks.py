@@ -142,7 +142,7 @@ class Waiting(Protocol):
     @property
     def is_running_here(self) -> bool: ...
 
-    def wait_for_wake(self, seconds: float) -> None: ...
+    def wait_for_answer(self, seconds: float) -> None: ...
 
     def wake(self) -> None: ...
 
@@ -266,7 +266,7 @@ class RemoteLocks(LockTable):
             try:
                 while True:
                     next(steps)
-                    self._requester.tasks.wait_for_wake(1.0)
+                    self._requester.tasks.wait_for_answer(1.0)
             except StopIteration as end:
                 refused: list[Request] = end.value
                 return refused

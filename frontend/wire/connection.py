@@ -32,7 +32,7 @@ from struct import Struct
 from typing import Final, cast
 
 from frontend.errors import SqlError
-from frontend.evaluation.strong_reads import LocalReads, StrongReads
+from frontend.evaluation.strong_reads import SHARED_SECONDS, LocalReads, StrongReads
 from frontend.types.encodings import Recoder, recoder_for
 from frontend.wire.cancellation import CancelRegistry
 from frontend.wire.client_encoding import Channel, TranslatedChannel, handle_translated
@@ -122,8 +122,8 @@ class PostgresConnection(asyncio.Protocol):
         "_barrier_batch", "_barrier_error", "_blocked", "_buffer", "_buffered", "_channel", "_chunks", "_command",
         "_disconnect_grace_seconds", "_dispatching", "_ended", "_granted", "_incomplete", "_limits", "_lost", "_mode",
         "_needed", "_output", "_output_bytes", "_position", "_reading_paused", "_reads", "_recoder", "_registry",
-        "_secret", "_session_ended", "_transport", "_usual_mode", "_write_batcher", "batches", "loop", "session",
-        "startup", "write_paused",
+        "_secret", "_session_ended", "_transport", "_usual_mode", "_write_batcher", "batches", "fresh_until",
+        "loop", "session", "startup", "write_paused",
     )  # fmt: skip
 
     def __init__(
@@ -142,6 +142,7 @@ class PostgresConnection(asyncio.Protocol):
         self.loop = asyncio.get_running_loop()
         self.write_paused = False
         self.batches = 0
+        self.fresh_until = 0.0
         self.session: Session | None = None
         self._transport = transport
         self._secret = secret
@@ -152,7 +153,7 @@ class PostgresConnection(asyncio.Protocol):
         self._write_batcher = write_batcher
         self._incomplete = incomplete
         self._reads: StrongReads = LocalReads()
-        self._granted = False  # the current message has passed the read barrier
+        self._granted = False  # the next message is the one that has waited for the read barrier
         self._barrier_batch = 0  # value of `batches` when the barrier was requested
         self._barrier_error: SqlError | None = None  # set if the barrier failed
         self._blocked = 0
@@ -461,6 +462,7 @@ class PostgresConnection(asyncio.Protocol):
             return
         self._blocked &= ~WRITE_PAUSED
         self.write_paused = False
+        self.fresh_until = 0.0
         if self.session is not None and not self._blocked & CLOSED:
             self.session.resume_writing()
         if not self._dispatching:
@@ -598,7 +600,6 @@ class PostgresConnection(asyncio.Protocol):
                             position = size
                             reply = session.run_extended_batch(data[start:end], tail == 22, permitted=True)
                             if reply is not None:
-                                self._granted = False
                                 if reply:
                                     self.send(reply)
                                 if not self._blocked and not self._mode:
@@ -640,8 +641,6 @@ class PostgresConnection(asyncio.Protocol):
                 self._complete_if_done()
         finally:
             self._dispatching = False
-            if self._granted and not self._blocked & STOPS:
-                self._granted = False  # later messages may depend on newer commits and need a new barrier
             if self._blocked & CLOSED:
                 self._buffered = 0
             elif position == size:
@@ -658,11 +657,11 @@ class PostgresConnection(asyncio.Protocol):
         The barrier completes when the local storage view is recent enough for a strong read.
         """
         if self._granted:
-            # A Bind's barrier also covers its Execute. A Parse's barrier covers Parses received before the request.
-            if kind in (_Q, _E, _S) or (kind == _P and self._barrier_batch != self.batches):
-                self._granted = False
+            self._granted = False
             return False
-        if kind not in _READING or self._mode != self._usual_mode:
+        if self._barrier_batch != self.batches:  # the client may have sent this message after learning of a commit
+            self.fresh_until = 0.0
+        if kind not in _READING or self._mode != self._usual_mode or self.loop.time() < self.fresh_until:
             return False
         readable = self._recoder is None or body.isascii()  # a message that is not decoded yet always waits
         if readable and not cast(Session, self.session).wants_snapshot(kind, body):
@@ -676,6 +675,8 @@ class PostgresConnection(asyncio.Protocol):
         if self._blocked & CLOSED:
             return
         self._blocked &= ~AWAITING_BARRIER
+        if error is None:
+            self.fresh_until = self.loop.time() + SHARED_SECONDS
         chunks = self._chunks
         if (
             len(chunks) == 1

@@ -100,6 +100,11 @@ class Connection(Protocol):
     """The session that receives this connection's messages."""
     batches: int
     """Number of reads from the socket so far. If it is unchanged, no input has arrived in between."""
+    fresh_until: float
+    """The `loop` time until which statements share the last read barrier (`frontend.evaluation.strong_reads`).
+
+    Code through which the session may learn of something later than that barrier sets this to 0.
+    """
 
     def send(self, data: bytes) -> None:
         """Append one or more complete protocol messages to the output buffer."""
@@ -184,8 +189,7 @@ class Session(Protocol):
 
         If so, the connection delays the message until this node has applied all acknowledged commits (a read barrier).
         It calls this only while the node may be behind. `kind` is the type byte of a Query, Parse, Describe, Bind or
-        Execute message. Parse and Describe of a statement read the catalog. For Bind, the result applies to the Execute
-        that follows.
+        Execute message. Parse and Describe of a statement read the catalog.
         """
 
     def query(self, sql: str) -> None:

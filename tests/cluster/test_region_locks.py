@@ -491,3 +491,20 @@ def test_losing_the_lock_manager_under_load_loses_no_commit_and_hangs_no_client(
     after = region_load.Result()
     region_load.run(nodes, "tpcb", 1, after)
     assert not after.errors
+
+
+@pytest.mark.parametrize(
+    ("write", "read"),
+    [
+        ("UPDATE t SET v = {}", "SELECT v FROM t WHERE id = 1"),
+        ("UPDATE t SET v = {}", "INSERT INTO t SELECT 4, max(v) FROM t RETURNING v"),
+        ("CREATE OR REPLACE FUNCTION newest() RETURNS int RETURN {}", "SELECT newest()"),
+    ],
+)
+def test_statement_in_a_block_sees_the_commits_of_other_nodes(sessions: Sessions, write: str, read: str) -> None:
+    for number in range(60 if SOAK else 12):
+        writer, reader = sessions.all[number % 3], sessions.all[(number + 1) % 3]
+        with reader.transaction(force_rollback=True):
+            reader.execute("SELECT 1 FROM t")
+            writer.execute(write.format(number))
+            assert reader.execute(read, prepare=number % 2 == 0).fetchall() == [(number,)]

@@ -67,10 +67,10 @@ def session(boreal: Server) -> Iterator[Connection]:
         connection.execute("DROP SCHEMA coded CASCADE")
 
 
-def after_waiting(dsn: str, held: str, statement: str) -> list[object]:
+def after_waiting(dsn: str, held: str, statement: str, setup: str = "") -> list[object]:
     """Run `statement` until it waits for a transaction that has run `held`, commit that, and return all effects."""
     with connect(dsn) as holder, connect(dsn) as waiter, connect(dsn) as watcher, ThreadPoolExecutor() as pool:
-        holder.execute(SCHEMA)
+        holder.execute(f"{SCHEMA}; {setup}")
         notices: list[object] = []
         waiter.add_notice_handler(lambda notice: notices.append(notice.message_primary))
         with holder.transaction():
@@ -99,6 +99,41 @@ def after_waiting(dsn: str, held: str, statement: str) -> list[object]:
 )
 def test_waiting_routine_takes_effect_once(boreal: Server, oracle: Oracle, held: str, statement: str) -> None:
     assert after_waiting(boreal.dsn, held, statement) == after_waiting(oracle.dsn, held, statement)
+
+
+@pytest.mark.parametrize(
+    ("held", "body"),
+    [
+        ("DELETE FROM t", "INSERT INTO t VALUES (1, 5) ON CONFLICT DO NOTHING"),
+        ("DELETE FROM t", "INSERT INTO log SELECT v FROM t; UPDATE t SET v = 1; n := (SELECT count(*) FROM t)"),
+        ("UPDATE t SET v = 7", "FOR n IN SELECT v FROM t LOOP INSERT INTO log VALUES (n); END LOOP"),
+        ("UPDATE t SET v = 7", "OPEN c FOR SELECT v FROM t; FETCH c INTO n"),
+        ("UPDATE t SET v = 7", "CREATE TABLE copied AS TABLE t; n := (SELECT sum(v) FROM copied)"),
+        ("UPDATE t SET v = 7", "REFRESH MATERIALIZED VIEW sums; n := (TABLE sums)"),
+        ("UPDATE t SET v = 7", "EXECUTE 'PREPARE p AS SELECT sum(v) FROM t'; EXECUTE 'EXECUTE p' INTO n"),
+        ("UPDATE t SET v = 7", "n := total()"),
+        ("UPDATE t SET v = id", "CREATE UNIQUE INDEX ON t (v)"),
+        ("CREATE OR REPLACE FUNCTION total() RETURNS int RETURN -1", "n := total()"),
+        ("CREATE TABLE added AS SELECT 4", "n := (TABLE added)"),
+        ("CREATE TABLE added ()", "DROP TABLE IF EXISTS added; n := (to_regclass('added') IS NULL)::int"),
+        ("CREATE TABLE added ()", "n := (SELECT count(*) FROM pg_tables WHERE schemaname = 'coded')"),
+        ("ALTER TABLE log ADD w int", "INSERT INTO log (n, w) VALUES (1, 2) RETURNING w INTO n"),
+    ],
+)
+def test_statement_in_a_routine_sees_earlier_commits(boreal: Server, oracle: Oracle, held: str, body: str) -> None:
+    """Each statement sees what was committed while the routine waited. The calling statement does not."""
+    block = (
+        f"#variable_conflict use_column\nDECLARE n int; c refcursor; BEGIN PERFORM pg_advisory_xact_lock(35); {body};"
+    )
+    setup = f"""
+        CREATE MATERIALIZED VIEW sums AS SELECT sum(v) FROM t;
+        CREATE FUNCTION total() RETURNS int STABLE LANGUAGE plpgsql AS 'BEGIN RETURN (SELECT sum(v) FROM t); END';
+        CREATE FUNCTION f() RETURNS int LANGUAGE plpgsql AS $$ {block} RETURN n; END $$;
+        CREATE PROCEDURE p(INOUT result int) LANGUAGE plpgsql AS $$ {block} result := n; END $$"""
+    held = f"SELECT pg_advisory_xact_lock(35); {held}"
+    only_reads = body.startswith(("n :=", "OPEN"))  # A write may make the calling statement run again.
+    for statement in ("SELECT f(), (SELECT sum(v) FROM t)" if only_reads else "SELECT f()", "CALL p(0)"):
+        assert after_waiting(boreal.dsn, held, statement, setup) == after_waiting(oracle.dsn, held, statement, setup)
 
 
 def test_concurrent_calls_lose_no_updates(boreal: Server, session: Connection) -> None:

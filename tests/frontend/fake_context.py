@@ -71,6 +71,8 @@ class FakeContext(Superuser):
     def clock_timestamp(self) -> int:
         return MICROSECONDS_NOW + 1
 
+    observe_clock = clock_timestamp
+
     def get_setting(self, name: str) -> str | None:
         return self.settings.get(name)
 

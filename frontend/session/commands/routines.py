@@ -57,7 +57,6 @@ if TYPE_CHECKING:
     from frontend.sql.plan.logical import Column
     from frontend.sql.routines.signatures import Body
     from frontend.sql.routines.sites import Query, Values
-    from frontend.transaction.transaction import Transaction
     from frontend.transaction.visibility import Reader
     from storage.catalog.objects import Table, View
 
@@ -281,6 +280,8 @@ class SessionRoutines:
                 raise Interrupted(found) from None
             raise found from None
         finally:
+            if self._block.suspended:
+                self._block.restore_snapshot(depth + 1)
             self.depth = depth
             self._view, self._is_read_only, self._may_commit = outer
 
@@ -362,6 +363,7 @@ class SessionRoutines:
         if len(block.savepoints) > 1:
             raise SqlError("2D000", f"cannot {'commit' if commits else 'roll back'} while a subtransaction is active")
         modes = [(name, self._client.settings.show(name)[1]) for name in MODES] if chains else []
+        self.context.catch_up()  # for the snapshot of the next transaction
         block.end_compound()
         self._is_top = False
         try:
@@ -396,7 +398,25 @@ class SessionRoutines:
 
     def execute(self, query: Query, values: Values) -> Result:
         if self._is_top:
-            return self._as_statement(partial(self.execute, query, values))
+            result = self._as_statement(partial(self._execute, query, values))
+            if self._block.must_plan_again:
+                self._block.advance_snapshot()
+            return result
+        if self._view is None:
+            self._begin_statement()
+        result = self._execute(query, values)
+        if not self._is_read_only:  # The statement may have waited while a function that is called next was replaced.
+            self._block.advance_nested(self.depth)
+        return result
+
+    def _begin_statement(self) -> None:
+        """Under READ COMMITTED, make the routine's next statement see every commit that has been acknowledged."""
+        if self.context.gateway.reads.waits and self._block.takes_snapshot:
+            self.context.catch_up()
+        if not self._is_top:  # At the top, `Runner.execute` advances the snapshot.
+            self._block.advance_nested(self.depth)
+
+    def _execute(self, query: Query, values: Values) -> Result:
         key = self.scope(), query.classes(values)
         planned, record = query.compiled.get(key) or self._plan(query, values, key)
         writes = planned.bound.writes
@@ -413,9 +433,7 @@ class SessionRoutines:
             state = ExecutionState(self._block.transaction or self._block.reader(), values, self.context)
         transaction = state.transaction
         if self._is_read_only:
-            state.cursor_view = self._view = self._view or self._newest_view(planned, transaction)
-        elif transaction.is_read_committed and transaction.snapshot != self._block.newest_snapshot:
-            state.cursor_view = self._newest_view(planned, transaction)
+            state.cursor_view = self._view = self._view or transaction.view()
         if writes and transaction.write_only is not None:
             raise unsupported("a write by a function that an index or a constraint calls")
         rows, count = self._rows_of(planned, state, query.rows_max)
@@ -430,21 +448,6 @@ class SessionRoutines:
         if ENABLED.plan_cache and not planned.bound.depends_on_bind_time:
             query.keep(key, found)
         return found
-
-    def _newest_view(self, planned: PlannedStatement, transaction: Transaction) -> Reader:
-        """Open a view that, under READ COMMITTED, also sees what was committed after the outermost statement began.
-
-        The transaction keeps its snapshot, so writing a row that has changed since then makes that statement run again.
-        """
-        block, view = self._block, transaction.view()
-        if transaction.is_read_committed:
-            before, now = block.snapshot_catalog, block.newest_catalog
-            if before is not now and any(
-                before.objects.get(oid) != now.objects.get(oid) for oid, _ in planned.relations
-            ):
-                raise MustRetry
-            view.snapshot = block.newest_snapshot
-        return view
 
     def _rows_of(self, planned: PlannedStatement, state: ExecutionState, rows_max: int) -> tuple[list[Any], int]:
         """Run a plan to completion, and return (up to `rows_max` of its rows, the number of all)."""
@@ -479,6 +482,8 @@ class SessionRoutines:
                 check_syntax(node)
             self._do(node)
             return Result([], 0, None)
+        if self._view is None and not isinstance(node, ast.Fetch | ast.CloseCursor):
+            self._begin_statement()
         prepared = client.statements.by_name
         if isinstance(node, ast.Prepare | ast.Deallocate):
             block.restorers.setdefault("prepared", partial(_put_back, prepared, prepared.copy()))

@@ -182,7 +182,7 @@ class Session(Client):
 
     def wants_snapshot(self, kind: int, body: bytes) -> bool:
         """Check whether this node must catch up with the latest commits (a read barrier) before handling a message."""
-        if kind == _BIND and self.block.transaction is None and self.block.status != "E":
+        if kind == _BIND and self.block.takes_snapshot:
             batch = self._batches.get(messages.bind_head(body) or b"")  # Hot path: saves parsing the message
             if batch is not None and batch.node is None and self._prepared.get(batch.prepared.name) is batch.prepared:
                 return True
@@ -775,7 +775,7 @@ class Session(Client):
         if transaction is None:
             if block.status == "E" or (not permitted and self.reads.waits):
                 return None
-        elif not in_block:
+        elif not in_block or (not permitted and transaction.is_read_committed and self.reads.waits):
             return None
         meter, context = self.meter, self.context
         if (batch.is_short and not batch.may_run(in_block)) or (meter.has_budget and self.throttle.is_due()):

@@ -31,6 +31,7 @@ _WITHOUT_SNAPSHOT = (
     ast.Discard,
     ast.Deallocate,
     ast.CloseCursor,
+    ast.Fetch,
     ast.Notify,
     ast.Unlisten,
     ast.EmptyStatement,
@@ -59,10 +60,10 @@ def _unwrapped(node: ast.Statement) -> ast.Statement:
 def wants_snapshot(client: Client, kind: int, body: bytes) -> bool:
     """Check whether this node must catch up with the latest commits (a read barrier) before handling a message.
 
-    This is the case if the message, of type `kind`, reads current data or schema and the transaction has no snapshot
-    yet. Return False for an invalid message, whose handler reports the error.
+    This is the case if the message, of type `kind`, reads current data or schema at a new snapshot.
+    Return False for an invalid message, whose handler reports the error.
     """
-    if client.block.transaction is not None or client.block.status == "E":
+    if not client.block.takes_snapshot:
         return False
     try:
         if kind in (_QUERY, _PARSE) and len(body) > TEXT_HERE_MAX:
@@ -72,7 +73,7 @@ def wants_snapshot(client: Client, kind: int, body: bytes) -> bool:
             key, literals = fingerprint(sql)
             if literals is not None and client.gateway.cached_lifted(client.context, key, literals) is not None:
                 return True  # Hot path: a query with a cached plan is not parsed.
-            return any(_reads_now(client, each.statement) for each in client.gateway.parse(sql))
+            return any(reads_now(client, each.statement) for each in client.gateway.parse(sql))
         if kind == _PARSE:
             sql = messages.parse_parse(body)[1]
             if (lists := find_lists(sql)) is not None and client.gateway.parse_lists(lists) is not None:
@@ -84,14 +85,14 @@ def wants_snapshot(client: Client, kind: int, body: bytes) -> bool:
         if kind == _BIND:
             node = client.statements.find(messages.parse_bind(body).statement).node
         else:
-            prepared = client.portals.find(messages.parse_execute(body)[0]).prepared
-            node = prepared.node if prepared is not None else None
+            portal = client.portals.find(messages.parse_execute(body)[0])
+            node = portal.prepared.node if portal.prepared is not None and portal.state is None else None
     except (SqlError, UnicodeDecodeError):
         return False
-    return node is not None and _reads_now(client, node)
+    return node is not None and reads_now(client, node)
 
 
-def _reads_now(client: Client, node: ast.Statement) -> bool:
+def reads_now(client: Client, node: ast.Statement) -> bool:
     """Check whether a statement reads current data, unlike session-only commands and AS OF queries."""
     if isinstance(node, ast.Execute) and (prepared := client.statements.by_name.get(node.name)) is not None:
         node = prepared.node or node

@@ -16,6 +16,7 @@ from frontend.offload.offloadable import TEXT_HERE_MAX
 from frontend.offload.tasks import Signal
 from frontend.session.commands import bulk_values, copy, dispatch
 from frontend.session.commands.results import stream
+from frontend.session.protocol.read_barrier import reads_now
 from frontend.session.state import as_of
 from frontend.session.state.portals import BATCH_ROWS
 from frontend.session.state.prepared import in_failed_transaction
@@ -110,6 +111,8 @@ def _run_all(client: Client, parsed: Iterable[Parsed], count: int, whole: str | 
             raise in_failed_transaction()
         begin_statement(client)
         block.implicit_several = several and not block.in_block
+        if several and block.takes_snapshot and reads_now(client, statement.statement):
+            client.context.catch_up()
         run = partial(_run_statement, client, statement, None if several else whole)
         is_alone = not (several or block.in_block or isinstance(statement.statement, ast.Transaction))
         try:

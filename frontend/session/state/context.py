@@ -15,6 +15,7 @@ from frontend.access.audit import note
 from frontend.access.memberships import is_superuser
 from frontend.access.privileges import Principal, denied
 from frontend.errors import SqlError
+from frontend.evaluation.strong_reads import SHARED_SECONDS
 from frontend.session.state import identity
 from frontend.session.state.clock import postgres_now
 from frontend.session.state.notices import Notices
@@ -25,7 +26,9 @@ from frontend.settings.settings import IDENTITY, READ_ONLY_SESSION, TOKENS_VALID
 from frontend.sql.routines.stack import add_stack
 from frontend.sql.system_catalog.registry import SYSTEM_SCHEMAS
 from frontend.sql.system_catalog.text_search import configuration_setting
+from frontend.transaction.locks import MustRetry
 from frontend.wire.codec import messages
+from storage import waiting
 from storage.catalog.objects import Role, is_temporary
 
 if TYPE_CHECKING:
@@ -155,6 +158,34 @@ class SessionContext:
 
     def clock_timestamp(self) -> int:
         return postgres_now()
+
+    def observe_clock(self) -> int:
+        self.connection.fresh_until = 0.0
+        return postgres_now()
+
+    def catch_up(self) -> None:
+        """Wait for a read barrier before a statement, unless it can share one (`frontend.evaluation.strong_reads`).
+
+        Raises:
+            SqlError: 57P03 if this node cannot confirm that it has all commits.
+            MustRetry: The caller is not running as a task.
+        """
+        reads, connection = self.gateway.reads, self.connection
+        if not reads.waits or connection.loop.time() < connection.fresh_until:
+            return
+        if not waiting.can_wait():
+            raise MustRetry
+        pending, errors = waiting.Pending(), []
+
+        def done(error: SqlError | None) -> None:
+            errors.append(error)
+            pending.finish()
+
+        reads.barrier(done)
+        waiting.wait(pending)
+        if errors[0] is not None:
+            raise errors[0]
+        connection.fresh_until = connection.loop.time() + SHARED_SECONDS
 
     # ── identity ───────────────────────────────────────────────────────────────────────────────────────────────────
 

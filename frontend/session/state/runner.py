@@ -138,6 +138,8 @@ class Runner:
         if after is None:
             if meter.has_budget:
                 yield from self._throttle.wait()
+            if block.transaction is not None and block.transaction.is_read_committed:
+                self._context.catch_up()
             if is_compound or where != "node":  # a savepoint and a forked worker both need the snapshot
                 block.current()
             block.advance_snapshot()
@@ -261,6 +263,8 @@ class Runner:
             raise decided[0]
 
     def _check_deferred(self) -> Generator[Signal, None, None]:
+        if self._block.takes_snapshot:
+            self._context.catch_up()
         for _ in self._block.check_deferred():
             yield TICK
 

@@ -9,7 +9,8 @@ isolation; SERIALIZABLE also records reads and validates them at commit. Under R
 the snapshot to the latest commit (`next_statement`). COMMIT submits only the last snapshot, so before the snapshot
 advances, this node's adjudicator validates everything that COMMIT would submit at the old one (`advance_snapshot`).
 Checking the storage view for changed keys would not be enough: it has no record of foreign key locks, indexes created
-in the meantime, or abandoned transaction IDs.
+in the meantime, or abandoned transaction IDs. The statements of a routine advance it without that validation, because
+it is restored when the routine returns (`advance_nested`).
 
 COMMIT of a transaction that has written submits a proposal. The verdict arrives once the event is durable and has been
 applied to the storage view that this session reads, so a session always sees its own commits.
@@ -159,6 +160,7 @@ class TransactionBlock:
         implicit_several: The transaction consists of several statements of one Query message, without BEGIN.
         compounds: The running compound statements, such as DO, from the outermost to the innermost.
         is_nested: A routine is running a utility statement as part of the statement that has called it.
+        suspended: (depth, snapshot, catalog) to restore for each running routine that has called `advance_nested`.
         refuses_ddl: A DDL statement is running that cannot have others nested in it.
         is_alone: The transaction ends with the current statement, whatever that statement does.
         restorers: Callbacks, by name, that undo the current statement's changes to session state before a retry. Code
@@ -188,7 +190,7 @@ class TransactionBlock:
         "is_committing", "is_historical", "is_used", "may_retry", "meter", "newest", "oldest_cursor",
         "participants", "read_committed", "read_only", "requester", "restorers", "savepoints", "serializable",
         "snapshot_catalog", "status", "temporary", "transaction", "is_reader_waiting", "is_rollback_only",
-        "is_nested", "refuses_ddl",
+        "is_nested", "refuses_ddl", "suspended",
     )  # fmt: skip
 
     context: TransactionContext
@@ -228,6 +230,7 @@ class TransactionBlock:
         self._participants_before: tuple[int, ...] | None = None
         self.restorers: dict[Hashable, Callable[[], None]] = {}
         self.compounds: list[CompoundStatement] = []
+        self.suspended: list[tuple[int, int, Catalog]] = []
         self.reset_state()
 
     def reset_state(self) -> None:
@@ -302,6 +305,8 @@ class TransactionBlock:
         """Return the oldest snapshot that the transaction or one of its cursors still reads at."""
         reader = self._reader if self.is_reader_waiting else self.transaction
         oldest = self._view.snapshot if reader is None else reader.snapshot
+        if self.suspended:
+            oldest = min(oldest, self.suspended[0][1])
         cursor = self.oldest_cursor()
         return oldest if cursor is None else min(oldest, cursor)
 
@@ -335,6 +340,11 @@ class TransactionBlock:
             if self.savepoints:
                 transaction.mark()
         return transaction
+
+    @property
+    def takes_snapshot(self) -> bool:
+        """Return whether the next statement that reads data takes a new snapshot."""
+        return self.status != "E" and (self.transaction is None or self.transaction.is_read_committed)
 
     @property
     def must_plan_again(self) -> bool:
@@ -398,6 +408,35 @@ class TransactionBlock:
             if self.draft is not None:
                 self.draft.move(newest)
 
+    def advance_nested(self, depth: int) -> None:
+        """Let the routine at this call depth read the latest data and schema under READ COMMITTED. Hot path.
+
+        The routine must call `restore_snapshot` when it returns. Conflicts are still counted from the snapshot of the
+        outermost statement, so writing a row that has changed since then makes that statement run again.
+
+        Raises:
+            MustRetry: The transaction has uncommitted DDL, and conflicts with one that has committed.
+        """
+        transaction, suspended = self.transaction, self.suspended
+        if transaction is None or transaction.snapshot == self._view.snapshot or not transaction.is_read_committed:
+            return
+        if not suspended or suspended[-1][0] < depth:
+            suspended.append((depth, transaction.snapshot, self.snapshot_catalog))
+        transaction.snapshot = self._view.snapshot
+        if (newest := self.newest_catalog) is not self.snapshot_catalog and not self.refuses_ddl:
+            self.snapshot_catalog = newest
+            if self.draft is not None:  # It cannot move back, because the routine's DDL may refer to new objects.
+                if self.predict_conflict() is not None:
+                    raise MustRetry
+                self.draft.move(newest)
+
+    def restore_snapshot(self, depth: int) -> None:
+        """Undo `advance_nested` for the routine at this call depth, if it has called that. `suspended` is not empty."""
+        if self.suspended[-1][0] == depth:
+            _, snapshot, catalog = self.suspended.pop()
+            if self.transaction is not None:  # a terminated session has none
+                self.transaction.snapshot, self.snapshot_catalog = snapshot, catalog
+
     def reset_snapshot(self) -> None:
         """Move a transaction that has read nothing yet to the latest snapshot, at any isolation level."""
         transaction = self.current()
@@ -412,7 +451,7 @@ class TransactionBlock:
             return None
         return self._gateway.journal.predict_conflict(
             transaction.assigned_id,
-            transaction.snapshot,
+            self.suspended[0][1] if self.suspended else transaction.snapshot,
             transaction.writes,
             transaction.locks,
             transaction.ranges,

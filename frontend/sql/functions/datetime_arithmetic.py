@@ -65,12 +65,12 @@ def statement_timestamp(context: Context) -> int:
 @scalar("clock_timestamp()", context=True)
 def clock_timestamp(context: Context) -> int:
     """Return the current time, but never less than `statement_timestamp`, which is set lazily on first use."""
-    return max(context.statement_timestamp, context.clock_timestamp())
+    return max(context.statement_timestamp, context.observe_clock())
 
 
 @scalar("timeofday()", context=True)
 def time_of_day(context: Context) -> str:
-    zone, current = context_zone(context), context.clock_timestamp()
+    zone, current = context_zone(context), context.observe_clock()
     days, time = divmod(utc_to_local(current, zone), MICROSECONDS_PER_DAY)
     year, month, day = civil_from_days(days)
     fraction = time % MICROSECONDS_PER_SECOND

@@ -148,6 +148,12 @@ def run(work: Callable[[], Any]) -> None:
     asyncio.run(work())
 
 
+@pytest.fixture(autouse=True)
+def _long_sharing(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Make the number of barriers independent of the machine's speed."""
+    monkeypatch.setattr("frontend.wire.connection.SHARED_SECONDS", 3600.0)
+
+
 @pytest.fixture
 def _early_replies(monkeypatch: pytest.MonkeyPatch) -> None:
     """Send replies without waiting for Sync, so that they show how far a pipeline has run."""
@@ -202,8 +208,7 @@ def test_query_waits_for_its_barrier_and_blocks_later_messages() -> None:
         assert len(client.barriers.asked) == 1
         client.barriers.answer()
         assert await client.received() == "TDCZ"
-        assert len(client.barriers.asked) == 1  # each query requests its own barrier
-        client.barriers.answer()
+        assert len(client.barriers.asked) == 1  # input has arrived since the first request
         client.barriers.answer()
         assert await client.received() == "TDCZTDCZ"
         client.barriers.waits = False
@@ -230,17 +235,12 @@ def test_barrier_failure_is_reported_as_the_message_error() -> None:
 
 
 @pytest.mark.usefixtures("_early_replies")
-def test_one_barrier_serves_bind_and_its_execute() -> None:
+def test_one_barrier_serves_the_statements_that_arrived_together() -> None:
     async def work() -> None:
         client = Connected()
         await client.received()
         assert await client.send_granted(PARSE + SYNC) == "1Z"
-        assert await client.send(BIND + DESCRIBE + EXECUTE + BIND + EXECUTE + SYNC) == ""
-        client.barriers.answer()
-        assert await client.received() == "2TDC"
-        client.barriers.answer()
-        assert await client.received() == "2DCZ"
-        assert client.barriers.asked == []
+        assert await client.send_granted(BIND + DESCRIBE + EXECUTE + BIND + EXECUTE + SYNC) == "2TDC2DCZ"
 
     run(work)
 

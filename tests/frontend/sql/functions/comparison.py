@@ -51,6 +51,8 @@ class SessionDouble(Superuser):
     def clock_timestamp(self) -> int:
         return self.transaction_timestamp
 
+    observe_clock = clock_timestamp
+
     def get_setting(self, name: str) -> str | None:
         return self.settings.get(name.lower())
 
