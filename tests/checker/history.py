@@ -55,12 +55,14 @@ class Append(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="append
 class ReadList(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="read-list"):
     """An operation that read a whole list. `values` is () if there is no row.
 
-    `locked` is True if the read used FOR UPDATE or was made by a statement that then changed the row.
+    `locked` is True if the read used FOR UPDATE or was made by a statement that then changed the row. `sent_us` is
+    when the client sent the statement, or 0 if that is not known.
     """
 
     key: Key
     values: Elements
     locked: bool = False
+    sent_us: int = 0
 
 
 class Write(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="write"):
@@ -71,11 +73,12 @@ class Write(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="write")
 
 
 class ReadRegister(msgspec.Struct, frozen=True, array_like=True, gc=False, tag="read-register"):
-    """An operation that read a register. `value` is None if there is no row; for `locked`, see `ReadList`."""
+    """An operation that read a register. `value` is None if there is no row; for the rest, see `ReadList`."""
 
     key: Key
     value: Value | None
     locked: bool = False
+    sent_us: int = 0
 
 
 Operation = Append | ReadList | Write | ReadRegister
@@ -116,6 +119,7 @@ class Transaction(
         process: Index of the client's session. Session guarantees are checked per (client, process).
         node, region: Where the session was connected, shown in reports.
         began_us, ended_us: See the module docstring.
+        last_sent_us: Under READ COMMITTED, when the client sent the statement that took the last snapshot, or 0.
         outcome: See `Outcome`.
         operations: The operations that got a response, in program order, except writes rolled back to a savepoint.
         isolation: See `Isolation`.
@@ -142,6 +146,7 @@ class Transaction(
     txid: int | None = None
     error: str = ""
     part: int = 0
+    last_sent_us: int = 0
 
     @property
     def session(self) -> tuple[str, int]:
@@ -152,6 +157,11 @@ class Transaction(
     def order(self) -> tuple[int, int, int]:
         """Return the key that sorts the transaction within its session."""
         return (self.began_us, self.ended_us, self.part)
+
+    @property
+    def due_us(self) -> int:
+        """Return the time before which every acknowledged commit must be in the snapshot, if that is `strong`."""
+        return max(self.began_us, self.last_sent_us)
 
     @property
     def strong(self) -> bool:

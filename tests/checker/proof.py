@@ -14,7 +14,7 @@ sequence of states. Snapshot isolation holds if:
 Strong reads and sessions add a guarantee about time:
 
 5. **Recency**: a strong transaction's snapshot contains everything acknowledged before it began, and everything
-   that its session read or wrote earlier.
+   that its session read or wrote earlier. Under READ COMMITTED, that is before its last statement began.
 
 SERIALIZABLE adds:
 
@@ -349,7 +349,7 @@ class _Proof:
         shown = self._shown_at_end(inversions)
         ends = sorted((self._transactions[index].ended_us, count, index) for index, (count, _) in shown.items())
         begins = sorted(
-            (one.began_us, one.ended_us, index)
+            (one.due_us, one.ended_us, index)
             for index, one in enumerate(self._transactions)
             if one.strong and one.snapshot_us is not None
         )

@@ -36,7 +36,7 @@ def _check_real_time(observations: Observations, versions: KeyVersions, findings
         if observations.acknowledged(index) and transactions[index].strong
     )
     reads = sorted(
-        (transactions[index].began_us, index, number) for index, number in versions.reads if transactions[index].strong
+        (transactions[index].due_us, index, number) for index, number in versions.reads if transactions[index].strong
     )
     due, due_writer, place = 0, -1, 0
     for began_us, reader, number in reads:

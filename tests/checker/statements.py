@@ -17,7 +17,7 @@ from collections.abc import Iterable
 
 import msgspec
 
-from tests.checker.history import Append, Isolation, Key, Operation, Transaction, Write
+from tests.checker.history import Append, Isolation, Key, Operation, ReadList, ReadRegister, Transaction, Write
 
 
 def split_read_committed(transactions: Iterable[Transaction]) -> list[Transaction]:
@@ -33,20 +33,25 @@ def split_read_committed(transactions: Iterable[Transaction]) -> list[Transactio
             continue
         plain, kept = _divided(one.operations)
         unknown = msgspec.structs.replace(one, snapshot_us=None, commit_us=None, position=None, txid=None)
-        reads += [msgspec.structs.replace(unknown, operations=(read,), part=part) for part, read in enumerate(plain, 1)]
+        reads += [
+            msgspec.structs.replace(unknown, operations=(read,), part=part, last_sent_us=read.sent_us)
+            for part, read in enumerate(plain, 1)
+        ]
         whole.append(msgspec.structs.replace(one, operations=tuple(kept), part=len(plain) + 1))
     return whole + reads
 
 
-def _divided(operations: Iterable[Operation]) -> tuple[list[Operation], list[Operation]]:
+def _divided(operations: Iterable[Operation]) -> tuple[list[ReadList | ReadRegister], list[Operation]]:
     """Return (plain reads, all other operations)."""
-    plain: list[Operation] = []
+    plain: list[ReadList | ReadRegister] = []
     kept: list[Operation] = []
     written: set[Key] = set()
     for operation in operations:
         if isinstance(operation, Append | Write):
             written.add(operation.key)
             kept.append(operation)
+        elif operation.locked or operation.key in written:
+            kept.append(operation)
         else:
-            (kept if operation.locked or operation.key in written else plain).append(operation)
+            plain.append(operation)
     return plain, kept

@@ -11,10 +11,11 @@ appears here as the order of list elements.
 
 from __future__ import annotations
 
+import msgspec
 import pytest
 
 from tests.checker.anomalies import check
-from tests.checker.history import MalformedHistory, ReadPath, Transaction
+from tests.checker.history import MalformedHistory, ReadList, ReadPath, Transaction
 from tests.checker.notation import ABORTED, READ_COMMITTED, SERIALIZABLE, SNAPSHOT, UNKNOWN
 from tests.checker.notation import transaction as t
 from tests.checker.report import KEPT_PER_KIND
@@ -387,6 +388,14 @@ def test_read_inversions_can_be_allowed_but_not_stale_reads() -> None:
     assert check(inversion, inversions=False).ok
     stale = [t("a x 1", at=(0, 10)), t("r x []", at=(20, 30)), t("r x [1]", at=(20, 30))]
     assert check(stale, inversions=False).names == {"stale read"}
+
+
+def test_a_read_committed_statement_must_see_what_was_acknowledged_before_it_was_sent() -> None:
+    others = [t("a x 1", at=(0, 10)), t("r x [1]", at=(40, 50))]
+    reader = t("r x []", at=(5, 30), isolation=READ_COMMITTED)
+    for sent_us, names in ((9, set()), (11, {"stale read"})):
+        timed = msgspec.structs.replace(reader, operations=(ReadList("x", (), sent_us=sent_us),))
+        assert check([*others, timed]).names == names
 
 
 def test_unknown_outcome_is_ignored_until_its_write_is_read() -> None:

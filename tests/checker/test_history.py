@@ -94,7 +94,8 @@ def test_lines_are_short_and_readable() -> None:
     assert encode_history(history).decode().splitlines() == [
         '{"line":"history","version":1,"note":"seed 17"}',
         '{"line":"transaction","client":"c","process":0,"began_us":5,"ended_us":7,"outcome":"committed",'
-        '"operations":[["append","x",1],["read-list","x",[1],false],["write","y",2],["read-register","y",null,false]]}',
+        '"operations":[["append","x",1],["read-list","x",[1],false,0],["write","y",2],'
+        '["read-register","y",null,false,0]]}',
     ]
 
 

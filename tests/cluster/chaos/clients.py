@@ -18,7 +18,7 @@ from random import Random
 
 from deploy.sandbox.local_cluster import NodePlace
 from tests.checker.history import Append, Isolation, Outcome, ReadList, ReadRegister, Write
-from tests.cluster.chaos.recorder import Attempt, Recorder
+from tests.cluster.chaos.recorder import Attempt, Recorder, now_us
 from tests.cluster.chaos.sessions import Gone, Refused, Session
 
 ACCOUNTS = 20
@@ -219,7 +219,9 @@ class Client:
             self._recorder.ended(attempt, Outcome.COMMITTED, bank=self.is_bank)
 
     async def _ask_facts(self, session: Session, attempt: Attempt) -> None:
+        sent_us = now_us()
         ((txid, snapshot),) = await session.fetch(FACTS)
+        attempt.last_sent_us = sent_us if attempt.isolation is Isolation.READ_COMMITTED else 0
         attempt.txid, attempt.snapshot_us = int(txid), int(snapshot)
 
     def _fail(self, attempt: Attempt, unknown: bool, error: Refused | Gone) -> None:
@@ -254,6 +256,7 @@ class KeyedClient(Client):
         """Run one to four random list and register operations."""
         dice, operations = self._dice, attempt.operations
         for key in self.keys.choose(dice, dice.choice((1, 2, 2, 3, 4))):
+            sent_us = now_us()
             match dice.choices(("append", "read list", "write", "read register"), (4, 3, 3, 3))[0]:
                 case "append":
                     value = self.keys.value(key)
@@ -261,14 +264,14 @@ class KeyedClient(Client):
                     operations += (Append(f"l{key}", value), ReadList(f"l{key}", tuple(elements)))
                 case "read list":
                     rows = await session.fetch(READ_LIST, key)
-                    operations.append(ReadList(f"l{key}", tuple(rows[0][0]) if rows else ()))
+                    operations.append(ReadList(f"l{key}", tuple(rows[0][0]) if rows else (), sent_us=sent_us))
                 case "write":
                     value = self.keys.value(key)
                     await session.fetch(WRITE, key, value)
                     operations.append(Write(f"r{key}", value))
                 case _:
                     rows = await session.fetch(READ_REGISTER, key)
-                    operations.append(ReadRegister(f"r{key}", rows[0][0] if rows else None))
+                    operations.append(ReadRegister(f"r{key}", rows[0][0] if rows else None, sent_us=sent_us))
         return True
 
 

@@ -34,6 +34,7 @@ class Attempt:
     snapshot_us: int | None = None
     txid: int | None = None
     committing: bool = False
+    last_sent_us: int = 0
 
 
 class Recorder:
@@ -71,6 +72,7 @@ class Recorder:
             snapshot_us=attempt.snapshot_us,
             txid=attempt.txid,
             error=error,
+            last_sent_us=attempt.last_sent_us,
         )
         (self.bank if bank else self.keyed).append(transaction)
         self.outcomes[outcome] += 1
