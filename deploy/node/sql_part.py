@@ -145,9 +145,8 @@ class SqlPart(ABC):
 
     def _job_grantor(self) -> Peer | None:
         """Return the member to ask for the job lease. Only a region's coordinator asks: it is the last to go."""
-        return (
-            self._granting_leader() if self.gateway.region.coordinator is None and not self.gateway.draining else None
-        )
+        is_fit = self.gateway.region.coordinator is None and not (self.gateway.draining or self.waiting_for)
+        return self._granting_leader() if is_fit else None
 
     def _forward_cancel(self, key: bytes) -> None:
         """Pass on a CancelRequest that is for a session of another node, so that it takes effect at most once."""
@@ -375,7 +374,7 @@ class SqlPart(ABC):
                 gateway.slots.disown_all(gateway.has_left)
             self._keep_conflicts_since(gateway.oldest_changing_snapshot())
             gateway.slots.clean_up()
-            gateway.region.maintain(has_quorum=self._journal.has_joined)
+            gateway.region.maintain(has_quorum=self._journal.has_joined, is_ready=not self.waiting_for)
             gateway.region_locks.frontier.check()
             gateway.locks.maintain()
             gateway.index_builds.poll()

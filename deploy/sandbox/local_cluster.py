@@ -616,12 +616,13 @@ class LocalCluster:
         if not inside or not outside:
             raise ClusterError("a partition needs nodes on both sides; leave at least one node out")
         for name in inside:
-            self._cut(name, outside)
+            self.cut(name, outside)
         for name in outside:
             both_ways = not one_way or not self.node(name).is_member
-            self._cut(name, [each for each in inside if both_ways or not self.node(each).is_member])
+            self.cut(name, [each for each in inside if both_ways or not self.node(each).is_member])
 
-    def _cut(self, name: str, others: Sequence[str]) -> None:
+    def cut(self, name: str, others: Sequence[str]) -> None:
+        """Drop the messages that a node sends to `others`."""
         cut = read_faults(self._faults_file(name)).cut
         self._change_faults(name, cut=tuple(dict.fromkeys([*cut, *others])))
 
@@ -629,7 +630,7 @@ class LocalCluster:
         """Partition all other nodes from each other, leaving each connected only to `name`."""
         others = [node.name for node in self.nodes if node.name != self.node(name).name]
         for each in others:
-            self._cut(each, [other for other in others if other != each])
+            self.cut(each, [other for other in others if other != each])
 
     def drop_inbound(self, names: Sequence[str]) -> None:
         """Drop all messages sent to the named nodes. Their outgoing messages are still delivered."""

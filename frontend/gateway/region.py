@@ -10,11 +10,11 @@ callers skip all of this with `if region.links`. A session waits for answers wit
 **Links.** Once a second, a node connects to each node of its roster to which it has no link, and sends its state on all
 links. Either end of a channel can use it, so it is enough that one of two nodes knows the other. If both connect at the
 same time, each uses the channel that it gets first. A link ends with its channel, which limits the wait for a dead node
-to `SILENT_SECONDS`.
+to `SILENT_SECONDS`. Every write waits for the coordinator, so the link to that is probed, and ends sooner.
 
-**The coordinator** of a region is the live node that has been in service for the longest time. A node that restarts or
-was cut off therefore does not take the role back. There is no election: during a partition two nodes may both have the
-role, so nothing that must be correct can depend on it.
+**The coordinator** of a region is the live node that has been in service for the longest time. A node that restarts,
+was cut off or was not ready therefore does not take the role back. There is no election: during a partition two nodes
+may both have the role, so nothing that must be correct can depend on it.
 """
 
 from __future__ import annotations
@@ -39,6 +39,10 @@ JOIN_SECONDS_MAX = 2.0
 
 MISSED_SECONDS = 60.0
 """How long a lost node stays in `Region.lost_at`. After that it is assumed to have been stopped on purpose."""
+
+PROBE_SECONDS = 0.2
+PROBES_MAX = 5
+"""The link to the coordinator ends when this many probes in a row, one every `PROBE_SECONDS`, are not answered."""
 
 _NEVER_US = 1 << 62
 _RETRY_SECONDS = 0.05
@@ -105,6 +109,7 @@ class Region:
         self._coordinator_name = name
         self._quorum_at = monotonic()
         self._has_left = False
+        self._probe_timer: asyncio.TimerHandle | None = None
         self.serve(_STATE, _State, self._on_state)
         self.serve(_LEAVE, _State, self._on_leave)
 
@@ -180,15 +185,17 @@ class Region:
             if states and not has_answer:
                 has_answer, awaited = True, self._connect(states[0].linked)
 
-    def maintain(self, *, has_quorum: bool) -> None:
+    def maintain(self, *, has_quorum: bool, is_ready: bool = True) -> None:
         """Send this node's state, and connect to the nodes of the roster that have no link.
 
         Args:
             has_quorum: Whether this node is in contact with a majority of the journal's members.
+            is_ready: Whether it can read tables. The coordinator runs the cluster-wide jobs, which need to.
         """
         now = self._monotonic()
-        if now - self._quorum_at > SILENT_SECONDS:  # also true after this process was paused
-            self._own.since_us = self.wall_us() if has_quorum else _NEVER_US
+        is_cut_off = now - self._quorum_at > SILENT_SECONDS  # also true after this process was paused
+        if is_cut_off or not is_ready or self._own.since_us == _NEVER_US:
+            self._own.since_us = self.wall_us() if has_quorum and is_ready else _NEVER_US
         if has_quorum:
             self._quorum_at = now
         self.lost_at = {name: at for name, at in self.lost_at.items() if now - at < MISSED_SECONDS}
@@ -282,3 +289,11 @@ class Region:
         if name != self._coordinator_name and not self._has_left:
             logger.info("%s now manages the row locks of this region", name)
         self._coordinator_name, self.coordinator = name, self.links.get(name)
+        if self._probe_timer is None:
+            self._probe()
+
+    def _probe(self) -> None:
+        self._probe_timer = None
+        if self.coordinator is not None:
+            self.coordinator.probe(PROBES_MAX)
+            self._probe_timer = asyncio.get_running_loop().call_later(PROBE_SECONDS, self._probe)

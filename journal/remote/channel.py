@@ -86,7 +86,7 @@ class Channel:
         self._queued_bytes = 0
         self._open: dict[int, tuple[Callable[[msgspec.Raw], Any], Callable[[Any], None]]] = {}
         self._number = 0
-        self._silent_seconds = 0
+        self._silent_seconds = self._unanswered_count = 0
         self._timer = self._loop.call_later(1, self._beat)
 
     def send(self, kind: str, body: object, number: int = 0) -> None:
@@ -151,6 +151,16 @@ class Channel:
             self._writer.close()
             self._loop.call_soon(self._report_closed)  # not now, because the caller may be inside `send`
 
+    def probe(self, unanswered_max: int) -> None:
+        """Ask for a sign of life, or close the channel if nothing has arrived since the last `unanswered_max` calls."""
+        if self._unanswered_count < unanswered_max:
+            self._unanswered_count += 1
+            self.send("probe", 0, -1)  # No node knows this kind, so each replies None, and no request has this number.
+        elif not self.is_closed:
+            logger.info("closed the connection to %s, which does not answer", self.name)
+            self._writer.transport.abort()
+            self.close()
+
     def _write(self, frame: bytes) -> None:
         if self.is_closed or self._writer.is_closing():
             self.close()
@@ -186,7 +196,7 @@ class Channel:
             self.send(_REPLY, body, number)
 
     def _take(self, frame: bytes) -> None:
-        self._silent_seconds = 0
+        self._silent_seconds = self._unanswered_count = 0
         for kind, number, body in decode_frame(frame):
             if self.is_closed:
                 return

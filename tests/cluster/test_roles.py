@@ -217,6 +217,33 @@ def test_debug_bundle(cluster: LocalCluster, name: str, tmp_path: Path) -> None:
         }
 
 
+@soak
+def test_another_gateway_takes_over_from_one_that_hangs_or_has_no_storage(tmp_path: Path) -> None:
+    made = LocalCluster.make(tmp_path, regions=1, witness=False, gateways=2, storage_nodes=1)
+
+    def job_leases(name: str) -> int:
+        return made.log(name).read_text().count("now runs the cluster-wide jobs")
+
+    try:
+        for names in (["n1", "s1", "g1"], ["g2"]):
+            for name in names:
+                made.start(name)
+            made.wait_until_ready(names)
+        ask(made, "g2", "CREATE TABLE t AS SELECT 0 AS n")
+        until(lambda: job_leases("g1"))
+        made.cut("g1", ["s1"])
+        made.cut("s1", ["g1"])
+        until(lambda: job_leases("g2"))
+        ask(made, "g2", "CREATE INDEX CONCURRENTLY ON t (n)")
+        made.heal()
+        until(lambda: not status(made, "g1").waiting_for)
+        made.pause("g2")
+        ask(made, "g1", "UPDATE t SET n = 1")
+        assert "closed the connection to g2, which does not answer" in made.log("g1").read_text()
+    finally:
+        made.stop()
+
+
 def test_layout_by_region(tmp_path: Path) -> None:
     made = LocalCluster.make(tmp_path, gateways=1, storage_nodes=2, settings={"range_replicas": "1"})
     configs = [load(tmp_path / node.name / "boreal.toml", {}, {}) for node in made.nodes]

@@ -10,6 +10,7 @@ from collections.abc import Callable, Coroutine
 from dataclasses import replace
 from functools import wraps
 from random import Random
+from unittest.mock import patch
 
 import msgspec
 
@@ -31,6 +32,7 @@ class Network:
         self.loop = SimulatedLoop()
         self.network = SimulatedNetwork(self.loop, chance or Random(1), lambda node, what: None)
         self.without_quorum: set[str] = set()
+        self.not_ready: set[str] = set()
         self.nodes: dict[str, Region] = {}
         self.endpoints: dict[str, Endpoint] = {}
         self.roster: dict[str, Peer] = {}
@@ -66,7 +68,7 @@ class Network:
     async def pass_seconds(self, seconds: int) -> None:
         for _ in range(seconds):
             for name, node in self.nodes.items():
-                node.maintain(has_quorum=name not in self.without_quorum)
+                node.maintain(has_quorum=name not in self.without_quorum, is_ready=name not in self.not_ready)
             await asyncio.sleep(1)
 
     def coordinators(self) -> str:
@@ -104,6 +106,30 @@ async def test_a_node_without_a_quorum_gives_up_the_role(network: Network) -> No
     assert network.coordinators() == "bb"
 
 
+@simulated
+async def test_a_node_that_is_not_ready_gives_up_the_role(network: Network) -> None:
+    await network.start("a", "b")
+    for not_ready, coordinators in (("a", "bb"), ("", "bb"), ("b", "aa")):
+        network.not_ready = set(not_ready)
+        await network.pass_seconds(1)
+        assert network.coordinators() == coordinators
+
+
+@simulated
+async def test_a_silent_coordinator_is_replaced_within_one_and_a_half_seconds(network: Network) -> None:
+    await network.start("a", "b", "c")
+    await network.pass_seconds(3)
+    link, replies = network.nodes["b"].links["a"], list[bool | None]()
+    assert network.coordinators() == "aaa"
+    network.silence("a")
+    link.request("take locks", 0, bool, replies.append)
+    await asyncio.sleep(0.9)
+    assert (network.coordinators(), replies) == ("aaa", [])
+    await asyncio.sleep(0.4)
+    assert (network.coordinators(), replies) == ("abb", [None])
+
+
+@patch("frontend.gateway.region.PROBES_MAX", 1000)  # Here the reset from the silent node would cross the partition.
 @simulated
 async def test_a_silent_node_is_left_out_and_comes_back_on_a_new_link(network: Network) -> None:
     await network.start("a", "b", "c")
