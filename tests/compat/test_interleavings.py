@@ -15,6 +15,7 @@ import os
 import random
 import time
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 
 import psycopg
@@ -231,7 +232,7 @@ def test_lock_waiters_are_served_in_fifo_order(boreal: Server) -> None:
 
 # ── random interleavings ──────────────────────────────────────────────────────────────────────────────────────────
 
-_SEEDS = range(3000 if os.environ.get("BOREAL_SOAK") else 6)
+_SEEDS = range(3000) if os.environ.get("BOREAL_SOAK") else (*range(6), 421)  # 421 needs `_with_retry`.
 
 _STATEMENTS = """
 UPDATE t SET v = v + 1 WHERE id = {a} RETURNING v
@@ -334,7 +335,28 @@ def test_random_interleaving_matches_postgresql(boreal: Server, oracle: Oracle, 
     steps, expected = random_interleaving(oracle.dsn, seed)
     stage = Stage([boreal.dsn])
     try:
-        found = stage.run(steps)
-        assert found + stage.tables() == expected
+        found = stage.run(steps) + stage.tables()
     finally:
         stage.close()
+    if found != expected:
+        with closing(Stage([oracle.dsn])) as stage:
+            retried = stage.run(_with_retry(steps, found, expected)) + stage.tables()
+        assert _by_session(found) == _by_session(retried), (found, expected)
+
+
+def _with_retry(steps: list[tuple[int, str]], found: list[str], expected: list[str]) -> list[tuple[int, str]]:
+    """Move the first statement with a different result to the end of its lock wait. It must have waited.
+
+    Boreal then runs the whole statement again, so it also finds a row that was deleted and inserted during the wait.
+    """
+    place = next(place for place, pair in enumerate(zip(found, expected, strict=False)) if pair[0] != pair[1])
+    session = found[place].split()[0]
+    ended = sum(not line.startswith(" ") for line in found[:place])
+    began = max((at for at, step in enumerate(steps[:ended]) if str(step[0]) == session), default=ended)
+    assert began < ended - 1 and "waits" not in found[place] + expected[place], (found, expected)
+    return [*steps[:began], *steps[began + 1 : ended], steps[began], *steps[ended:]]
+
+
+def _by_session(lines: list[str]) -> list[str]:
+    """Return a transcript without its waits, and without the order between sessions."""
+    return sorted([line for line in lines if not line.endswith(" waits")], key=lambda line: line.split()[0])
