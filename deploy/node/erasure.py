@@ -136,7 +136,7 @@ class Eraser:
             await self._step(title, self._erase_view(pending[0], before_us), before_us)
         if self._finished.erased_us < before_us:
             if self._sql is not None:
-                self._sql.erase(before_us)
+                await self._sql.erase(before_us)
             with suppress(FileNotFoundError):  # A node that no longer serves SQL may have saved columns too.
                 shutil.rmtree(self._directory / COLUMNS_NAME)
             if self._member is not None:

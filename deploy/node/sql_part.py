@@ -384,11 +384,11 @@ class SqlPart(ABC):
             end_sessions_of_dropped_databases(gateway)
             await asyncio.sleep(PROGRESS_SECONDS)
 
-    def erase(self, before_us: int) -> None:
+    async def erase(self, before_us: int) -> None:
         """Discard the statistics, conflicts and columns that may have values from before a time. Raises OSError."""
         self.gateway.statistics.erase(before_us)
         self.gateway.conflicts.erase(before_us)
-        self.gateway.columns.forget()
+        await self.gateway.columns.forget()
         self.gateway.statement_statistics.reset(0, 0, 0)  # the texts of DO blocks and DDL keep their literals
 
     def _keep_number(self) -> None:  # noqa: B027 - only a stateless gateway leases its number

@@ -69,6 +69,7 @@ RENEWAL_FACTOR = 20
 SAVE_SECONDS = 600.0
 """The shortest time between two saves of a loaded table."""
 SILENT_SECONDS_MAX = 120.0
+EXIT_SECONDS_MAX = 30.0
 MAINTENANCE_SECONDS = 1.0
 REMEMBERED_MAX = 10_000
 
@@ -153,6 +154,7 @@ class ColumnStore:
         self._retry_at: dict[int, float] = {}  # by storage id, or 0 for all
         self._numbers = count(1)
         self._process: subprocess.Popen[bytes] | None = None
+        self._killed: set[subprocess.Popen[bytes]] = set()  # until they have ended
         self._writer: asyncio.Future[asyncio.StreamWriter] | None = None
         self._unsent: list[bytes] = []  # until the socket is connected
         self._asked: dict[int, tuple[asyncio.Future[Answer], Meter | None]] = {}
@@ -482,12 +484,19 @@ class ColumnStore:
             except OSError as error:
                 logger.warning("could not delete saved columns: %s", error)
 
-    def forget(self) -> None:
-        """Discard all columns, so that the caller can delete the directory of the saved ones."""
-        process = self._process
+    async def forget(self) -> None:
+        """Discard all columns, so that the caller can delete the directory of the saved ones.
+
+        Raises:
+            TimeoutError: A killed process, which might still create a file, has not ended in `EXIT_SECONDS_MAX`.
+        """
         self.stop()
-        if process is not None:
-            process.wait()  # It might still create a file.
+        deadline = monotonic() + EXIT_SECONDS_MAX
+        while self._killed:
+            if monotonic() > deadline:
+                raise TimeoutError("the process for analytical queries has been killed, but has not ended")
+            await asyncio.sleep(0.01)
+            self.stop()  # A query may have started another process.
         if self.files is not None:
             self.files.saved.clear()
 
@@ -583,7 +592,14 @@ class ColumnStore:
             task.cancel()
         if process is not None:
             process.kill()
-            _reap(process)
+            self._killed.add(process)
+            self._reap(process)
+
+    def _reap(self, process: subprocess.Popen[bytes]) -> None:
+        if process.poll() is None:
+            asyncio.get_running_loop().call_later(0.01, self._reap, process)
+        else:
+            self._killed.remove(process)
 
     async def close(self) -> None:
         """Stop the process, and wait until no task reads the storage view."""
@@ -592,24 +608,3 @@ class ColumnStore:
         await asyncio.gather(*self._tasks, return_exceptions=True)
         if process is not None:
             process.wait()
-
-
-def _reap(process: subprocess.Popen[bytes]) -> None:
-    if process.poll() is None:
-        asyncio.get_running_loop().call_later(0.05, _reap, process)
-
-
-def _load_seconds(rows: int, formats: frozenset[ColumnFormat]) -> float:
-    return rows * (LOAD_ROW_SECONDS + LOAD_VALUE_SECONDS * len(formats))
-
-
-def _has_scan(table: _Columns) -> bool:
-    return any(isinstance(item, _Rows) for item in table.backlog)
-
-
-def _merged(scans: Sequence[TableUse]) -> list[TableUse]:
-    """Return each table once, with the columns of all its scans."""
-    found: dict[int, TableUse] = {}
-    for use in scans:
-        found[use.storage] = use._replace(formats=use.formats | found.get(use.storage, use).formats)
-    return [*found.values()]
