@@ -11,6 +11,8 @@ Each call takes one step for every range:
 
 Then ranges move from each region's fullest disks to its emptiest, and off any disk that is nearly full, whatever has
 filled it. A move is a leaving replica and a replacement.
+
+A region's replicas of a range are on at least two hosts (`StorageNodeRecord.host`), if a second host has room for one.
 """
 
 from __future__ import annotations
@@ -104,6 +106,9 @@ class _Step:
         for node in current.nodes.values():
             if node.name in self._live and not node.is_draining:
                 self._usable[node.region].append(node.name)
+        self._with_hosts = {  # the regions that have more than one
+            region for region, names in self._usable.items() if len({current.nodes[name].host for name in names}) > 1
+        }
         ranges = current.ranges or [KeyRange(FIRST_KEY, END_KEY, ())]
         self.ranges = [self._confirmed(self._rescued(each)) for each in ranges]
         self._bytes: Counter[str] = Counter()
@@ -161,8 +166,19 @@ class _Step:
                 replicas.append(RangeReplica(name, state, is_leaving))
         return replace(key_range, replicas=tuple(replicas))
 
-    def _target(self, key_range: KeyRange, region: str) -> str | None:
-        """Return the emptiest node of the region that can take a replica of the range now, or None."""
+    def _only_host(self, key_range: KeyRange, region: str, source: str = "") -> str | None:
+        """Return the host of the replicas that stay in the region, without `source`, or None unless there is one."""
+        staying = _staying(key_range, self._usable[region])
+        hosts = {self._map.nodes[each.node].host for each in staying if each.node != source}
+        return hosts.pop() if len(hosts) == 1 else None
+
+    def _target(self, key_range: KeyRange, region: str, source: str = "", *, must_spread: bool = False) -> str | None:
+        """Return the emptiest node of the region that can take a replica of the range now, or None.
+
+        Args:
+            source: The node whose replica would be replaced.
+            must_spread: Return None instead of a node on the same host as all other replicas.
+        """
         holders = {replica.node for replica in key_range.replicas}
         size = self._copies.size_bytes(key_range) or 0
         able = [
@@ -172,6 +188,10 @@ class _Step:
             and name not in holders
             and self._has_room(name, size * (2 + self._building[name]))  # a copy is compacted after it has arrived
         ]
+        host, nodes = self._only_host(key_range, region, source), self._map.nodes
+        apart = [name for name in able if nodes[name].host != host]
+        if apart or must_spread or (source and nodes[source].host != host):
+            able = apart
         name = min(able, key=self._fill, default=None)
         return name if name is not None and self._building[name] < BUILDING_MAX else None
 
@@ -203,8 +223,12 @@ class _Step:
             if len(staying) >= wanted and all(self._is_sound(each, key_range) for each in staying):
                 settled.add(region)
                 if len(staying) > wanted:
-                    fullest = max((each.node for each in staying), key=self._fill)
-                    key_range = self._with_leaving(key_range, fullest, is_leaving=True)
+                    names = [each.node for each in staying]
+                    spare = [name for name in names if self._only_host(key_range, region, name) is None]
+                    key_range = self._with_leaving(key_range, max(spare or names, key=self._fill), is_leaving=True)
+                elif wanted > 1 and region in self._with_hosts and self._only_host(key_range, region) is not None:
+                    name = self._target(key_range, region, must_spread=True)
+                    key_range = key_range if name is None else self._with_replica(key_range, name)
         if not any(not each.is_leaving and self._is_sound(each, key_range) for each in key_range.replicas):
             return key_range
         kept = (
@@ -231,7 +255,7 @@ class _Step:
                     is_full = not self._has_room(source, -self._leaving_bytes[source])
                     # This runs on the leader's event loop, so a balanced region must not need a search for targets.
                     may_gain = is_full or size < (self._fill(source) - least_fill) * largest_bytes
-                    target = may_gain and self._is_movable(each, usable) and self._target(each, region)
+                    target = may_gain and self._is_movable(each, usable) and self._target(each, region, source)
                     if target and (is_full or self._fill(target, size) < self._fill(source)):
                         ranges[place] = self._with_replica(self._with_leaving(each, source, is_leaving=True), target)
         return ranges

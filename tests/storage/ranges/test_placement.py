@@ -34,10 +34,10 @@ class Model:
             for _ in range(count):
                 self.add(region)
 
-    def add(self, region: str, disk_bytes: int = 100_000) -> str:
+    def add(self, region: str, disk_bytes: int = 100_000, host: str = "") -> str:
         name = f"{region}{len(self.copies)}"
         self.copies[name], self.disk_bytes[name] = set(), disk_bytes
-        self.register(StorageNodeRecord(name, region, "", 0))
+        self.register(StorageNodeRecord(name, region, host, 0))
         return name
 
     def register(self, node: StorageNodeRecord) -> None:
@@ -137,6 +137,24 @@ def test_ranges_leave_a_disk_that_other_files_have_filled() -> None:
     assert model.counts() == {(("north", 2),)}
 
 
+def test_no_range_stays_on_one_host_if_there_is_another() -> None:
+    model = loaded(north=3)
+
+    def hosts_counts() -> set[int]:
+        return {len({model.map.nodes[one.node].host for one in each.replicas}) for each in model.map.ranges}
+
+    model.add("north", disk_bytes=50_000, host="second")
+    model.settle()
+    model.lost.add("north0")
+    model.add("north", disk_bytes=900_000)  # Balancing alone would move replicas from the second host to this node.
+    for _ in range(50):
+        assert hosts_counts() == {2}
+        model.load(20)
+        model.step()
+    model.settle()
+    assert (hosts_counts(), model.counts()) == ({2}, {(("north", 2),)})
+
+
 def test_a_larger_disk_gets_more() -> None:
     model = loaded(north=4)
     large = model.add("north", disk_bytes=300_000)
@@ -210,7 +228,7 @@ def test_random_failures_never_cost_the_last_copy(seed: int) -> None:
         elif action == 4 and name in model.map.nodes and name not in ("north0", "north1", "south3", "south4"):
             model.drain(name)
         elif action == 5:
-            model.add(choose.choice(["north", "south"]))
+            model.add(choose.choice(["north", "south"]), host=choose.choice(["", "second"]))
         model.load(choose.randrange(20))
         model.step()
     model.silent.clear()
