@@ -608,3 +608,19 @@ class ColumnStore:
         await asyncio.gather(*self._tasks, return_exceptions=True)
         if process is not None:
             process.wait()
+
+
+def _load_seconds(rows: int, formats: frozenset[ColumnFormat]) -> float:
+    return rows * (LOAD_ROW_SECONDS + LOAD_VALUE_SECONDS * len(formats))
+
+
+def _has_scan(table: _Columns) -> bool:
+    return any(isinstance(item, _Rows) for item in table.backlog)
+
+
+def _merged(scans: Sequence[TableUse]) -> list[TableUse]:
+    """Return each table once, with the columns of all its scans."""
+    found: dict[int, TableUse] = {}
+    for use in scans:
+        found[use.storage] = use._replace(formats=use.formats | found.get(use.storage, use).formats)
+    return [*found.values()]
