@@ -353,7 +353,8 @@ def _with_retry(steps: list[tuple[int, str]], found: list[str], expected: list[s
     session = found[place].split()[0]
     ended = sum(not line.startswith(" ") for line in found[:place])
     began = max((at for at, step in enumerate(steps[:ended]) if str(step[0]) == session), default=ended)
-    assert began < ended - 1 and "waits" not in found[place] + expected[place], (found, expected)
+    assert began < ended - 1, (found, expected)
+    assert "waits" not in found[place] + expected[place], (found, expected)
     return [*steps[:began], *steps[began + 1 : ended], steps[began], *steps[ended:]]
 
 
