@@ -106,6 +106,13 @@ class AdminHandlers:
         if order.change == "add" and not (order.name and order.host and 0 < order.port < 65536):
             return _answer("adding a member requires a name, a host and a port")
         await self._free_for_change(replica)
+        if order.change == "remove" and replica.is_leader and replica.transport.may_be_last_with_tables(order.name):
+            ranges = self._control.placer.overview().ranges if self._control.placer is not None else []
+            if not ranges or not all(any(one.state == "serving" for one in each.replicas) for each in ranges):
+                return _answer(
+                    f"{order.name} may be the last member that has the tables; first add another, or storage nodes "
+                    "that serve every range, and make sure that the leader is not a witness"
+                )
         verdict = await self._decided(lambda callback: replica.members.change(Change(order.change), member, callback))
         if verdict is not None and verdict.outcome is not Outcome.COMMITTED:
             return self._refused(replica, verdict)

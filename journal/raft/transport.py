@@ -515,6 +515,13 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
         """Check whether a peer served SQL and accepted channels when it last connected to this node."""
         return name in self._hellos and self._hellos[name].has_gateway
 
+    def may_be_last_with_tables(self, name: str) -> bool:
+        """Check whether a peer may have all tables while no other member is known to. Such members serve SQL."""
+        others = [peer.name for peer in self.peers if peer.name != name]
+        is_candidate = any(peer.name == name and not peer.witness for peer in self.peers)
+        may_have = is_candidate and (name not in self._hellos or self.has_gateway_at(name))
+        return may_have and not (self.has_gateway or any(map(self.has_gateway_at, others)))
+
     def member_formats(self) -> dict[str, int]:
         """Return the `record_format` of each member but the witnesses, or 0 if it has not connected to this one."""
         names = [peer.name for peer in self.peers if not peer.witness]

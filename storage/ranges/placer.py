@@ -19,6 +19,7 @@ from journal.configuration import Peer
 from journal.event import LockStrength, Outcome, Proposal, Verdict, Write, WriteKind
 from storage.catalog.objects import Table
 from storage.encoding import keys
+from storage.encoding.bounds import ALL_KEYS
 from storage.ranges.placement import Copies, PlacementLimits, next_map
 from storage.ranges.range_map import (
     DURABLE_EVENTS_MIN,
@@ -113,14 +114,26 @@ class Placer:
                 task.cancel()
 
     async def set_draining(self, name: str, *, is_draining: bool) -> str:
-        """Start or stop moving all replicas off a storage node. Return the reason for a failure, or ""."""
+        """Start or stop moving all replicas off a storage node. Return the reason for a failure, or "".
+
+        If all storage nodes are lost and this member has the tables, remove them all with their ranges instead. The
+        members would otherwise keep the journal for them forever.
+        """
         current = self._map()
         node = current.nodes.get(name)
         if node is None:
             return f"{name} is not a storage node; the storage nodes are: {', '.join(current.nodes) or 'none'}"
-        if is_draining and all(each.is_draining or each is node for each in current.nodes.values()):
-            return f"{name} is the last storage node, so its ranges have nowhere to go; add a storage node first"
-        verdict = await self._commit([_changed(node, is_draining=is_draining)], self._view.snapshot, ())
+        writes = [_changed(node, is_draining=is_draining)]
+        silent_seconds = min(self._silent_seconds.get(each, 0) for each in current.nodes)
+        if is_draining and self._view.bounds == ALL_KEYS and silent_seconds > self._limits.replica_lost_seconds:
+            removed = [DURABLE_KEY, *(RANGE_PREFIX + each.low for each in current.ranges)]
+            writes = _difference(current, RangeMap()) + [(key, b"", int(WriteKind.DELETE)) for key in removed]
+        elif is_draining and all(each.is_draining or each is node for each in current.nodes.values()):
+            return (
+                f"{name} is the last storage node, so its ranges have nowhere to go; add a storage node first, or stop "
+                "all of them for replica_lost_seconds and run this command on a full node"
+            )
+        verdict = await self._commit(writes, self._view.snapshot, ())
         return "" if verdict.outcome is Outcome.COMMITTED else verdict.reason or verdict.outcome.name.lower()
 
     def overview(self) -> Overview:

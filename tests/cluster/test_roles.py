@@ -14,6 +14,7 @@ import sys
 import tarfile
 import time
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from pathlib import Path
 from urllib.error import HTTPError
 from urllib.request import urlopen
@@ -24,7 +25,7 @@ import pytest
 from click.testing import CliRunner
 from prometheus_client.parser import text_string_to_metric_families
 
-from deploy.admin.api import ControlError, DrainOrder, LeaderOrder, fetch_node_state, send_admin_request
+from deploy.admin.api import ControlError, DrainOrder, LeaderOrder, MemberOrder, fetch_node_state, send_admin_request
 from deploy.cli.main import main
 from deploy.config import load
 from deploy.data_directory import DirectoryOfOtherRole, refuse_other_role, wait_until_free
@@ -33,7 +34,7 @@ from deploy.monitoring.status import NodeStatus
 from deploy.sandbox.local_cluster import ClusterError, LocalCluster
 from loadtest.target import foreign_environment
 from tests.cluster.test_local_cluster import ROOT, boreal
-from tests.server import ScaleOut
+from tests.server import ScaleOut, Server
 from tests.soak import soak
 
 pytestmark = [pytest.mark.xdist_group("roles"), pytest.mark.timeout(300)]
@@ -151,6 +152,53 @@ def test_a_drained_node_can_be_stopped() -> None:
         assert drained.output.endswith("s1 has no replicas and can be stopped\n")
         nodes.storage_nodes[0].kill()
         assert connection.execute("SELECT sum(n) FROM notes").fetchone() == (2001000,)
+
+
+@soak
+def test_abandoned_storage_nodes_can_be_removed_at_a_full_node() -> None:
+    with ScaleOut(gateways=0, member_roles="journal,storage,frontend", replica_lost_seconds="3") as nodes:
+        member = nodes.members[0]
+        with member.connect() as connection:
+            connection.execute("CREATE TABLE notes AS SELECT 7 AS n")
+
+            def serving() -> object:
+                return connection.execute("SELECT count(*) FROM sys.ranges WHERE state = 'serving'").fetchone()
+
+            def is_removed() -> bool:
+                CliRunner().invoke(main, ["storage", "drain", "s2", "--data", str(member.data)])
+                return not connection.execute("TABLE sys.ranges").fetchall()
+
+            until(lambda: serving() == (2,))
+            for node in nodes.storage_nodes:
+                node.kill()
+            send_admin_request(member.data, DrainOrder("s1"))
+            until(is_removed)
+            connection.execute("UPDATE notes SET n = 8")
+            nodes.new_gateway()
+            nodes.start()  # The storage nodes may come back.
+            until(lambda: serving() == (2,))
+        with nodes.gateways[0].connect() as connection:
+            assert connection.execute("TABLE notes").fetchall() == [(8,)]
+
+
+@soak
+def test_the_last_member_with_tables_cannot_be_removed() -> None:
+    nodes = ScaleOut(members=3, storage_nodes=0, gateways=0)
+    full, leader, _ = nodes.members
+    full.settings["roles"] = "journal,storage,frontend"
+
+    def is_done(node: Server, order: LeaderOrder | MemberOrder) -> bool:
+        with suppress(ControlError):
+            send_admin_request(node.data, order)
+            return True
+        return False
+
+    with nodes:
+        until(lambda: any(is_done(node, LeaderOrder("n2")) for node in nodes.members))
+        with pytest.raises(ControlError, match="n1 may be the last member that has the tables"):
+            send_admin_request(leader.data, MemberOrder("remove", "n1"))
+        nodes.new_storage_node().start()
+        until(lambda: is_done(leader, MemberOrder("remove", "n1")))
 
 
 def test_requests_for_another_role_say_where_to_go(cluster: LocalCluster) -> None:
