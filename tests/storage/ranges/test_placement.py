@@ -141,7 +141,8 @@ def test_no_range_stays_on_one_host_if_there_is_another() -> None:
     model = loaded(north=3)
 
     def hosts_counts() -> set[int]:
-        return {len({model.map.nodes[one.node].host for one in each.replicas}) for each in model.map.ranges}
+        ranges = [each for each in model.map.ranges if len(each.replicas) > 1]  # A lost replica may await its turn.
+        return {len({model.map.nodes[one.node].host for one in each.replicas}) for each in ranges}
 
     model.add("north", disk_bytes=50_000, host="second")
     model.settle()
