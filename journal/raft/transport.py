@@ -515,10 +515,18 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
         """Check whether a peer served SQL and accepted channels when it last connected to this node."""
         return name in self._hellos and self._hellos[name].has_gateway
 
+    def may_be_last_with_tables(self, name: str) -> bool:
+        """Check whether a peer may have all tables while no other member is known to. Such members serve SQL."""
+        others = [peer.name for peer in self.peers if peer.name != name]
+        is_candidate = any(peer.name == name and not peer.witness for peer in self.peers)
+        may_have = is_candidate and (name not in self._hellos or self.has_gateway_at(name))
+        return may_have and not (self.has_gateway or any(map(self.has_gateway_at, others)))
+
     def member_formats(self) -> dict[str, int]:
-        """Return the `record_format` of each peer with a storage view, or 0 if it has not connected to this process."""
+        """Return the `record_format` of each member but the witnesses, or 0 if it has not connected to this one."""
         names = [peer.name for peer in self.peers if not peer.witness]
-        return {name: self._hellos[name].record_format if name in self._hellos else 0 for name in names}
+        formats = {name: self._hellos[name].record_format if name in self._hellos else 0 for name in names}
+        return formats | {self._own.name: RECORD_FORMAT}
 
     def all_read(self, record_format: int) -> bool:
         """Check whether every peer, including a witness, has told this process that it reads the format."""

@@ -19,6 +19,7 @@ from journal.configuration import Peer
 from journal.event import LockStrength, Outcome, Proposal, Verdict, Write, WriteKind
 from storage.catalog.objects import Table
 from storage.encoding import keys
+from storage.encoding.bounds import ALL_KEYS
 from storage.ranges.placement import Copies, PlacementLimits, next_map
 from storage.ranges.range_map import (
     DURABLE_EVENTS_MIN,
@@ -113,15 +114,25 @@ class Placer:
                 task.cancel()
 
     async def set_draining(self, name: str, *, is_draining: bool) -> str:
-        """Start or stop moving all replicas off a storage node. Return the reason for a failure, or ""."""
+        """Start or stop moving all replicas off a storage node. Return the reason for a failure, or "".
+
+        If all storage nodes are lost and this member has the tables, remove them all with their ranges instead. The
+        members would otherwise keep the journal for them forever.
+        """
         current = self._map()
         node = current.nodes.get(name)
         if node is None:
             return f"{name} is not a storage node; the storage nodes are: {', '.join(current.nodes) or 'none'}"
-        if is_draining and all(each.is_draining or each is node for each in current.nodes.values()):
-            return f"{name} is the last storage node, so its ranges have nowhere to go; add a storage node first"
-        record = _encode(msgspec.structs.replace(node, is_draining=is_draining))
-        writes = [(NODE_PREFIX + name.encode(), record, int(WriteKind.UPDATE))]
+        writes = [_changed(node, is_draining=is_draining)]
+        silent_seconds = min(self._silent_seconds.get(each, 0) for each in current.nodes)
+        if is_draining and self._view.bounds == ALL_KEYS and silent_seconds > self._limits.replica_lost_seconds:
+            removed = [DURABLE_KEY, *(RANGE_PREFIX + each.low for each in current.ranges)]
+            writes = _difference(current, RangeMap()) + [(key, b"", int(WriteKind.DELETE)) for key in removed]
+        elif is_draining and all(each.is_draining or each is node for each in current.nodes.values()):
+            return (
+                f"{name} is the last storage node, so its ranges have nowhere to go; add a storage node first, or stop "
+                "all of them for replica_lost_seconds and run this command on a full node"
+            )
         verdict = await self._commit(writes, self._view.snapshot, ())
         return "" if verdict.outcome is Outcome.COMMITTED else verdict.reason or verdict.outcome.name.lower()
 
@@ -199,6 +210,9 @@ class Placer:
             return False  # this member may have been the one that was cut off, or the journal may have had no quorum
         wanted = next_map(current, reports, lost, self._limits)
         writes = _difference(current, wanted)
+        for name, node in wanted.nodes.items():  # a node that was downgraded does not see the field in its record
+            if name in reports and reports[name].record_format < node.record_format:
+                writes.append(_changed(node, record_format=reports[name].record_format))
         if wanted.durable_position >= current.durable_position + DURABLE_EVENTS_MIN:
             writes.append((DURABLE_KEY, wanted.durable_position.to_bytes(8), int(WriteKind.UPDATE)))
         if writes and (await self._commit(writes, snapshot, (DURABLE_KEY,))).outcome is Outcome.COMMITTED:
@@ -223,6 +237,10 @@ def _relation_names(catalogs: Catalogs) -> dict[bytes, str]:
                 for index_id, name in {**parts, 0: table.name}.items():
                     names[keys.prefix(table.storage, index_id)] = f"{catalog.database.name}.{schema.name}.{name}"
     return names
+
+
+def _changed(node: StorageNodeRecord, **fields: object) -> Write:
+    return NODE_PREFIX + node.name.encode(), _encode(msgspec.structs.replace(node, **fields)), int(WriteKind.UPDATE)
 
 
 def _difference(current: RangeMap, wanted: RangeMap) -> list[Write]:

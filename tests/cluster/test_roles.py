@@ -14,6 +14,7 @@ import sys
 import tarfile
 import time
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from pathlib import Path
 from urllib.error import HTTPError
 from urllib.request import urlopen
@@ -24,7 +25,7 @@ import pytest
 from click.testing import CliRunner
 from prometheus_client.parser import text_string_to_metric_families
 
-from deploy.admin.api import ControlError, DrainOrder, LeaderOrder, fetch_node_state, send_admin_request
+from deploy.admin.api import ControlError, DrainOrder, LeaderOrder, MemberOrder, fetch_node_state, send_admin_request
 from deploy.cli.main import main
 from deploy.config import load
 from deploy.data_directory import DirectoryOfOtherRole, refuse_other_role, wait_until_free
@@ -33,7 +34,7 @@ from deploy.monitoring.status import NodeStatus
 from deploy.sandbox.local_cluster import ClusterError, LocalCluster
 from loadtest.target import foreign_environment
 from tests.cluster.test_local_cluster import ROOT, boreal
-from tests.server import ScaleOut
+from tests.server import ScaleOut, Server
 from tests.soak import soak
 
 pytestmark = [pytest.mark.xdist_group("roles"), pytest.mark.timeout(300)]
@@ -153,6 +154,53 @@ def test_a_drained_node_can_be_stopped() -> None:
         assert connection.execute("SELECT sum(n) FROM notes").fetchone() == (2001000,)
 
 
+@soak
+def test_abandoned_storage_nodes_can_be_removed_at_a_full_node() -> None:
+    with ScaleOut(gateways=0, member_roles="journal,storage,frontend", replica_lost_seconds="3") as nodes:
+        member = nodes.members[0]
+        with member.connect() as connection:
+            connection.execute("CREATE TABLE notes AS SELECT 7 AS n")
+
+            def serving() -> object:
+                return connection.execute("SELECT count(*) FROM sys.ranges WHERE state = 'serving'").fetchone()
+
+            def is_removed() -> bool:
+                CliRunner().invoke(main, ["storage", "drain", "s2", "--data", str(member.data)])
+                return not connection.execute("TABLE sys.ranges").fetchall()
+
+            until(lambda: serving() == (2,))
+            for node in nodes.storage_nodes:
+                node.kill()
+            send_admin_request(member.data, DrainOrder("s1"))
+            until(is_removed)
+            connection.execute("UPDATE notes SET n = 8")
+            nodes.new_gateway()
+            nodes.start()  # The storage nodes may come back.
+            until(lambda: serving() == (2,))
+        with nodes.gateways[0].connect() as connection:
+            assert connection.execute("TABLE notes").fetchall() == [(8,)]
+
+
+@soak
+def test_the_last_member_with_tables_cannot_be_removed() -> None:
+    nodes = ScaleOut(members=3, storage_nodes=0, gateways=0)
+    full, leader, _ = nodes.members
+    full.settings["roles"] = "journal,storage,frontend"
+
+    def is_done(node: Server, order: LeaderOrder | MemberOrder) -> bool:
+        with suppress(ControlError):
+            send_admin_request(node.data, order)
+            return True
+        return False
+
+    with nodes:
+        until(lambda: any(is_done(node, LeaderOrder("n2")) for node in nodes.members))
+        with pytest.raises(ControlError, match="n1 may be the last member that has the tables"):
+            send_admin_request(leader.data, MemberOrder("remove", "n1"))
+        nodes.new_storage_node().start()
+        until(lambda: is_done(leader, MemberOrder("remove", "n1")))
+
+
 def test_requests_for_another_role_say_where_to_go(cluster: LocalCluster) -> None:
     for name in ("s1", "g1"):
         with pytest.raises(ControlError, match="run this command on a member's host"):
@@ -215,6 +263,33 @@ def test_debug_bundle(cluster: LocalCluster, name: str, tmp_path: Path) -> None:
         assert {"status.json", "metrics.txt", "stacks.txt", "files.txt"} <= {
             Path(each).name for each in archive.getnames()
         }
+
+
+@soak
+def test_another_gateway_takes_over_from_one_that_hangs_or_has_no_storage(tmp_path: Path) -> None:
+    made = LocalCluster.make(tmp_path, regions=1, witness=False, gateways=2, storage_nodes=1)
+
+    def job_leases(name: str) -> int:
+        return made.log(name).read_text().count("now runs the cluster-wide jobs")
+
+    try:
+        for names in (["n1", "s1", "g1"], ["g2"]):
+            for name in names:
+                made.start(name)
+            made.wait_until_ready(names)
+        ask(made, "g2", "CREATE TABLE t AS SELECT 0 AS n")
+        until(lambda: job_leases("g1"))
+        made.cut("g1", ["s1"])
+        made.cut("s1", ["g1"])
+        until(lambda: job_leases("g2"))
+        ask(made, "g2", "CREATE INDEX CONCURRENTLY ON t (n)")
+        made.heal()
+        until(lambda: not status(made, "g1").waiting_for)
+        made.pause("g2")
+        ask(made, "g1", "UPDATE t SET n = 1")
+        assert "closed the connection to g2, which does not answer" in made.log("g1").read_text()
+    finally:
+        made.stop()
 
 
 def test_layout_by_region(tmp_path: Path) -> None:

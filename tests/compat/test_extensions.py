@@ -363,14 +363,11 @@ def test_stored_text_follows_an_extension_to_another_schema(session: Connection)
         assert session.execute("TABLE alike").fetchone() == (True,)
         session.execute("CREATE VIEW score AS SELECT moved.similarity('a', 'a'); ALTER SCHEMA moved RENAME TO renamed")
         assert session.execute("SELECT * FROM alike, score").fetchone() == (True, 1)
-        for definition in (
-            f"VIEW same AS SELECT 'a'::citext OPERATOR({schema}.=) 'A'",  # hstore and ltree also have an operator =
-            "FUNCTION hashed() RETURNS int RETURN citext_hash('a')",
-        ):
-            with session.transaction(force_rollback=True):
-                session.execute(f"CREATE {definition}")
-                with pytest.raises(psycopg.errors.FeatureNotSupported):
-                    session.execute("ALTER EXTENSION citext SET SCHEMA renamed")
+        # hstore and ltree also have an operator =
+        session.execute(f"CREATE VIEW same AS SELECT 'a'::citext OPERATOR({schema}.=) 'A'")
+        session.execute("CREATE FUNCTION hashed() RETURNS bool RETURN citext_hash('a') = citext_hash('A')")
+        session.execute("ALTER EXTENSION citext SET SCHEMA renamed")
+        assert session.execute("SELECT *, hashed() FROM same").fetchone() == (True, True)
 
 
 def test_extensions_are_per_database() -> None:

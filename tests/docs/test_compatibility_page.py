@@ -55,10 +55,9 @@ REFUSED: dict[str, list[str]] = {
         "CREATE TYPE page_i AS (x int); CREATE TYPE page_o AS (i page_i); CREATE TABLE page_n (o page_o); "
         "INSERT INTO page_n (o.i.x) VALUES (1)",
     ],
-    "Altering a composite type's attribute that a stored expression references": [
+    "Changing the type of a composite type's attribute that a stored expression references": [
         "CREATE TYPE page_c AS (x int); CREATE DOMAIN page_d AS page_c CHECK ((VALUE).x > 0); "
-        f"ALTER TYPE page_c {change}"
-        for change in ("RENAME ATTRIBUTE x TO y", "DROP ATTRIBUTE x", "ALTER ATTRIBUTE x TYPE text")
+        "ALTER TYPE page_c ALTER ATTRIBUTE x TYPE text"
     ],
     "`ORDER BY … USING *<`": ["SELECT * FROM page_t t ORDER BY t USING *<"],
     "Row types of system relations, and `information_schema` domains, used as data types": [

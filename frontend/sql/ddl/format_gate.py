@@ -38,7 +38,8 @@ _NEW_TYPES |= {type_oids.VECTOR, type_oids.HALFVEC, type_oids.LTREE}
 
 def required_format(item: CatalogObject) -> int:
     """Return the oldest record format that has everything in a record."""
-    if any(SEPARATOR in each.stored for each in definitions_of(item)):
+    has_references = any(SEPARATOR in each.stored for each in definitions_of(item))
+    if has_references or (isinstance(item, Index) and item.has_entry_lists):
         return 4
     return 2 if _needs_format_2(item) else 1
 

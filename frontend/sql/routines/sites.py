@@ -332,6 +332,8 @@ class Evaluation(Conversion):
                 return None
             if binding.literal_context.is_time_dependent or any(map(is_routine, binding.functions)):
                 return None
+            if binding.unchecked_literals:
+                return None
             check_functions(context, binding.functions)
             return as_columns(expression, [variable.number for variable in self.variables])
         except SqlError:
