@@ -182,12 +182,16 @@ def _run_jobs() -> None:
 
 
 class Job:
-    """A call of a function on a greenlet of its own. See `start`."""
+    """A call of a function on a greenlet of its own. See `start`.
 
-    __slots__ = ("_done", "_function", "_outcome", "_stack")
+    Attributes:
+        grown_bytes: By how much the process's memory has grown during the call, if a watchdog measures that.
+    """
+
+    __slots__ = ("_done", "_function", "_outcome", "_stack", "grown_bytes")
 
     def __init__(self, function: Callable[[], Any], done: Callable[[Any, BaseException | None], object]) -> None:
-        self._function = function
+        self._function, self.grown_bytes = function, 0
         self._done: Callable[[Any, BaseException | None], object] | None = done
         self._outcome: tuple[Any, BaseException | None] | None = None
         stack = _idle.stacks.pop() if _idle.stacks else new_stack(_run_jobs)

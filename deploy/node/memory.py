@@ -16,6 +16,7 @@ import os
 import re
 import time
 from collections.abc import Callable, Iterator
+from functools import cache
 from pathlib import Path
 
 import msgspec
@@ -28,6 +29,7 @@ SHARES = {"cache_bytes": 8, "transaction_memory_bytes": 32, "temporary_bytes_max
 """For each setting, the divisor that gives its share of `memory_bytes`. At 2 GiB the shares equal the defaults."""
 PLAN_SHARE = 32
 ANALYTICS_SHARE = 4
+VALUE_SHARE = 16
 HOST_SHARE = 0.8
 MEMORY_BYTES_MIN = 256 << 20
 CALM_SECONDS, TENSE_SECONDS = 1.0, 0.1
@@ -82,8 +84,18 @@ def host_memory_bytes(root: Path = Path("/")) -> int:
 
 def anonymous_bytes(pid: int) -> int:
     """Return a process's resident memory without mapped files, which the kernel can drop. 0 if it has exited."""
-    fields = _read(Path(f"/proc/{pid}/statm")).split()
+    return _anonymous_bytes_in(_read(Path(f"/proc/{pid}/statm")))
+
+
+def _anonymous_bytes_in(statm: str) -> int:
+    fields = statm.split()
     return (int(fields[1]) - int(fields[2])) * _PAGE_BYTES if fields else 0
+
+
+@cache
+def _own_statm(pid: int) -> int:
+    """Return a descriptor that stays open, so that the process can measure itself when none is free."""
+    return os.open(f"/proc/{pid}/statm", os.O_RDONLY)
 
 
 def private_bytes(pid: int) -> int:
@@ -115,6 +127,7 @@ class MemoryGuard:
         self.cache_ids: Callable[[], list[int]] = list
         self.shed: Callable[[], bool] = bool
         self.ended_count = 0
+        self._statm = _own_statm(os.getpid())
         self._tolerated_bytes = limit_bytes
         self._exceeded_at = self._collected_at = -REPORTED_SECONDS
         self._collection_seconds = 0.0
@@ -123,6 +136,10 @@ class MemoryGuard:
         """Return the memory of the node, plus what its other processes do not share with it."""
         own_bytes = sum(map(anonymous_bytes, [os.getpid(), *self.cache_ids()]))
         return own_bytes + sum(map(private_bytes, self.worker_ids()))
+
+    def free_bytes(self) -> int:
+        """Return the limit less the memory of the node's own process. This takes a few microseconds."""
+        return self.limit_bytes - _anonymous_bytes_in(os.pread(self._statm, 256, 0).decode())
 
     def problems(self) -> Iterator[str]:
         """Yield a message for the operator if the limit was exceeded recently."""

@@ -27,7 +27,7 @@ from deploy.node.auth_config import read_mappings, read_rules
 from deploy.node.context import load_module, naming
 from deploy.node.file_limits import clients_max, descriptor_limit, pending_connections_max
 from deploy.node.journal_part import JournalPart
-from deploy.node.memory import ANALYTICS_SHARE, PLAN_SHARE
+from deploy.node.memory import ANALYTICS_SHARE, PLAN_SHARE, VALUE_SHARE
 from deploy.node.socket_activation import end_when_idle, passed_socket, unix_socket_path
 from deploy.node.usage_saver import UsageSaver
 from frontend.access.memberships import LoggedIn
@@ -39,6 +39,7 @@ from frontend.gateway.node_leases import LeaseExpiry, has_expired_leases
 from frontend.gateway.node_state import Gateway, History, Journal
 from frontend.gateway.plan_cache import PLAN_BYTES_MAX
 from frontend.gateway.region import ANSWER_SECONDS_MAX, Region
+from frontend.offload.calls import CallWorkers
 from frontend.offload.watchdog import Watchdog
 from frontend.offload.worker_pool import WorkerPool
 from frontend.session.protocol.deadlocks import end_deadlocks, serve_lock_waits
@@ -214,7 +215,7 @@ class SqlPart(ABC):
                 "ssl": "on" if has_tls else "off",
                 "ssl_ca_file": config.tls_client_ca_file,
             },
-            workers=self._worker_pool(backend.transaction_ids),
+            workers=self._worker_pool(backend.transaction_ids, backend.view),
             stream=backend.stream,
             cluster=config.cluster,
             is_alone=not config.members,
@@ -240,7 +241,7 @@ class SqlPart(ABC):
         gateway.name_mappings = partial(read_mappings, config)
         return gateway
 
-    def _worker_pool(self, transaction_ids: TransactionIds) -> WorkerPool:
+    def _worker_pool(self, transaction_ids: TransactionIds, view: StorageView) -> WorkerPool:
         """Create the pool of forked workers that run long and expensive statements."""
         config = self.config
         if threading.current_thread() is not threading.main_thread():
@@ -252,13 +253,16 @@ class SqlPart(ABC):
             transaction_ids=transaction_ids,
         )
         if workers.enabled:
-            large_values.enable_size_checks(offload=workers.offload)
+            large_values.enable_size_checks(
+                CallWorkers(workers, view, self.context.memory.free_bytes),
+                min(large_values.NON_OFFLOADABLE_BYTES_MAX, config.memory_bytes // VALUE_SHARE),
+            )
         self.context.closing.callback(large_values.disable_size_checks)
         return workers
 
     def _watch(self, workers: WorkerPool) -> Watchdog:
         """Start the watchdog that detects long statements and measures how long the event loop is blocked."""
-        watchdog = Watchdog(workers, max(self.config.slice_ms_max, SLICE_MS_MIN) / 1000)
+        watchdog = Watchdog(workers, max(self.config.slice_ms_max, SLICE_MS_MIN) / 1000, self.context.memory.free_bytes)
         if threading.current_thread() is threading.main_thread():
             watchdog.start(asyncio.get_running_loop())
             self.context.closing.callback(watchdog.stop)

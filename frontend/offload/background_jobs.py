@@ -73,7 +73,7 @@ class BackgroundJob:
         self.woken.set()
 
 
-async def run_background_job(workers: WorkerPool, job: BackgroundJob, work: Work) -> Any:
+async def run_background_job(workers: WorkerPool, job: BackgroundJob, work: Work, call_bytes_max: int = 0) -> Any:
     """Run `work` in a worker that is forked immediately, and return its result or raise its error.
 
     Canceling the calling task kills the worker.
@@ -81,7 +81,7 @@ async def run_background_job(workers: WorkerPool, job: BackgroundJob, work: Work
     Raises:
         SqlError: 53000 if there are too many workers.
     """
-    worker = workers.fork(cast("OffloadSessionState", job))
+    worker = workers.fork(cast("OffloadSessionState", job), call_bytes_max)
     workers.run_if_worker(work)  # The worker never returns from this call.
     assert worker is not None
     following = worker.follow()

@@ -25,7 +25,7 @@ from itertools import islice
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from frontend.transaction.locks import LockKey
-from frontend.transaction.transaction import Write
+from frontend.transaction.transaction import Transaction, Write
 from storage.local.write_spill import ROLLED_BACK, SpilledWrites, in_memory
 
 if TYPE_CHECKING:
@@ -85,8 +85,7 @@ Writes = tuple[dict[bytes, Write], list[bytes], list[tuple[int, bytes, Any]]]
 class ForkBaseline:
     """A session's state at the time of the fork, from which the worker computes its changes."""
 
-    def __init__(self, session: OffloadSessionState) -> None:
-        transaction = session.block.transaction
+    def __init__(self, session: OffloadSessionState, transaction: Transaction | None) -> None:
         self._transaction = transaction
         self._deferred_count = len(session.block.deferred)
         self._random = session.context.random.getstate()

@@ -180,13 +180,14 @@ class TaskRunner:
         meter: Receives the CPU time of each slice.
         is_attempting: A message handler is making the first attempt of a statement that calls routines.
         node_waits: The number of waits in progress that only the node process can complete (`in_node`).
+        grown_bytes: By how much the node's memory has grown while the task was running, as the watchdog has seen it.
         raised: An exception from the last slice, to be re-raised in the caller that started the slice.
     """
 
     __slots__ = (
         "_cancelled", "_connection", "_parked", "_paused_mid_slice", "_reading", "_scheduled", "_slice_end",
         "_stack", "_suspended", "_task", "_woken", "_writing", "deadline", "meter", "node_waits", "raised",
-        "is_attempting", "uninterruptible",
+        "grown_bytes", "is_attempting", "uninterruptible",
     )  # fmt: skip
 
     def __init__(self, connection: Connection, meter: Meter = UNMETERED) -> None:
@@ -204,10 +205,15 @@ class TaskRunner:
         self._slice_end = 0.0
         self._cancelled: SqlError | None = None
         self.deadline = 0.0
-        self.node_waits = 0
+        self.node_waits = self.grown_bytes = 0
         self.is_attempting = False
         self.uninterruptible = False
         self.raised: BaseException | None = None
+
+    @property
+    def session(self) -> Any:
+        """Return the session whose work this is."""
+        return self._connection.session
 
     @property
     def running(self) -> bool:
@@ -231,7 +237,7 @@ class TaskRunner:
         meanwhile.
         """
         self._task = task
-        self._cancelled = None
+        self._cancelled, self.grown_bytes = None, 0
         self._advance(None)
 
     def start_suspended(self, task: Task) -> None:
@@ -280,6 +286,10 @@ class TaskRunner:
             self._cancelled = error
             if self._reading is not None:
                 self._advance(None)
+
+    def cancel_soon(self, error: SqlError) -> None:
+        """Raise `error` in the running task when it next yields or is preempted. A signal handler may call this."""
+        self._cancelled = error
 
     def abandon(self) -> None:
         """Stop the task permanently, because the connection was lost or an error was reported."""

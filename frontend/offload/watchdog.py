@@ -9,6 +9,10 @@ stack:
 - If the callback is a task that is parsing, planning, or executing a statement, it is preempted: its stack is suspended
   until other sessions have run.
 - Otherwise it is offloaded to a forked worker, provided that it is a statement at a safepoint (`WorkerPool.offload`).
+- Background work, such as an index build or a change stream, is preempted while it evaluates an expression.
+
+**Memory.** The growth of the process since the previous tick is charged to the work that is running. Work that has
+taken more than it has left for all others fails with 53200. It can therefore double once more within the limit.
 
 The timer is not armed before each statement or disarmed after it, so no code path can forget to do so.
 """
@@ -19,11 +23,13 @@ import asyncio
 import atexit
 import signal
 import time
+from collections.abc import Callable
 from types import FrameType
 from typing import TYPE_CHECKING
 
 from greenlet import getcurrent
 
+from frontend.errors import SqlError
 from frontend.evaluation.safepoints import (
     INLINE_ENTRY_POINTS,
     OPTIONAL,
@@ -33,7 +39,8 @@ from frontend.evaluation.safepoints import (
     SUSPENDABLE,
 )
 from frontend.offload.interruptible import OFFLOADABLE_STEP, is_preemptible
-from frontend.offload.tasks import TaskRunner
+from frontend.offload.tasks import TaskRunner, schedule_slice
+from storage import waiting
 
 if TYPE_CHECKING:
     from frontend.offload.worker_pool import WorkerPool
@@ -47,6 +54,9 @@ PLANNING_SECONDS = 0.08
 
 WINDOW_SECONDS = 60.0
 
+GROWTH_BYTES_MIN = 128 << 20
+"""The memory that work may take however little is free. It covers work_mem, and caches that the work fills."""
+
 _RUN = asyncio.Runner.run.__code__
 _SLICE = TaskRunner.run_slice.__code__
 
@@ -58,9 +68,13 @@ class Watchdog:
         workers: The pool to which statements are offloaded. If None, callbacks are only measured.
         slice_seconds: The CPU time for which a callback may run. If it is less than `TICK_SECONDS`, every callback that
             is running at a tick exceeds it, which lets tests offload at arbitrary points.
+        free_bytes: Returns how much more memory the process may use.
     """
 
-    def __init__(self, workers: WorkerPool | None, slice_seconds: float = SLICE_SECONDS) -> None:
+    def __init__(
+        self, workers: WorkerPool | None, slice_seconds: float = SLICE_SECONDS, free_bytes: Callable[[], int] = int
+    ) -> None:
+        self._free_bytes, self._last_free_bytes = free_bytes, free_bytes()
         self._workers = workers
         self._slice_seconds = slice_seconds
         self._planning_seconds = slice_seconds / SLICE_SECONDS * PLANNING_SECONDS
@@ -101,6 +115,10 @@ class Watchdog:
     def _tick(self, number: int, frame: FrameType | None) -> None:
         if self._loop is None or self._loop.is_closed():
             return  # The process is about to exit.
+        waiter = getattr(getcurrent(), "waiter", None)
+        excess = self._charge(waiter)
+        if excess is not None and isinstance(waiter, TaskRunner):
+            waiter.cancel_soon(excess)
         callback = _callback(frame)
         now = time.thread_time()
         if callback is not self._callback:
@@ -118,11 +136,31 @@ class Watchdog:
             self._longest = (max(lasted, self._longest[0]), self._longest[1])
         if self._workers is None or (lasted < self._slice_seconds and self._slice_seconds >= TICK_SECONDS):
             return
-        task = _task_to_preempt(frame)
+        task = task_to_preempt(frame)
         if task is not None:
             task.preempt()
+        elif isinstance(waiter, waiting.Job) and _is_evaluating(frame):
+            if excess is not None:
+                raise excess
+            pending = waiting.Pending()
+            schedule_slice(self._loop, pending.finish)
+            waiter.wait_for_read(pending)
         elif lasted >= self._planning_seconds or not _is_planning(frame):
             self._workers.offload(frame)
+
+    def _charge(self, waiter: TaskRunner | waiting.Job | None) -> SqlError | None:
+        """Charge the memory's growth to the running work. Return the error with which it must end, if any."""
+        before, free_bytes = self._last_free_bytes, self._free_bytes()
+        self._last_free_bytes = free_bytes
+        if waiter is None:
+            return None
+        waiter.grown_bytes += before - free_bytes
+        if waiter.grown_bytes <= max(free_bytes, GROWTH_BYTES_MIN):
+            return None
+        detail = f"The statement has taken {waiter.grown_bytes >> 20} MB, more than memory_bytes leaves for all others."
+        return SqlError(
+            "53200", "out of memory", detail=detail, hint="Do less in one statement, or raise memory_bytes."
+        )
 
     def _forget(self) -> None:
         self._is_forgetting = False
@@ -155,7 +193,16 @@ def _is_planning(frame: FrameType | None) -> bool:
     return False
 
 
-def _task_to_preempt(frame: FrameType | None) -> TaskRunner | None:
+def _is_evaluating(frame: FrameType | None) -> bool:
+    """Check whether `frame` is a compiled expression, or preemptible code that one has called."""
+    while frame is not None and is_preemptible(frame):
+        if frame.f_code.co_filename.startswith(PLAN_FILE):
+            return True
+        frame = frame.f_back
+    return False
+
+
+def task_to_preempt(frame: FrameType | None) -> TaskRunner | None:
     """Return the task that is parsing, planning, or executing a statement in `frame`, if it can be preempted now.
 
     A plan that will be executed immediately must be built for the snapshot that it reads, so planning is preemptible

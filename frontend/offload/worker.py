@@ -35,7 +35,6 @@ from typing import TYPE_CHECKING, Any, NoReturn, cast
 from frontend.errors import SqlError
 from frontend.evaluation import large_values
 from frontend.offload import ipc
-from frontend.offload.state_transfer import ForkBaseline
 from frontend.offload.tasks import TICK, WRITABLE, read_error
 from frontend.sql.ddl.sequence_allocator import RunUsage
 from frontend.sql.executor.state import Sleep
@@ -47,6 +46,7 @@ from storage.waiting import ReadFailed
 if TYPE_CHECKING:
     from frontend.offload.interfaces import OffloadSessionState
     from frontend.offload.interruptible import Work
+    from frontend.offload.state_transfer import ForkBaseline
     from frontend.sql.ddl.sequence_allocator import SessionSequences, ValueRun
     from journal.proposals.transaction_ids import TransactionIds
     from storage.catalog.catalog import Catalog
@@ -167,6 +167,7 @@ class WorkerSide:
         transaction_ids: The node's ID allocator, from which the worker receives blocks of IDs.
         kept: Objects that the worker must not free, because RocksDB would take mutexes that may be held forever after
             the fork.
+        before: The state from which the worker computes its changes.
     """
 
     def __init__(
@@ -177,6 +178,7 @@ class WorkerSide:
         bytes_max: int,
         transaction_ids: TransactionIds | None,
         kept: object,
+        before: ForkBaseline,
     ) -> None:
         self._session = session
         self._node = node
@@ -205,7 +207,7 @@ class WorkerSide:
         self._sequences = SequenceProxy(self)
         session.context.sequences = cast("SessionSequences", self._sequences)
         session.connection.redirect(WorkerTransport(node))
-        self._before = ForkBaseline(session)
+        self._before = before
 
     # ── requests to the node ───────────────────────────────────────────────────────────────────────────────────────
 

@@ -38,6 +38,7 @@ from typing import TYPE_CHECKING, Any, NoReturn, cast
 from frontend.errors import SqlError
 from frontend.offload import ipc
 from frontend.offload.interruptible import Offloaded, is_building_shared_cache, offloadable_session, offloaded_to
+from frontend.offload.state_transfer import ForkBaseline
 from frontend.offload.tasks import TICK, WRITABLE, Signal, TaskRunner, schedule_slice
 from frontend.offload.worker import USED, WorkerSide, exit_with_parent
 from frontend.sql.executor.state import Sleep
@@ -193,8 +194,12 @@ class WorkerPool:
         if worker is not None:
             raise worker.offloaded_exception()
 
-    def fork(self, session: OffloadSessionState) -> Worker | None:
+    def fork(self, session: OffloadSessionState, call_bytes_max: int = 0) -> Worker | None:
         """Fork a worker for the session. Return its handle in the node, and None in the worker.
+
+        Args:
+            call_bytes_max: If not 0, the worker makes a single call (`frontend.offload.calls`), with at most this much
+                memory. It does not report on the session's transaction.
 
         Raises:
             SqlError: 53000 if there are too many workers.
@@ -217,8 +222,10 @@ class WorkerPool:
         if not process:
             try:
                 self.enabled = False
+                bytes_max = min(self._bytes_max, call_bytes_max or self._bytes_max)
+                before = ForkBaseline(session, None if call_bytes_max else transaction)
                 self.worker_side = WorkerSide(
-                    session, connection, used, self._bytes_max, self.transaction_ids, (kept, spilled, self.running)
+                    session, connection, used, bytes_max, self.transaction_ids, (kept, spilled, self.running), before
                 )
                 session.replies.worker_side = self.worker_side
                 session.tasks.meter.seconds = metered_seconds  # The CPU clocks of a new process start again at zero.

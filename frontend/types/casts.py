@@ -21,10 +21,11 @@ from dataclasses import dataclass
 from functools import cache, partial
 from typing import Any, Literal
 
-from frontend.builtin import procs
+from frontend.builtin import costs, procs
 from frontend.builtin.registry import SCALARS, ScalarImplementation
 from frontend.errors import unsupported
 from frontend.evaluation.context import Context
+from frontend.evaluation.large_values import Cost
 from frontend.types import oids
 from frontend.types.arrays import VECTOR_ELEMENTS, flatten, map_elements
 from frontend.types.pg_type import PgTypeRow, pg_type_rows
@@ -70,6 +71,13 @@ class CastPath:
     context: str
     signature: str | None = None
     element: CastPath | None = None
+
+    @property
+    def cost(self) -> Cost | None:
+        """Return the cost of the cast, or None if it needs no guard. Input and output functions have their own."""
+        if self.element is not None:
+            return self.element.cost or costs.linear
+        return None if self.signature is None else costs.cost_of(self.signature)
 
     @property
     def implementation(self) -> ScalarImplementation:

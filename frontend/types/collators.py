@@ -25,6 +25,7 @@ from typing import Any
 from msgspec.structs import astuple, replace
 
 from frontend.errors import SqlError
+from frontend.evaluation.large_values import VALUE_BYTES_MAX, call_costly, guarded_conversion
 from frontend.types import oids
 from frontend.types.arrays import array_key
 from frontend.types.character_types import CharacterType, character_type, icu, is_c, is_c_utf8
@@ -38,6 +39,11 @@ from storage.encoding.keys import array_encoder, value_encoder
 Key = Callable[[Any], Any]
 
 _STRINGS = frozenset({oids.TEXT, oids.VARCHAR, oids.BPCHAR, oids.NAME, CASELESS_TEXT})
+
+_SHORT = 1024
+"""The length of a text that ICU handles quickly whatever its characters."""
+_MARKS = re.compile(r"[^\w\s!-~]{8,}")
+"""Matches at least the long runs of combining marks."""
 
 CONTRACTING = re.compile(
     "[\u0418\u0438\u0627\u0648\u064a\u09c7\u0b47\u0b92\u0bc6\u0bc7\u0c46\u0cbf-\u0cca\u0d46\u0d47\u0dcf-\u0ddc"
@@ -112,13 +118,25 @@ class Collator:
             rules = f' with rules "{self.locale.rules}"' if self.locale.rules else ""
             raise SqlError("22023", f'could not open collator for locale "{self._name}"{rules}: {error}') from None
 
+    def _call(self, function: Callable[..., Any], *texts: str) -> Any:
+        """Call a function of ICU, which takes quadratic time in the length of a run of combining marks."""
+        cost_bytes = sum([len(text) if text.isascii() else 4 * len(text) for text in texts])
+        for text in texts:
+            if cost_bytes <= VALUE_BYTES_MAX and not text.isascii():
+                cost_bytes += sum([len(run) ** 2 for run in _MARKS.findall(text)])
+        return call_costly(cost_bytes * (1 + len(self.locale.rules) // 256), function, *texts)
+
     @cached_property
     def key(self) -> Callable[[str], bytes]:
         """Return the function from a text to its key. No key is a prefix of another."""
         key: Callable[[str], bytes] = value_encoder(oids.TEXT)
         if self._name:
-            weights = self._icu.getSortKey
-            key = (lambda text: weights(text) + text.encode() + b"\0") if self.locale.is_deterministic else weights
+            weights, is_deterministic = self._icu.getSortKey, self.locale.is_deterministic
+
+            def key(text: str) -> bytes:
+                found: bytes = weights(text) if len(text) <= _SHORT else self._call(weights, text)
+                return found + text.encode() + b"\0" if is_deterministic else found
+
         if not self.locale.folding:
             return key
         lower = character_type(self.locale.folding).lower
@@ -128,7 +146,10 @@ class Collator:
         """Return a function that gives -1, 0 or 1 if one value of the type sorts before, like or after another."""
         if form_of(type_oid) in (oids.TEXT, oids.VARCHAR, oids.NAME) and self._name and self.is_exact:
             by_icu = self._icu.compare
-            return lambda left, right: by_icu(left, right) or (left > right) - (left < right)
+            return lambda left, right: (
+                (by_icu(left, right) if len(left) + len(right) <= _SHORT else self._call(by_icu, left, right))
+                or (left > right) - (left < right)
+            )
         key = self.order_key(type_oid)
 
         def by_key(left: Any, right: Any) -> int:
@@ -146,15 +167,15 @@ class Collator:
                 key = partial(_without_padding, key)
             elif string == CASELESS_TEXT and not self.locale.folding:  # a field of a row whose fields are unknown
                 key = partial(_lowered, key, self.character_type("").lower)
-            return key if form == string else array_encoder(key)
+            return key if form == string else guarded_conversion(array_encoder(key))
         if form == oids.JSONB:
-            return partial(jsonb_key, string_key=self.key)
+            return guarded_conversion(partial(jsonb_key, string_key=self.key))
         if form in (oids.RECORD, oids.RECORDARRAY) or form >= oids.FIRST_USER_OID:
             # The OID of a table's row type does not tell it from its array type.
             rows = array_key(self._row_key)
-            return lambda value: rows(value) if isinstance(value, list) else self._row_key(value)
+            return guarded_conversion(lambda value: rows(value) if isinstance(value, list) else self._row_key(value))
         if element_type(form) == oids.JSONB:
-            return array_key(self.order_key(oids.JSONB))
+            return guarded_conversion(array_key(self.order_key(oids.JSONB)))
         return sort_key(type_oid) or _itself
 
     def _row_key(self, row: tuple[Any, ...]) -> tuple[Any, ...]:
@@ -192,7 +213,7 @@ class Collator:
         end = len(text)
         while end and self._may_contract(text[end - 1]):
             end -= 1
-        weights: bytes = self._icu.getSortKey(text[:end])[:-1]
+        weights: bytes = self._call(self._icu.getSortKey, text[:end])[:-1]
         return weights.partition(b"\x01")[0]
 
     def _may_contract(self, character: str) -> bool:

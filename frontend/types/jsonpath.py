@@ -17,7 +17,6 @@ from typing import Any, NamedTuple
 
 from frontend.errors import SqlError
 from frontend.evaluation.context import Context
-from frontend.evaluation.large_values import check_value_size
 from frontend.types.characters import decode_utf8
 from frontend.types.interface import BinaryReader, TypeBehavior, invalid_syntax
 from frontend.types.json_types import JsonNumber, dump_json
@@ -295,7 +294,6 @@ def json_number(value: Decimal) -> JsonNumber:
 @lru_cache(maxsize=64)
 def parse_path(text: str) -> Path:
     """Parse a path. Raises 42601 for a syntax error, or 22P02 if it is empty."""
-    check_value_size(len(text))
     parser = _Parser(text)
     if not parser.kind:
         raise invalid_syntax("jsonpath", text)

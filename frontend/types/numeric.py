@@ -19,7 +19,7 @@ from typing import Any
 
 from frontend.errors import SqlError
 from frontend.evaluation.context import Context
-from frontend.evaluation.large_values import check_numeric_size
+from frontend.evaluation.large_values import call_costly
 from frontend.types import oids
 from frontend.types.characters import integer_modifier
 from frontend.types.integers import saturating_int
@@ -40,10 +40,6 @@ NEGATIVE_INFINITY = Decimal("-Infinity")
 PRECISION_MAX = 1000
 SCALE_MAX = 16383
 INTEGER_DIGITS_MAX = 131072
-LIGHT_DIGITS_MAX = 1000
-"""Arithmetic on numbers with more integer digits can be slow, so their size is checked
-(`frontend/evaluation/large_values.py`).
-"""
 _HEADER = 4
 _EXPONENT_CONSIDERED_MAX = 2**30
 _GROUPS_FEW = 100  # Counted in base-10,000 digits of the binary format.
@@ -73,7 +69,13 @@ def numeric_overflow() -> SqlError:
 def _check_digits(digits: int) -> None:
     if digits >= INTEGER_DIGITS_MAX:
         raise numeric_overflow()
-    check_numeric_size(digits)
+
+
+def of_integer(integer: int) -> Decimal:
+    """Convert an integer of any size, which takes quadratic time. Raises 22003 if it is far too large."""
+    digits = int((integer.bit_length() - 1) * math.log10(2))
+    _check_digits(digits)
+    return call_costly(digits**2 // 128, Decimal, integer)
 
 
 def normalize(value: Decimal) -> Decimal:
@@ -91,8 +93,8 @@ def normalize(value: Decimal) -> Decimal:
             return value.quantize(Decimal(1), context=EXACT)
         if not value:
             return value.copy_abs()
-        if value.adjusted() >= LIGHT_DIGITS_MAX:
-            _check_digits(value.adjusted())
+        if value.adjusted() >= INTEGER_DIGITS_MAX:
+            raise numeric_overflow()
         return value
     return NAN if value.is_nan() else value
 
@@ -135,9 +137,7 @@ def parse_numeric(text: str) -> Decimal:
         sign, hexadecimal, octal, binary = based.groups()
         digits, base = (hexadecimal, 16) if hexadecimal else (octal, 8) if octal else (binary, 2)
         integer = int(digits.replace("_", ""), base)
-        # The conversion takes quadratic time, so check a lower bound of the size first.
-        _check_digits(int((integer.bit_length() - 1) * math.log10(2)))
-        return normalize(Decimal(-integer if sign == "-" else integer))
+        return normalize(of_integer(-integer if sign == "-" else integer))
     sign, whole, fraction, exponent_text = match.groups("")
     exponent = saturating_int(exponent_text.replace("_", "")) if exponent_text else 0
     if abs(exponent) >= _EXPONENT_CONSIDERED_MAX:

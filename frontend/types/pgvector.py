@@ -13,7 +13,6 @@ from typing import NamedTuple
 
 from frontend.errors import SqlError
 from frontend.evaluation.context import Context
-from frontend.evaluation.large_values import check_value_size
 from frontend.types.characters import integer_modifier
 from frontend.types.floats import format_float4
 from frontend.types.interface import BinaryReader, TypeBehavior, invalid_syntax
@@ -58,7 +57,6 @@ class VectorType(NamedTuple):
             raise SqlError("22003", f'"{max(numbers, key=abs):g}" is out of range for type {self.name}') from None
 
     def _input(self, text: str, typmod: int, context: Context) -> bytes:
-        check_value_size(len(text))
         body = text.strip(_SPACE)
         if not body.startswith("["):
             raise invalid_syntax(self.name, text, 'Vector contents must start with "[".')

@@ -21,7 +21,8 @@ from functools import cache, partial
 from typing import Any
 
 from frontend.errors import SqlError, unsupported
-from frontend.evaluation.context import Context
+from frontend.evaluation.context import Context, is_plain
+from frontend.evaluation.large_values import guarded_conversion
 from frontend.types import (
     arrays,
     bits,
@@ -189,6 +190,14 @@ LIKE_BUILT_IN = {
     **dict.fromkeys((type_oids.VECTOR + 1, type_oids.HALFVEC + 1), 1001),
 }
 """Maps storage forms that are not PostgreSQL types, and lquery, to the built-in type whose pg_type row they borrow."""
+_STRING_FORMS = frozenset(
+    {oids.TEXT, oids.VARCHAR, oids.BPCHAR, oids.UNKNOWN, oids.CSTRING, oids.BYTEA, oids.BIT, oids.VARBIT, oids.JSON}
+    | {oids.JSONB, oids.JSONPATH, oids.TSVECTOR, oids.TSQUERY, type_oids.CASELESS_TEXT, type_oids.HSTORE}
+    | {type_oids.LTREE, type_oids.VECTOR, type_oids.HALFVEC}
+)
+_SHORT_FORMS = frozenset(
+    {oids.INET, oids.CIDR, oids.VOID, 3904, 3908, 3910, 3912, 3926}
+)  # with the ranges of such types
 _ARRAY_SUBSCRIPT_HANDLER = 6179  # pg_proc.oid
 
 
@@ -387,8 +396,44 @@ def hash_key(oid: int) -> Callable[[Any], Any] | None:
     return type_by_oid(oid).hash_key
 
 
+def is_string(oid: int) -> bool:
+    """Check whether the values of a type are `str` or `bytes` of any length."""
+    return type_oids.form_of(oid) in _STRING_FORMS and not type_oids.holds_labels(oid)
+
+
+def is_short(oid: int) -> bool:
+    """Check whether all values of a type have a small size, such as integers, enums and ranges of dates."""
+    form = type_oids.form_of(oid)
+    fact = pg_type_rows().get(form)
+    is_fixed = fact is not None and fact.length > 0 and fact.kind == "b"
+    return is_fixed or form in _SHORT_FORMS or (type_oids.holds_labels(oid) and form == oids.TEXT)
+
+
+def _guarded(behavior: TypeBehavior, *, is_container: bool) -> TypeBehavior:
+    """Return the behavior with functions that do not block the event loop on a large value. They must be linear.
+
+    Change streams, which have no session, convert any stored value in the node, so that no value can end a stream.
+    """
+
+    def writer(write: Callable[[Any, Context], Any]) -> Any:
+        guarded = guarded_conversion(write)
+        return lambda value, context: (write if is_plain(context) else guarded)(value, context)
+
+    def factory(make: Callable[..., Any]) -> Any:
+        return lambda *given: make(*given) if is_plain(given[-1]) else guarded_conversion(make(*given))
+
+    wrappers: dict[str, Callable[[Any], Any]] = {"text_decoder": factory, "binary_decoder": factory}
+    wrappers |= dict.fromkeys(("input", "receive", "sort_key", "hash_key"), guarded_conversion)
+    if is_container:
+        wrappers |= {"output": writer, "send": writer, "text_encoder": factory, "binary_encoder": factory}
+    found = [(name, wrap, getattr(behavior, name)) for name, wrap in wrappers.items()]
+    return replace(behavior, **{name: wrap(function) for name, wrap, function in found if function is not None})
+
+
 def _entry(fact: PgTypeRow, behavior: TypeBehavior) -> TypeEntry:
     name = sql_name(fact.oid) if fact.oid in pg_type_rows() else fact.name
+    if not (is_short(fact.oid) or fact.category == "S" or type_oids.form_of(fact.oid) == oids.NUMERIC):
+        behavior = _guarded(behavior, is_container=not is_string(fact.oid))
 
     def refuse_modifier(modifiers: Sequence[str]) -> int:
         if not is_supported(fact.oid):

@@ -18,7 +18,6 @@ from typing import Any
 
 from frontend.errors import SqlError
 from frontend.evaluation.context import Context
-from frontend.evaluation.large_values import check_value_size
 from frontend.types.characters import decode_utf8
 from frontend.types.interface import BinaryReader, TypeBehavior
 
@@ -123,7 +122,6 @@ def syntax_error(type_name: str, text: str) -> SqlError:
 
 
 def _input(text: str, typmod: int, context: Context) -> bytes:
-    check_value_size(len(text))
     found: dict[bytes, list[int]] = {}
     match_entry, match_occurrence = re.compile(_ENTRY).match, re.compile(_OCCURRENCE).fullmatch
     place = 0

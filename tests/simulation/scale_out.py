@@ -174,7 +174,7 @@ class JournalClientNode(SimulatedNode):
 class _Sql(GatewaySql):
     """A gateway that neither forks nor uses signals."""
 
-    def _worker_pool(self, transaction_ids: object) -> WorkerPool:
+    def _worker_pool(self, transaction_ids: object, view: object) -> WorkerPool:
         return WorkerPool()
 
     def _watch(self, copies: WorkerPool) -> Watchdog:

@@ -88,9 +88,10 @@ REFUSED = (ast.Transaction, ast.Copy, ast.Discard, ast.AsOfQuery)
 
 _CURSOR_COMMANDS = (ast.DeclareCursor, ast.Fetch, ast.CloseCursor)
 _NOT_OTHERS = ("57014", "P0004")
-_NEVER_CAUGHT = ("0A", "XX")
+_NEVER_CAUGHT = ("0A", "XX", "53200")
 """SQLSTATE classes that are caught only if RAISE has raised them: unsupported features and internal errors. PostgreSQL
-may well run the statement, so a handler that ignored the error would let a migration succeed without doing its work."""
+may well run the statement, so a handler that ignored the error would let a migration succeed without doing its work.
+After 53200, the routine must end to free its variables."""
 
 
 class SessionRoutines:

@@ -42,8 +42,8 @@ def end_largest(gateway: Gateway, excess_bytes: int, worker_bytes: Mapping[int, 
     working = [client for client in clients if client.tasks.is_working and client.state_changed_us < began_us]
     working = [client for client in working if client.tasks not in in_workers]
     if working and sum(size for size, _, _ in holders) < excess_bytes:
-        # The memory of a statement in the node's own process cannot be measured. Suspect the oldest one.
-        holders = [(excess_bytes, True, min(working, key=lambda client: client.state_changed_us))]
+        # The memory of a statement in the node's own process is only estimated. Suspect the one that has grown most.
+        holders = [(excess_bytes, True, max(working, key=lambda client: client.tasks.grown_bytes))]
     count = 0
     for size, is_statement, client in holders:
         what = "statement" if is_statement else "session"

@@ -194,7 +194,10 @@ class WalSender:
                     follower.close()
                     self._follower = follower = self._tail.follow(part.position, self.slot.database, before_images=True)
                     break
-                self._send(part)
+                # Row filters need before-images, and may have to wait.
+                self._send(
+                    part, await waiting.call(self._encode, part) if follower.before_images else self._encode(part)
+                )
             now = time.monotonic()
             for lag in (self.write_lag, self.flush_lag, self.replay_lag):
                 lag.sent(self.sent_lsn, now)
@@ -228,9 +231,8 @@ class WalSender:
         """Encode part of a transaction, or return b"" if it committed before the requested start LSN."""
         return self._output.encode(part) if part.commit_lsn >= self._start else b""
 
-    def _send(self, part: Part) -> None:
-        """Send part of a transaction and update the progress. Hot path: runs once per transaction."""
-        data = self._encode(part)
+    def _send(self, part: Part, data: bytes) -> None:
+        """Send an encoded part of a transaction and update the progress. Hot path: runs once per transaction."""
         if data:
             self._connection.send(data)
             self._sent_at = time.monotonic()

@@ -209,7 +209,7 @@ class SlotFunctions:
                         not part.number and upto_lsn is not None and part.commit_lsn >= upto_lsn
                     ):
                         return rows, slot.confirmed_lsn if is_silent else reached
-                    data = output.encode(part)
+                    data = await waiting.call(output.encode, part)  # A row filter may have to wait.
                     counters.byte_count += len(data)
                     for row in pgoutput.messages_of(data, part.txid & 0xFFFFFFFF):
                         rows.append(row)

@@ -23,9 +23,10 @@ from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from frontend.builtin import registry
+from frontend.builtin import costs, registry
 from frontend.builtin.lookup import is_routine
 from frontend.errors import SqlError, unsupported
+from frontend.evaluation.large_values import SMALL_BYTES_MAX, Cost, guarded, value_bytes
 from frontend.evaluation.routines import CallSite
 from frontend.sql.compiler.codegen import Binding, Function, Scope
 from frontend.sql.executor import array_assignment, values
@@ -37,7 +38,7 @@ from frontend.sql.plan.hashing import is_plain_equality
 from frontend.types import oids
 from frontend.types.collators import order_key
 from frontend.types.json_types import is_document
-from frontend.types.registry import hash_key, type_by_oid
+from frontend.types.registry import hash_key, is_short, is_string, type_by_oid
 from storage.encoding.records import record_class
 from storage.optimizations import ENABLED
 
@@ -51,6 +52,9 @@ _NEVER_NULL_OPERATORS = frozenset(
      "&", "|", "#", "<<", ">>", "@>", "<@", "&&", "?", "?|", "?&", "^@", "^"]
 )  # fmt: skip
 NULL = Binding("None", True)
+
+Build = Callable[[Sequence[str]], str]
+"""A function from the sources of a call's arguments to the source of the call."""
 
 
 def is_atom(code: str) -> bool:
@@ -235,7 +239,7 @@ class Expressions:
             result = Binding(build([argument.code for argument in arguments]), True)
         return Binding(f"({before}{result.code})", result.nullable) if before else self._hoisted(expression, result)
 
-    def _builder(self, expression: logical.Call) -> tuple[Callable[[Sequence[str]], str], list[int]]:
+    def _builder(self, expression: logical.Call) -> tuple[Build, list[int]]:
         """Return (function from argument sources to the call's source, use count of each argument)."""
         count = len(expression.arguments)
         if is_routine(expression.proc_oid):
@@ -253,24 +257,66 @@ class Expressions:
                 lambda codes: "(" + instantiate(function, inline, names, codes) + ")",
                 [found.count(str(place)) for place in range(count)],
             )
-        if implementation.prepare is not None and ENABLED.prepared_operands and function.kind != "plain":
+        call = _typed(implementation, expression.arguments, expression.type)
+        cost, shortcut = costs.cost_of(expression.signature), self._shortcut(expression, implementation)
+        build = self.guarded_call(call, cost, expression.arguments, implementation.context, expression.strict, shortcut)
+        return build, [1] * count
+
+    def guarded_call(
+        self,
+        call: Callable[..., Any],
+        cost: Cost | None,
+        arguments: Sequence[logical.Expression],
+        takes_context: bool = False,
+        is_strict: bool = True,
+        shortcut: Build | None = None,
+    ) -> Build:
+        """Return a function from argument sources to the source of a call that cannot block the event loop.
+
+        The source compares the lengths of strings itself, so that a call with small arguments needs no wrapper.
+
+        Args:
+            shortcut: Returns a faster form of the call, for small arguments.
+        """
+        lead = [self.function.need("context")] if takes_context else []
+        name = self.module.bind(call, getattr(getattr(call, "func", call), "__name__", "f").strip("<>") or "f")
+        room_bytes, places = SMALL_BYTES_MAX, []
+        for place, argument in enumerate(arguments if cost is not None else ()):
+            if isinstance(argument, logical.Constant):
+                room_bytes -= value_bytes(argument.value)
+            elif is_string(argument.type):
+                places.append(place)
+            elif not is_short(argument.type) and not (argument.type == oids.NUMERIC and cost is costs.linear):
+                room_bytes = -1
+        if cost is None or (room_bytes >= 0 and not places):
+            return shortcut or (lambda codes: f"{name}({', '.join([*lead, *codes])})")
+        wrapper = self.module.bind(guarded(call, cost), "guarded")
+        if room_bytes < 0:
+            return lambda codes: f"{wrapper}({', '.join([*lead, *codes])})"
+
+        def build(given: Sequence[str]) -> str:
+            codes, lengths = list(given), []
+            for place in places:
+                code, kept = self._kept(Binding(codes[place]))
+                codes[place] = kept.code
+                lengths.append(f"len({code})" if is_strict else f"len({code} or ())")
+            is_small, listed = f"{' + '.join(lengths)} <= {room_bytes}", ", ".join([*lead, *codes])
+            if shortcut is not None:
+                return f"({shortcut(codes)} if {is_small} else {wrapper}({listed}))"
+            return f"({name} if {is_small} else {wrapper})({listed})"
+
+        return build
+
+    def _shortcut(self, expression: logical.Call, implementation: registry.ScalarImplementation) -> Build | None:
+        """Return the builder of a call that does the work for its unchanging arguments only once, or None."""
+        if implementation.prepare is not None and ENABLED.prepared_operands and self.function.kind != "plain":
             place, prepare = implementation.prepare
-            if isinstance(expression.arguments[place], logical.Constant) or self._invariant(
-                expression.arguments[place]
-            ):
+            fixed = expression.arguments[place]
+            if isinstance(fixed, logical.Constant) or self._invariant(fixed):
                 prepared = self.module.bind(prepare, "prepare")
-                return (lambda codes: f"{self._on_first_use(f'{prepared}({codes[place]})')}({codes[1 - place]})"), [
-                    1,
-                    1,
-                ]
+                return lambda codes: f"{self._on_first_use(f'{prepared}({codes[place]})')}({codes[1 - place]})"
         made = self._precompiled(expression, implementation)
-        if made is not None:
-            return (lambda codes: f"{made}({codes[0]})"), [1] * count
-        name = self._callable(
-            implementation, tuple([argument.type for argument in expression.arguments]), expression.type
-        )
-        lead = [function.need("context")] if implementation.context else []
-        return (lambda codes: f"{name}({', '.join([*lead, *codes])})"), [1] * count
+        return None if made is None else lambda codes: f"{made}({codes[0]})"
 
     def routine_call(self, method: str, call: logical.Call | logical.SetReturningCall, codes: Sequence[str]) -> str:
         """Return the source that runs a user-defined function through a method of `Context.routines`."""
@@ -289,24 +335,18 @@ class Expressions:
         if implementation.precompile is None or not others or not ENABLED.precompiled_patterns:
             return None
         constants = [item.value for item in others if isinstance(item, logical.Constant) and item.value is not None]
-        if len(constants) < len(others):
+        if len(constants) < len(others) or sum(map(value_bytes, constants)) > SMALL_BYTES_MAX:
             return None
         try:
             return self.module.bind(implementation.precompile(*constants), "match")
         except SqlError:
             return None
 
-    def _callable(self, implementation: Any, argument_types: tuple[int, ...], result_type: int) -> str:
-        call = implementation.call
-        if implementation.typed:
-            call = partial(call, argument_types=argument_types, result_type=result_type)
-        return self.module.bind(call, getattr(implementation.call, "__name__", "f").strip("<>") or "f")
-
-    def _spread(self, expression: logical.Call, implementation: Any) -> Callable[[Sequence[str]], str]:
-        element = type_by_oid(expression.arguments[-1].type).element
-        name = self._callable(
-            implementation, (*[argument.type for argument in expression.arguments[:-1]], element), expression.type
-        )
+    def _spread(self, expression: logical.Call, implementation: Any) -> Build:
+        *fixed, array = expression.arguments
+        element = logical.Constant(type=type_by_oid(array.type).element, value=None)
+        call, cost = _typed(implementation, (*fixed, element), expression.type), costs.cost_of(expression.signature)
+        name = self.module.bind(call if cost is None else guarded(call, cost), "spread")
         lead = [self.function.need("context")] if implementation.context else []
         temporary = self.module.fresh("t")
         flattened = self.module.bind(values.flattened, "flattened")
@@ -325,7 +365,7 @@ class Expressions:
     def strict(
         self,
         arguments: Sequence[Binding],
-        build: Callable[[Sequence[str]], str],
+        build: Build,
         uses: Sequence[int],
         never_null: bool,
     ) -> Binding:
@@ -384,14 +424,8 @@ class Expressions:
         if self.function.kind == "plain":
             raise unsupported(f"{expression.signature.partition('(')[0]}() in an expression of a table's definition")
         arguments = [self.value(argument, scope) for argument in expression.arguments]
-        name = self._callable(
-            implementation, tuple([argument.type for argument in expression.arguments]), expression.type
-        )
-        lead = [self.function.need("context")] if implementation.context else []
-
-        def build(codes: Sequence[str]) -> str:
-            return f"{name}({', '.join([*lead, *codes])})"
-
+        call = _typed(implementation, expression.arguments, expression.type)
+        build = self.guarded_call(call, None, expression.arguments, implementation.context)
         steps = (
             self.strict(arguments, build, [1] * len(arguments), True).code
             if expression.strict
@@ -417,11 +451,11 @@ class Expressions:
             return self.strict(
                 [operand], lambda codes: "(" + instantiate(function, inline, names, codes) + ")", uses, never_null
             )
-        lead = self.function.need("context") + ", " if implementation.context else ""
-        name = self._callable(implementation, (expression.operand.type,), expression.type)
+        call = _typed(implementation, [expression.operand], expression.type)
+        build = self.guarded_call(call, expression.path.cost, [expression.operand], implementation.context)
         if expression.path.method == "domain":
-            return Binding(f"{name}({lead}{operand.code})", operand.nullable)
-        return self.strict([operand], lambda codes: f"{name}({lead}{codes[0]})", [1], never_null)
+            return Binding(build([operand.code]), operand.nullable)
+        return self.strict([operand], build, [1], never_null)
 
     def _apply_typmod(self, expression: logical.ApplyTypmod, scope: Scope) -> Binding:
         operand = self.value(expression.operand, scope)
@@ -472,15 +506,14 @@ class Expressions:
         types = tuple([argument.type for argument in expression.arguments])
         binary = expression.type == oids.JSONB
         build = partial(BUILDERS[expression.kind], types, binary, expression.absent_on_null, expression.unique_keys)
-        name = self.module.bind(build, "build_json")
+        call = self.guarded_call(build, costs.linear, expression.arguments, takes_context=True, is_strict=False)
         codes = [self.code(argument, scope) for argument in expression.arguments]
-        return Binding(f"{name}({', '.join([self.function.need('context'), *codes])})", expression.kind == "elements")
+        return Binding(call(codes), expression.kind == "elements")
 
     def _json_test(self, expression: logical.JsonTest, scope: Scope) -> Binding:
         operand = self.value(expression.operand, scope)
-        name = self.module.bind(is_document, "is_json")
-        rest = f"{expression.kind!r}, {expression.unique_keys}"
-        return self.strict([operand], lambda codes: f"{name}({codes[0]}, {rest})", [1], True)
+        test = partial(is_document, kind=expression.kind, unique_keys=expression.unique_keys)
+        return self.strict([operand], self.guarded_call(test, costs.linear, [expression.operand]), [1], True)
 
     def _null_test(self, expression: logical.NullTest, scope: Scope) -> Binding:
         operand = self.value(expression.operand, scope)
@@ -763,7 +796,7 @@ class Expressions:
 
     def _subscript_assign(self, expression: logical.SubscriptAssign, scope: Scope) -> Binding:
         if expression.type == oids.JSONB:
-            assign: Callable[..., Any] = assign_member
+            assign: Callable[..., Any] = guarded(assign_member, costs.linear)
         else:
             assign = array_assignment.assign_slice if expression.slice else array_assignment.assign_element
         operand, value = self.code(expression.operand, scope), self.code(expression.value, scope)
@@ -809,6 +842,13 @@ _VALUES: dict[type, Any] = {
     logical.ArraySubquery: Expressions._subquery,
     logical.QuantifiedSubquery: Expressions._subquery,
 }
+
+
+def _typed(implementation: Any, arguments: Sequence[logical.Expression], result_type: int) -> Callable[..., Any]:
+    """Return the function of an implementation, with the keywords that a polymorphic one takes."""
+    call: Callable[..., Any] = implementation.call
+    types = tuple([argument.type for argument in arguments])
+    return partial(call, argument_types=types, result_type=result_type) if implementation.typed else call
 
 
 def _is_never_null(call: logical.Call) -> bool:

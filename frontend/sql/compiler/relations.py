@@ -10,7 +10,7 @@ from functools import partial
 from itertools import zip_longest
 from typing import Any
 
-from frontend.builtin import registry
+from frontend.builtin import costs, registry
 from frontend.builtin.lookup import is_routine
 from frontend.errors import unsupported
 from frontend.sql.compiler.codegen import Binding, Scope
@@ -257,12 +257,12 @@ def rows_of_call(pipe: Pipeline, call: logical.Expression, scope: Scope) -> str:
         function = partial(
             function, columns=tuple([(column.name, column.type, column.typmod) for column in call.columns])
         )
-    name = module.bind(function, "rows_of")
-    lead = [pipe.function.need("context")] if implementation.context else []
+    cost = None if implementation.blocking else costs.cost_of(call.signature)
+    build = pipe.expressions.guarded_call(function, cost, call.arguments, implementation.context, call.strict)
     arguments = [pipe.value(argument, scope) for argument in call.arguments]
 
     def written(codes: Sequence[str]) -> str:
-        source = f"{name}({', '.join([*lead, *codes])})"
+        source = build(codes)
         return (
             f"(yield from {module.bind(values.run_blocking, 'run_blocking')}({source}))"
             if implementation.blocking

@@ -30,8 +30,8 @@ from typing import Any
 
 from frontend.builtin.registry import SCALARS, Accumulator, aggregate
 from frontend.errors import SqlError
+from frontend.evaluation.large_values import check_element_count, check_value_size
 from frontend.sql.functions.numeric_division import add_exactly, average, average_of_integers
-from frontend.sql.functions.size_limits import check_element_count, check_result_size
 from frontend.types import oids
 from frontend.types.registry import sort_key
 
@@ -461,7 +461,7 @@ class JoinedText:
     def result(self) -> Any:
         if not self.parts:
             return None
-        check_result_size(sum(map(len, self.parts)))
+        check_value_size(sum(map(len, self.parts)))
         return self.empty.join(self.parts)
 
 

@@ -13,7 +13,7 @@ from typing import Any
 from frontend.builtin.registry import scalar, set_returning
 from frontend.errors import SqlError, unsupported
 from frontend.evaluation.context import Context
-from frontend.sql.functions.size_limits import check_element_count
+from frontend.evaluation.large_values import check_element_count
 from frontend.sql.functions.text_output import element_type
 from frontend.types import oids
 from frontend.types.arrays import dimensions, flatten

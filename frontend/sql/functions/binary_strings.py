@@ -14,7 +14,6 @@ import zlib
 from frontend.builtin.registry import scalar
 from frontend.errors import SqlError, unsupported
 from frontend.evaluation.large_values import check_value_size
-from frontend.sql.functions.size_limits import check_result_size
 from frontend.sql.functions.strings import overlay_at, substring_bounds
 from frontend.types import encodings
 from frontend.types.characters import decode_utf8, parse_bytea
@@ -26,7 +25,7 @@ from storage.encoding.ascii_case import lower_ascii
 
 @scalar("byteacat(bytea,bytea)")
 def byteacat(left: bytes, right: bytes) -> bytes:
-    check_result_size(len(left) + len(right))
+    check_value_size(len(left) + len(right))
     return left + right
 
 
@@ -121,37 +120,31 @@ def crc32(data: bytes) -> int:
 
 @scalar("md5(text)")
 def md5_of_text(text: str) -> str:
-    check_value_size(len(text))
     return hashlib.md5(text.encode(), usedforsecurity=False).hexdigest()
 
 
 @scalar("md5(bytea)")
 def md5(data: bytes) -> str:
-    check_value_size(len(data))
     return hashlib.md5(data, usedforsecurity=False).hexdigest()
 
 
 @scalar("sha224(bytea)")
 def sha224(data: bytes) -> bytes:
-    check_value_size(len(data))
     return hashlib.sha224(data).digest()
 
 
 @scalar("sha256(bytea)")
 def sha256(data: bytes) -> bytes:
-    check_value_size(len(data))
     return hashlib.sha256(data).digest()
 
 
 @scalar("sha384(bytea)")
 def sha384(data: bytes) -> bytes:
-    check_value_size(len(data))
     return hashlib.sha384(data).digest()
 
 
 @scalar("sha512(bytea)")
 def sha512(data: bytes) -> bytes:
-    check_value_size(len(data))
     return hashlib.sha512(data).digest()
 
 

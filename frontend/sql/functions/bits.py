@@ -7,8 +7,8 @@ from functools import partial
 
 from frontend.builtin.registry import aggregate, scalar
 from frontend.errors import SqlError
+from frontend.evaluation.large_values import check_value_size
 from frontend.sql.functions.aggregates import Folded
-from frontend.sql.functions.size_limits import check_result_size
 from frontend.types.bits import BITS_MAX, bits_of
 
 INT4_MAX = 2**31 - 1
@@ -72,7 +72,7 @@ def concatenate(left: str, right: str) -> str:
     size = len(left) + len(right)
     if size > BITS_MAX:
         raise SqlError("54000", f"bit string length exceeds the maximum allowed ({BITS_MAX})")
-    check_result_size(size)
+    check_value_size(size)
     return left + right
 
 
@@ -137,7 +137,7 @@ def set_bit(bits: str, index: int, value: int) -> str:
 def from_integer(value: int, length: int) -> str:
     """Return the low `length` bits of an integer, sign-extended if necessary."""
     size = length if 0 < length <= BITS_MAX else 1
-    check_result_size(size)
+    check_value_size(size)
     return bits_of(value, size)
 
 

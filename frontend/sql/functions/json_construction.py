@@ -14,8 +14,8 @@ from typing import Any
 from frontend.builtin.registry import Accumulator, aggregate, scalar
 from frontend.errors import SqlError
 from frontend.evaluation.context import Context
+from frontend.evaluation.large_values import check_value_size
 from frontend.sql.binder.types import Types
-from frontend.sql.functions.size_limits import check_result_size
 from frontend.sql.functions.text_output import element_type, output_text, types_for
 from frontend.types import oids
 from frontend.types.arrays import VECTOR_ELEMENTS, dimensions, flatten
@@ -312,7 +312,7 @@ class JsonArray:
     def result(self) -> str | None:
         if not self.any:
             return None
-        check_result_size(sum(map(len, self.texts)))
+        check_value_size(sum(map(len, self.texts)))
         text = "[" + "".join(self.texts) + "]"
         return canonical_jsonb(text) if self.binary else text
 
@@ -351,7 +351,7 @@ class JsonObject:
     def result(self) -> str | None:
         if not self.any:
             return None
-        check_result_size(sum(map(len, self.texts)))
+        check_value_size(sum(map(len, self.texts)))
         text = "{ " + ", ".join(self.texts) + " }"
         return canonical_jsonb(text) if self.binary else text
 

@@ -14,7 +14,7 @@ from typing import Any
 
 from frontend.builtin.registry import scalar, set_returning
 from frontend.errors import SqlError
-from frontend.evaluation.large_values import check_value_size
+from frontend.evaluation.large_values import joined
 from frontend.sql.functions.json_scanning import (
     as_text,
     descend,
@@ -32,7 +32,6 @@ from frontend.sql.functions.json_scanning import (
     value_at,
     values_of,
 )
-from frontend.sql.functions.size_limits import check_result_size
 from frontend.types.arrays import flatten
 from frontend.types.json_types import JsonNumber, dump_json, key_order, parse_json
 from storage.optimizations import ENABLED
@@ -318,7 +317,6 @@ def jsonb_exists_all(document: str, keys: list[str | None]) -> bool:
 @scalar("jsonb_concat(jsonb,jsonb)")
 def jsonb_concat(left: str, right: str) -> str:
     """Implement `||`: merge two objects, or concatenate any other operands into one array."""
-    check_result_size(len(left) + len(right))
     first, second = parse_json(left), parse_json(right)
     if isinstance(first, dict) and isinstance(second, dict):
         return dump_json(first | second)
@@ -361,7 +359,6 @@ def jsonb_delete_index(document: str, index: int) -> str:
 
 _DELETE, _SET, _SET_EXISTING, _INSERT_BEFORE, _INSERT_AFTER = range(5)
 _MISSING = object()
-_PRETTY_GROWTH = 4  # Size estimate for a flat document. The actual size is checked again after formatting.
 
 
 def _change(value: Any, path: list[str | None], level: int, operation: int, new: Any) -> Any:
@@ -534,8 +531,6 @@ def _pretty(value: Any, indent: str, write: list[str]) -> None:
 
 @scalar("jsonb_pretty(jsonb)")
 def jsonb_pretty(document: str) -> str:
-    check_value_size(_PRETTY_GROWTH * len(document))
     write: list[str] = []
     _pretty(parse_json(document), "", write)
-    check_result_size(sum(map(len, write)))
-    return "".join(write)
+    return joined("", write)

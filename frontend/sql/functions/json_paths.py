@@ -24,7 +24,6 @@ from frontend.sql.functions import numeric_operators
 from frontend.sql.functions.comparison_operators import OPERATORS, comparable_timestamp
 from frontend.sql.functions.date_parsing import parse_exactly
 from frontend.sql.functions.regular_expressions import Flags, compile_expression
-from frontend.sql.functions.size_limits import check_result_size
 from frontend.types import oids
 from frontend.types.character_types import ASCII, CharacterType
 from frontend.types.datetime_types import timetz_key
@@ -349,7 +348,6 @@ def _begin(
     if not variables.startswith("{"):
         detail = 'Jsonpath parameters should be encoded as key-value pairs of "vars" object.'
         raise SqlError("22023", '"vars" argument is not an object', detail=detail)
-    check_value_size(len(document))
     is_lax, root = parse_path(path)
     named = {} if variables == "{}" else parse_json(variables)
     return root, _Scope(parse_json(document), named, session, ctype, {}, is_lax, is_lax)
@@ -378,7 +376,7 @@ def query(
         for item in _items(*_begin(session, document, path, variables, ctype)):
             found.append(_json_text(item))
             size += len(found[-1])
-            check_result_size(size)
+            check_value_size(size)
     return found
 
 

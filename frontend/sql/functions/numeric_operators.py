@@ -14,18 +14,18 @@ from decimal import ROUND_CEILING, ROUND_DOWN, ROUND_FLOOR, ROUND_HALF_UP, Decim
 
 from frontend.builtin.registry import scalar
 from frontend.errors import SqlError
-from frontend.evaluation.large_values import check_numeric_size
+from frontend.evaluation.large_values import call_costly
 from frontend.sql.functions.numbers import division_by_zero
 from frontend.sql.functions.numeric_division import divide, quotient_scale
 from frontend.types.numeric import (
     EXACT,
     INFINITY,
     INTEGER_DIGITS_MAX,
-    LIGHT_DIGITS_MAX,
     NAN,
     NEGATIVE_INFINITY,
     SCALE_MAX,
     numeric_overflow,
+    of_integer,
     round_to_scale,
     scale_of,
     unit_of_scale,
@@ -36,6 +36,7 @@ SIGNIFICANT_DIGITS_MIN = 16
 DISPLAY_SCALE_MAX = 1000
 _RESULT_SCALE_MAX = 2000
 _BASE_DIGITS = 4
+_POWER_BYTES = 128  # The cost of each digit of a whole power, for `call_costly`
 _LOG10_E = 0.434294481903252
 _LN_10 = 2.302585092994046
 
@@ -45,12 +46,12 @@ _FAST_PATH = decimal.Context(
     prec=SCALE_MAX + 1,
     rounding=ROUND_HALF_UP,
     Emin=0,
-    Emax=LIGHT_DIGITS_MAX - 1,
+    Emax=INTEGER_DIGITS_MAX - 1,
     traps=[decimal.Inexact, decimal.Overflow, decimal.InvalidOperation],
 )
 """Context for the fast path, which raises for any result that needs further checks.
 
-If an operation on finite operands does not raise, its result is exact and has at most `LIGHT_DIGITS_MAX` digits before
+If an operation on finite operands does not raise, its result is exact and has at most `INTEGER_DIGITS_MAX` digits before
 the point and `SCALE_MAX` after it, so the caller can return it unchecked.
 """
 _add_fast, _subtract_fast, _multiply_fast = _FAST_PATH.add, _FAST_PATH.subtract, _FAST_PATH.multiply
@@ -62,11 +63,8 @@ def _finish(value: Decimal) -> Decimal:
         return value.copy_abs()
     if not value.is_finite():
         return NAN if value.is_nan() else value
-    digits = value.adjusted()
-    if digits >= LIGHT_DIGITS_MAX:
-        if digits >= INTEGER_DIGITS_MAX:
-            raise numeric_overflow()
-        check_numeric_size(digits)
+    if value.adjusted() >= INTEGER_DIGITS_MAX:
+        raise numeric_overflow()
     return value
 
 
@@ -255,8 +253,7 @@ def factorial(value: int) -> Decimal:
         raise SqlError("22003", "factorial of a negative number is undefined")
     if value > 32177:
         raise numeric_overflow()
-    check_numeric_size(int(math.lgamma(value + 1) * _LOG10_E))
-    return Decimal(math.factorial(value))
+    return of_integer(math.factorial(value))
 
 
 # roots, powers, logarithms
@@ -288,7 +285,6 @@ def _clamp_scale(scale: int, *least: int) -> int:
 
 
 def _precise(digits: int) -> decimal.Context:
-    check_numeric_size(digits)
     return decimal.Context(
         prec=max(digits, 1) + 10, rounding=ROUND_HALF_UP, Emin=decimal.MIN_EMIN, Emax=decimal.MAX_EMAX, traps=[]
     )
@@ -324,7 +320,7 @@ def numeric_exponential(value: Decimal) -> Decimal:
     if float(value) <= -_RESULT_SCALE_MAX * 3:
         return round_to_scale(ZERO, scale)
     digits = int(float(value) * _LOG10_E) + scale + 2
-    return _finish(round_to_scale(_precise(digits).exp(value), scale))
+    return _finish(round_to_scale(call_costly(digits**2, _precise(digits).exp, value), scale))
 
 
 def _logarithm_weight(value: Decimal) -> int:
@@ -447,7 +443,9 @@ def _whole_power(base: Decimal, exponent: int, exponent_scale: int) -> Decimal:
     if exponent == -1:
         return _finish(divide(ONE, base, scale))
     context = _precise(max(int(estimate), 0) + scale + 20)
-    return _finish(round_to_scale(context.power(base, Decimal(exponent)), scale))
+    return _finish(
+        round_to_scale(call_costly(_POWER_BYTES * context.prec, context.power, base, Decimal(exponent)), scale)
+    )
 
 
 def _real_power(base: Decimal, exponent: Decimal, is_whole: bool) -> Decimal:
@@ -462,7 +460,7 @@ def _real_power(base: Decimal, exponent: Decimal, is_whole: bool) -> Decimal:
     context = _precise(
         max(int(decimal_weight) + scale, 0) + 30
     )  # The digits of the result up to its scale, plus guard digits for the logarithm.
-    result = context.exp(context.multiply(context.ln(magnitude), exponent))
+    result = call_costly(context.prec**2, lambda: context.exp(context.multiply(context.ln(magnitude), exponent)))
     if base < 0 and is_whole and EXACT.remainder(exponent, Decimal(2)):
         result = result.copy_negate()
     return _finish(round_to_scale(result, scale))

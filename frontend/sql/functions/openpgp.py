@@ -21,7 +21,7 @@ from cryptography.hazmat.primitives.ciphers import Cipher, algorithms, modes
 
 from frontend.builtin.registry import scalar
 from frontend.errors import SqlError, unsupported
-from frontend.evaluation.large_values import check_value_size
+from frontend.evaluation.large_values import call_costly
 from storage.encoding.ascii_case import lower_ascii
 
 _LITERAL, _COMPRESSED, _PROTECTED, _KEY, _CHECK = 11, 8, 18, 3, 19
@@ -109,7 +109,6 @@ def _packet(tag: int, body: bytes) -> bytes:
 
 
 def _encrypt(data: bytes, kind: bytes, password: str, options: str) -> bytes:
-    check_value_size(len(data) * 32)
     cipher, compression = _options(options)
     salt = os.urandom(8)
     key = _key_of(password, "sha1", salt, _count(_COUNT), _KEY_BYTES[cipher])
@@ -178,7 +177,6 @@ def _first_packet(data: bytes) -> tuple[int, bytes]:
 
 def _decrypt(message: bytes, password: str, options: str) -> tuple[bytes, bytes]:
     """Decrypt a message and return (format byte, data) of the literal data packet inside."""
-    check_value_size(len(message))
     _options(options)
     packets = dict(_packets(message))
     head, body = packets.get(_KEY, b""), packets.get(_PROTECTED, b"")
@@ -203,10 +201,12 @@ def _decrypt(message: bytes, password: str, options: str) -> tuple[bytes, bytes]
     return inner[:1], inner[6 + inner[1] :]
 
 
+_INFLATION_MAX = 1032  # of the deflate format
+
+
 def _unpacked(data: bytes, window_bits: int) -> bytes:
-    check_value_size(len(data) * 16)
     try:
-        return zlib.decompress(data, wbits=window_bits)
+        return call_costly(_INFLATION_MAX * len(data), zlib.decompress, data, window_bits)
     except zlib.error:
         raise _corrupt() from None
 
@@ -245,7 +245,6 @@ _BEGIN, _END = "-----BEGIN PGP MESSAGE-----", "-----END PGP MESSAGE-----"
 
 @scalar("pgcrypto.armor(bytea)")
 def armor(data: bytes) -> str:
-    check_value_size(len(data) * 2)
     text = base64.b64encode(data).decode()
     lines = [text[place : place + 76] for place in range(0, len(text), 76)]
     return "\n".join([_BEGIN, "", *lines, f"={base64.b64encode(_checksum(data)).decode()}", _END, ""])
@@ -263,7 +262,6 @@ def _checksum(data: bytes) -> bytes:
 
 @scalar("pgcrypto.dearmor(text)")
 def dearmor(text: str) -> bytes:
-    check_value_size(len(text))
     lines = [line.strip() for line in text.splitlines()]
     try:
         begin = next(place for place, line in enumerate(lines) if line.startswith("-----BEGIN PGP "))

@@ -12,14 +12,14 @@ from functools import cache
 
 from frontend.builtin.registry import scalar
 from frontend.errors import SqlError, unsupported
-from frontend.evaluation.large_values import check_value_size
+from frontend.evaluation.large_values import call_costly
 from storage.encoding.ascii_case import lower_ascii
 
 _DIGITS = "./0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz"
 _BLOWFISH_DIGITS = "./ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789"
 _BLOWFISH = ("$2a$", "$2x$")
 _ROUND_BYTES = 8 << 10
-"""The cost of one Blowfish round, expressed as a value size for `check_value_size`. 128 rounds take about 10 ms."""
+"""The cost of one Blowfish round, expressed as a value size for `call_costly`. 128 rounds take about 10 ms."""
 
 
 @cache
@@ -36,11 +36,10 @@ def _library() -> Callable[[bytes, bytes], bytes | None]:
 
 @scalar("pgcrypto.crypt(text,text)")
 def crypt(password: str, salt: str) -> str:
-    if salt.startswith(_BLOWFISH) and salt[4:6].isdigit():
-        check_value_size(_ROUND_BYTES << int(salt[4:6]))
+    rounds = 1 << int(salt[4:6]) if salt.startswith(_BLOWFISH) and salt[4:6].isdecimal() else 0
     result = None
     if not salt.startswith("$") or salt.startswith((*_BLOWFISH, "$1$")):
-        result = _library()(password.encode(), salt.encode())
+        result = call_costly(_ROUND_BYTES * rounds, _library(), password.encode(), salt.encode())
     if result is None or result.startswith(b"*"):
         raise SqlError("22023", "invalid salt")
     return result.decode()

@@ -18,9 +18,9 @@ from functools import lru_cache
 
 from frontend.builtin.registry import scalar, set_returning
 from frontend.errors import SqlError
+from frontend.evaluation.large_values import joined
 from frontend.sql.functions.regex_engine import Expression, Match
 from frontend.sql.functions.regular_expressions import DEFAULT_FLAGS, Flags, apply_options, compile_expression
-from frontend.sql.functions.size_limits import check_result_size
 from storage.encoding.ascii_case import lower_ascii
 
 Matcher = Callable[[str], bool]
@@ -401,8 +401,7 @@ def _replace(text: str, expression: Expression, replacement: str, start: int, oc
     if not result:
         return text
     result.append(text[copied:])
-    check_result_size(sum(map(len, result)))
-    return "".join(result)
+    return joined("", result)
 
 
 @scalar("regexp_replace(text,text,text)")

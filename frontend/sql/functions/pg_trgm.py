@@ -8,18 +8,15 @@ from functools import cache
 from frontend.builtin.registry import scalar
 from frontend.errors import SqlError
 from frontend.evaluation.context import Context
-from frontend.evaluation.large_values import check_value_size
 from frontend.types.floats import round_to_float4
 from frontend.types.trigrams import trigrams, words_of
 
 
 def _words(text: str) -> list[list[str]]:
-    check_value_size(len(text) * 16)
     return words_of(text)
 
 
 def _trigram_set(text: str) -> set[str]:
-    check_value_size(len(text) * 16)
     return trigrams(text)
 
 

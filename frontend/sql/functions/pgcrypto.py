@@ -17,7 +17,6 @@ from cryptography.hazmat.primitives.ciphers import Cipher, algorithms, modes
 
 from frontend.builtin.registry import scalar
 from frontend.errors import SqlError, unsupported
-from frontend.evaluation.large_values import check_value_size
 from storage.encoding.ascii_case import lower_ascii
 
 RANDOM_BYTES_MAX = 1024
@@ -42,13 +41,11 @@ def _bytes(value: str | bytes) -> bytes:
 
 @scalar("pgcrypto.digest(text,text)", "pgcrypto.digest(bytea,text)")
 def digest(data: str | bytes, algorithm: str) -> bytes:
-    check_value_size(len(data))
     return hashlib.new(_algorithm(algorithm), _bytes(data), usedforsecurity=False).digest()
 
 
 @scalar("pgcrypto.hmac(text,text,text)", "pgcrypto.hmac(bytea,bytea,text)")
 def hmac(data: str | bytes, key: str | bytes, algorithm: str) -> bytes:
-    check_value_size(len(data))
     return keyed.digest(_bytes(key), _bytes(data), _algorithm(algorithm))
 
 
@@ -95,7 +92,6 @@ def encrypt(data: bytes, key: bytes, description: str) -> bytes:
 
 @scalar("pgcrypto.encrypt_iv(bytea,bytea,bytea,text)")
 def encrypt_iv(data: bytes, key: bytes, vector: bytes, description: str) -> bytes:
-    check_value_size(len(data))
     cipher, padded = _cipher(key, vector, description)
     if padded:
         missing = _BLOCK_BYTES - len(data) % _BLOCK_BYTES
@@ -112,7 +108,6 @@ def decrypt(data: bytes, key: bytes, description: str) -> bytes:
 
 @scalar("pgcrypto.decrypt_iv(bytea,bytea,bytea,text)")
 def decrypt_iv(data: bytes, key: bytes, vector: bytes, description: str) -> bytes:
-    check_value_size(len(data))
     cipher, padded = _cipher(key, vector, description)
     if len(data) % _BLOCK_BYTES:
         raise SqlError("39000", "decrypt error: Decryption failed")

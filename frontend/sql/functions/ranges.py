@@ -15,8 +15,8 @@ from typing import Any, Protocol
 from frontend.builtin.procs import type_name
 from frontend.builtin.registry import Accumulator, aggregate, scalar, set_returning
 from frontend.errors import SqlError
+from frontend.evaluation.large_values import check_element_count
 from frontend.sql.functions.numeric_operators import numeric_subtract
-from frontend.sql.functions.size_limits import check_element_count
 from frontend.types.ranges import (
     BRACKETS,
     EMPTY,

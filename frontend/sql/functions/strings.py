@@ -19,8 +19,7 @@ from frontend.builtin.keywords import quote_identifier, quote_literal
 from frontend.builtin.registry import scalar, set_returning
 from frontend.errors import SqlError
 from frontend.evaluation.context import Context
-from frontend.evaluation.large_values import VALUE_BYTES_MAX, check_value_size
-from frontend.sql.functions.size_limits import TEXT_BYTES_MAX, check_result_size
+from frontend.evaluation.large_values import TEXT_BYTES_MAX, VALUE_BYTES_MAX, check_value_size, joined
 from frontend.sql.functions.text_output import cast_to_text, element_type, output_function, output_text, types_for
 from frontend.types.character_types import ASCII
 from frontend.types.integers import parse_integer, saturating_int
@@ -32,7 +31,7 @@ from storage.encoding.ascii_case import lower_ascii, upper_ascii
 @scalar("textcat(text,text)")
 def textcat(left: str, right: str) -> str:
     if len(left) + len(right) > VALUE_BYTES_MAX:  # A recursive query can double a text with every row.
-        check_result_size(octet_length(left) + octet_length(right))
+        check_value_size(octet_length(left) + octet_length(right))
     return left + right
 
 
@@ -62,9 +61,8 @@ def concat_ws(
     if separator is None:
         return None
     types = types_for(arguments, argument_types[1:])
-    return separator.join(
-        output_text(value, oid, context) for value, oid in zip(arguments, types, strict=False) if value is not None
-    )
+    given = zip(arguments, types, strict=False)
+    return joined(separator, [output_text(value, oid, context) for value, oid in given if value is not None])
 
 
 # ── measures ────────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -251,9 +249,10 @@ def rpad_spaces(text: str, width: int) -> str:
 
 @scalar("repeat(text,int4)")
 def repeat(text: str, count: int) -> str:
-    if count > 0 and octet_length(text) * count > TEXT_BYTES_MAX - 4:
+    size_bytes = octet_length(text) * count
+    if size_bytes > TEXT_BYTES_MAX - 4:
         raise _too_long()
-    check_value_size(len(text) * count)
+    check_value_size(size_bytes)
     return text * count
 
 
@@ -269,7 +268,7 @@ def replace(text: str, old: str, new: str) -> str:
     growth = len(new) - len(old)
     # Count the occurrences only if the result could exceed the limit.
     if growth > 0 and len(text) * len(new) > VALUE_BYTES_MAX:
-        check_result_size(len(text) + growth * text.count(old))
+        check_value_size(len(text) + growth * text.count(old))
     return text.replace(old, new)
 
 
@@ -384,7 +383,7 @@ def array_to_string(
         return None
     output = output_function(element_type(argument_types[0]), context)
     texts = (null_text if element is None else output(element) for element in _leaves(array))
-    return delimiter.join(text for text in texts if text is not None)
+    return joined(delimiter, [text for text in texts if text is not None])
 
 
 # ── quoting ─────────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -514,7 +513,7 @@ def format_text(
         percent = template.find("%", place)
         if percent < 0:
             result.append(template[place:])
-            return "".join(result)
+            return joined("", result)
         result.append(template[place:percent])
         place = percent + 1
         if template[place : place + 1] == "%":
@@ -562,7 +561,7 @@ def format_text(
                 text = quote_identifier(text)
             elif conversion == "L":
                 text = quote_literal(text)
-        check_result_size(width)
+        check_value_size(width)
         result.append(text.ljust(width) if align_left else text.rjust(width))
         place = found.end()
 

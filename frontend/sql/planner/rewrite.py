@@ -17,9 +17,9 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
-from frontend.builtin import registry
+from frontend.builtin import costs, registry
 from frontend.errors import SqlError
-from frontend.evaluation.large_values import ValueTooLarge
+from frontend.evaluation.large_values import SMALL_BYTES_MAX, VALUE_BYTES_MAX, Cost, ValueTooLarge, value_bytes
 from frontend.evaluation.safepoints import OPTIONAL
 from frontend.sql.plan import logical, walk
 from frontend.sql.plan.equivalence import has_hash
@@ -144,7 +144,14 @@ def _value_of_call(call: logical.Call) -> logical.Expression:
         if implementation.typed
         else {}
     )
-    return _constant(call, implementation.call(*values, **keywords))
+    _require_cheap(None if implementation.inline else costs.cost_of(call.signature), values)
+    value = implementation.call(*values, **keywords)
+    return _constant(call, value) if value_bytes(value) <= SMALL_BYTES_MAX else call  # A cached plan would keep it.
+
+
+def _require_cheap(cost: Cost | None, values: list[object]) -> None:
+    if cost is not None and cost([*map(value_bytes, values)]) > VALUE_BYTES_MAX:
+        raise ValueTooLarge
 
 
 def _value_of_cast(cast: logical.Cast) -> logical.Expression:
@@ -156,6 +163,7 @@ def _value_of_cast(cast: logical.Cast) -> logical.Expression:
     implementation = cast.path.implementation
     if implementation.context or implementation.typed:
         return cast
+    _require_cheap(None if implementation.inline else cast.path.cost, [operand.value])
     return _constant(cast, implementation.call(operand.value))
 
 

@@ -9,7 +9,6 @@ from importlib import import_module
 from typing import TYPE_CHECKING
 
 from frontend.evaluation.context import Context
-from frontend.evaluation.large_values import check_value_size
 from frontend.sql.text_search import objects
 from frontend.sql.text_search.dictionaries import Lexize, lexizer
 from frontend.sql.text_search.objects import TokenType
@@ -77,13 +76,11 @@ class Analyzer(dict[str, bytes | None]):
 
     def tokens(self, context: Context, text: str) -> list[tuple[TokenType, str]]:
         """Return the (type, text) of all tokens that are not too long."""
-        check_value_size(len(text))
         found: list[tuple[TokenType, str]] = self._parser.tokens(text, self.is_unicode)
         return [token for token in found if len(token[1]) < 100 or _fits(context, token[1])]
 
     def lexemes(self, context: Context, text: str) -> list[bytes]:
         """Return the lexeme at each position of a text, with b"" for stop words."""
-        check_value_size(len(text))
         found: list[bytes | None] = []
         if TokenType.BLANK in self.dictionaries:
             found += [self.lexeme(*token) for token in self.tokens(context, text)]

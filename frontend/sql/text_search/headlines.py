@@ -14,7 +14,7 @@ from itertools import accumulate
 
 from frontend.errors import SqlError
 from frontend.evaluation.context import Context
-from frontend.evaluation.large_values import check_value_size
+from frontend.evaluation.large_values import joined
 from frontend.sql.text_search.analysis import Analyzer
 from frontend.sql.text_search.matching import Matches, Positions, holds, phrase_matches
 from frontend.sql.text_search.objects import NOT_INDEXED, TokenType, parse_options
@@ -144,8 +144,7 @@ class Headline:
                 elif kind not in _WHOLES:
                     parts += (options.startsel, token, options.stopsel) if is_hit else (token,)
             is_inside = index in self._shown
-        check_value_size(sum(map(len, parts)))
-        return "".join(parts)
+        return joined("", parts)
 
     def _words(self, first: int, last: int) -> int:
         return self._words_before[last + 1] - self._words_before[first]

@@ -19,7 +19,7 @@ from frontend.builtin.registry import AGGREGATES, SCALARS
 from frontend.errors import SqlError
 from frontend.evaluation import large_values
 from frontend.sql import functions
-from frontend.sql.functions import size_limits, strings
+from frontend.sql.functions import strings
 from frontend.types import oids
 from frontend.types.registry import type_by_oid
 from tests.frontend.sql.functions.comparison import CONTEXT, Argument, ours
@@ -122,7 +122,7 @@ def test_aggregates_check_the_size_of_their_final_result(signature: str) -> None
 
 def test_postgresql_size_limit_is_enforced() -> None:
     with pytest.raises(SqlError) as raised:
-        size_limits.check_result_size(1 << 30)
+        large_values.check_value_size(1 << 30)
     assert raised.value.sqlstate == "54000"
 
 
