@@ -34,9 +34,10 @@ def _delays(processes: tuple[int, ...]) -> dict[str, float]:
     """Return the seconds that each thread has waited for a CPU since it started, by thread id."""
     found = {}
     for process in (os.getpid(), *processes, *[child for each in processes for child in _children(each)]):
-        for thread in Path(f"/proc/{process}/task").glob("*"):
-            with suppress(OSError):  # the thread has exited
-                found[thread.name] = int((thread / "schedstat").read_text().split()[1]) / 1e9
+        with suppress(OSError):  # the process has exited
+            for thread in Path(f"/proc/{process}/task").iterdir():
+                with suppress(OSError):  # the thread has exited
+                    found[thread.name] = int((thread / "schedstat").read_text().split()[1]) / 1e9
     return found
 
 

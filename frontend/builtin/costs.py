@@ -18,6 +18,11 @@ from frontend.evaluation.large_values import SMALL_BYTES_MAX, VALUE_BYTES_MAX, C
 _STEPS_PER_BYTE = SMALL_BYTES_MAX**2 // VALUE_BYTES_MAX
 
 
+def scan(sizes: Sequence[int]) -> int:
+    """Return the cost of a function that copies, searches or hashes bytes, at hundreds of megabytes a second."""
+    return sum(sizes) // 8
+
+
 def linear(sizes: Sequence[int]) -> int:
     """Return the cost of a function that makes a few passes over its arguments."""
     return sum(sizes)
@@ -42,13 +47,16 @@ _NEGLIGIBLE = """
 """
 """At most copies its arguments, not their elements, and checks the size of a result that can be larger than they."""
 
+_SCAN = """
+    anytextcat bpchar btrim(text) char_length concat concat_ws crc32 length ltrim(text) md5 overlay position replace
+    reverse rtrim(text) sha224 sha256 sha384 sha512 split_part strpos textanycat varchar pgcrypto.digest pgcrypto.hmac
+"""
+
 _LINEAR = """
-    anytextcat bpchar btrim(text) casefold char_length concat concat_ws format initcap length lower lpad ltrim(text) md5
-    overlay position quote_literal quote_nullable replace reverse rpad rtrim(text) split_part string_to_array
-    string_to_table strpos textanycat translate upper varchar unaccent.unaccent
-    convert convert_from convert_to crc32 decode encode hashtext hashtextextended pg_column_size
-    sha224 sha256 sha384 sha512 pgcrypto.decrypt pgcrypto.decrypt_iv pgcrypto.digest pgcrypto.encrypt
-    pgcrypto.encrypt_iv pgcrypto.hmac
+    casefold format initcap is_normalized lower lpad normalize quote_literal quote_nullable rpad string_to_array
+    string_to_table translate upper unaccent.unaccent
+    convert convert_from convert_to decode encode hashtext hashtextextended pg_column_size
+    pgcrypto.decrypt pgcrypto.decrypt_iv pgcrypto.encrypt pgcrypto.encrypt_iv
     bool ceil ceiling div float4 float8 floor int2 int4 int8 mod numeric numeric_add numeric_div numeric_mod numeric_mul
     numeric_sub numeric_uminus round sign trunc
     array_eq array_ne array_position array_positions array_remove array_replace array_to_string arraycontained
@@ -79,6 +87,7 @@ _SEARCH = """
 
 COSTS: dict[str, Cost | None] = {
     **dict.fromkeys(_NEGLIGIBLE.split()),
+    **dict.fromkeys(_SCAN.split(), scan),
     **dict.fromkeys(_LINEAR.split(), linear),
     **dict.fromkeys(_SEARCH.split(), search),
 }

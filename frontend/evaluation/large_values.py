@@ -35,13 +35,14 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from contextvars import ContextVar
 from decimal import Decimal
-from functools import partial
+from functools import lru_cache, partial
 from types import FrameType
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol, TypeVar, cast
 
 from frontend.errors import SqlError
 
 Result = TypeVar("Result")
+Function = TypeVar("Function", bound=Callable[..., Any])
 
 Cost = Callable[[Sequence[int]], int]
 """A function from the sizes of a call's arguments to its cost, both in bytes."""
@@ -68,10 +69,11 @@ ELEMENT_BYTES = 8
 """The size of an array element or a field, in addition to that of its value if it has a variable size."""
 
 _CONTAINER_BYTES = 64
+_CACHED_BYTES_MAX = 256 << 10
 
 
 class Workers(Protocol):
-    """The forked workers of the node (`frontend.offload.worker_pool.WorkerPool`)."""
+    """The forked workers of the node (`frontend.offload.calls.CallWorkers`)."""
 
     def offload(self, frame: FrameType | None) -> None:
         """Move the statement that is running in `frame` to a worker if possible. Return in the process that has it."""
@@ -197,6 +199,30 @@ def guarded_conversion(function: Callable[..., Result]) -> Callable[..., Result]
         return guarded(function, sum)(value, *rest)
 
     return call
+
+
+def text_cache(entries_max: int) -> Callable[[Function], Function]:
+    """Return an `lru_cache` decorator for a function whose first argument is a client's text, such as a pattern.
+
+    The cache is emptied whenever texts of `_CACHED_BYTES_MAX` have been added. A hit takes no extra time.
+    """
+
+    def decorate(function: Function) -> Function:
+        added_bytes = 0
+
+        @lru_cache(entries_max)
+        def cached(text: str | bytes, *rest: Any, **keywords: Any) -> Any:
+            nonlocal added_bytes
+            result = function(text, *rest, **keywords)
+            added_bytes += len(text)
+            if added_bytes > _CACHED_BYTES_MAX:
+                cached.cache_clear()
+                added_bytes = 0
+            return result
+
+        return cast("Function", cached)
+
+    return decorate
 
 
 def _stays(size_bytes: int) -> bool:

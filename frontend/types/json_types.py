@@ -15,6 +15,7 @@ from typing import Any
 
 from frontend.errors import SqlError
 from frontend.evaluation.context import Context
+from frontend.evaluation.large_values import joined
 from frontend.types import oids
 from frontend.types.characters import decode_utf8
 from frontend.types.interface import Encoder, TypeBehavior, malformed_binary
@@ -86,7 +87,7 @@ def dump_json(value: Any) -> str:
     """Serialize values like those of `parse_json` as canonical jsonb text. Numbers must be `JsonNumber`."""
     parts: list[str] = []
     _dump(value, parts.append)
-    return "".join(parts)
+    return joined("", parts)  # A number such as 1e99999 is written in full.
 
 
 def _dump(value: Any, write: Callable[[str], None]) -> None:

@@ -11,12 +11,12 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator
 from decimal import Decimal
-from functools import lru_cache
 from json.encoder import encode_basestring
 from typing import Any, NamedTuple
 
 from frontend.errors import SqlError
 from frontend.evaluation.context import Context
+from frontend.evaluation.large_values import text_cache
 from frontend.types.characters import decode_utf8
 from frontend.types.interface import BinaryReader, TypeBehavior, invalid_syntax
 from frontend.types.json_types import JsonNumber, dump_json
@@ -291,7 +291,7 @@ def json_number(value: Decimal) -> JsonNumber:
     return JsonNumber(format_numeric(value if value else value.copy_abs()))
 
 
-@lru_cache(maxsize=64)
+@text_cache(64)
 def parse_path(text: str) -> Path:
     """Parse a path. Raises 42601 for a syntax error, or 22P02 if it is empty."""
     parser = _Parser(text)

@@ -6,10 +6,10 @@ A value is the pattern's text as PostgreSQL writes it.
 from __future__ import annotations
 
 import re
-from functools import lru_cache
 from typing import NamedTuple
 
 from frontend.errors import SqlError
+from frontend.evaluation.large_values import text_cache
 from frontend.types import ltree
 from frontend.types.integers import saturating_int
 
@@ -33,7 +33,7 @@ class Level(NamedTuple):
     text: str
 
 
-@lru_cache(maxsize=64)
+@text_cache(64)
 def levels_of(text: str) -> tuple[Level, ...]:
     """Parse a pattern. Raise 42601 for a syntax error, 42622 for a long word, and 54000 for too large a count."""
     items = text.split(".")

@@ -195,9 +195,8 @@ _STRING_FORMS = frozenset(
     | {oids.JSONB, oids.JSONPATH, oids.TSVECTOR, oids.TSQUERY, type_oids.CASELESS_TEXT, type_oids.HSTORE}
     | {type_oids.LTREE, type_oids.VECTOR, type_oids.HALFVEC}
 )
-_SHORT_FORMS = frozenset(
-    {oids.INET, oids.CIDR, oids.VOID, 3904, 3908, 3910, 3912, 3926}
-)  # with the ranges of such types
+_SHORT_RANGES = (3904, 3908, 3910, 3912, 3926)  # of integers, timestamps and dates
+_SHORT_FORMS = frozenset({oids.INET, oids.CIDR, oids.VOID, *_SHORT_RANGES})
 _ARRAY_SUBSCRIPT_HANDLER = 6179  # pg_proc.oid
 
 
@@ -409,7 +408,12 @@ def is_short(oid: int) -> bool:
     return is_fixed or form in _SHORT_FORMS or (type_oids.holds_labels(oid) and form == oids.TEXT)
 
 
-def _guarded(behavior: TypeBehavior, *, is_container: bool) -> TypeBehavior:
+def is_container(oid: int) -> bool:
+    """Check whether the values of a type may consist of other values of any size, as arrays and rows do."""
+    return not (is_short(oid) or is_string(oid) or type_oids.form_of(oid) == oids.NUMERIC)
+
+
+def _guarded(behavior: TypeBehavior, oid: int) -> TypeBehavior:
     """Return the behavior with functions that do not block the event loop on a large value. They must be linear.
 
     Change streams, which have no session, convert any stored value in the node, so that no value can end a stream.
@@ -424,7 +428,7 @@ def _guarded(behavior: TypeBehavior, *, is_container: bool) -> TypeBehavior:
 
     wrappers: dict[str, Callable[[Any], Any]] = {"text_decoder": factory, "binary_decoder": factory}
     wrappers |= dict.fromkeys(("input", "receive", "sort_key", "hash_key"), guarded_conversion)
-    if is_container:
+    if is_container(oid):
         wrappers |= {"output": writer, "send": writer, "text_encoder": factory, "binary_encoder": factory}
     found = [(name, wrap, getattr(behavior, name)) for name, wrap in wrappers.items()]
     return replace(behavior, **{name: wrap(function) for name, wrap, function in found if function is not None})
@@ -433,7 +437,7 @@ def _guarded(behavior: TypeBehavior, *, is_container: bool) -> TypeBehavior:
 def _entry(fact: PgTypeRow, behavior: TypeBehavior) -> TypeEntry:
     name = sql_name(fact.oid) if fact.oid in pg_type_rows() else fact.name
     if not (is_short(fact.oid) or fact.category == "S" or type_oids.form_of(fact.oid) == oids.NUMERIC):
-        behavior = _guarded(behavior, is_container=not is_string(fact.oid))
+        behavior = _guarded(behavior, fact.oid)
 
     def refuse_modifier(modifiers: Sequence[str]) -> int:
         if not is_supported(fact.oid):

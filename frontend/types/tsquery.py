@@ -11,11 +11,11 @@ import re
 import struct
 import zlib
 from collections.abc import Callable, Iterable, Iterator
-from functools import lru_cache
 from typing import Any, NamedTuple
 
 from frontend.errors import SqlError
 from frontend.evaluation.context import Context, is_plain
+from frontend.evaluation.large_values import text_cache
 from frontend.types.characters import decode_utf8
 from frontend.types.interface import BinaryReader, TypeBehavior
 from frontend.types.tsvector import LEXEME_BYTES_MAX, QUOTED, SPACE, VALUE_BYTES_MAX, quoted, syntax_error, unescaped
@@ -83,7 +83,7 @@ def value_of(tree: Node | None) -> bytes:
     return struct.pack(">I", len(parts)) + b"".join(parts)
 
 
-@lru_cache(maxsize=64)
+@text_cache(64)
 def tree_of(value: bytes) -> Node | None:
     """Decode a value. Raises 22P03 or 08P01 if it is malformed."""
     reader = BinaryReader(value)

@@ -13,9 +13,10 @@ import re
 import struct
 import zoneinfo
 from datetime import UTC, datetime, timedelta
-from functools import cache, lru_cache
+from functools import cache
 
 from frontend.errors import SqlError
+from frontend.evaluation.large_values import text_cache
 from frontend.types.pg_type import load_rows
 
 MICROSECONDS_PER_DAY = 86_400_000_000
@@ -126,7 +127,7 @@ _UTC_NAMES = {
 """Most sessions only use these zones, which avoids `_names`, whose first call takes tens of milliseconds."""
 
 
-@lru_cache(4096)
+@text_cache(4096)
 def find_zone(name: str) -> Zone | None:
     """Look up a zone by case-insensitive IANA name or POSIX specification. Return None if it is unknown."""
     lowered = name.lower()
@@ -187,7 +188,7 @@ def abbreviations() -> dict[str, Abbreviation]:
     return {row[0]: Abbreviation(row[1], row[2], row[3]) for row in load_rows("timezone_abbreviations")[1]}
 
 
-@lru_cache(1024)
+@text_cache(1024)
 def zone_of_abbreviation(word: str) -> Zone | None:
     """Return the zone for an abbreviation, or None if it is unknown.
 
@@ -229,7 +230,7 @@ class _AbbreviatedZone(Zone):
 _HALF_YEAR = 182 * MICROSECONDS_PER_DAY
 
 
-@lru_cache(4096)
+@text_cache(4096)
 def parse_fixed_offset(text: str) -> int | None:
     """Parse "+h[h][:m[m][:s[s]]]" or "+hhmm" into seconds east of UTC. Return None for any other text."""
     match = re.match(r"([+-])(\d{1,4})(?::(\d{0,2})(?::(\d{0,2}))?)?\Z", text)
@@ -252,7 +253,7 @@ def zone_by_name(name: str) -> Zone:
     return zone
 
 
-@lru_cache(1024)
+@text_cache(1024)
 def session_zone(setting: str) -> Zone:
     """Return the zone for a value of the TimeZone setting. Raises 22023 if it is not recognized."""
     zone = find_zone(setting)

@@ -232,7 +232,7 @@ def test_caller_cannot_suspend_the_triggers_of_a_definer(boreal: Server, session
 def test_limits_of_a_body(session: Connection) -> None:
     with pytest.raises(errors.StatementTooComplex):
         session.execute(f"DO '{'BEGIN ' * 3000}{'END;' * 3000}'")
-    with pytest.raises(errors.FeatureNotSupported, match="more than 64 MB"):
+    with pytest.raises(errors.ProgramLimitExceeded, match="more than 64 MB"):
         session.execute("DO 'DECLARE a int[] := ARRAY[1]; BEGIN a[50000000] := 1; END'")
 
 

@@ -124,7 +124,7 @@ class SessionEnvironment:
             planned = client.gateway.plan_inner(client.context, query, self._arguments)
         planned.check_privileges()
         state = client.runner.start(planned, () if stored else self._arguments.values)
-        batches: Iterator[Batch] = iter(planned.compiled.run(state))
+        batches: Iterator[Batch | Sleep] = iter(planned.compiled.run(state))
         described = zip(planned.bound.plan.columns, planned.bound.columns, strict=True)
         return QueryRun(tuple([replace(column, collation=shown.collation) for column, shown in described]), batches)
 

@@ -286,7 +286,9 @@ class Expressions:
                 room_bytes -= value_bytes(argument.value)
             elif is_string(argument.type):
                 places.append(place)
-            elif not is_short(argument.type) and not (argument.type == oids.NUMERIC and cost is costs.linear):
+            elif not is_short(argument.type) and not (
+                argument.type == oids.NUMERIC and cost in (costs.scan, costs.linear)
+            ):
                 room_bytes = -1
         if cost is None or (room_bytes >= 0 and not places):
             return shortcut or (lambda codes: f"{name}({', '.join([*lead, *codes])})")

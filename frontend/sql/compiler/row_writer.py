@@ -32,6 +32,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from frontend.builtin.keywords import quote_identifier
 from frontend.builtin.lookup import is_routine
 from frontend.errors import SqlError
+from frontend.evaluation.large_values import check_value_size, value_bytes
 from frontend.sql.binder.stored_expressions import is_immutable
 from frontend.sql.compiler.codegen import Binding, Function, Module, Scope
 from frontend.sql.compiler.exclusion import Exclusion
@@ -56,7 +57,7 @@ from frontend.transaction.transaction import (
     UNIQUE_PUT,
     UPDATE,
 )
-from frontend.types.registry import type_by_oid
+from frontend.types.registry import is_container, type_by_oid
 from storage.catalog.objects import Index, Table
 from storage.catalog.partitions import row_converter
 from storage.encoding.keys import PREFIX_LENGTH, KeyColumn, column_encoder, prefix, successor
@@ -449,6 +450,11 @@ class _WriterSource:
         for number, expression in self.target.generated:
             function.line(f"{row}[{number - 1}] = {expressions.code(expression, loose)}")
             touched.add(number)
+        for column in self.table.columns:
+            # An array or row can refer to one value many times, and is expanded only when it is encoded.
+            if not column.dropped and is_container(column.type) and (changed is None or column.number in touched):
+                check, size = self.module.bind(check_value_size, "check_size"), self.module.bind(value_bytes, "size")
+                function.line(f"{check}({size}({row}[{column.number - 1}]))")
         numbers = sorted({*self.target.not_null, *self.table.row_key})
         if changed is not None:
             numbers = [number for number in numbers if number in touched]

@@ -54,7 +54,7 @@ class QueryRun(NamedTuple):
     """
 
     columns: Sequence[logical.Column]
-    batches: Iterator[Batch]
+    batches: Iterator[Batch | Sleep]
 
 
 class DdlEnvironment(Protocol):

@@ -23,6 +23,7 @@ from frontend.sql.ddl.options import TABLE_OPTIONS, checked_options
 from frontend.sql.ddl.table_rewrite import RowSink, as_owner, while_rewriting
 from frontend.sql.ddl.tables import query_columns
 from frontend.sql.deparse.stored_text import parse_view
+from frontend.sql.executor.state import Sleep
 from storage.catalog.objects import MaterializedView, Table, is_temporary
 
 if TYPE_CHECKING:
@@ -109,11 +110,14 @@ def _check_concurrently(environment: DdlEnvironment, view: MaterializedView, *, 
 
 def _fill(
     environment: DdlEnvironment, view: MaterializedView, *, concurrently: bool = False
-) -> Generator[Batch, None, int]:
+) -> Generator[Batch | Sleep, None, int]:
     """Run the view's query, store the resulting rows, and return their number."""
     run = environment.run_query(parse_view(view.query), stored=True)
     with RowSink(environment, view) as sink:
         for batch in run.batches:
+            if isinstance(batch, Sleep):
+                yield batch
+                continue
             for row in batch:
                 try:
                     sink.insert(list(row))

@@ -32,6 +32,7 @@ from frontend.sql.ddl.options import TABLE_OPTIONS, checked_options, without_oid
 from frontend.sql.ddl.sequences import owned_sequence
 from frontend.sql.ddl.table_rewrite import RowSink
 from frontend.sql.deparse.stored_text import parsed_expression
+from frontend.sql.executor.state import Sleep
 from frontend.sql.parser import ast
 from frontend.types import oids
 from frontend.types.collations import key_locale, with_version
@@ -394,6 +395,9 @@ def _create_table_as(environment: DdlEnvironment, table: Table, node: ast.Create
         return "CREATE TABLE AS"
     with RowSink(environment, table) as sink:
         for batch in run.batches:
+            if isinstance(batch, Sleep):
+                yield batch
+                continue
             sink.insert_many(list(batch))
             yield []
     return f"SELECT {sink.count}"

@@ -12,12 +12,12 @@ from __future__ import annotations
 import re
 from collections.abc import Callable
 from dataclasses import dataclass
-from functools import lru_cache
 from math import fmod
 
 from frontend.builtin.registry import scalar
 from frontend.errors import SqlError
 from frontend.evaluation.context import Context
+from frontend.evaluation.large_values import text_cache
 from frontend.sql.functions.number_formatting import ordinal_suffix
 from frontend.types.datetime import (
     Interval,
@@ -72,7 +72,7 @@ class Node:
     quoted: bool
 
 
-@lru_cache(maxsize=512)
+@text_cache(512)
 def parse_template(text: str) -> tuple[Node, ...]:
     """Split a date/time template into pattern nodes and literal characters."""
     nodes: list[Node] = []

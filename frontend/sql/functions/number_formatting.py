@@ -14,11 +14,11 @@ from __future__ import annotations
 import re
 from dataclasses import dataclass, field, replace
 from decimal import Decimal
-from functools import lru_cache
 from math import inf, isinf, isnan
 
 from frontend.builtin.registry import scalar
 from frontend.errors import SqlError
+from frontend.evaluation.large_values import text_cache
 from frontend.sql.functions.numeric_division import EXACT, SIGNIFICANT_DIGITS_MIN
 
 _EXPONENT_MAX = 308  # The largest decimal exponent of double precision.
@@ -61,7 +61,7 @@ _TOKEN = re.compile(
 )
 
 
-@lru_cache(maxsize=512)
+@text_cache(512)
 def parse_template(text: str) -> Template:
     """Parse a numeric template. Raises 42601 if its patterns conflict."""
     template = Template()

@@ -51,8 +51,8 @@ _FAST_PATH = decimal.Context(
 )
 """Context for the fast path, which raises for any result that needs further checks.
 
-If an operation on finite operands does not raise, its result is exact and has at most `INTEGER_DIGITS_MAX` digits before
-the point and `SCALE_MAX` after it, so the caller can return it unchecked.
+If an operation on finite operands does not raise, its result is exact and has at most `INTEGER_DIGITS_MAX` digits
+before the point and `SCALE_MAX` after it, so the caller can return it unchecked.
 """
 _add_fast, _subtract_fast, _multiply_fast = _FAST_PATH.add, _FAST_PATH.subtract, _FAST_PATH.multiply
 

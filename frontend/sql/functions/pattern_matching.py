@@ -14,11 +14,10 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterable, Iterator
-from functools import lru_cache
 
 from frontend.builtin.registry import scalar, set_returning
 from frontend.errors import SqlError
-from frontend.evaluation.large_values import joined
+from frontend.evaluation.large_values import joined, text_cache
 from frontend.sql.functions.regex_engine import Expression, Match
 from frontend.sql.functions.regular_expressions import DEFAULT_FLAGS, Flags, apply_options, compile_expression
 from storage.encoding.ascii_case import lower_ascii
@@ -100,7 +99,7 @@ def _literal(segment: list[str | None]) -> str | None:
     return None if None in segment else "".join(character for character in segment if character is not None)
 
 
-@lru_cache(maxsize=4096)
+@text_cache(4096)
 def like_matcher(pattern: str) -> Matcher:
     """Build a function that evaluates `text LIKE pattern`, with backslash as the escape character.
 
@@ -134,7 +133,7 @@ def like_matcher(pattern: str) -> Matcher:
     return _wildcard_matcher(segments)
 
 
-@lru_cache(maxsize=1024)
+@text_cache(1024)
 def ilike_matcher(pattern: str, lower: Case = lower_ascii) -> Matcher:
     """Build a function that evaluates `text ILIKE pattern`."""
     match = like_matcher(lower(pattern))

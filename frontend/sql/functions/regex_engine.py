@@ -28,6 +28,7 @@ from typing import Any, Protocol
 from re2 import _re2
 
 from frontend.errors import unsupported
+from frontend.evaluation.large_values import VALUE_BYTES_MAX, call_costly
 
 UNBOUNDED_WAYS = 1000
 """The weight of an unbounded repetition in `Node.ways`."""
@@ -39,6 +40,7 @@ _SHORT_CHARACTERS = 256
 _SOURCE_CHARACTERS_MAX = 500
 _PROGRAM_BYTES_MAX = 2 << 20
 _PROGRAMS_MAX = 256
+_INSTRUCTIONS_PER_BYTE = 16  # for `call_costly`. At worst, RE2 runs its whole program for each byte of the text.
 
 _ANYWHERE = _re2.RE2.Anchor.UNANCHORED
 _FROM_START = _re2.RE2.Anchor.ANCHOR_START
@@ -128,6 +130,7 @@ class Expression:
         "_matches_by_re_up_to",
         "_search",
         "_source",
+        "_weight",
         "compiled",
         "groups",
         "mode",
@@ -165,6 +168,8 @@ class Expression:
         self.mode = mode
         self.width_max = width_max
         self._groups_ending_empty = groups_ending_empty
+        program = _program(source, False, False) if regular else None
+        self._weight = 1 + (program.ProgramSize() // _INSTRUCTIONS_PER_BYTE if program is not None else 0)
         self._matches_by_re_up_to = _characters_for_re(ways, len(source)) if regular else sys.maxsize
         self._finds_by_re_up_to = -1 if regular and mode else self._matches_by_re_up_to
 
@@ -175,7 +180,10 @@ class Expression:
         if len(text) <= self._matches_by_re_up_to:
             return self._search(text) is not None
         data = text.encode()
-        spans = self._automaton(longest=False, captures=False).Match(_ANYWHERE, data, 0, len(data))
+        match = self._automaton(longest=False, captures=False).Match
+        if (cost_bytes := len(data) * self._weight) > VALUE_BYTES_MAX:
+            return bool(call_costly(cost_bytes, match, _ANYWHERE, data, 0, len(data))[0][0] >= 0)
+        spans = match(_ANYWHERE, data, 0, len(data))
         return bool(spans[0][0] >= 0)
 
     def search(self, text: str, start: int = 0) -> Match | None:
@@ -194,6 +202,8 @@ class Expression:
             return self._beyond_ascii().find_all(text, start)
         if len(text) <= self._finds_by_re_up_to:
             return self._find_backtracking(text, start)
+        if (cost_bytes := len(text) * self._weight) > VALUE_BYTES_MAX:
+            return call_costly(cost_bytes, self.find_linear, text, start)
         return self.find_linear(text, start)
 
     # Matching with RE2

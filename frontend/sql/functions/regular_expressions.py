@@ -25,6 +25,7 @@ from dataclasses import dataclass, field, replace
 from functools import lru_cache, partial
 
 from frontend.errors import SqlError, unsupported
+from frontend.evaluation.large_values import text_cache
 from frontend.sql.functions.regex_engine import END, UNBOUNDED_WAYS, WAYS_MAX, Expression, linear, python_source
 from frontend.types.character_types import ASCII, CharacterType, Ranges
 from frontend.types.integers import saturating_int
@@ -802,7 +803,7 @@ def apply_options(flags: Flags, letters: str) -> Flags:
     return Flags(ignore_case, newline_any, newline_anchors, expanded, literal, flags.ctype, flags.beyond_ascii)
 
 
-@lru_cache(maxsize=2048)
+@text_cache(2048)
 def compile_expression(pattern: str, flags: Flags = DEFAULT_FLAGS) -> Expression:
     """Compile a pattern, with caching. Raises 2201B if it is invalid and 0A000 if it is unsupported."""
     beyond_ascii = (

@@ -19,7 +19,7 @@ from frontend.builtin.keywords import quote_identifier, quote_literal
 from frontend.builtin.registry import scalar, set_returning
 from frontend.errors import SqlError
 from frontend.evaluation.context import Context
-from frontend.evaluation.large_values import TEXT_BYTES_MAX, VALUE_BYTES_MAX, check_value_size, joined
+from frontend.evaluation.large_values import TEXT_BYTES_MAX, VALUE_BYTES_MAX, call_costly, check_value_size, joined
 from frontend.sql.functions.text_output import cast_to_text, element_type, output_function, output_text, types_for
 from frontend.types.character_types import ASCII
 from frontend.types.integers import parse_integer, saturating_int
@@ -576,14 +576,19 @@ def _normalization_form(form: str) -> Any:
     return name.upper()
 
 
+def _reordering_cost(text: str) -> int:
+    """Return the cost of sorting the runs of combining marks in a text, which takes quadratic time."""
+    return 0 if text.isascii() else sum([len(run) ** 2 for run in re.findall(r"[^\0-\u02ff]{64,}", text)]) // 16
+
+
 @scalar("normalize(text,text)")
 def normalize(text: str, form: str) -> str:
-    return unicodedata.normalize(_normalization_form(form), text)
+    return call_costly(_reordering_cost(text), unicodedata.normalize, _normalization_form(form), text)
 
 
 @scalar("is_normalized(text,text)")
 def is_normalized(text: str, form: str) -> bool:
-    return unicodedata.is_normalized(_normalization_form(form), text)
+    return call_costly(_reordering_cost(text), unicodedata.is_normalized, _normalization_form(form), text)
 
 
 _UNICODE_ESCAPE = re.compile(r"\\(?:(\\)|u?([0-9a-fA-F]{4})|\+([0-9a-fA-F]{6})|U([0-9a-fA-F]{8})|)")

@@ -11,9 +11,10 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Collection
-from functools import lru_cache, reduce
+from functools import reduce
 from typing import Any, NamedTuple
 
+from frontend.evaluation.large_values import text_cache
 from frontend.types.tsquery import AND, NOT, OR, PHRASE, Node, Operation, Term, node_key, tree_of
 from frontend.types.tsvector import END, START, occurrences
 
@@ -104,7 +105,7 @@ def holds(node: Node, positions: Positions) -> bool:
     return left if left == (node.operator == OR) else holds(node.operands[1], positions)
 
 
-@lru_cache(maxsize=64)
+@text_cache(64)
 def matcher(query: bytes) -> Callable[[bytes], bool]:
     """Return a function that checks whether a tsvector matches the query. The empty query matches nothing."""
     tree = tree_of(query)

@@ -10,6 +10,7 @@ import math
 from collections.abc import Callable, Iterator
 from functools import cache, lru_cache
 
+from frontend.evaluation.large_values import text_cache
 from frontend.sql.text_search.matching import entries_with, holds, needle
 from frontend.types.floats import round_to_float4 as single
 from frontend.types.tsquery import AND, PHRASE, Node, Operation, Term, terms, tree_of
@@ -38,7 +39,7 @@ def _normalized(rank: float, vector: bytes, method: int, log_base: float, rounde
     return single(rank / rounded(rank + 1) if method & _BELOW_ONE else rank)
 
 
-@lru_cache(maxsize=64)
+@text_cache(64)
 def ranker(query: bytes, method: int = 0, weights: Weights = DEFAULT_WEIGHTS) -> Callable[[bytes], float]:
     """Return the function that computes ts_rank of a tsvector."""
     tree = tree_of(query)
@@ -107,7 +108,7 @@ def _by_proximity(needles: list[bytes], weights: Weights) -> Callable[[bytes], f
     return rank
 
 
-@lru_cache(maxsize=64)
+@text_cache(64)
 def _needles(query: bytes) -> list[tuple[Term, bytes]]:
     return [(term, needle(term)) for term in set(terms(tree_of(query)))]
 

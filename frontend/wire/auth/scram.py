@@ -31,6 +31,7 @@ SCRAM = "SCRAM-SHA-256"
 SCRAM_PLUS = "SCRAM-SHA-256-PLUS"
 DEFAULT_ITERATIONS = 4096
 SALT_BYTES = 16
+_NORMALIZED_LENGTH_MAX = 1024
 SASL_MESSAGE_BYTES_MAX = 1024
 PASSWORD_MESSAGE_BYTES_MAX = 65535
 
@@ -101,8 +102,11 @@ def _keys(password: str, salt: bytes, iterations: int) -> tuple[bytes, bytes]:
 
 
 def normalized_password(password: str) -> str:
-    """Apply SASLprep (RFC 4013). As in PostgreSQL, a password that SASLprep prohibits is used unchanged."""
-    if password.isascii() and password.isprintable():
+    """Apply SASLprep (RFC 4013). As in PostgreSQL, a password that SASLprep prohibits is used unchanged.
+
+    So is a very long one, as in PostgreSQL 13, because normalization takes quadratic time.
+    """
+    if len(password) > _NORMALIZED_LENGTH_MAX or (password.isascii() and password.isprintable()):
         return password
     try:
         prepared: str = saslprep(password)

@@ -14,8 +14,8 @@ from typing import Any
 
 import pytest
 
-from frontend.builtin import procs
-from frontend.builtin.registry import AGGREGATES, SCALARS
+from frontend.builtin import costs, procs
+from frontend.builtin.registry import AGGREGATES, COLLATED, SCALARS, SET_RETURNING
 from frontend.errors import SqlError
 from frontend.evaluation import large_values
 from frontend.sql import functions
@@ -45,10 +45,32 @@ def test_the_limit_is_allowed_and_one_more_byte_raises() -> None:
 
 
 @pytest.mark.usefixtures("serving_loop")
-def test_numbers_above_a_thousand_digits_are_too_large() -> None:
-    large_values.check_numeric_size(1000)
+@pytest.mark.parametrize(
+    ("signature", "size_bytes"),
+    [("unlisted(text)", 17 << 10), ("jsonb_concat(jsonb,jsonb)", 2 << 20), ("md5(text)", 9 << 20)],
+)
+def test_a_call_is_guarded_by_its_cost(signature: str, size_bytes: int) -> None:
+    guarded = large_values.guarded(len, costs.cost_of(signature))
+    assert guarded("x" * (size_bytes // 4)) == size_bytes // 4
     with pytest.raises(large_values.ValueTooLarge):
-        large_values.check_numeric_size(1100)
+        guarded("x" * size_bytes)
+
+
+def test_costs_are_listed_only_for_registered_functions() -> None:
+    signatures = {*SCALARS, *SET_RETURNING, *COLLATED}
+    assert not {*costs.COSTS} - signatures - {signature.partition("(")[0] for signature in signatures}
+
+
+def test_every_reference_to_a_value_counts() -> None:
+    assert large_values.value_bytes([(1, ["x" * 1000] * 10)] * 100) >= 1000 * 10 * 100
+
+
+def test_a_cache_does_not_keep_many_long_texts() -> None:
+    parsed: list[str] = []
+    parse = large_values.text_cache(100)(parsed.append)
+    for text in ("a", "a", "b" * 200_000, "c" * 200_000, "b" * 200_000):
+        parse(text)
+    assert [text[0] for text in parsed] == ["a", "b", "c", "b"]
 
 
 @pytest.mark.usefixtures("serving_loop")
@@ -70,7 +92,6 @@ GROWING: list[tuple[str, tuple[Argument, ...]]] = [
     ("repeat(text,int4)", ("ab", "600000")),
     ("textcat(text,text)", (_HALF, _HALF)),
     ("byteacat(bytea,bytea)", (_HALF, _HALF)),
-    ("jsonb_concat(jsonb,jsonb)", (f'["{_HALF}"]', f'["{_HALF}"]')),
     ("array_cat(anycompatiblearray,anycompatiblearray)", (("_int4", f"{{{'1,' * 69999}1}}"),) * 2),
     ("lpad(text,int4,text)", ("x", "2000000", "ab")),
     ("rpad(text,int4)", ("x", "2000000")),
@@ -79,11 +100,12 @@ GROWING: list[tuple[str, tuple[Argument, ...]]] = [
     ("format(text,any)", ("%2000000s", ("text", "x"))),
     ("bpchar(bpchar,int4,bool)", ("x", "2000000", "t")),
     ("array_fill(anyelement,_int4)", (("int4", "1"), "{1000,1000}")),
-    ("factorial(int8)", ("1000",)),
-    ("power(numeric,numeric)", ("10", "5000")),
+    ("array_to_string(anyarray,text)", (("_int4", f"{{{'1,' * 999}1}}"), _TEXT)),
+    ("normalize(text,text)", ("\u0301\u0316" * 2100, "NFC")),
+    ("textregexeq(text,text)", (_TEXT * 10, "[ab]*a([ab]{99}){9}c")),
+    ("factorial(int8)", ("5000",)),
+    ("power(numeric,numeric)", ("10", "50000")),
     ("exp(numeric)", ("5000",)),
-    ("numeric_mul(numeric,numeric)", ("9" * 900, "9" * 900)),
-    ("sqrt(numeric)", ("9" * 3000,)),
     ("jsonb_pretty(jsonb)", (f"[{', '.join(['1'] * 200_000)}]",)),
 ]
 
@@ -91,7 +113,7 @@ GROWING: list[tuple[str, tuple[Argument, ...]]] = [
 @pytest.mark.parametrize(("signature", "arguments"), GROWING, ids=[signature for signature, _ in GROWING])
 def test_result_size_is_checked_in_advance(signature: str, arguments: tuple[Argument, ...]) -> None:
     """With the event loop guard on, the call raises ValueTooLarge. Without the guard, it builds the value."""
-    returns = "_int4" if "array" in signature else None
+    returns = "_int4" if signature.startswith(("array_cat", "array_fill")) else None
     made = ours(signature, arguments, returns)
     assert isinstance(made, str)
     large_values.enable_size_checks()

@@ -8,6 +8,7 @@ from __future__ import annotations
 import pytest
 
 from frontend.errors import SqlError
+from frontend.evaluation import large_values
 from frontend.types import numeric
 
 
@@ -20,10 +21,15 @@ def test_too_many_digits_overflow(prefix: str, digit: str, count: int) -> None:
 
 
 def test_size_is_checked_before_the_slow_conversion(monkeypatch: pytest.MonkeyPatch) -> None:
-    def refuse(digits: int) -> None:
-        raise MemoryError(digits)
-
-    monkeypatch.setattr(numeric, "check_numeric_size", refuse)
     monkeypatch.delattr(numeric, "Decimal")
-    with pytest.raises(MemoryError, match="120411"):  # 16**100000 has 120,412 digits
-        numeric.parse_numeric("0x" + "f" * 100_000)
+    with pytest.raises(SqlError, match="value overflows numeric format"):
+        numeric.parse_numeric("0x" + "f" * 200_000)
+
+
+def test_the_slow_conversion_leaves_the_event_loop() -> None:
+    large_values.enable_size_checks()
+    try:
+        with pytest.raises(large_values.ValueTooLarge):
+            numeric.parse_numeric("0x" + "f" * 100_000)
+    finally:
+        large_values.disable_size_checks()

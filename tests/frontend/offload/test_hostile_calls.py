@@ -1,0 +1,126 @@
+"""Tests that no built-in function stops a node, wherever it is called.
+
+Method: run statements on a node that `tests.hostile` watches for stalls, late timeouts and excess memory. Some are
+samples of the ways in which a call can be expensive, and the others are generated from the registry of functions.
+"""
+
+from __future__ import annotations
+
+import time
+import unicodedata
+from collections.abc import Iterator
+from contextlib import closing
+from itertools import islice
+
+import psycopg
+import pytest
+
+from tests.hostile import PLACES, Generator, WatchedNode, rounds, signatures
+from tests.soak import soak
+
+pytestmark = [pytest.mark.long, pytest.mark.xdist_group("hostile")]
+
+MARKS = r"'a' || repeat(U&'\0301\0316', 150000)"
+"""A text that takes minutes to normalize."""
+TEN_GIGABYTES = "array_fill(repeat('x', 1000000), ARRAY[10000])"
+
+
+@pytest.fixture(scope="module")
+def node() -> Iterator[WatchedNode]:
+    with closing(WatchedNode()) as watched:
+        watched.session.execute(f"CREATE TABLE marks AS SELECT {MARKS} AS t".encode())
+        watched.session.execute(
+            "CREATE TABLE checked (t text CHECK (normalize(t) <> '')); CREATE TABLE lists (a text[])"
+        )
+        yield watched
+
+
+@pytest.mark.parametrize("place", PLACES)
+def test_a_large_result_of_small_arguments_is_refused(node: WatchedNode, place: str) -> None:
+    assert node.run(PLACES[place].format(f"SELECT array_to_string({TEN_GIGABYTES}, '')"), 60_000) == "54000"
+
+
+@pytest.mark.parametrize("place", PLACES)
+def test_a_long_call_times_out(node: WatchedNode, place: str) -> None:
+    assert node.run(PLACES[place].format(f"SELECT length(normalize({MARKS}, NFC))"), 150) == "57014"
+
+
+@pytest.mark.parametrize(
+    "statement",
+    [
+        "INSERT INTO checked TABLE marks",
+        "CREATE INDEX ON marks (length(normalize(t)))",
+        "CREATE INDEX CONCURRENTLY ON marks (length(normalize(t)))",
+        "ALTER TABLE marks ADD CHECK (normalize(t) <> '')",
+        "DO $$BEGIN PERFORM crypt('a', gen_salt('bf', 30)); END$$",
+        f"DO $$BEGIN LOOP BEGIN PERFORM normalize({MARKS}); EXCEPTION WHEN OTHERS THEN END; END LOOP; END$$",
+    ],
+)
+def test_a_long_call_times_out_in_other_work(node: WatchedNode, statement: str) -> None:
+    assert node.run(statement, 150) == "57014"
+
+
+@pytest.mark.parametrize(
+    "statement",
+    [
+        f"INSERT INTO lists VALUES ({TEN_GIGABYTES})",
+        f"SELECT {TEN_GIGABYTES}",
+        f"DO $$BEGIN RAISE NOTICE '%', {TEN_GIGABYTES}; END$$",
+        "DO $$BEGIN PERFORM ('[' || repeat('1e99999,', 700) || '1]')::jsonb; END$$",
+    ],
+)
+def test_a_value_is_measured_before_it_is_expanded(node: WatchedNode, statement: str) -> None:
+    assert node.run(statement, 60_000) == "54000"
+
+
+def test_a_routine_that_keeps_growing_is_ended(node: WatchedNode) -> None:
+    growing = "LOOP BEGIN a := a || (piece || random()::text); EXCEPTION WHEN OTHERS THEN END; END LOOP"
+    block = f"DO $$DECLARE a text[]; piece text := repeat('x', 20000000); BEGIN {growing}; END$$"
+    assert node.run(block, 60_000) == "53200"
+
+
+def test_a_long_password_is_not_normalized(node: WatchedNode) -> None:
+    assert node.run(f"DO $$BEGIN EXECUTE format('ALTER ROLE mal PASSWORD %L', {MARKS}); END$$", 60_000) == ""
+
+
+def test_a_call_in_a_worker_returns_its_result_or_its_error(node: WatchedNode) -> None:
+    session, text = node.session, "a" + "\u0301\u0316" * 2500
+    session.execute("RESET ALL")
+    session.execute("""
+        CREATE FUNCTION normalized(t text) RETURNS text LANGUAGE plpgsql AS 'BEGIN RETURN normalize(t); END';
+        CREATE FUNCTION pieces(t text) RETURNS bigint LANGUAGE plpgsql AS
+            $$BEGIN RETURN (SELECT count(*) FROM jsonb_array_elements(t::jsonb));
+            EXCEPTION WHEN invalid_text_representation THEN RETURN -1; END$$
+    """)
+    assert session.execute("SELECT normalized(%s)", [text]).fetchone() == (unicodedata.normalize("NFC", text),)
+    document = f'["{"x" * 2_000_000}", 1, 2]'
+    with session.transaction():
+        session.execute("INSERT INTO lists VALUES ('{kept}')")
+        assert session.execute("SELECT pieces(%s), pieces(%s)", [document, document[:-1]]).fetchone() == (3, -1)
+        assert session.execute("TABLE lists").fetchall() == [(["kept"],)]
+        raise psycopg.Rollback
+
+
+@pytest.mark.parametrize("kind", ["TABLE", "MATERIALIZED VIEW"])
+def test_a_stored_query_may_wait(node: WatchedNode, kind: str) -> None:
+    assert node.run(f"CREATE {kind} slept AS SELECT pg_sleep(0.01)::text; DROP {kind} slept", 60_000) == ""
+
+
+def test_some_generated_calls(node: WatchedNode) -> None:
+    generator = Generator(node, seed=0)
+    for signature in islice(rounds(signatures(), seed=0), 12):
+        generator.attack(signature)
+    assert generator.outcomes["ok"]
+
+
+@soak
+@pytest.mark.timeout(2400)
+def test_generated_calls_for_half_an_hour() -> None:
+    chosen, end = signatures(), time.monotonic() + 30 * 60
+    with closing(WatchedNode()) as node:
+        generator = Generator(node, seed=1)
+        for signature in rounds(chosen, seed=1):
+            generator.attack(signature)
+            if time.monotonic() > end:
+                break
+    assert sum(generator.accepted.values()) > len(generator.accepted) * 0.8
