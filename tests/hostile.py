@@ -54,7 +54,7 @@ class WatchedNode:
     """A node, and a session of an ordinary role whose statements are watched."""
 
     def __init__(self, checkout: Path | None = None, stall_seconds: float = STALL_SECONDS) -> None:
-        self.server = Server(memory_bytes=str(MEMORY_BYTES))
+        self.server = Server(memory_bytes=str(MEMORY_BYTES), locale="")
         self.server.checkout = checkout or self.server.checkout
         self._stall_seconds = stall_seconds
         self._threads = ThreadPoolExecutor(2)

@@ -65,6 +65,7 @@ def test_a_long_call_times_out_in_other_work(node: WatchedNode, statement: str) 
     [
         f"INSERT INTO lists VALUES ({TEN_GIGABYTES})",
         f"SELECT {TEN_GIGABYTES}",
+        "SELECT ts_stat(repeat('a|', 400000))",
         f"DO $$BEGIN RAISE NOTICE '%', {TEN_GIGABYTES}; END$$",
         "DO $$BEGIN PERFORM ('[' || repeat('1e99999,', 700) || '1]')::jsonb; END$$",
     ],
