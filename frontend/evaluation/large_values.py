@@ -17,7 +17,7 @@ that a linear-time function takes as long to process.
       └─ otherwise                         returns up to NON_OFFLOADABLE_BYTES_MAX, and raises 54000 beyond
 
 SQL functions and type input and output get the first from `guarded`, without doing anything themselves
-(`frontend.builtin.costs`). Only a function whose cost does not follow from the size of its arguments, such as repeat
+(`frontend.evaluation.costs`). Only a function whose cost does not follow from the size of its arguments, such as repeat
 or crypt, calls one of the two.
 
 Only the limit of 1 GB applies in a forked worker, in a tool, or if `enable_size_checks` has not been called.

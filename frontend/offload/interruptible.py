@@ -36,7 +36,7 @@ PREEMPTIBLE = frozenset(
         # Packages and modules that compute values, plans and catalog rows.
         "frontend.access.acl", "frontend.access.memberships", "frontend.access.privileges", "frontend.builtin",
         "frontend.errors", "frontend.evaluation.context", "frontend.evaluation.large_values",
-        "frontend.evaluation.routines", "frontend.evaluation.system_information",
+        "frontend.evaluation.costs", "frontend.evaluation.routines", "frontend.evaluation.system_information",
         "frontend.settings", "frontend.sql", "frontend.types",
         "storage.catalog.catalog", "storage.catalog.dependencies", "storage.catalog.objects",
         "storage.catalog.type_oids",

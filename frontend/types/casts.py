@@ -21,9 +21,10 @@ from dataclasses import dataclass
 from functools import cache, partial
 from typing import Any, Literal
 
-from frontend.builtin import costs, procs
+from frontend.builtin import procs
 from frontend.builtin.registry import SCALARS, ScalarImplementation
 from frontend.errors import unsupported
+from frontend.evaluation import costs
 from frontend.evaluation.context import Context
 from frontend.evaluation.large_values import Cost
 from frontend.types import oids

@@ -23,9 +23,10 @@ from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from frontend.builtin import costs, registry
+from frontend.builtin import registry
 from frontend.builtin.lookup import is_routine
 from frontend.errors import SqlError, unsupported
+from frontend.evaluation import costs
 from frontend.evaluation.large_values import SMALL_BYTES_MAX, Cost, guarded, value_bytes
 from frontend.evaluation.routines import CallSite
 from frontend.sql.compiler.codegen import Binding, Function, Scope

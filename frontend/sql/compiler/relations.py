@@ -10,9 +10,10 @@ from functools import partial
 from itertools import zip_longest
 from typing import Any
 
-from frontend.builtin import costs, registry
+from frontend.builtin import registry
 from frontend.builtin.lookup import is_routine
 from frontend.errors import unsupported
+from frontend.evaluation import costs
 from frontend.sql.compiler.codegen import Binding, Scope
 from frontend.sql.compiler.pipeline import SOME, Consume, Needed, Pipeline
 from frontend.sql.executor import operators, spilling, values

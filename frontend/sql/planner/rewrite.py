@@ -17,8 +17,9 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
-from frontend.builtin import costs, registry
+from frontend.builtin import registry
 from frontend.errors import SqlError
+from frontend.evaluation import costs
 from frontend.evaluation.large_values import SMALL_BYTES_MAX, VALUE_BYTES_MAX, Cost, ValueTooLarge, value_bytes
 from frontend.evaluation.safepoints import OPTIONAL
 from frontend.sql.plan import logical, walk

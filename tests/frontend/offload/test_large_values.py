@@ -14,10 +14,10 @@ from typing import Any
 
 import pytest
 
-from frontend.builtin import costs, procs
+from frontend.builtin import procs
 from frontend.builtin.registry import AGGREGATES, COLLATED, SCALARS, SET_RETURNING
 from frontend.errors import SqlError
-from frontend.evaluation import large_values
+from frontend.evaluation import costs, large_values
 from frontend.sql import functions
 from frontend.sql.functions import strings
 from frontend.types import oids
