@@ -95,9 +95,10 @@ _INSPECTING = tuple(
 )
 _CURSOR_COMMANDS = (ast.DeclareCursor, ast.Fetch, ast.CloseCursor)
 _NOT_OTHERS = ("57014", "P0004")
-_NEVER_CAUGHT = ("0A", "XX")
+_NEVER_CAUGHT = ("0A", "XX", "53200")
 """SQLSTATE classes that are caught only if RAISE has raised them: unsupported features and internal errors. PostgreSQL
-may well run the statement, so a handler that ignored the error would let a migration succeed without doing its work."""
+may well run the statement, so a handler that ignored the error would let a migration succeed without doing its work.
+After 53200, the routine must end to free its variables."""
 
 
 class SessionRoutines:
@@ -678,9 +679,7 @@ def _too_deep() -> SqlError:
 def _require_no_inspection() -> None:
     """Raise XX000 if the caller binds, prints or lists definitions, because any role may have written them."""
     frames = [frame for frame, _ in traceback.walk_stack(None)]
-    if any(
-        frame.f_code.co_name == "check_literals" for frame in frames
-    ):  # The client wrote these.
+    if any(frame.f_code.co_name == "check_literals" for frame in frames):  # The client wrote these.
         return
     for frame in frames:
         if (module := frame.f_globals.get("__name__", "")).startswith(_INSPECTING):

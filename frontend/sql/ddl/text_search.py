@@ -25,7 +25,6 @@ from frontend.sql.text_search.dictionaries import lexizer
 from frontend.sql.text_search.objects import TokenType
 from storage.catalog.objects import (
     Index,
-    Routine,
     TextSearchConfiguration,
     TextSearchDictionary,
     TextSearchObject,
