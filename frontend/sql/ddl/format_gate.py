@@ -3,7 +3,8 @@
 Such a node would stop at a record of an unknown kind. An unknown field is worse, because the node ignores it: it would
 write rows without firing a table's triggers, or encode keys without their collation.
 
-The formats are those of `journal.raft.transport.RECORD_FORMAT`. Format 3 added no catalog records.
+The formats are those of `journal.raft.transport.RECORD_FORMAT`. Format 3 added no catalog records, and format 4
+added the references of stored definitions and the entry lists of indexes.
 """
 
 from __future__ import annotations
