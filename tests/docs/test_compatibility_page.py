@@ -19,12 +19,6 @@ REFUSED: dict[str, list[str]] = {
     "`EXPLAIN EXECUTE`": ["PREPARE page_e AS SELECT 1; EXPLAIN EXECUTE page_e"],
     "`EXPLAIN CREATE TABLE AS`": ["EXPLAIN CREATE TABLE page_n AS SELECT 1"],
     "Indexes on whole rows": ["CREATE INDEX ON page_t ((page_t.*))"],
-    "Column definition lists for expressions that are not function calls": [
-        "SELECT * FROM coalesce(NULL::record, row(1)) AS x(a int)",
-    ],
-    "Values larger than 64 MB in cursors, in DDL, and in arguments of `EXECUTE` and `AS OF`": [
-        "BEGIN; DECLARE c CURSOR FOR SELECT repeat('x', 100000000); FETCH c",
-    ],
     "`WHERE CURRENT OF`": [
         "BEGIN; DECLARE c CURSOR FOR SELECT * FROM page_t; DELETE FROM page_t WHERE CURRENT OF c",
     ],

@@ -139,11 +139,8 @@ def _altered(environment: DdlEnvironment, record: CompositeType, action: ast.Att
         _require_unused(environment, record)
         for user in users_of(environment.draft.catalog, (record.oid, place + 1)):
             removal = Removal(environment, cascade=False)
-            raise SqlError(
-                "0A000",
-                "cannot alter type of a column used by a view or rule",
-                detail=f'{removal.describe(user)} depends on column "{action.name}"',
-            )
+            used = f'{removal.describe(user)} depends on column "{action.name}"'
+            raise SqlError("0A000", "changing the type of an attribute that is in use is not supported", detail=used)
         attributes[place] = _attribute(environment, action.definition, place + 1)
     return attributes
 

@@ -241,18 +241,20 @@ def test_a_portal_bound_before_as_of_does_not_read_history(server: Server, admin
         assert SECRET.encode() not in reply
 
 
-@pytest.mark.parametrize(
-    ("change", "query"),
-    [(f"{MASK}; GRANT SELECT ON v TO eve", "TABLE v"), (f"DROP VIEW v; ALTER TABLE t DROP ssn; {GRANT}", "TABLE t")],
-)
-def test_an_open_transaction_cannot_use_a_new_grant_on_a_replaced_definition(
-    admin: Connection, eve: Connection, change: str, query: str
-) -> None:
+def test_an_open_transaction_reads_the_current_definition_of_a_view(admin: Connection, eve: Connection) -> None:
     admin.execute(f"{TABLE}; {VIEW}")
     eve.execute("BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1")
-    admin.execute(change)
+    admin.execute(f"{MASK}; GRANT SELECT ON v TO eve")
+    assert eve.execute("SELECT DISTINCT ssn FROM v").fetchall() == [("hidden",)]
+    eve.execute("ROLLBACK")
+
+
+def test_an_open_transaction_cannot_use_a_new_grant_on_a_dropped_column(admin: Connection, eve: Connection) -> None:
+    admin.execute(TABLE)
+    eve.execute("BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1")
+    admin.execute(f"ALTER TABLE t DROP ssn; {GRANT}")
     with pytest.raises(InsufficientPrivilege):
-        eve.execute(query)
+        eve.execute("TABLE t")
     eve.execute("ROLLBACK")
 
 

@@ -34,7 +34,7 @@ DELETE = "DELETE FROM parent WHERE a = 1100"
         ("DROP TEXT SEARCH CONFIGURATION own", "CREATE INDEX ON few USING gin (to_tsvector('own', a::text))", True),
         ("DROP TYPE own", "CREATE VIEW v AS SELECT 'a'::own::text", True),
         ("DROP FUNCTION f", "CREATE POLICY p ON few USING (f(a) > 0)", True),
-        ("CREATE INDEX ON few (f(a))", "CREATE FUNCTION f(int) RETURNS int IMMUTABLE RETURN 2", True),
+        ("CREATE INDEX ON few (f(a))", "CREATE FUNCTION f(int) RETURNS int IMMUTABLE RETURN 2", False),  # by OID
     ],
 )
 def test_ddl_on_an_old_snapshot(boreal: Server, committed: str, ddl: str, conflicts: bool) -> None:
