@@ -21,6 +21,7 @@ from journal.configuration import Peer
 from journal.errors import CorruptData
 from journal.event import Proposal, Write, WriteKind
 from journal.feeds.base_transfer import BasePiece
+from journal.raft.transport import RECORD_FORMAT
 from journal.remote import client as client_module
 from journal.remote import commits, links
 from journal.remote.client import JournalClient
@@ -86,7 +87,7 @@ class Storage:
         client, port = await self.cluster.client(name), free_port()
         await client.endpoint.listen("127.0.0.1", port)
         view = SystemView(self.path / f"{name}.system", await fetch_system_keys(client.call))
-        record = StorageNodeRecord(name, "", "127.0.0.1", port)
+        record = StorageNodeRecord(name, "", "127.0.0.1", port, record_format=RECORD_FORMAT)
 
         async def needed_us() -> int:
             return self.needed_us
