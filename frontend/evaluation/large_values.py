@@ -163,7 +163,7 @@ def call_costly(cost_bytes: int, function: Callable[..., Result], *arguments: An
         pickled = _workers.call(sys._getframe(), partial(_pickled_result, function, arguments))
         if pickled is not None:
             is_iterator, result = pickle.load(_PreemptibleInput(pickled))
-            return iter(result) if is_iterator else result  # type: ignore[no-any-return]
+            return cast("Result", iter(result) if is_iterator else result)
         if cost_bytes > UNISOLATED_BYTES_MAX:
             raise SqlError(
                 "54000",

@@ -66,7 +66,7 @@ _STATEMENTS = (
     "DROP TYPE mood CASCADE", "ALTER FUNCTION helper RENAME TO aid", "DROP FUNCTION helper CASCADE",
     "CREATE FUNCTION helper(text) RETURNS int RETURN 1", "ALTER SCHEMA w RENAME TO z", "DROP SCHEMA w CASCADE",
     "ANALYZE", "REINDEX TABLE w.t", "LOCK TABLE w.t", "SELECT k FROM w.t WHERE k = 3", "EXPLAIN TABLE w.t",
-    "DELETE FROM w.t WHERE k = 4", "UPDATE w.t SET m = 'sad' WHERE k = 5", "INSERT INTO w.t (k) VALUES (6)",
+    "DELETE FROM w.t WHERE k = 4", "UPDATE w.t SET m = NULL WHERE k = 5", "INSERT INTO w.t (k) VALUES (6)",
     "CREATE INDEX ON w.t (m)", "CREATE TABLE copied (LIKE w.t INCLUDING ALL)", "CREATE TABLE copied AS TABLE w.t",
     "ALTER TABLE w.t OWNER TO sec_reader", "REASSIGN OWNED BY sec_owner TO sec_reader", "DROP OWNED BY sec_owner",
     "CREATE PUBLICATION everything FOR ALL TABLES", "GRANT SELECT ON ALL TABLES IN SCHEMA w TO sec_reader",
