@@ -18,6 +18,7 @@ from collections.abc import Callable, Iterator, Sequence
 from struct import Struct
 from typing import Any, NamedTuple
 
+from frontend.errors import SqlError
 from frontend.stream.changes import Change, Operation, Part, Row
 from frontend.stream.privileges import Permission
 from frontend.stream.publications import Publications, PublishedTable
@@ -54,8 +55,8 @@ class Encoded(NamedTuple):
     """An encoded transaction part, shared by all consumers with the same publications and options.
 
     Attributes:
-        relations: The tables whose Relation messages must precede the changes, each with its published columns.
-        last: By OID, newer versions of those tables whose Relation messages are embedded among the changes.
+        relations: Every version of a table that has changes, with its published columns.
+        last: By OID, the versions whose Relation messages are embedded among the changes. The others' precede them.
         begin: The Begin message. Empty for a part of a large transaction.
         whole: The changes, enclosed in Begin and Commit unless the transaction is large. Empty if nothing is published.
         roots: If the transaction has run DDL, the partitions with old rows, and the ancestors they are published as.
@@ -170,6 +171,7 @@ class PgOutput:
         known = self._known
         unsent = [relation for relation in encoded.relations if known.get(relation.oid) is not relation]
         if encoded.last:
+            unsent = [relation for relation in unsent if encoded.last.get(relation.oid) is not relation]
             known.update(encoded.last)
         if not unsent:
             return encoded.whole
@@ -243,15 +245,20 @@ class PgOutput:
                         truncated.append(change)
                         relations[relation] = encoding.columns
                     continue
-                elif not (data := self._change(change, encoding.table, encoding.encode)):
-                    continue
+                else:
+                    try:
+                        data = self._change(change, encoding.table, encoding.encode)
+                    except SqlError:  # The error of a row filter may quote any column.
+                        self._permission.require(relation, tuple([each.number for each in relation.columns]), part)
+                        raise
+                    if not data:
+                        continue
                 if truncated:
                     append(_truncation(truncated, time))
                     truncated = []
                 if relation not in relations:
-                    if versions.setdefault(relation.oid, relation) is relation:
-                        relations[relation] = encoding.columns
-                    elif last.get(relation.oid) is not relation:
+                    relations[relation] = encoding.columns
+                    if versions.setdefault(relation.oid, relation) is not relation:
                         last[relation.oid] = relation
                         append(self._relation(part, relation, encoding.columns))
                 append(_XLOG_DATA(b"d", _XLOG_DATA_BYTES + len(data), b"w", lsn, lsn, time))

@@ -82,7 +82,7 @@ class Permission:
         self._view = view
         self._newest = view.current_catalog(database)
         self._role = role
-        self._permitted: set[StreamedRelation] = set()
+        self._permitted: dict[StreamedRelation, tuple[int, ...]] = {}
         self._catalog_versions: tuple[object, ...] = ()
 
     def require(self, relation: StreamedRelation, columns: tuple[int, ...], part: Part) -> None:
@@ -92,7 +92,7 @@ class Permission:
         if versions != self._catalog_versions:
             self._catalog_versions = versions
             self._permitted.clear()
-        if relation not in self._permitted:
+        if self._permitted.get(relation) != columns:
             principal = Principal(catalog, self._role())
             known = self._view.last_known(relation.oid)
             table = known if isinstance(known, Table) else relation.table
@@ -106,7 +106,7 @@ class Permission:
                 or could_read_in_versions(principal, relation, columns, versions[1:])
             ):
                 raise history_denied("table", relation.name)
-            self._permitted.add(relation)
+            self._permitted[relation] = columns
 
     def require_old_rows(self, partition: StreamedRelation, root: StreamedRelation, part: Part) -> None:
         """Raise 42501 if the transaction has attached the partition, and the role may not see its rows from before.

@@ -9,6 +9,7 @@ from __future__ import annotations
 import time
 from collections.abc import Sequence
 
+from frontend.errors import SqlError
 from frontend.stream.changes import Row
 from frontend.stream.relations import StreamedRelation
 from frontend.stream.tail import STEP_SECONDS, JournalTailer
@@ -29,6 +30,9 @@ class TableSnapshot:
         commit_ts: Commit timestamp of the last visible transaction, in microseconds since the Unix epoch.
         relations: The tables, as defined at that timestamp.
         table, key: Resume after this row key in the table with this OID. The defaults start at the beginning.
+
+    Raises:
+        SqlError: 22023 if `key` is not a key of that table.
     """
 
     def __init__(
@@ -43,6 +47,9 @@ class TableSnapshot:
         self._commit_ts = commit_ts
         self._left = sorted([each for each in relations if each.oid >= table], key=lambda each: each.oid, reverse=True)
         self._key = key if self._left and self._left[-1].oid == table else b""
+        # The client supplies the key. A scan from a lower one would return the rows of other tables.
+        if self._key and not self._key.startswith(self._left[-1].prefix):
+            raise SqlError("22023", "the key in the cursor does not belong to its table")
         self._scan: Scan | None = None  # kept while it has found only deleted rows, or if it is remote and reads ahead
 
     async def next(self) -> tuple[StreamedRelation, list[tuple[bytes, Row]]] | None:

@@ -137,6 +137,55 @@ def test_streams_end_when_access_is_revoked(server: Server, database: Database, 
     assert [line["error"]["code"] in ("42501", "28000") for line in told] == [True] * 3
 
 
+def test_a_forged_cursor_reaches_no_other_table(server: Server, database: Database) -> None:
+    database.execute(
+        "create table earlier as select 'secret' as word; create table later as select 'plain' as word;"
+        "grant select on later to reader"
+    )
+
+    async def first_rows(**parameters: str) -> Line:
+        async for line in follow(server, auth=("reader", "right"), tables="later", **parameters):
+            if "heartbeat" not in line:
+                return line
+        raise AssertionError("the stream ended")
+
+    start, _, key = run(first_rows(snapshot="true"))["cursor"].rpartition("-")
+    lower = f"{int(key[:8], 16) - 1:08x}"
+    for forged in ("00", "000000", key[:6], lower, f"{lower}0000", f"{lower}000000", "ff"):
+        assert run(first_rows(begin=f"{start}-{forged}"))["error"]["code"] == "22023"
+    for own in ("", key[:12] + "00"):
+        assert [change["after"] for change in run(first_rows(begin=f"{start}-{own}"))["changes"]] == [{"word": "plain"}]
+
+
+@pytest.mark.parametrize(
+    ("published", "change"),
+    [
+        ("t", "alter table t alter id type int8; alter table t add secret text; insert into t values (2, 'secret')"),
+        ("t", "alter table t add secret text; insert into t values (2, 'secret')"),
+        ("t", "truncate t; alter table t add secret text; insert into t values (2, 'secret')"),
+        ("t (id), u (id) where (decode(secret, 'hex') = '')", "insert into u values (1, 'ab'), (2, 'secret')"),
+    ],
+)
+def test_a_slot_shows_no_column_without_select(server: Server, database: Database, published: str, change: str) -> None:
+    database.execute(
+        "create table t (id int primary key); insert into t values (1); create table u (id int, secret text);"
+        "create role subscriber login replication password 'right'; grant select (id) on t, u to subscriber;"
+        f"create publication columns for table {published}"
+    )
+    try:
+        with server.connect(user="subscriber", password="right") as subscriber:
+            subscriber.execute("select pg_create_logical_replication_slot('columns', 'pgoutput')")
+            database.execute(change)
+            with pytest.raises(psycopg.errors.InsufficientPrivilege):
+                subscriber.execute(
+                    "select pg_logical_slot_get_binary_changes("
+                    "'columns', null, null, 'proto_version', '1', 'publication_names', 'columns')"
+                )
+    finally:
+        database.execute("select pg_drop_replication_slot('columns')")
+        database.execute("drop publication columns; drop table t, u; drop role subscriber")
+
+
 def test_a_stream_ends_when_its_role_is_dropped(server: Server, database: Database) -> None:
     async def read() -> list[Line]:
         stream = follow(server, auth=("leaver", "right"))
