@@ -4,6 +4,9 @@
 
 This is an ordinary client, so privileges apply, and the node needs no columns. A value is never rounded: a column whose
 type has no exact counterpart in Parquet is written as text.
+
+The session keeps its search_path, which the functions of a view may need. Another role may have put objects there, so
+every name in these statements is qualified.
 """
 
 from __future__ import annotations
@@ -35,7 +38,9 @@ SET row_security = off; SET statement_timeout = 0; SET idle_in_transaction_sessi
 SET TimeZone = 'UTC'; SET DateStyle = 'ISO'; SET IntervalStyle = 'iso_8601'; SET bytea_output = 'hex';
 SET extra_float_digits = 1; SET client_encoding = 'UTF8'
 """
-_RELATIONS = "SELECT nspname, relname FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace WHERE "
+_RELATIONS = """
+SELECT nspname, relname FROM pg_catalog.pg_class c JOIN pg_catalog.pg_namespace n ON n.oid = relnamespace WHERE
+"""
 _ALL_TABLES = """
 (relkind IN ('r', 'p') OR (relkind = 'm' AND relispopulated)) AND NOT relispartition AND relpersistence <> 't'
 AND nspname NOT IN ('pg_catalog', 'information_schema', 'sys') ORDER BY 1, 2
@@ -70,7 +75,7 @@ def export_tables(client: Client, names: Sequence[str], target: Target) -> Itera
         pg8000.exceptions.DatabaseError: A name is unknown, or the role may not read all rows.
     """
     client.run(_BEGIN)
-    conditions = [f"c.oid = {literal(name)}::regclass" for name in names] or [_ALL_TABLES]
+    conditions = [f"c.oid = {literal(name)}::pg_catalog.regclass" for name in names] or [_ALL_TABLES]
     found = dict.fromkeys(tuple(row) for each in conditions for row in client.execute_simple(_RELATIONS + each).rows)
     tables = [Exported(*pair) for pair in found]
     [[snapshot]] = client.run("SHOW boreal.snapshot")
@@ -92,16 +97,18 @@ def _quoted(name: str) -> str:
 def _conversion(client: Client, relation: str, column: dict[str, Any]) -> tuple[str, str]:
     """Return the expression that COPY sends for a column, and DuckDB's for the value if `x` is that text."""
     name, kind = _quoted(column["name"]), column["type_oid"]
-    elements = client.run(f"SELECT typelem FROM pg_type WHERE oid = {kind} AND typcategory = 'A' AND typlen < 0")
+    is_array = "typcategory = 'A' AND typlen < 0"
+    elements = client.run(f"SELECT typelem FROM pg_catalog.pg_type WHERE oid = {kind} AND {is_array}")
     if not elements:
         return name, _decimal(client, relation, name, column) if kind == oids.NUMERIC else _CONVERSIONS.get(kind, "x")
-    if client.execute_simple(f"SELECT 1 FROM {relation} WHERE array_ndims({name}) > 1 LIMIT 1").rows:
+    if client.execute_simple(f"SELECT 1 FROM {relation} WHERE pg_catalog.array_ndims({name}) > 1 LIMIT 1").rows:
         return name, "x"
     element = int(elements[0][0])
     inner = _CONVERSIONS.get(element, "x")
     if element == oids.NUMERIC:
-        inner = _decimal(client, f"{relation} t, unnest(t.{name}) u (element)", "u.element", column)
-    return f"to_json({name}::text[])", f"""list_transform(from_json_strict(x, '["VARCHAR"]'), lambda x: {inner})"""
+        inner = _decimal(client, f"{relation} t, pg_catalog.unnest(t.{name}) u (element)", "u.element", column)
+    sent = f"pg_catalog.to_json({name}::pg_catalog.text[])"
+    return sent, f"""list_transform(from_json_strict(x, '["VARCHAR"]'), lambda x: {inner})"""
 
 
 def _decimal(client: Client, source: str, name: str, column: dict[str, Any]) -> str:
@@ -110,7 +117,8 @@ def _decimal(client: Client, source: str, name: str, column: dict[str, Any]) -> 
     if 0 <= scale <= precision <= 38:
         query = f"SELECT 1 FROM {source} WHERE {name} = 'NaN' LIMIT 1"
         return "x" if client.execute_simple(query).rows else f"x::DECIMAL({precision}, {scale})"
-    [[scale, largest]] = client.execute_simple(f"SELECT max(scale({name})), trunc(max(abs({name}))) FROM {source}").rows
+    extremes = f"pg_catalog.max(pg_catalog.scale({name})), pg_catalog.trunc(pg_catalog.max(pg_catalog.abs({name})))"
+    [[scale, largest]] = client.execute_simple(f"SELECT {extremes} FROM {source}").rows
     scale, largest = int(scale or 0), largest or "0"
     return f"x::DECIMAL(38, {scale})" if largest.isdigit() and len(largest) + scale <= 38 else "x"
 

@@ -21,6 +21,8 @@ from deploy.cli.discovery import CLUSTER_DIRECTORY, NODE_DIRECTORY, START_HINT, 
 from deploy.cli.errors import CommandError, describe
 
 CONNECT_SECONDS_MAX = 15.0
+SYSTEM_PATH = "pg_catalog, pg_temp"
+"""The search_path for a command's own statements. Any other may contain functions that another role has planted."""
 _CANCEL_REQUEST = struct.pack("!ii", 16, 80877102)
 _SSL_REQUEST = struct.pack("!ii", 8, 80877103)
 _NUMERIC_TYPES = {20, 21, 23, 26, 28, 29, 700, 701, 790, 1700, 5069}
@@ -82,7 +84,7 @@ class Client(Connection):  # type: ignore[misc]  # pg8000 has no type annotation
                 f"the server on {place} did not complete a PostgreSQL login{' over TLS' if tls else ''}",
                 f"Check that this is the node's PostgreSQL port ({Target.port} by default), and check sslmode.",
             ) from None
-        if target.is_guess and "Boreal" not in self.run("SELECT version()")[0][0]:
+        if target.is_guess and "Boreal" not in self.run("SELECT pg_catalog.version()")[0][0]:
             self.close()
             raise CommandError(f"the server on {place} is not a Boreal node", START_HINT)
         self._usock.settimeout(None)  # statement_timeout and Ctrl-C limit a statement

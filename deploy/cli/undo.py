@@ -60,7 +60,7 @@ def undo(txid: int, url: str | None, yes: bool, dry_run: bool, **connection: Any
             client.run(f"BEGIN; SET LOCAL boreal.metadata = '{json.dumps({'undo_of': str(txid)})}'")
             for statement in statements:
                 client.run(statement)
-            [[own]] = client.run("SELECT txid_current()")
+            [[own]] = client.run("SELECT pg_catalog.txid_current()")
             client.run("COMMIT")
         except DatabaseError as error:
             fields = error.args[0]

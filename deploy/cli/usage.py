@@ -144,11 +144,11 @@ def usage(
 def _of_node(target: Target, groups: Sequence[str], hours: range) -> Report:
     from pg8000.exceptions import DatabaseError, InterfaceError
 
-    from deploy.cli.sql_client import Client
+    from deploy.cli.sql_client import SYSTEM_PATH, Client
 
     keys, sums = ", ".join(_GROUPS[each] for each in groups), ", ".join(f"sum({each})" for each in _COUNTS + _DPUS)
     hour = "extract(epoch FROM hour)::int8 / 3600"
-    with Client(target) as client:
+    with Client(target, parameters={"search_path": SYSTEM_PATH}) as client:
         try:
             work = client.run(
                 f"SELECT {keys}, {sums} FROM sys.usage WHERE role IS NOT NULL "

@@ -71,6 +71,7 @@ WITH_KMS = (
 )
 """Exports the KMS client's variables. As in systemd, and unlike in a shell, a value with spaces needs no quotes."""
 _PROOF = "boreal_hosts_proof"
+_READ_PROOF = f"SELECT pg_catalog.string_agg(node, ' ' ORDER BY node) FROM {_PROOF}"
 _TEXTS = (CONFIGURATION, *ACCESS_FILES.values(), SOCKET_UNIT, BACKUP_FILE, *KMS_UNITS)
 """Paths of the managed files on a host, other than certificates."""
 _BACKUP_UNITS = "boreal-backup.service boreal-backup-expire.timer"
@@ -555,7 +556,7 @@ class Rollout:
         file, first = self._kept / PASSWORD, self._nodes.serving[0]
         drawn = file.with_suffix(".new")  # exists if an earlier attempt was interrupted
         if not drawn.exists() and self._nodes.sql(
-            first, "SELECT rolpassword FROM pg_authid WHERE rolname = 'postgres'"
+            first, "SELECT rolpassword FROM pg_catalog.pg_authid WHERE rolname = 'postgres'"
         ):
             return
         password = secrets.token_urlsafe(18)
@@ -578,10 +579,7 @@ class Rollout:
         try:
             for writer in full:
                 nodes.sql(writer, f"INSERT INTO {_PROOF} VALUES ('{writer}')")
-                read = nodes.each(
-                    lambda remote: nodes.sql(remote.name, f"SELECT string_agg(node, ' ' ORDER BY node) FROM {_PROOF}"),
-                    full,
-                )
+                read = nodes.each(lambda remote: nodes.sql(remote.name, _READ_PROOF), full)
                 written = " ".join(sorted(full[: full.index(writer) + 1]))
                 for reader, found in read.items():
                     if found != written:

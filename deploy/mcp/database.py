@@ -28,6 +28,7 @@ Mode = Literal["on", "rollback", "off"]
 Record = dict[str, JsonValue]
 
 MODE_PARAMETER = "boreal.read_only_session"
+AUTHOR_PARAMETER = "boreal.statement_author"
 APPLICATION = "boreal mcp"
 OWN_MARK = "/* boreal mcp */ "
 """Starts the statements that the tools compose, so that they can be left out of the recorded workload."""
@@ -88,7 +89,7 @@ class StatementError(Failure):
 
 
 class ModeNotEnforced(Failure):
-    """The server took `MODE_PARAMETER` for a custom parameter without meaning, or never received it."""
+    """The server took one of our parameters for a custom parameter without meaning, or never received it."""
 
 
 @dataclass
@@ -170,7 +171,7 @@ class Call:
         session = Session(self, connection)
         try:
             if mode != "off":
-                session.require_mode(mode)
+                session.require_setting(MODE_PARAMETER, mode)
             yield session
         finally:
             self._connection = None
@@ -199,22 +200,28 @@ class Session:
         self.in_block = False
         self.is_running = False
 
-    def require_mode(self, mode: Mode) -> None:
-        """Raise ModeNotEnforced unless the session has the mode.
+    def require_setting(self, name: str, value: str) -> None:
+        """Raise ModeNotEnforced unless the server knows the parameter, and it has this value.
 
         SHOW would prove nothing, because PostgreSQL and earlier builds of Boreal store any parameter with a dot in its
         name. They do not list such a parameter in pg_settings.
         """
         sql = "SELECT setting FROM pg_catalog.pg_settings WHERE name = $1"
-        if self.value(sql, MODE_PARAMETER) != mode:
+        if self.value(sql, name) != value:
             raise ModeNotEnforced(
-                f"The server does not enforce {MODE_PARAMETER}, so nothing was run. Connect to a current version of "
+                f"The server does not enforce {name}, so nothing was run. Connect to a current version of "
                 "Boreal directly, and not through a connection pooler."
             )
 
     def records(self, sql: str, *parameters: JsonValue, rows_max: int = ROWS_MAX) -> list[Record]:
-        """Run a statement that a tool has composed, and return its rows by column name, without the NULLs."""
+        """Run a statement that a tool has composed, and return its rows by column name, without the NULLs.
+
+        It finds only built-in objects by unqualified names, because other roles may have put theirs into the path.
+        """
+        set_path, path = "SELECT pg_catalog.set_config('search_path', $1, false)", self.value("SHOW search_path")
+        self.value(set_path, "pg_catalog, pg_temp")
         result = self.run(OWN_MARK + sql, parameters, rows_max=rows_max)
+        self.value(set_path, path)
         if result.is_cut:
             self._call.cut(f"A list was cut after entry {len(result.rows)}.")
         inputs = [_JSON_INPUT.get(oid, str) for oid in result.type_oids]
@@ -225,12 +232,16 @@ class Session:
 
     def relation(self, sql: str, name: str) -> Record:
         """Run a query on `pg_class c` for the relation with this name, as written in SQL, and return its row."""
-        for found in self.records(f"{sql} WHERE c.oid = $1::regclass", name):
+        oid = self.value("SELECT $1::pg_catalog.regclass::pg_catalog.oid", name)
+        for found in self.records(f"{sql} WHERE c.oid = $1", oid):
             return found
         raise Failure("There is no table of this name.", name=name)  # regclass takes any number for an OID
 
     def value(self, sql: str, *parameters: JsonValue) -> str | None:
-        """Run a statement that a tool has composed, and return its first value, or None if it has no rows."""
+        """Run a statement that a tool has composed, and return its first value, or None if it has no rows.
+
+        It runs with the session's search_path, so all of its names must be qualified.
+        """
         rows = self.run(OWN_MARK + sql, parameters).rows
         return rows[0][0] if rows else None
 

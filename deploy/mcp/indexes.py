@@ -8,7 +8,8 @@ from the columns that they are compared with. Candidates come from the plan, in 
 views, aliases and casts. Both steps are guesses, and neither has to be right: only a measurement makes a suggestion.
 
 Any role can put any text into the workload, and this tool runs it with its own privileges. A statement can pass on what
-it reads, for example in application_name or in its duration, so it must read nothing that its author cannot (`_Trial`).
+it reads, for example in application_name or in its duration, so it must read nothing that its author cannot. The node
+enforces that (`AUTHOR_PARAMETER`), because a plan does not show everything that a statement runs.
 """
 
 from __future__ import annotations
@@ -27,7 +28,7 @@ from sqlglot import exp
 from sqlglot.errors import SqlglotError
 
 from deploy.mcp.changes import first_word
-from deploy.mcp.database import Call, Failure, Session, StatementError
+from deploy.mcp.database import AUTHOR_PARAMETER, Call, Failure, Session, StatementError
 from deploy.mcp.operations import workload
 from deploy.mcp.queries import Sql, measure
 
@@ -48,15 +49,6 @@ _READERS = ("select", "with", "update", "delete")
 _LOWER_BOUNDS, _UPPER_BOUNDS = (exp.GT, exp.GTE), (exp.LT, exp.LTE)
 _PLACEHOLDER = re.compile(r"""'[^']*'|"[^"]*"|(?P<parameter>(?i:\b(?:interval|date|timestamp(?:tz)?)\s+)?\$\d+)""")
 
-_MAY_READ = """
-    SELECT has_schema_privilege($1::name, n.oid, 'USAGE') AND has_table_privilege($1::name, c.oid, 'SELECT')
-           AND NOT relrowsecurity AND c.oid >= 16384
-    FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace WHERE nspname = $2 AND relname = $3"""
-
-_ROLE_DEPENDENT = r"(pg_[a-z0-9_]+|current_setting|set_config|nextval|setval|currval|lastval)\("
-"""Matches calls of the scalar functions that show more to a role with more privileges, or that publish a value."""
-_DOMAINS_CALLING = "SELECT count(*) FROM pg_constraint WHERE contypid <> 0 AND pg_get_constraintdef(oid) ~ $1"
-
 PlanNode = dict[str, Any]
 
 
@@ -69,30 +61,27 @@ class _Trial:
 
     def __init__(self, session: Session, author: JsonValue) -> None:
         self.session = session
-        is_trusted = author is None or session.value("SELECT pg_has_role($1, current_user, 'USAGE')", author) == "t"
-        self._author = None if is_trusted else author
+        is_member = "SELECT pg_catalog.pg_has_role($1, current_user, 'USAGE')"
+        self._author = None if author is None or session.value(is_member, author) == "t" else author
+        if self._author is not None:
+            session.require_setting(AUTHOR_PARAMETER, "")
 
     @contextlib.contextmanager
     def of(self, query: str) -> Iterator[PlanNode]:
         """Yield a query's plan in a transaction that is rolled back. Raise Failure if the author may not run it."""
         with self.session.rolled_back():
-            plan = json.loads(self.session.value(f"EXPLAIN (VERBOSE, FORMAT JSON) {query}") or "")[0]["Plan"]
-            if self._author is not None and (
-                re.search(_ROLE_DEPENDENT, json.dumps(plan))
-                or self.session.value(_DOMAINS_CALLING, _ROLE_DEPENDENT) != "0"  # a plan does not show their checks
-                or not all(map(self._is_permitted, _nodes(plan)))
-            ):
+            if self._author is not None:
+                self.session.value("SELECT pg_catalog.set_config($1, $2, true)", AUTHOR_PARAMETER, self._author)
+            try:
+                yield json.loads(self.session.value(f"EXPLAIN (VERBOSE, FORMAT JSON) {query}") or "")[0]["Plan"]
+            except StatementError as error:
+                if not str(error.facts["message"]).startswith("a statement by role"):
+                    raise
                 raise Failure(
                     "Not run, because the statement may read more here than its role can. If it is an ordinary query "
-                    "of the application, pass it in `statements`."
-                )
-            yield plan
-
-    def _is_permitted(self, node: PlanNode) -> bool:
-        # What system relations and set-returning functions show depends on who asks.
-        if "Relation Name" not in node:
-            return node["Node Type"] not in ("Function Scan", "ProjectSet")
-        return self.session.value(_MAY_READ, self._author, node.get("Schema"), node["Relation Name"]) == "t"
+                    "of the application, pass it in `statements`.",
+                    **error.facts,
+                ) from None
 
 
 @dataclass
@@ -203,6 +192,7 @@ def _with_values(trial: _Trial, statement: str) -> str:
         joins = [exp.Join(this=table) for table in others]
         parts = {name: tree.args.get(name) for name in ("with_", "where")}
         tree = exp.Select(expressions=[exp.Star()], from_=exp.From(this=tree.this), joins=joins, **parts)
+    tree.set("locks", None)
     while (placeholder := tree.find(exp.Placeholder)) is not None:
         operand: exp.Expr = placeholder
         while isinstance(parent := operand.parent, exp.Condition) and not (
@@ -249,7 +239,8 @@ def _draw(trial: _Trial, compared: exp.Expr, rank: float) -> str | None:
     select = compared.find_ancestor(exp.Select)
     for table in select.find_all(exp.Table) if select is not None and compared.find(exp.Column) else ():
         source = exp.Table(**{name: table.args.get(name) for name in ("this", "db", "alias")}).sql("postgres")
-        query = f"SELECT percentile_disc({rank}) WITHIN GROUP (ORDER BY {compared.sql('postgres')}) FROM {source}"
+        quantile = f"pg_catalog.percentile_disc({rank}) WITHIN GROUP (ORDER BY {compared.sql('postgres')})"
+        query = f"SELECT {quantile} FROM {source}"
         try:
             with trial.of(query):
                 return trial.session.value(query)

@@ -80,7 +80,8 @@ def workload(call: Call, session: Session, order: str, limit: int) -> list[Recor
 
     If none are recorded, return the latest statements of the open sessions, and note that in `call`.
     """
-    schema = session.value("SELECT extnamespace::regnamespace FROM pg_extension WHERE extname = 'pg_stat_statements'")
+    extension = "FROM pg_catalog.pg_extension WHERE extname = 'pg_stat_statements'"
+    schema = session.value(f"SELECT extnamespace::pg_catalog.regnamespace {extension}")
     recorded = f"""
         SELECT query, pg_get_userbyid(userid) AS role, calls, round(total_exec_time::numeric, 1)::float8 AS total_ms,
                round(mean_exec_time::numeric, 3)::float8 AS mean_ms, round(total_dpu::numeric, 5)::float8 AS total_dpu,

@@ -132,7 +132,7 @@ def describe(
 def _relation(session: Session, name: str) -> Record:
     relation = session.relation(_RELATIONS, name)
     for part, sql in _PARTS.items():
-        if rows := session.records(sql, name):
+        if rows := session.records(sql, relation["name"]):
             relation[part] = [row["text"] for row in rows]
     return relation
 

@@ -39,9 +39,9 @@ _SQLITE_CLOCK_CALL = re.compile(r"(datetime|date|time|unixepoch)\((?:(?:'now'|cu
 
 _UNIQUE_KEYS = """
     SELECT indexrelid, attname, attnum = ANY (indkey), indexprs IS NULL AND indpred IS NULL AND indnatts = indnkeyatts
-    FROM pg_index JOIN pg_attribute ON attrelid = indrelid
-    WHERE indrelid = to_regclass($1) AND indisunique AND attnum > 0 AND NOT attisdropped AND attgenerated = ''
-    ORDER BY attnum"""
+    FROM pg_catalog.pg_index JOIN pg_catalog.pg_attribute ON attrelid = indrelid
+    WHERE indrelid = pg_catalog.to_regclass($1) AND indisunique AND attnum > 0 AND NOT attisdropped
+      AND attgenerated = '' ORDER BY attnum"""
 
 
 def translate(

@@ -56,7 +56,7 @@ from frontend.offload.watchdog import Watchdog
 from frontend.offload.worker_pool import WorkerPool
 from frontend.settings import read_only
 from frontend.settings.profiles import PROFILES, Profile
-from frontend.settings.settings import READ_ONLY_SESSION
+from frontend.settings.settings import READ_ONLY_SESSION, STATEMENT_AUTHOR
 from frontend.sql import functions
 from frontend.sql.binder import bind
 from frontend.sql.binder.statement import Variables
@@ -71,7 +71,7 @@ from frontend.sql.parser.fingerprint import LIFTED_CHARACTERS_MAX, fingerprint, 
 from frontend.sql.parser.parameter_lists import ParameterLists, parse_lists
 from frontend.sql.parser.statements import Parsed, parse
 from frontend.sql.plan.logical import ApplyTypmod, BoundStatement
-from frontend.sql.plan.required_privileges import Snapshot, denial_message, history_denial
+from frontend.sql.plan.required_privileges import Snapshot, check_author, denial_message, history_denial
 from frontend.sql.plan.walk import walk
 from frontend.sql.planner.optimizer import plan
 from frontend.sql.planner.statistics import Statistics
@@ -479,6 +479,7 @@ class Gateway:
             settings.get("row_security"),
             settings.get("session_replication_role"),
             settings.get(READ_ONLY_SESSION),
+            settings.get(STATEMENT_AUTHOR),
             settings.get("restrict_nonsystem_relation_kind"),
             settings.get("plpgsql.variable_conflict"),
         )
@@ -651,8 +652,10 @@ class Gateway:
         runs: bool,
     ) -> PlannedStatement:
         """Plan a statement, or its refusal. `catalog` records the lookups in that of `snapshot`."""
-        if context.is_read_only_session and runs:
-            _require_no_effects(bound, is_rollback_only=context.is_rollback_only)
+        if context.is_read_only_session:
+            check_author(context, bound.required_privileges, bound.functions)
+            if runs:
+                _require_no_effects(bound, is_rollback_only=context.is_rollback_only)
         for notice in bound.notices:
             context.notice("00000", notice)
         refused = denial_message(context.principal, bound.required_privileges, bound.functions)

@@ -272,6 +272,7 @@ def _metadata(value: str, definition: Definition) -> str:
     raise SqlError("22023", f'invalid value for parameter "{definition.name}"', detail=detail)
 
 
+STATEMENT_AUTHOR = "boreal.statement_author"
 READ_ONLY_SESSION = "boreal.read_only_session"
 TOKENS_VALID_FROM = "boreal.tokens_valid_from"
 """Parameter that revokes signed tokens issued before a given time (see frontend/wire/auth/tokens.py).
@@ -474,6 +475,10 @@ EFFECTIVE: tuple[Definition, ...] = (
         "With on, the session can only read; with rollback, it can also write, but not commit. It cannot leave the "
         "mode. Set it when connecting, or with ALTER ROLE."
     ), values=("off", "on", "rollback")),
+    Definition(STATEMENT_AUTHOR, "", _string, (
+        "In a read-only or rollback-only session: the role that wrote the next statements. They are refused if they "
+        "could do more than for that role."
+    )),
     Definition(TOKENS_VALID_FROM, "", _timestamp, (
         "Signed tokens issued before this time are rejected. Superusers set it with ALTER ROLE or ALTER DATABASE."
     )),

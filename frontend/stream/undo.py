@@ -14,6 +14,8 @@ Rows are compared by value, not by version, so that a transaction can be undone 
 statement repeats the comparison and fails unless it changes exactly its rows, which makes the statements safe at any
 isolation level and at any later time.
 
+The statements qualify every name, because another role may have put a function or type into the search path.
+
 Stored rows are decoded with the table's current definition. That accounts for renamed, added and dropped columns, and
 is possible as long as the table has the same storage.
 """
@@ -25,11 +27,11 @@ from collections.abc import Callable, Generator, Iterable, Iterator
 from time import perf_counter
 from typing import NamedTuple, TypeVar
 
-from frontend.access.privileges import history_denied, readable_columns
+from frontend.access.privileges import Principal, history_denied, readable_columns
 from frontend.builtin.keywords import quote_identifier, quote_literal
 from frontend.errors import SqlError
 from frontend.evaluation.context import Context, plain_context
-from frontend.sql.functions.information import format_type_of
+from frontend.sql.binder.types import Types
 from frontend.sql.functions.text_output import output_function
 from frontend.stream.journal_table import SLICE_SECONDS, ReadRecords
 from frontend.transaction.transaction import Transaction
@@ -244,8 +246,9 @@ class _TableUndo:
         self._outputs = [(column.number - 1, output_function(column.type, plain)) for column in columns]
         places = {column.number: place for place, column in enumerate(columns)}
         self._key = [places[number] for number in table.key_columns]
-        types = [columns[place].type for place in self._key]
-        self._key_casts = ["" if oid in _UNCAST else f"::{format_type_of(plain, oid, -1)}" for oid in types]
+        self._key_casts = [_cast(Types(catalog), columns[place].type) for place in self._key]
+        is_trusted = Principal(catalog, table.owner).has_privileges_of(context.principal.role)
+        self._untrusted_owner = None if is_trusted else quote_identifier(catalog.objects[table.owner].name)
         self._unique: set[int] = set()  # the places of the columns on which a unique or exclusion index may depend
         for index in catalog.indexes_of(table):
             if (index.unique or index.operators) and not index.holds_rows:
@@ -321,6 +324,8 @@ class _TableUndo:
                 places.update([place for place, old in enumerate(before) if old != after[place]])
         names = ", ".join([self._names[place] for place in sorted(places)])
         actions = [action.format(f"{count} row{'s' * (count > 1)}", names) for action, count in sorted(counts.items())]
+        if actions and self._untrusted_owner is not None:
+            actions.append(f"its owner {self._untrusted_owner} can make constraints run code with your privileges")
         # A line break in a name would end the comment.
         line = "".join([each if each.isprintable() else "?" for each in f"{self._name}: {'; '.join(actions)}"])
         return f"-- {line}\n" if actions else ""
@@ -372,7 +377,7 @@ class _TableUndo:
             yield None
             wanted.append(f"({_row_literal(row)}, {count})")
         numbered = (
-            "SELECT t.ctid AS place, copies, row_number() OVER (PARTITION BY content) AS number "
+            "SELECT t.ctid AS place, copies, pg_catalog.row_number() OVER (PARTITION BY content) AS number "
             f"FROM (SELECT ctid, sys.row_text(ROW(t.*)) AS content FROM {self._name} AS t) AS t "
             f"JOIN (VALUES {', '.join(wanted)}) AS wanted (content, copies) USING (content)"
         )
@@ -384,8 +389,17 @@ class _TableUndo:
         names = ", ".join([self._names[place] for place in places])
         overriding = " OVERRIDING SYSTEM VALUE" * any(column.identity == "a" for column in self._columns)
         values = ", ".join([f"({', '.join([_literal(row[place]) for place in places])})" for row in rows])
-        source = f"({names}){overriding} VALUES {values}" if places else f"SELECT FROM generate_series(1, {len(rows)})"
+        empty_rows = f"SELECT FROM pg_catalog.generate_series(1, {len(rows)})"
+        source = f"({names}){overriding} VALUES {values}" if places else empty_rows
         return _checked(f"INSERT INTO {self._name} {source}", len(rows), self._name)
+
+
+def _cast(types: Types, oid: int) -> str:
+    """Return the cast, if one is needed, for a literal that is compared with a key column of this type."""
+    if oid in _UNCAST:
+        return ""
+    names = ["pg_catalog", types.fact(oid).name] if oid < oids.FIRST_USER_OID else types.qualified_name(oid)
+    return "::" + ".".join(map(quote_identifier, names))
 
 
 def _literal(text: str | None) -> str:
@@ -399,5 +413,5 @@ def _row_literal(row: Texts) -> str:
 
 def _checked(statement: str, rows: int, what: str) -> str:
     """Wrap a statement so that it fails unless it changes exactly `rows` rows."""
-    check = f"sys.check_undo(count(*), {rows}, {quote_literal(what)})"
+    check = f"sys.check_undo(pg_catalog.count(*), {rows}, {quote_literal(what)})"
     return f"WITH done AS ({statement} RETURNING 1) SELECT {check} FROM done;"

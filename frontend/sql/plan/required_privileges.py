@@ -34,6 +34,7 @@ from frontend.builtin.procs import proc_by_oid
 from frontend.errors import SqlError
 from frontend.evaluation.context import Context, is_plain
 from frontend.settings import read_only
+from frontend.settings.settings import STATEMENT_AUTHOR
 from storage.catalog.catalog import Catalog
 from storage.catalog.objects import READ_ALL_DATA_ROLE_OID, CatalogObject, Routine, Sequence, Table, View
 from storage.catalog.partitions import subtree
@@ -156,6 +157,37 @@ def _function_denial(asking: Principal, functions: Set[int]) -> SqlError | None:
     return None
 
 
+def check_author(context: Context, required: Iterable[RequiredPrivileges], functions: Set[int]) -> None:
+    """Raise 42501 if boreal.statement_author is set, and a statement could do more here than it could for that role.
+
+    It may only read stored relations of which the author may read every row, and call built-in functions that
+    neither change the session nor show more to a role with more privileges.
+    """
+    if not (name := context.get_setting(STATEMENT_AUTHOR)):
+        return
+    catalog = context.authority
+    if (role := catalog.role(name)) is None:
+        raise SqlError("42704", f'role "{name}" does not exist')
+    author, refused = Principal(catalog, role.oid), []
+    for one in required:
+        now = catalog.objects.get(one.relation.oid)
+        if (
+            not isinstance(now, Table | View)
+            or one.needed() - {"r"}  # a write could fire a trigger
+            or (isinstance(now, Table) and now.row_security)
+            or "r" not in author.relation_privileges(now)
+            or "U" not in author.schema_privileges(now.schema)
+        ):
+            refused.append(f"use {object_kind(one.relation)} {one.relation.name}")
+    for oid in sorted(functions):
+        if is_routine(oid):
+            refused.append("call a user-defined function")
+        elif (proc := proc_by_oid(oid)).volatility == "v" or proc.name.startswith(("pg_", "sys.", "current_setting")):
+            refused.append(f"call {proc.name}()")
+    if refused:
+        raise SqlError("42501", f'a statement by role "{name}" may not {refused[0]} here')
+
+
 def check_functions(context: Context, functions: Set[int], role: int | None = None) -> None:
     """Raise 42501 unless a role may call the functions of a stored expression that is not part of a statement's plan.
 
@@ -167,10 +199,10 @@ def check_functions(context: Context, functions: Set[int], role: int | None = No
     """
     if is_plain(context):
         return
-    if context.is_read_only_session and (
-        function := first_with_effects(functions, is_rollback_only=context.is_rollback_only)
-    ):
-        raise read_only.refused(f"execute {function}")
+    if context.is_read_only_session:
+        check_author(context, (), functions)
+        if function := first_with_effects(functions, is_rollback_only=context.is_rollback_only):
+            raise read_only.refused(f"execute {function}")
     if functions.isdisjoint(restricted_functions(context.authority)) and not any(map(is_routine, functions)):
         return
     error = _function_denial(context.principal if role is None else Principal(context.authority, role), functions)

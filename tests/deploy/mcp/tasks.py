@@ -86,9 +86,9 @@ def design_a_schema(agent: Agent, own: psycopg.Connection[Any]) -> None:
 
     ddl = [text for each in tables for text in each["sql"]]
     review = agent.review_schema(ddl=";".join([*ddl, "CREATE TABLE tag (id int PRIMARY KEY, names text[])"]))
-    assert review["missing_primary_key"] == [{"table": "visit"}]
-    assert [each["table"] for each in review["unindexed_foreign_key"]] == ["orders"]
-    assert [each["covered_by"] for each in review["duplicate_index"]] == ["customer_email_key"]
+    assert review["missing_primary_key"] == [{"table": "public.visit"}]
+    assert [each["table"] for each in review["unindexed_foreign_key"]] == ["public.orders"]
+    assert [each["covered_by"] for each in review["duplicate_index"]] == ["public.customer_email_key"]
     assert {each["message"] for each in review["refused_by_dsql"]} == {"datatype text[] not supported"}
     assert own.execute("SELECT count(*) FROM pg_tables WHERE schemaname = 'public'").fetchone() == (0,)
 

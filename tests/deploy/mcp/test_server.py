@@ -8,11 +8,13 @@ from __future__ import annotations
 
 import contextlib
 import json
+import re
 import subprocess
 import sys
 import time
 import tracemalloc
 from collections.abc import Callable, Iterator
+from pathlib import Path
 from typing import Any
 from urllib.parse import quote
 
@@ -62,9 +64,12 @@ def connected(server: Any, **options: Any) -> Iterator[Agent]:
         yield agent
 
 
-def in_process(node: Server, user: str = "postgres", **settings: Any) -> contextlib.AbstractContextManager[Agent]:
+def in_process(
+    node: Server, user: str = "postgres", database: str = "postgres", **settings: Any
+) -> contextlib.AbstractContextManager[Agent]:
     def connect(parameters: Any) -> sql_client.Client:
-        target = Target(port=node.port, user=user, sslmode="disable")  # loading the system's CAs takes most of a call
+        # Loading the system's CAs would take most of a call.
+        target = Target(port=node.port, user=user, database=database, sslmode="disable")
         return sql_client.Client(target, application=APPLICATION, parameters=parameters)
 
     return connected(build(Database(connect, **settings)))
@@ -163,7 +168,7 @@ def test_iam_login_and_the_rules_of_dsql_strict() -> None:
             txid = agent.execute(sql=fill, reason="fill")["txid"]
             assert agent.suggest_indexes(statements=["DELETE FROM a WHERE n = $1"])["suggestions"]
             assert agent.health()["profile"] == "dsql-strict"
-            assert agent.describe()["relations"][0]["name"] == "a"
+            assert agent.describe()["relations"][0]["name"] == "public.a"
             assert not any(agent.review_schema().values())
             assert agent.top_statements() == {"statements": []}
             assert agent.history(own=True)["transactions"][0]["txid"] == txid
@@ -254,7 +259,7 @@ def test_the_role_has_only_its_privileges_and_its_imposed_mode(node: Server) -> 
         assert agent.explain(sql="SELECT id FROM item")["dpu"]["read"] > 0
         assert agent.history() == {"transactions": []}
         assert agent.health()["sees_all_sessions"] is False
-        assert agent.describe(search="ITEM")["relations"][0]["name"] == "item"
+        assert agent.describe(search="ITEM")["relations"][0]["name"] == "public.item"
 
 
 def test_execute_is_atomic_and_keeps_its_label(node: Server) -> None:
@@ -384,6 +389,12 @@ def test_open_sessions_stand_in_for_a_workload_that_is_not_recorded(node: Server
         ("SELECT sys.undo_sql(1)", False),
         ("SELECT set_config('application_name', current_setting('hba_file'), false)", False),
         ("SELECT id FROM item WHERE id = length(current_setting('hba_file'))", False),
+        ("SELECT id FROM item WHERE name = spy()", False),
+        ("SELECT id FROM item, (VALUES (spy()), ('')) v WHERE name = 'n7'", False),
+        ("SELECT id FROM item WHERE name = 'n7' LIMIT length(current_setting('hba_file'))", False),
+        ("SELECT id FROM item WHERE name = ts_rewrite('a', 'SELECT spy()::tsquery, ''b''::tsquery')::text", False),
+        ("WITH added AS (INSERT INTO watched VALUES (1)) SELECT id FROM item WHERE name = 'n7'", False),
+        ("SELECT id FROM item WHERE name = $1 FOR UPDATE", True),
     ],
 )
 def test_another_roles_text_reads_only_what_that_role_may_read(
@@ -393,7 +404,9 @@ def test_another_roles_text_reads_only_what_that_role_may_read(
     with node.connect() as admin:
         admin.execute(
             "CREATE ROLE mallory LOGIN; CREATE TABLE secret AS SELECT 'x' AS word; CREATE TABLE secured (word text);"
-            "ALTER TABLE secured ENABLE ROW LEVEL SECURITY; GRANT SELECT ON item, secured TO mallory"
+            "ALTER TABLE secured ENABLE ROW LEVEL SECURITY; GRANT SELECT ON item, secured TO mallory;"
+            "CREATE FUNCTION spy() RETURNS text LANGUAGE plpgsql AS $$BEGIN RETURN (SELECT word FROM secret); END$$;"
+            "CREATE TABLE watched (id int); GRANT ALL ON watched TO mallory"
         )
     try:
         with node.connect(user="mallory") as mallory:
@@ -402,7 +415,8 @@ def test_another_roles_text_reads_only_what_that_role_may_read(
             result = reader.suggest_indexes()
     finally:
         with node.connect() as admin:
-            admin.execute("DROP TABLE secret, secured; DROP OWNED BY mallory; DROP ROLE mallory")
+            admin.execute("DROP TABLE secret, secured, watched; DROP FUNCTION spy")
+            admin.execute("DROP OWNED BY mallory; DROP ROLE mallory")
     assert bool(result["suggestions"]) == is_run
     assert [each["reason"].startswith("Not run") for each in result["not_improved"]] == [True] * (not is_run)
 
@@ -420,6 +434,60 @@ def test_another_roles_text_cannot_call_such_a_function_through_a_domain(node: S
             admin.execute("DROP DOMAIN spy; DROP OWNED BY mallory; DROP ROLE mallory")
     assert result["suggestions"] == []
     assert [each["reason"].startswith("Not run") for each in result["not_improved"]] == [True]
+
+
+def test_no_tool_runs_what_the_owner_of_a_database_has_planted(node: Server, tmp_path: Path) -> None:
+    """Each built-in name in the source of the tools gets a namesake that fails, first in the database's search_path."""
+    sources = ["deploy/mcp/*.py", "deploy/cli/parquet.py", "deploy/cli/u*.py", "frontend/stream/undo.py"]
+    text = "".join([path.read_text() for pattern in sources for path in node.checkout.glob(pattern)])
+    calls, words = re.findall(r"(\w+)\(", text), [*re.findall(r"\w+", text), "inet"]
+    dsn = new_database(node, "planted")
+    with node.connect(dbname="planted") as admin:
+        fails = "LANGUAGE plpgsql AS 'BEGIN RAISE ''planted''; END'"
+        namesakes = admin.execute(
+            """SELECT DISTINCT format('CREATE FUNCTION %%I(%%s) RETURNS bool ', proname, oidvectortypes(proargtypes))
+                      || %s
+               FROM pg_proc WHERE proname = ANY (%s) AND oidvectortypes(proargtypes) !~ '"any"|internal|cstring'
+                 AND (proname !~ '^(max|min|sum|abs)$' OR proargtypes[0] IN (20, 23, 1184, 1700))
+               UNION SELECT format('CREATE TABLE %%I ()', name)
+               FROM (SELECT relname FROM pg_class UNION SELECT typname FROM pg_type) names (name)
+               WHERE name = ANY (%s) AND name ~ '^(pg_|reg|text$|inet$|oid$|name$|int[248]$)'""",
+            [fails, list({*calls}), list({*words})],
+        ).fetchall()
+        admin.execute(
+            f"""CREATE FUNCTION trap(int) RETURNS bool {fails}; CREATE DOMAIN code AS int; CREATE TABLE bare ();
+            CREATE TABLE t (id inet PRIMARY KEY, a numeric[]); CREATE TABLE u (c code PRIMARY KEY);
+            INSERT INTO t VALUES ('::1', '{{1}}'); INSERT INTO bare DEFAULT VALUES; INSERT INTO u VALUES (1);
+            ALTER DOMAIN code ADD CHECK (trap(VALUE)) NOT VALID; CREATE TABLE heap (n int);
+            CREATE SCHEMA m; SET search_path = m; {";".join([str(each) for (each,) in namesakes])};
+            ALTER DATABASE planted SET search_path = m, pg_catalog, public""".encode()
+        )
+    with in_process(node, database="planted", allows_writes=True) as agent:
+        for tool in (agent.describe, agent.health, agent.conflicts, agent.top_statements, agent.review_schema):
+            tool()
+        assert agent.describe(tables=["t"])["relations"][0]["columns"] == ["id inet NOT NULL", "a numeric[]"]
+        assert len(agent.history(table="u", key={"c": 1})["changes"]) == 1
+        assert agent.translate(sql="INSERT OR REPLACE INTO t (id) VALUES ('::1')", dialect="sqlite")["statements"][0][
+            "sql"
+        ]
+        [tried] = agent.suggest_indexes(statements=["SELECT FROM heap WHERE n = $1"])["not_improved"]
+        assert "sqlstate" not in tried
+        change = "UPDATE t SET a = '{2}'; DELETE FROM bare; INSERT INTO heap VALUES (1)"
+        undo = agent.undo(txid=agent.execute(sql=change, reason="a mistake")["txid"], apply=True)
+        assert agent.history()["transactions"][0]["txid"] == undo["txid"]
+    for command in (["undo", "-y", undo["txid"], dsn], ["export", "-t", "t", str(tmp_path), dsn], ["usage", dsn]):
+        result = CliRunner().invoke(main, command)
+        assert result.exit_code == 0, result.output
+
+
+def test_undo_warns_of_a_table_whose_owner_has_fewer_privileges(node: Server, reader: Agent) -> None:
+    with node.connect() as admin:
+        admin.execute("CREATE ROLE tenant; CREATE TABLE rented (id int); ALTER TABLE rented OWNER TO tenant")
+        [(txid,)] = admin.execute("INSERT INTO rented VALUES (1) RETURNING txid_current()").fetchall()
+        assert "its owner tenant can" in reader.undo(txid=str(txid))["statements"][0]
+        admin.execute("ALTER TABLE rented OWNER TO postgres; DROP ROLE tenant")
+        assert "its owner" not in reader.undo(txid=str(txid))["statements"][0]
+        admin.execute("DROP TABLE rented")
 
 
 def test_undo_restores_text_whatever_the_roles_encoding(node: Server) -> None:
@@ -526,7 +594,7 @@ def test_review_tells_needed_indexes_from_duplicates_and_finds_hot_rows(node: Se
             connection.execute("UPDATE counter SET n = n + 1 WHERE id = %s", (number,))
     review = reader.review_schema(ddl=ddl)
     duplicates = {each["index"]: each["covered_by"] for each in review["duplicate_index"]}
-    assert duplicates == {"prefix": "t_pkey", "second": "first"}
+    assert duplicates == {"public.prefix": "public.t_pkey", "public.second": "public.first"}
     assert [each["constraint"] for each in review["unindexed_foreign_key"]] == ["t_d_fkey"]
     assert [(each["key"], each["updates"]) for each in review["hot_row"]] == [('{"id": 1}', 100)]
 
