@@ -220,6 +220,27 @@ def test_keys_and_policies_decide_who_may_call(service: Service, dsql: Dsql) -> 
     refused("AccessDeniedException", "dsql:GetCluster", dsql.get_cluster, **on)
 
 
+def test_another_account_can_do_nothing_with_a_cluster(service: Service, dsql: Dsql) -> None:
+    cluster, key = dsql.create_cluster(), service.new_key(account="333333333333")
+    foreign = service.client(key)
+    own = foreign.create_cluster()
+    values = {
+        "identifier": cluster["identifier"], "resourceArn": cluster["arn"], "tags": {"k": "v"}, "tagKeys": ["k"],
+        "policy": policy("Allow", "*", "dsql:*"),
+    }  # fmt: skip
+    for name, operation in OPERATIONS.items():
+        if operation.request is not None and "{" in operation.path:
+            required = foreign.meta.service_model.operation_model(name).input_shape.required_members
+            call = getattr(foreign, xform_name(name))
+            refused("AccessDeniedException", f"dsql:{name}", call, **{each: values[each] for each in required})
+    for arn in (cluster["arn"].replace("0" * 12, key.account), f"{own['arn']}/../{cluster['identifier']}"):
+        refused("ResourceNotFoundException", "does not exist", foreign.list_tags_for_resource, resourceArn=arn)
+    foreign.put_cluster_policy(identifier=own["identifier"], policy=values["policy"])
+    for signed_for in (cluster, own):
+        with pytest.raises(psycopg.OperationalError, match="access denied"):
+            service.connect(cluster, foreign.generate_db_connect_admin_auth_token(signed_for["endpoint"]))
+
+
 def test_a_policy_reaches_a_running_cluster(service: Service, dsql: Dsql) -> None:
     cluster = dsql.create_cluster()
     with service.connect(cluster):

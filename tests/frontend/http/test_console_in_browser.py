@@ -289,6 +289,22 @@ def test_markup_in_names_and_values(server: Server, console: Console) -> None:
     console.errors = [text for text in console.errors if "TrustedHTML" not in text]
 
 
+def test_markup_in_statements_roles_errors_and_metadata(server: Server, console: Console) -> None:
+    name = sql.Identifier(f"role {MARKUP}")
+    execute(server, sql.SQL("CREATE ROLE {} SUPERUSER LOGIN").format(name).as_string())
+    with server.connect(user=f"role {MARKUP}") as other:
+        other.execute("SELECT set_config('boreal.metadata', %s, false)", [json.dumps({"why": MARKUP})])
+        other.execute(f"UPDATE products SET stock = stock + 1 WHERE id = 1 /* {MARKUP} */".encode())
+        raised = f"DO $$BEGIN RAISE NOTICE '{MARKUP}'; RAISE 'x' USING DETAIL = '{MARKUP}', HINT = '{MARKUP}'; END$$"
+        expect(console.run(raised)).to_contain_text(MARKUP)
+        assert console.page.locator("main img").count() == 0
+        for page, text in (("Activity", f"/* {MARKUP} */"), ("History", f'"why": "{MARKUP}"')):
+            console.visit(page)
+            console.shows(text)
+            console.shows(f"role {MARKUP}")
+            assert console.page.locator("main img").count() == 0
+
+
 def test_the_search_path_applies_only_to_the_editor(open_console: Open) -> None:
     with Server() as server:
         execute(server, "CREATE TABLE pg_stat_activity AS SELECT 'planted' AS trap")
@@ -652,3 +668,14 @@ def test_another_origin_gets_nothing(host: str, server: Server, open_console: Op
     assert execute(server, "SELECT to_regclass('stolen')") is None
     page.evaluate("node => { location = node }", node)
     expect(page.get_by_role("button", name="products", exact=True)).to_be_visible()
+
+
+def test_a_rebound_name_gets_nothing(server: Server, open_console: Open) -> None:
+    """Chromium resolves every name below localhost to loopback, as an attacker's DNS server would."""
+    node = f"http://rebound.localhost:{server.http_port}"
+    page = open_console(node, "403|CORS|net::ERR_").page
+    statuses: set[int] = set()
+    page.on("response", lambda reply: statuses.add(reply.status))
+    page.evaluate(ATTACKS, node)
+    assert statuses == {403}
+    assert execute(server, "SELECT to_regclass('stolen')") is None
