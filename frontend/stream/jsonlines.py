@@ -99,10 +99,12 @@ class LineEncoder:
         if behind.lsn > part.lsn:
             if behind.lsn >= part.commit_lsn:
                 return ()
+            # The cursor does not prove that the consumer has received anything: the last line names the author.
+            is_begun = bool(changes or messages or definitions)
             changes = [change for change in changes if change.lsn > behind.lsn]
             messages = messages[behind.messages or len(messages) :] if behind.lsn == part.lsn + 1 else ()
             first = len(part.messages) - len(messages)
-            return self._changes.encode(part, changes, messages, (), first, is_begun=True)
+            return self._changes.encode(part, changes, messages, (), first, is_begun=is_begun)
         if not (changes or messages or definitions or part.more or part.number):
             return ()
         if part.more or part.number or selection.has_hidden_columns:

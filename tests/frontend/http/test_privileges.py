@@ -157,6 +157,20 @@ def test_a_forged_cursor_reaches_no_other_table(server: Server, database: Databa
         assert [change["after"] for change in run(first_rows(begin=f"{start}-{own}"))["changes"]] == [{"word": "plain"}]
 
 
+def test_a_cursor_inside_a_hidden_transaction_reveals_no_author(server: Server, database: Database) -> None:
+    async def first(user: str, **parameters: str) -> Line:
+        lines = follow(server, auth=(user, "right"), **parameters)
+        return await anext(line async for line in lines if "heartbeat" not in line)
+
+    database.execute("create table bulk (word text); grant select on bulk to owner")
+    [(before,)] = database.execute("select pg_current_wal_lsn()::text").fetchall()
+    database.execute("insert into bulk select repeat(md5(n::text), 30) from generate_series(1, 1500) n")
+    database.execute("insert into open values (4, 'x'); commit; delete from open where id = 4")
+    part = run(first("owner", begin=before))
+    assert part["more"]
+    assert [change["table"] for change in run(first("reader", begin=part["cursor"]))["changes"]] == ["public.open"]
+
+
 @pytest.mark.parametrize(
     ("published", "change"),
     [
