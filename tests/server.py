@@ -84,9 +84,15 @@ class Server:
         self._launched_at = 0.0
         self.behind: ScaleOut | None = None
         if os.environ.get("SCALE_OUT") and not {"roles", "members"} & set(settings):
-            self.behind = ScaleOut(self.directory / "cluster", gateways=0, **{**GROWING_RANGES, **settings})
+            self.become_gateway()
+
+    def become_gateway(self) -> ScaleOut:
+        """Make this node a stateless gateway of a new cluster before it starts, unless it is one. Return `behind`."""
+        if self.behind is None:
+            self.behind = ScaleOut(self.directory / "cluster", gateways=0, **{**GROWING_RANGES, **self.settings})
             self.behind.members[0].module = "tests.growing_ranges"
-            self.settings = {**self.behind.settings_of("g1", "frontend"), **settings}
+            self.settings = {**self.behind.settings_of("g0", "frontend"), **self.settings}
+        return self.behind
 
     @property
     def dsn(self) -> str:
@@ -164,7 +170,8 @@ class Server:
     def verify(self) -> dict[str, object]:
         """Run `boreal verify --json` on the stopped node and return the report."""
         if self.behind is not None:
-            return min((node.verify() for node in self.behind.nodes), key=lambda report: bool(report["ok"]))
+            with_data = (*self.behind.members, *self.behind.storage_nodes)
+            return min((node.verify() for node in with_data), key=lambda report: bool(report["ok"]))
         done = subprocess.run(
             [self.python, "-m", "deploy.cli", "verify", "--data", str(self.data), "--json"],
             capture_output=True,

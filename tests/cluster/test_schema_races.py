@@ -157,6 +157,22 @@ GROUPS = {
         "CREATE FUNCTION h() RETURNS int RETURN (SELECT a FROM t WHERE b = 'a')",
         "CREATE STATISTICS z ON a, b FROM t",
     ),
+    "roles": (
+        """DROP ROLE IF EXISTS gone, stays; CREATE ROLE gone; CREATE ROLE stays;
+        CREATE TABLE t (a int); CREATE FUNCTION f() RETURNS int RETURN 1""",
+        "DROP ROLE gone",
+        "ALTER ROLE gone PASSWORD 'new'",
+        "|",
+        "GRANT SELECT ON t TO gone",
+        "GRANT UPDATE (a) ON t TO gone",
+        "GRANT USAGE ON SCHEMA s TO gone",
+        "ALTER FUNCTION f OWNER TO gone",
+        "CREATE SCHEMA o AUTHORIZATION gone",
+        "CREATE POLICY y ON t TO gone USING (true)",
+        "ALTER DEFAULT PRIVILEGES IN SCHEMA s GRANT SELECT ON TABLES TO gone",
+        "GRANT gone TO stays",
+        "GRANT stays TO gone",
+    ),
     "overloads": (
         """CREATE FUNCTION f(anyelement) RETURNS int IMMUTABLE LANGUAGE sql AS 'SELECT 1';
         CREATE FUNCTION g(bigint) RETURNS int IMMUTABLE LANGUAGE sql AS 'SELECT 1'""",
@@ -199,6 +215,7 @@ SCHEMA = """
         FROM pg_proc WHERE pronamespace = 's'::regnamespace AND prokind = 'f'
     UNION ALL SELECT typname FROM pg_type WHERE typnamespace = 's'::regnamespace AND typtype <> 'c'
     UNION ALL SELECT concat_ws(' ', polname, pg_get_expr(polqual, polrelid)) FROM pg_policy
+    UNION ALL SELECT roleid::regrole || ' ' || member::regrole FROM pg_auth_members
     UNION ALL SELECT collname FROM pg_collation WHERE collnamespace = 's'::regnamespace
     UNION ALL SELECT cfgname FROM pg_ts_config WHERE cfgnamespace = 's'::regnamespace
     UNION ALL SELECT pg_get_statisticsobjdef(oid) FROM pg_statistic_ext

@@ -1,13 +1,15 @@
 """Runs histories on PostgreSQL and on nodes with different optimizations, and reduces those that differ.
 
 Seeds are taken in rounds of `ROUND_HISTORIES`. A round starts four nodes (defaults, all switches off, tiny thresholds,
-and a random mix), runs each history on each in a schema of its own, and ends with `boreal verify` of every node.
+and a random mix) and a cluster with two gateways, runs each history on each in a schema of its own, and ends with
+`boreal verify` of every node. The random mix and the cluster run a history in several sessions, and crash during it.
 """
 
 from __future__ import annotations
 
 import re
 import time
+import zlib
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import ExitStack, closing
@@ -16,6 +18,7 @@ from pathlib import Path
 from random import Random
 
 import psycopg
+from psycopg.pq import TransactionStatus
 
 from storage.optimizations import NAMES
 from tests.metamorphic.histories import TABLES, Histories
@@ -23,6 +26,7 @@ from tests.metamorphic.steps import ROLE, Outcome, Session, Step
 from tests.server import Server
 
 ROUND_HISTORIES = 40
+STEPS_PER_CRASH = 100
 
 Record = list[tuple[Step, Outcome]]
 """A history with PostgreSQL's outcomes."""
@@ -30,12 +34,21 @@ Record = list[tuple[Step, Outcome]]
 
 @dataclass(frozen=True)
 class Variant:
-    """How a node is configured; `build` is another checkout to run it from. `has_icu` selects the default locale."""
+    """How a node is configured.
+
+    Attributes:
+        build: Another checkout to run it from.
+        has_icu: It has the default locale.
+        sessions: How many sessions take turns with the transactions. If several do, the node also crashes.
+        has_gateways: It is one of two stateless gateways over a member and storage nodes.
+    """
 
     off: str = ""
     tiny: bool = False
     build: Path | None = None
     has_icu: bool = False
+    sessions: int = 1
+    has_gateways: bool = False
 
     def server(self) -> Server:
         """Return such a node, not yet started."""
@@ -47,19 +60,22 @@ class Variant:
         server.module = "tests.tiny_thresholds" if self.tiny else "deploy.cli"
         if self.build is not None:
             server.checkout, server.python = self.build, str(self.build / ".venv" / "bin" / "python")
+        if self.has_gateways:
+            server.become_gateway().new_gateway()
         return server
 
     def __str__(self) -> str:
         parts = [f"OPTIMIZATIONS_OFF={self.off}"] * bool(self.off) + ["TINY_THRESHOLDS=1"] * self.tiny
-        return " ".join(parts) or "defaults"
+        parts += [f"{self.sessions} sessions"] * (self.sessions > 1) + ["2 gateways"] * self.has_gateways
+        return ", ".join(parts) or "defaults"
 
 
 def variants(seed: int) -> list[Variant]:
     """Return the nodes of the round that a seed belongs to."""
     random = Random(seed // ROUND_HISTORIES)
     share = random.choice([0.1, 0.3, 0.5])
-    mix = Variant(",".join(name for name in NAMES if random.random() < share), tiny=random.random() < 0.5)
-    return [Variant(), Variant("all"), Variant(tiny=True), mix]
+    mix = Variant(",".join(name for name in NAMES if random.random() < share), random.random() < 0.5, sessions=3)
+    return [Variant(), Variant("all"), Variant(tiny=True), mix, Variant(sessions=3, has_gateways=True)]
 
 
 @dataclass(frozen=True)
@@ -84,10 +100,48 @@ def _record(session: Session, steps: Iterable[Step]) -> Record:
     return [(step, session.run(step)) for step in steps if session.is_defined(step)]
 
 
-def _compare(record: Record, dsn: str, schema: str) -> Difference | None:
-    with closing(Session(dsn, schema)) as session:
+class _Turns:
+    """Sessions of a node and its fellow gateways that share one history, as the connections of a pool do.
+
+    Each transaction goes to a session that its first step selects, so that a reduced history behaves like the original.
+    """
+
+    def __init__(self, node: Server, count: int, schema: str) -> None:
+        self._node, self._schema = node, schema
+        self._sessions = [Session(node.dsn, schema)]
+        self._join(count)
+        self._current = self._sessions[0]
+
+    def _join(self, count: int) -> None:
+        nodes = [self._node, *(self._node.behind.gateways if self._node.behind is not None else ())]
+        for place in range(len(self._sessions), count):
+            self._sessions.append(Session(nodes[place % len(nodes)].dsn, self._schema, joins=True))
+
+    def run(self, step: Step) -> Outcome:
+        """Run a step. Between transactions, change the session first, and sometimes kill and restart all processes."""
+        count = len(self._sessions)
+        if count > 1 and self._current.status == TransactionStatus.IDLE:
+            choice = zlib.crc32(step.template.encode())
+            ((role,),) = self._current.require("show role").rows
+            if choice % STEPS_PER_CRASH == 0:
+                self._node.kill()
+                self.close()
+                self._node.start()
+                self._join(count)
+            self._current = self._sessions[choice % count]
+            self._current.require(f"set role {(role or b'').decode()}")
+        return self._current.run(step)
+
+    def close(self) -> None:
+        """Disconnect all sessions."""
+        while self._sessions:
+            self._sessions.pop().close()
+
+
+def _compare(record: Record, variant: Variant, node: Server, schema: str) -> Difference | None:
+    with closing(_Turns(node, variant.sessions, schema)) as turns:
         for place, (step, expected) in enumerate(record):
-            found = session.run(step)
+            found = turns.run(step)
             if not found.agrees(expected, step):
                 return Difference([step for step, _ in record[: place + 1]], expected, found)
     return None
@@ -107,6 +161,7 @@ class Run:
         reduce_seconds: how long to reduce each difference.
         build: a checkout whose default configuration is the only node.
         has_icu: PostgreSQL has the ICU locale en-US, so the nodes get their default locale instead of C.
+        has_gateways: Include the cluster.
 
     Attributes:
         histories: how many were run.
@@ -114,8 +169,15 @@ class Run:
     """
 
     def __init__(
-        self, oracle: str, reduce_seconds: float = 60.0, build: Path | None = None, *, has_icu: bool = False
+        self,
+        oracle: str,
+        reduce_seconds: float = 60.0,
+        build: Path | None = None,
+        *,
+        has_icu: bool = False,
+        has_gateways: bool = True,
     ) -> None:
+        self._has_gateways = has_gateways
         self._has_icu = has_icu
         self._oracle = oracle
         self._reduce_seconds = reduce_seconds
@@ -128,7 +190,9 @@ class Run:
         """Run the histories of one round until `time.monotonic()` passes `deadline`; yield a report of each failure."""
         with ExitStack() as stack:
             chosen = variants(seeds[0]) if self._build is None else [Variant(build=self._build)]
-            chosen = [replace(variant, has_icu=self._has_icu) for variant in chosen]
+            chosen = [
+                replace(each, has_icu=self._has_icu) for each in chosen if self._has_gateways or not each.has_gateways
+            ]
             nodes = {variant: stack.enter_context(variant.server()) for variant in chosen}
             for node in nodes.values():
                 _create_role(node.dsn)
@@ -145,7 +209,7 @@ class Run:
             record = _record(session, Histories(seed, session).steps())
         self.histories += 1
         self.outcomes.update(_category(outcome) for _, outcome in record)
-        compared = {variant: _compare(record, node.dsn, f"history_{seed}") for variant, node in nodes.items()}
+        compared = {variant: _compare(record, variant, node, f"history_{seed}") for variant, node in nodes.items()}
         failed = [(variant, difference) for variant, difference in compared.items() if difference is not None]
         if not failed:
             return
@@ -156,11 +220,11 @@ class Run:
             else ""
         )
         if nodes[variant].process is None or nodes[variant].process.poll() is None:
-            difference = self._reduce(difference, nodes[variant].dsn)
+            difference = self._reduce(difference, variant, nodes[variant])
         heading = f"-- seed {seed}: differs on {len(failed)} of {len(nodes)} nodes, shown for {variant}"
         yield "\n".join([heading, str(difference), *[f"-- {line}" for line in log.splitlines()]])
 
-    def _reduce(self, difference: Difference, dsn: str) -> Difference:
+    def _reduce(self, difference: Difference, variant: Variant, node: Server) -> Difference:
         """Remove steps, then simplify the remaining ones, while the same kind of difference remains."""
         deadline = time.monotonic() + self._reduce_seconds
         sqlstates = difference.expected.sqlstate, difference.found.sqlstate
@@ -171,7 +235,7 @@ class Run:
                 return False
             with closing(Session(self._oracle, "metamorphic")) as session:
                 record = _record(session, steps)
-            found = _compare(record, dsn, "reduced")
+            found = _compare(record, variant, node, "reduced")
             if found is None or (found.expected.sqlstate, found.found.sqlstate) != sqlstates:
                 return False
             difference = found

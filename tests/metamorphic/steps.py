@@ -146,14 +146,15 @@ class Outcome:
 
 
 class Session:
-    """A connection that works in a new, empty schema."""
+    """A connection that works in a schema, which it first makes anew unless it `joins` another session."""
 
-    def __init__(self, dsn: str, schema: str) -> None:
+    def __init__(self, dsn: str, schema: str, *, joins: bool = False) -> None:
         self._connection = psycopg.connect(dsn, autocommit=True)
         self._wire = self._connection.pgconn
         self._names: dict[str, bytes] = {}
-        self.require(f"drop schema if exists {schema} cascade")
-        self.require(f"create schema {schema}; grant usage on schema {schema} to {ROLE}")
+        if not joins:
+            self.require(f"drop schema if exists {schema} cascade")
+            self.require(f"create schema {schema}; grant usage on schema {schema} to {ROLE}")
         self.require(f"set search_path = {schema}; set statement_timeout = '{STATEMENT_SECONDS_MAX}s'")
 
     @property

@@ -18,7 +18,7 @@ ROUNDS = [range(start, start + ROUND_HISTORIES) for start in range(0, 200, ROUND
 @pytest.mark.timeout(3600 if SOAK else 900)
 @pytest.mark.parametrize("seeds", ROUNDS, ids=str)
 def test_histories(oracle: Oracle, seeds: range) -> None:
-    run = Run(oracle.dsn)
+    run = Run(oracle.dsn, has_gateways=SOAK)
     reports = list(run.round(seeds))
     assert not reports, "\n\n".join(reports)
     assert run.outcomes["rows"] > run.outcomes["no rows"]
@@ -31,5 +31,5 @@ def test_histories(oracle: Oracle, seeds: range) -> None:
 @pytest.mark.timeout(3600)
 def test_histories_under_the_default_locale() -> None:
     with icu_oracle() as oracle:
-        reports = list(Run(oracle.dsn, has_icu=True).round(range(ROUND_HISTORIES)))
+        reports = list(Run(oracle.dsn, has_icu=True, has_gateways=False).round(range(ROUND_HISTORIES)))
     assert not reports, "\n\n".join(reports)

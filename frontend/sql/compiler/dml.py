@@ -24,7 +24,7 @@ from frontend.evaluation.trigger_data import Operation
 from frontend.sql.compiler import bulk_foreign_keys, foreign_keys
 from frontend.sql.compiler.codegen import Binding, Scope
 from frontend.sql.compiler.pipeline import Consume, Derived, Needed, Pipeline
-from frontend.sql.compiler.row_writer import RowWriter, check_option_violation, row_writer
+from frontend.sql.compiler.row_writer import RowWriter, check_option_violation, row_writer, with_generated
 from frontend.sql.compiler.triggers import EventQueue, Triggers
 from frontend.sql.executor import dml_errors, spilling
 from frontend.sql.plan import logical
@@ -218,6 +218,7 @@ def _check_policies(
     row: str,
     ids: tuple[int, ...],
     subject: str = "new row",
+    changed: frozenset[int] | None = None,
 ) -> None:
     """Emit the row-level security checks for a row.
 
@@ -226,6 +227,7 @@ def _check_policies(
     Args:
         ids: The column ids by which the checks refer to the row's columns.
         subject: What error messages call the row.
+        changed: The attributes that an UPDATE assigns, or None for an INSERT.
     """
     if not checks:
         return
@@ -234,9 +236,11 @@ def _check_policies(
     for place, identity in enumerate(ids):
         if identity:
             inner[identity] = Binding(f"{row}[{place}]", True, row, place)
-    if not checks[0].exists:
-        for number, expression in target.generated:
-            function.line(f"{row}[{number - 1}] = {pipe.code(expression, inner)}")
+    for number, expression in () if checks[0].exists else target.generated:
+        if changed is None or number in with_generated(target, changed):
+            value = pipe.module.fresh("generated")
+            function.line(f"{value} = {pipe.code(expression, inner)}")
+            inner[ids[number - 1]] = Binding(value, True)
     for check in checks:
         violation = partial(dml_errors.policy_violation, target.table.name, check.policy, check.exists, subject)
         with function.block(f"if not ({pipe.test(check.condition, inner)}):"):
@@ -463,7 +467,9 @@ def _insert_on_conflict(
             function.line(f"if {_is_written(pipe, node, 'key')}{is_outdated}: raise {second_time}()")
             changed = _assigned(conflict.assignments)
             if conflict.where is not None:  # The row is locked even if the condition is false.
-                strength = locks.UPDATE if changed & writer.referable else locks.NO_KEY_UPDATE
+                strength = (
+                    locks.UPDATE if with_generated(node.target, changed) & writer.referable else locks.NO_KEY_UPDATE
+                )
                 function.line(f"transaction.lock_row(key, {strength}, 'block', {node.target.table.name!r})")
             function.line(f"{old} = {module.bind(writer.read, 'read')}(transaction, key)")
             inner = dict(scope)
@@ -483,7 +489,8 @@ def _insert_on_conflict(
                 for number, expression in _by_column(conflict.assignments):
                     function.line(f"{new}[{number - 1}] = {pipe.code(expression, inner)}")
                 with updating.before_row("key", old, new):
-                    _check_policies(pipe, node.target, conflict.updated_policies, scope, new, node.target.row_ids)
+                    checks, ids = conflict.updated_policies, node.target.row_ids
+                    _check_policies(pipe, node.target, checks, scope, new, ids, changed=updating.changed)
                     update = module.bind(writer.updater(updating.changed), "update")
                     if node.target.keys:
                         function.line(f"{module.bind(writer, 'writer')}.require_same_leaf(key, {new}, context)")
@@ -547,7 +554,7 @@ def produce_update(pipe: Pipeline, node: logical.Update, scope: Scope, needed: N
             write(inner)
 
     def write(inner: Scope) -> None:
-        _check_policies(pipe, node.target, node.target.policies, scope, new, node.target.row_ids)
+        _check_policies(pipe, node.target, node.target.policies, scope, new, node.target.row_ids, changed=changed)
         _before_write(pipe, node, key, new, "updated")
         stored = f"{update}({transaction}, {key}, {old}, {new}, {context})"
         if links:
@@ -807,7 +814,7 @@ class _MergeActions:
             stored = f"new_key = {update}(transaction, {key}, {old}, {new}, context)"
             queued = f"new_key, {old}, {new}"
         with triggers.before_row(key, old, new):
-            _check_policies(pipe, self.target, action.policies, self.scope, new, ids)
+            _check_policies(pipe, self.target, action.policies, self.scope, new, ids, changed=changed)
             _before_write(pipe, self.node, key, new, "updated or deleted")
             function.line(stored)
             links = _links(pipe, self.target, self.writer, changed, key)

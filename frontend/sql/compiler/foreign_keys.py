@@ -27,6 +27,7 @@ from frontend.access.privileges import restricted
 from frontend.errors import SqlError
 from frontend.evaluation.context import steps_as
 from frontend.evaluation.safepoints import STATEMENT_METHODS
+from frontend.sql.compiler.row_writer import with_generated
 from frontend.sql.compiler.triggers import NO_ACTION, Event, EventQueue, Firing, Triggers
 from frontend.sql.executor import dml_errors, key_ranges, key_types
 from frontend.sql.executor.foreign_key_context import action_context
@@ -77,15 +78,14 @@ class AffectedConstraints:
         self.table = target.table
         self.key_columns = target.table.key_columns
         self.writer = writer
+        if changed is not None and not target.keys:  # Each partition can have its own generation expressions.
+            changed = with_generated(target, changed)
         # Pending checks find their row by key, so a row whose key changes needs new checks.
         self.follows_moves = was_written and changed is not None and bool(changed & set(self.key_columns))
         self.own = [
             constraint
             for constraint in target.checked_later
-            if changed is None
-            or changed & set(constraint.columns)
-            or self.follows_moves
-            or (constraint.kind == "x" and target.generated)
+            if changed is None or changed & set(constraint.columns) or self.follows_moves
         ]
         self.referencing = [
             (table, constraint)

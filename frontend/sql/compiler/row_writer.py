@@ -101,6 +101,12 @@ def index_columns(bound: logical.BoundIndex) -> list[KeyColumn]:
     return [part_column(key.type, part) for key, part in zip(bound.keys, bound.index.key, strict=True)]
 
 
+def with_generated(target: logical.WriteTarget, assigned: frozenset[int]) -> frozenset[int]:
+    """Return the attributes that an UPDATE assigns, and the generated columns that it therefore computes again."""
+    assigned_ids = {target.row_ids[number - 1] for number in assigned}
+    return assigned.union([number for number, value in target.generated if references(value) & assigned_ids])
+
+
 def row_writer(target: logical.WriteTarget) -> RowWriter:
     """Return the cached `RowWriter` for this version of the table and its indexes."""
     parts: tuple[object, ...] = (target.table, *[bound.index for bound in target.indexes])
@@ -196,7 +202,7 @@ class RowWriter:
         Args:
             changed: The attributes that an UPDATE assigns, or None for an INSERT.
         """
-        touched = {*(changed or ()), *[number for number, _ in self.target.generated]}
+        touched = with_generated(self.target, changed or frozenset())
         touched_ids = {self.target.row_ids[number - 1] for number in touched}
         found: list[logical.BoundIndex | None] = [
             bound
@@ -232,8 +238,6 @@ class RowWriter:
 
         The function takes (transaction, key, old, new, context) and returns the row's key after the update.
         """
-        if not ENABLED.narrow_updates:
-            changed = frozenset([column.number for column in self.table.columns if not column.dropped])
         found = self._updaters.get(changed)
         if found is None:
             module = Module(plain=True)
@@ -453,14 +457,20 @@ class _WriterSource:
 
     # ── preparing ──────────────────────────────────────────────────────────────────────────────────────────────────
 
+    def _touched(self, changed: frozenset[int]) -> frozenset[int]:
+        """Return the attributes whose constraints and indexes an UPDATE of `changed` maintains."""
+        if ENABLED.narrow_updates:
+            return with_generated(self.target, changed)
+        return frozenset([column.number for column in self.table.columns if not column.dropped])
+
     def _prepare(self, function: Function, row: str, changed: frozenset[int] | None) -> None:
         """Emit generated columns and the NOT NULL and CHECK tests. `changed` is None for a new row."""
         expressions = self._expressions(function)
         loose = self._scope(row, False)
-        touched = set(changed or ())
+        touched = self._touched(changed or frozenset())
         for number, expression in self.target.generated:
-            function.line(f"{row}[{number - 1}] = {expressions.code(expression, loose)}")
-            touched.add(number)
+            if changed is None or number in with_generated(self.target, changed):
+                function.line(f"{row}[{number - 1}] = {expressions.code(expression, loose)}")
         for column in self.table.columns:
             # An array or row can refer to one value many times, and is expanded only when it is encoded.
             if not column.dropped and is_container(column.type) and (changed is None or column.number in touched):
@@ -886,7 +896,7 @@ class _WriterSource:
         function = self._function("update", ["transaction", "key", "old", "new", "context=None"])
         encode = self.module.bind(row_encoder(self.table.columns), "encode_row")
         self._prepare(function, "new", changed)
-        touched = changed | {number for number, _ in self.target.generated}
+        touched = self._touched(changed)
         # A row stored under a row id also moves when its key changes, so that CDC consumers see the old key deleted.
         moves = bool(touched & set(self.table.key_columns))
         touched_ids = {self.target.row_ids[number - 1] for number in touched}
@@ -930,12 +940,13 @@ class _WriterSource:
                             f"{_LOCK_OLD_ROW}{self._duplicate(bound, values, 'new', names.new)}"
                         )
 
-            if lists := self._lists(bound):
-                function.line(f"listed, {names.unique_old} = {lists}.read(transaction, old_suffix)")
-                function.line(f"if listed: ({names.old},) = listed")
-            with self._unless_listed(function, bound, "listed"):
-                self._with_predicate(function, bound, "old", of_old)
-            self._with_predicate(function, bound, "new", of_new)
+            with self._if_inputs_differ(function, bound):
+                if lists := self._lists(bound):
+                    function.line(f"listed, {names.unique_old} = {lists}.read(transaction, old_suffix)")
+                    function.line(f"if listed: ({names.old},) = listed")
+                with self._unless_listed(function, bound, "listed"):
+                    self._with_predicate(function, bound, "old", of_old)
+                self._with_predicate(function, bound, "new", of_new)
             self._exclude(function, [bound], "new, context, key", f"if {names.new} != {names.old}: ")
         kind = self._update_kind(touched)
         if moves:
@@ -956,8 +967,22 @@ class _WriterSource:
                     function.line(f"if {old} is not None: {lists}.remove(transaction, old_suffix)")
                 self._add_list(function, bound, f"[{new}] if {new} else ()", names.unique_new, _PUT_LIST)
         for bound in inverted:
-            self._move_items(function, bound)
+            with self._if_inputs_differ(function, bound):
+                self._move_items(function, bound)
         function.finish("new_key")
+
+    def _if_inputs_differ(self, function: Function, bound: logical.BoundIndex) -> AbstractContextManager[object]:
+        """Open a block that an UPDATE skips if it stores the same values in the columns of an index on a function.
+
+        PostgreSQL does not call the function then. The stored forms are compared, because 1.0 equals 1.00.
+        """
+        if not bound.index.has_entry_lists:
+            return nullcontext()
+        used = references((bound.keys, bound.predicate))
+        places = [place for place, identity in enumerate(self.target.row_ids) if identity in used]
+        encode = self.module.bind(row_encoder([self.table.columns[place] for place in places]), "encode_inputs")
+        old, new = [f"{encode}([{', '.join([f'{row}[{place}]' for place in places])}])" for row in ("old", "new")]
+        return function.block(f"if new_key != key or {old} != {new}:")
 
     def _move_items(self, function: Function, bound: logical.BoundIndex) -> None:
         """Emit the changes of an UPDATE to an inverted index: delete removed items and add new ones.

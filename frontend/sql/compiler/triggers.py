@@ -21,9 +21,9 @@ from frontend.errors import SqlError
 from frontend.evaluation.trigger_data import BUILTIN_TRIGGERS, Operation, Row, TriggerData
 from frontend.sql.compiler.codegen import Binding, Function, Module
 from frontend.sql.compiler.expressions import Expressions
+from frontend.sql.compiler.row_writer import with_generated
 from frontend.sql.executor.state import ExecutionState
 from frontend.sql.plan import logical
-from frontend.sql.plan.walk import references
 from frontend.transaction import locks
 from storage.catalog.objects import FIRST_USER_OID, Table, Trigger, View, is_temporary
 
@@ -164,8 +164,7 @@ class Triggers:
         self.table, self.operation = target.table, operation
         self.relation = self.table.view if isinstance(self.table, logical.ViewTarget) else self.table
         self.generated = [number - 1 for number, _ in target.generated]
-        assigned_ids = {target.row_ids[number - 1] for number in assigned}
-        updated = assigned | {number for number, value in target.generated if references(value) & assigned_ids}
+        updated = with_generated(target, assigned)
         own = [
             each for each in target.triggers if operation in each.trigger.operations and each.trigger.enabled in modes
         ]
@@ -282,7 +281,7 @@ class Firing:
         if triggers.before_row and triggers.lock_strength:
             assert key is not None
             state.transaction.lock_row(key, triggers.lock_strength, "block", triggers.table.name)
-        if new is not None:
+        if new is not None and triggers.before_row:
             for place in triggers.generated:
                 new[place] = None
         for trigger, data, applies in triggers.before_row:

@@ -21,7 +21,8 @@ OF` need no special handling for DDL. The draft writes these keys, all under the
 
 An object that is only depended on (a schema, a referenced table) is locked FOR KEY SHARE. A concurrent DROP then
 conflicts in either commit order, while two transactions that depend on the object do not conflict. A new schema locks
-its database in the same way, except for `postgres`, which cannot be dropped.
+its database in the same way, except for `postgres`, which cannot be dropped. So does every object that begins to refer
+to a role.
 
 **Identifiers.** OIDs and storage ids come from the node's `IdentifierAllocator`, which all its sessions share. They
 ascend, so that OID order is creation order as clients expect (pg_dump, \\d), and two concurrent transactions on a node
@@ -74,6 +75,7 @@ from storage.catalog.objects import (
     Database,
     Extension,
     ExtensionType,
+    Index,
     Publication,
     Role,
     Schema,
@@ -267,6 +269,23 @@ def _used_oids(catalog: Catalog) -> Iterable[int]:
                 yield policy.oid
 
 
+def named_roles(item: CatalogObject | None) -> set[int]:
+    """Return the OIDs of the roles that an object refers to: as owner, grantee, grantor, group or a policy's target."""
+    if item is None or isinstance(item, Index):
+        return set()
+    if isinstance(item, Role):
+        return {oid for each in item.member_of for oid in (each.role, each.grantor)}
+    found, acls = {item.owner}, [item.acl]
+    if isinstance(item, Table | View):
+        acls += [column.acl for column in item.columns]
+    if isinstance(item, Table):
+        found.update(*[policy.roles for policy in item.policies])
+    if isinstance(item, Database):
+        found.update([each.role for each in item.default_acls])
+        acls += [each.acl for each in item.default_acls] + [each.acl for each in item.builtin_acls]
+    return found.union(*[entry[:2] for acl in acls for entry in acl or ()])
+
+
 def _mentions(value: object, catalog: Catalog, text: str) -> bool:
     """Check whether part of a record refers to a temporary object, which other sessions cannot resolve.
 
@@ -414,7 +433,9 @@ class CatalogDraft:
                 transaction.put(object_key(oid), b"", DELETE)
                 continue
             require_readable(item, self._base, self._node_formats)
-            changed_kind = UPDATE if isinstance(item, Database) else KEY_UPDATE
+            self.rely_on(*sorted([role for role in named_roles(item) - named_roles(old) if role >= FIRST_USER_OID]))
+            # Only DROP conflicts with the transactions that rely on a database or a role.
+            changed_kind = UPDATE if isinstance(item, Database | Role) else KEY_UPDATE
             transaction.put(object_key(oid), encode_object(item), INSERT if old is None else changed_kind)
             if old is None and isinstance(item, _IN_DATABASES) and item.database != DATABASE_OID:
                 self.rely_on(item.database)

@@ -11,6 +11,7 @@ from frontend.access.acl import Acl, owned_by
 from frontend.errors import SqlError
 from frontend.sql.ddl import names
 from frontend.sql.ddl.dependencies import DropTarget, Removal, describe_relation
+from frontend.sql.ddl.draft import named_roles
 from frontend.sql.ddl.environment import as_generator
 from frontend.sql.ddl.publications import change_publication_owner
 from storage.catalog.objects import (
@@ -164,20 +165,10 @@ def uses_of(environment: DdlEnvironment, role: int) -> Iterator[str]:
             yield f"privileges for default privileges on new objects belonging to role {owner}"
     for catalog in environment.catalogs.by_database.values():
         if catalog.database_oid != database.oid:
-            count = sum(_uses(item, role) for item in catalog.objects.values()) + _uses_defaults(catalog.database, role)
+            own = [item for item in catalog.objects.values() if not isinstance(item, Role | Database)]
+            count = sum(role in named_roles(item) for item in own) + _uses_defaults(catalog.database, role)
             if count:
                 yield f"{count} object{'' if count == 1 else 's'} in database {catalog.database.name}"
-
-
-def _uses(item: CatalogObject, role: int) -> bool:
-    """Check whether an object in another database depends on the role."""
-    if isinstance(item, Role | Database | Index):
-        return False
-    if item.owner == role or _mentions(item.acl, role):
-        return True
-    if isinstance(item, Table) and any(role in policy.roles for policy in item.policies):
-        return True
-    return isinstance(item, Table | View) and any(_mentions(column.acl, role) for column in item.columns)
 
 
 def _uses_defaults(database: Database, role: int) -> int:

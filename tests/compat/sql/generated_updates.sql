@@ -1,0 +1,40 @@
+-- An UPDATE computes a generated column again only if it assigns one of its inputs, and then checks its constraints.
+CREATE TABLE p (k int PRIMARY KEY);
+INSERT INTO p VALUES (2), (4);
+CREATE TABLE c (a int, b int, k int GENERATED ALWAYS AS (a * 2) STORED REFERENCES p);
+INSERT INTO c VALUES (1, 0), (2, 0);
+UPDATE c SET a = 3 WHERE a = 1;
+MERGE INTO c USING (VALUES (1)) AS s (a) ON c.a = s.a WHEN MATCHED THEN UPDATE SET a = 3;
+CREATE TABLE u (id int PRIMARY KEY, a int, k int GENERATED ALWAYS AS (a * 2) STORED UNIQUE DEFERRABLE);
+INSERT INTO u VALUES (1, 1), (2, 2);
+UPDATE u SET a = 1;
+INSERT INTO u VALUES (2, 9) ON CONFLICT (id) DO UPDATE SET a = 1;
+CREATE TABLE gp (a int, k int GENERATED ALWAYS AS (a * 2) STORED UNIQUE);
+CREATE TABLE kept (k int REFERENCES gp (k));
+CREATE TABLE follows (k int REFERENCES gp (k) ON UPDATE CASCADE);
+INSERT INTO gp VALUES (1), (2);
+INSERT INTO kept VALUES (2);
+INSERT INTO follows VALUES (4);
+UPDATE gp SET a = 7 WHERE a = 1;
+UPDATE gp SET a = 8 WHERE a = 2;
+TABLE follows;
+-- A replaced function shows which statements call it.
+CREATE FUNCTION f(numeric) RETURNS text IMMUTABLE LANGUAGE plpgsql AS 'BEGIN RETURN $1::text; END';
+CREATE TABLE t (id int PRIMARY KEY, a numeric, b int, g text GENERATED ALWAYS AS (f(a)) STORED);
+CREATE UNIQUE INDEX ON t (f(a));
+INSERT INTO t VALUES (1, 1.0, 0), (2, 1.00, 0);
+DO $$BEGIN UPDATE t SET a = 1.00 WHERE id = 1; EXCEPTION WHEN unique_violation THEN RAISE NOTICE 'taken'; END$$;
+CREATE OR REPLACE FUNCTION f(numeric) RETURNS text IMMUTABLE LANGUAGE plpgsql AS 'BEGIN RETURN ''new '' || $1; END';
+UPDATE t SET b = 1 RETURNING id, g;
+INSERT INTO t VALUES (1, 5, 0) ON CONFLICT (id) DO UPDATE SET b = 2 RETURNING id, g;
+UPDATE t SET a = a WHERE id = 2 RETURNING id, g;
+-- Partitions can have their own expressions, on other inputs.
+CREATE TABLE parts (id int, a int, b int, g int GENERATED ALWAYS AS (a * 2) STORED) PARTITION BY LIST (id);
+CREATE TABLE part1 PARTITION OF parts FOR VALUES IN (1);
+CREATE TABLE part2 (g int GENERATED ALWAYS AS (b * 2) STORED REFERENCES p, b int, a int, id int);
+ALTER TABLE parts ATTACH PARTITION part2 FOR VALUES IN (2);
+INSERT INTO parts VALUES (1, 1, 1), (2, 1, 1);
+UPDATE parts SET b = 2 RETURNING *;
+UPDATE parts SET b = 3;
+UPDATE parts SET a = 5 RETURNING *;
+UPDATE parts SET id = 3 - id RETURNING *;
