@@ -221,7 +221,7 @@ def test_keys_and_policies_decide_who_may_call(service: Service, dsql: Dsql) -> 
 
 
 def test_another_account_can_do_nothing_with_a_cluster(service: Service, dsql: Dsql) -> None:
-    cluster, key = dsql.create_cluster(), service.new_key(account="333333333333")
+    cluster, key = dsql.create_cluster(), service.new_key(account="777777777777")
     foreign = service.client(key)
     own = foreign.create_cluster()
     values = {
