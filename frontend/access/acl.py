@@ -17,7 +17,7 @@ from typing import Literal, NamedTuple, TypeVar
 import msgspec
 
 from frontend.errors import SqlError
-from storage.catalog.objects import AclEntry, CatalogObject, Database, Routine, Schema, Sequence, UserType
+from storage.catalog.objects import AclEntry, CatalogObject, Database, Routine, Schema, Sequence, Table, UserType, View
 
 PUBLIC = 0
 """The grantee OID of the PUBLIC pseudo-role, which includes every role."""
@@ -200,14 +200,15 @@ def merged(one: Acl, other: Acl) -> Acl:
 
 
 def owned_by(item: Owned, owner: int) -> Owned:
-    """Return a copy of `item` with a new owner, who also replaces the old owner in the ACL (PostgreSQL's
-    aclnewowner).
-    """
-    if item.acl is None:
-        return msgspec.structs.replace(item, owner=owner)
-    acl: Acl = ()
-    for grantee, grantor, text in item.acl:
-        to = owner if grantee == item.owner else grantee
-        by = owner if grantor == item.owner else grantor
-        acl = merged(acl, ((to, by, text),))
-    return msgspec.structs.replace(item, owner=owner, acl=acl)
+    """Return a copy of `item` with a new owner, who also replaces the old owner in its ACL and those of its columns."""
+
+    def changed(old: Acl | None) -> Acl | None:
+        entries = [
+            (owner if to == item.owner else to, owner if by == item.owner else by, text) for to, by, text in old or ()
+        ]
+        return old and merged((), tuple(entries))
+
+    changes: dict[str, object] = {"owner": owner, "acl": changed(item.acl)}
+    if isinstance(item, Table | View):
+        changes["columns"] = tuple([msgspec.structs.replace(each, acl=changed(each.acl)) for each in item.columns])
+    return msgspec.structs.replace(item, **changes)

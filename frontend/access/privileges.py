@@ -34,6 +34,7 @@ from frontend.access.acl import (
     options,
     parse_privileges,
 )
+from frontend.access.memberships import roles_of
 from frontend.builtin import catalog_rows
 from frontend.builtin.lookup import is_routine
 from frontend.errors import SqlError
@@ -368,12 +369,40 @@ def may_reveal_values(principal: Principal, table: Table, columns: Iterable[int]
         columns: Attribute numbers. 0 stands for all columns, or for an expression over them.
     """
     now = principal.catalog.objects.get(table.oid, table)
-    if principal.is_superuser or not isinstance(now, Table):
+    if principal.is_superuser or not isinstance(now, Table | View):
         return True
-    if is_secured(now, principal):
+    if isinstance(now, Table) and is_secured(now, principal):
         return False
     return "r" in principal.relation_privileges(now) or all(
         0 < number <= len(now.columns) and "r" in principal.column_privileges(now, number) for number in columns
+    )
+
+
+def has_lost_privileges(now: Principal, earlier: Catalog) -> bool:
+    """Check whether a role had an attribute, membership, ownership or privilege in `earlier` that it has lost.
+
+    Objects other than roles do not count if they have been dropped.
+    """
+    if now.is_superuser or earlier is now.catalog:
+        return False
+    own, current = roles_of(earlier, now.role) | {PUBLIC}, now.catalog.objects
+
+    def rights(item: CatalogObject | None) -> set[object]:
+        if item is None:
+            return set()
+        if isinstance(item, Role):
+            attributes = ("superuser", "create_role", "create_database", "replication", "bypass_rls")
+            return {*[name for name in attributes if getattr(item, name)], *item.member_of}
+        acls = [(0, access_of(item).acl)]
+        if isinstance(item, Table | View):
+            acls += [(column.number, column.acl or ()) for column in item.columns]
+        entries = [(number, to, text) for number, acl in acls for to, _, text in acl if to in own]
+        return {*own & {item.owner}, *[(*key, code) for *key, text in entries for code in parse_privileges(text)]}
+
+    return any(
+        rights(item) - rights(current.get(oid))
+        for oid, item in earlier.objects.items()
+        if (oid in own if isinstance(item, Role) else current.get(oid, item) is not item)
     )
 
 

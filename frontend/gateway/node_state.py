@@ -19,6 +19,7 @@ from itertools import count
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, Protocol
 
+from frontend.access.privileges import Principal
 from frontend.builtin.effects import first_with_effects
 from frontend.columnar.execution import ColumnarPlan, may_use_columns
 from frontend.columnar.store import ColumnStore
@@ -623,7 +624,7 @@ class Gateway:
     ) -> PlannedStatement:
         if self.profile.is_strict:
             check_syntax(node)
-        catalog = context.definitions
+        catalog, principal, reads_history = context.definitions, context.principal, context.reads_history
         with RecordingCatalog(catalog) as recording:
             bound = bind(
                 node,
@@ -635,15 +636,17 @@ class Gateway:
                 lifted=lifted,
                 stored=stored,
                 variables=variables,
+                principal=principal,
             )
-            snapshot = Snapshot(catalog, context.reads_history, self.view.last_known, variables is not None)
-            planned = self._plan_bound(context, bound, snapshot, recording, runs=runs)
+            snapshot = Snapshot(catalog, reads_history, self.view.last_known, variables is not None)
+            planned = self._plan_bound(context, principal, bound, snapshot, recording, runs=runs)
         planned.dependencies = recording.dependencies
         return planned
 
     def _plan_bound(
         self,
         context: PlanningContext,
+        principal: Principal,
         bound: BoundStatement,
         snapshot: Snapshot,
         catalog: RecordingCatalog,
@@ -655,10 +658,10 @@ class Gateway:
             _require_no_effects(bound, is_rollback_only=context.is_rollback_only)
         for notice in bound.notices:
             context.notice("00000", notice)
-        refused = denial_message(context.principal, bound.required_privileges, bound.functions)
+        refused = denial_message(principal, bound.required_privileges, bound.functions)
         if refused is not None:
             return PlannedStatement(bound, refuse(plan(bound, catalog, self.statistics), refused), refused)
-        error = history_denial(context.principal, bound.required_privileges, bound.functions, snapshot)
+        error = history_denial(principal, bound.required_privileges, bound.functions, snapshot)
         if error is not None:
             refusing = refuse(plan(bound, catalog, self.statistics), error.message, "42501", error.hint)
             return PlannedStatement(bound, refusing, error.message)

@@ -158,13 +158,10 @@ class Catalog:
             objects = dict(self.objects)
             for oid, now in sorted(current.objects.items(), key=lambda pair: not isinstance(pair[1], Schema)):
                 then = objects.get(oid)
-                if (
-                    isinstance(now, Schema)
-                    and then is None
-                    and self.schema(now.name) is None
-                    or isinstance(now, Routine)
-                    and now.schema in objects
-                ):
+                if isinstance(now, Schema) and then is None:  # It may hold routines, whatever had its name before.
+                    is_taken = self.schema(now.name) is not None
+                    objects[oid] = msgspec.structs.replace(now, name=f"pg_{oid}") if is_taken else now
+                elif isinstance(now, Routine) and now.schema in objects:
                     objects[oid] = now
                 elif isinstance(now, View) and isinstance(then, View) and now is not then:
                     objects[oid] = _protected_view(then, now, is_historical)

@@ -11,7 +11,8 @@ from collections.abc import Callable, Generator, Iterator
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
-from frontend.errors import unsupported
+from frontend.access.privileges import has_lost_privileges
+from frontend.errors import SqlError, unsupported
 from frontend.evaluation.safepoints import SUSPENDABLE
 from frontend.gateway.index_derivation import derive_index
 from frontend.offload.tasks import TICK, Signal
@@ -43,6 +44,7 @@ from frontend.sql.ddl import (
     routines,
     schemas,
     sequences,
+    table_rewrite,
     tables,
     text_search,
     triggers,
@@ -58,6 +60,7 @@ from frontend.sql.dsql import checks
 from frontend.sql.dsql.transaction import StrictTransaction
 from frontend.sql.executor.state import ExecutionState, Sleep
 from frontend.sql.parser import ast
+from storage.catalog.objects import Table
 
 if TYPE_CHECKING:
     from frontend.evaluation.context import Context
@@ -211,9 +214,18 @@ def run_statement(environment: DdlEnvironment, statement: ast.Statement) -> Step
         text_search.alter_object if is_text_search else _HANDLERS[type(statement)]
     )
     draft = environment.draft
+    # DDL reads owners, privileges and roles from the records that it changes, which are those of the snapshot.
+    if not environment.transaction.is_read_committed and has_lost_privileges(
+        environment.context.principal, draft.catalog
+    ):
+        detail = "Owners, privileges or roles have changed since the transaction's snapshot."
+        raise SqlError("40001", "could not serialize access due to a concurrent schema change", detail=detail)
     before, start = draft.catalog, len(draft.touched)
     try:
         tag = yield from run(environment, statement)
+        for oid in draft.touched[start:]:  # CASCADE may have dropped a column of a primary key.
+            if isinstance(table := before.objects.get(oid), Table) and table.primary_key is not None:
+                yield from table_rewrite.release_row_key(environment, table)
         definitions.add_references(environment, before, list(dict.fromkeys(draft.touched[start:])))
     finally:
         del draft.touched[start:]

@@ -117,13 +117,14 @@ def enter(context: SessionContext, snapshot: int, *, is_historical: bool = True)
 
     Raises:
         SqlError: 25001 if the transaction already has a different snapshot, a savepoint, or a bound portal that has not
-            started.
+            started, or if a function is running.
     """
     if context.block.transaction is not None:
         if context.block.as_of != snapshot:
             raise _has_snapshot()
         return
-    if context.block.has_unstarted_plan():  # the plan's names and privileges were checked against the current catalog
+    # The names and privileges of a bound portal, or of a function's caller, were checked against the current catalog.
+    if context.block.has_unstarted_plan() or context.block.is_nested:
         raise _has_snapshot()
     if context.block.savepoints:  # ending the savepoint would undo READ ONLY but keep the snapshot
         raise SqlError("25001", "AS OF and SET TRANSACTION SNAPSHOT must not be called in a subtransaction")

@@ -40,6 +40,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Literal
 
+from frontend.access.privileges import Principal
 from frontend.errors import SqlError, unsupported
 from frontend.sql.binder import calls, expressions, json_syntax, predicates, procedures
 from frontend.sql.binder.collations import collation_of_column
@@ -90,6 +91,7 @@ def bind(
     lifted: bool = False,
     stored: bool = False,
     variables: Variables | None = None,
+    principal: Principal | None = None,
 ) -> logical.BoundStatement:
     """Resolve the names and types of a SELECT, VALUES, INSERT, UPDATE, DELETE or MERGE into a logical plan.
 
@@ -103,6 +105,8 @@ def bind(
         stored: Whether the statement comes from the catalog. Such a statement was checked when it was created, so its
             names require no schema privileges and ignore the search path.
         variables: For a statement in a routine's body, its variables, which replace `parameter_types`.
+        principal: Selects the policies, instead of the context's. Check the privileges with the same one, because the
+            role and the catalog can change while the domain checks of literals run.
 
     Raises:
         SqlError: The errors of PostgreSQL's parse analysis, or 0A000 for a feature that Boreal does not support.
@@ -111,6 +115,8 @@ def bind(
         catalog, () if stored else search_path, system, context, parameter_types, lifted, variables
     )
     binding.view_depth = int(stored)
+    if principal is not None:
+        binding.principal = principal
     try:
         bound = bind_statement(binding, statement)
     except SqlError:
@@ -154,7 +160,7 @@ def bind_statement(binding: StatementBinding, statement: ast.Statement) -> logic
         notices=tuple(binding.notices),
         required_privileges=binding.required_privileges(),
         functions=frozenset(binding.functions),
-        depends_on_bind_time=binding.literal_context.is_time_dependent,
+        depends_on_bind_time=binding.literal_context.is_time_dependent or bool(binding.unchecked_literals),
         calls_routines=binding.calls_routines,
     )
 

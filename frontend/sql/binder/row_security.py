@@ -54,12 +54,11 @@ def _secured(binding: StatementBinding, privileges: RequiredPrivileges) -> tuple
     relation = privileges.relation
     if not binding.row_security or not isinstance(relation, Table):
         return None
-    authority = binding.context.authority
+    authority = binding.principal.catalog
     now = authority.objects.get(relation.oid, relation)
     if not isinstance(now, Table) or not now.row_security:
         return None
-    role = binding.context.role_oid if privileges.acting_role is None else privileges.acting_role
-    principal = Principal(authority, role)
+    principal = binding.principal if privileges.acting_role is None else Principal(authority, privileges.acting_role)
     if not is_secured(now, principal):
         return None
     if binding.context.get_setting("row_security") == "off":

@@ -13,8 +13,10 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
+from functools import cached_property
 from typing import TYPE_CHECKING, Any, Literal, NamedTuple, NoReturn, cast
 
+from frontend.access.privileges import Principal
 from frontend.builtin.lookup import is_routine
 from frontend.builtin.procs import Proc
 from frontend.errors import SqlError
@@ -266,6 +268,11 @@ class StatementBinding:
             self.shapes.update({-number: fields for number, fields in variables.shapes.items()})
             if variables.is_stored:
                 self.search_path = ("pg_catalog",)
+
+    @cached_property
+    def principal(self) -> Principal:
+        """Return the role and catalog that select the policies. They stay the same for the whole binding."""
+        return self.context.principal
 
     def use_operator(self, operator: Operator, position: int) -> None:
         """Report the operator that was resolved at a text position. Only a subclass records it."""

@@ -12,10 +12,11 @@ from typing import TYPE_CHECKING
 from frontend.sql.binder.coercion import to_boolean
 from frontend.sql.binder.expressions import bind
 from frontend.sql.binder.statement import Query, StatementBinding
-from frontend.sql.binder.stored_expressions import row_namespace
+from frontend.sql.binder.stored_expressions import assign, row_namespace
 from frontend.sql.binder.write_targets import any_constraints, bind_write_target, by_number, default_value, new_row_ids
 from frontend.sql.plan import logical
 from frontend.sql.plan.nodes import replace
+from frontend.types import oids
 from storage.catalog.objects import Routine, Table, Trigger
 from storage.catalog.partitions import references_to, subtree
 
@@ -96,6 +97,8 @@ def _actions_call_routines(binding: StatementBinding, parent: Table) -> bool:
             for constraint in table.constraints:
                 for number in constraint.columns if "d" in (constraint.on_delete, constraint.on_update) else ():
                     default_value(trial, table.columns[number - 1])
+                for column in [table.columns[number - 1] for number in constraint.columns if constraint.kind == "f"]:
+                    assign(trial, logical.Constant(type=oids.UNKNOWN, value=None), column.name, column.type, -1)
             if trial.calls_routines:
                 return True
     return False

@@ -18,6 +18,7 @@ The calls of AFTER triggers are in the same queue (`triggers.py`).
 from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
+from contextlib import AbstractContextManager, nullcontext
 from functools import cached_property, partial
 from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
@@ -65,6 +66,8 @@ class AffectedConstraints:
     Args:
         changed: Attribute numbers that an UPDATE assigns; None for INSERT and DELETE.
         was_written: Whether the transaction wrote the old row, so that checks of it may still be pending.
+        role: For the rows of a referential action, the OID of the role that it ran as; otherwise 0. The table's
+            partition key and exclusion constraints are evaluated as that role afterwards too.
     """
 
     def __init__(
@@ -74,8 +77,9 @@ class AffectedConstraints:
         changed: frozenset[int] | None,
         *,
         was_written: bool = False,
+        role: int = 0,
     ) -> None:
-        self.table = target.table
+        self.table, self.role = target.table, role
         self.key_columns = target.table.key_columns
         self.writer = writer
         if changed is not None and not target.keys:  # Each partition can have its own generation expressions.
@@ -95,7 +99,7 @@ class AffectedConstraints:
         self.concerned = bool(self.referencing or (self.own and changed is not None))
         self.routed: RoutedConstraints | None = None
         if target.keys:
-            self.routed = RoutedConstraints(cast("PartitionWriter", writer), changed, was_written)
+            self.routed = RoutedConstraints(cast("PartitionWriter", writer), changed, was_written, role)
             self.concerned = bool(target.referencing or (target.checked_later and changed is not None))
             self.follows_moves, self.own, self.referencing = was_written and changed is not None, [], []
 
@@ -103,24 +107,28 @@ class AffectedConstraints:
 class RoutedConstraints:
     """Translates the queued writes to a partitioned table into writes to its leaves, which have the constraints."""
 
-    def __init__(self, writer: PartitionWriter, changed: frozenset[int] | None, was_written: bool) -> None:
-        self._writer, self._changed, self._was_written = writer, changed, was_written
+    def __init__(self, writer: PartitionWriter, changed: frozenset[int] | None, was_written: bool, role: int) -> None:
+        self._writer, self._changed, self._was_written, self._role = writer, changed, was_written, role
         self._links: dict[Leaf, AffectedConstraints] = {}
 
     def work(self, context: Context, key: bytes, old: Row | None, new: Row | None) -> list[Work]:
         """Return the queue entries for the write of one row, whose key is now `key`."""
         leaf = self._writer.leaf_at(key)
-        if old is not None and new is not None and (source := self._writer.leaf_for(old, context)) is not leaf:
-            return self._moved(source, leaf, key, old, new)
+        if old is not None and new is not None:
+            with _acting_as(context, self._role):
+                source = self._writer.leaf_for(old, context)
+            if source is not leaf:
+                return self._moved(source, leaf, key, old, new)
         links = self._links.get(leaf)
         if links is None:
             changed = None if self._changed is None else leaf.numbers(self._changed)
-            links = AffectedConstraints(leaf.target, leaf.writer, changed, was_written=self._was_written)
+            links = AffectedConstraints(
+                leaf.target, leaf.writer, changed, was_written=self._was_written, role=self._role
+            )
             self._links[leaf] = links
         return [(links, key, None if old is None else leaf.own(old), None if new is None else leaf.own(new))]
 
-    @staticmethod
-    def _moved(source: Leaf, leaf: Leaf, key: bytes, old: Row, new: Row) -> list[Work]:
+    def _moved(self, source: Leaf, leaf: Leaf, key: bytes, old: Row, new: Row) -> list[Work]:
         """Treat a row that changed partitions as deleted and inserted, but as updated for keys that reference both."""
         shared = {constraint.oid for _, constraint in leaf.target.referencing}
         deleted, updated = (AffectedConstraints(source.target, source.writer, None) for _ in range(2))
@@ -129,7 +137,7 @@ class RoutedConstraints:
         return [
             (deleted, key, source.own(old), None),
             (updated, key, source.own(old), source.own(new)),
-            (AffectedConstraints(leaf.target, leaf.writer, None), key, None, leaf.own(new)),
+            (AffectedConstraints(leaf.target, leaf.writer, None, role=self._role), key, None, leaf.own(new)),
         ]
 
 
@@ -139,10 +147,11 @@ Work = tuple[AffectedConstraints, bytes, Row | None, Row | None] | Event
 class PendingCheck:
     """A constraint check that is pending until the end of the statement or until COMMIT.
 
-    `restricts` is True for the check of a RESTRICT action.
+    `restricts` is True for the check of a RESTRICT action. `role` is the OID of the role as which an exclusion
+    constraint's functions must run, or 0 for the role that is current then.
     """
 
-    __slots__ = ("constraint", "key", "parent_side", "restricts", "table", "values")
+    __slots__ = ("constraint", "key", "parent_side", "restricts", "role", "table", "values")
 
     def __init__(
         self,
@@ -153,12 +162,16 @@ class PendingCheck:
         parent_side: bool,
         restricts: bool = False,
     ) -> None:
-        self.restricts = restricts
+        self.restricts, self.role = restricts, 0
         self.table = table
         self.constraint = constraint
         self.key = key
         self.values = values
         self.parent_side = parent_side
+
+
+def _acting_as(context: Context, role: int) -> AbstractContextManager[None]:
+    return context.acting_as(role, restricted=True) if role else nullcontext()
 
 
 def _take(row: Sequence[Any], numbers: Sequence[int]) -> tuple[Any, ...]:
@@ -286,6 +299,8 @@ def finish_statement(state: ExecutionState, queue: list[Work]) -> Yields:
                 ):
                     continue
                 check = PendingCheck(links.table, constraint, key, values, False)
+                if constraint.kind == "x":
+                    check.role = links.role or (context.role_oid if context.is_restricted else 0)
                 if is_deferred(constraint, state.constraints_deferred):
                     # As in PostgreSQL, an update to NULL leaves nothing pending that would block ALTER TABLE.
                     if old is None or constraint.kind != "f" or any(value is not None for value in values):
@@ -500,9 +515,9 @@ def _check_index(transaction: Transaction, context: Context, check: PendingCheck
                 _exclusion_writers.clear()
             writer = ChildTable(catalog, catalog.table(check.table.oid), context).writer
             _exclusion_writers[check.table.oid] = catalog, writer
-        writer.exclusions[check.constraint.index].check(
-            transaction, writer.read(transaction, check.key), context, check.key
-        )
+        row = writer.read(transaction, check.key)
+        with _acting_as(context, check.role):
+            writer.exclusions[check.constraint.index].check(transaction, row, context, check.key)
 
 
 def _check_unique(transaction: Transaction, context: Context, check: PendingCheck) -> None:
@@ -993,7 +1008,7 @@ def _act(
                 )
 
     try:  # As in PostgreSQL, the functions in the child's checks, indexes and BEFORE triggers run as its owner.
-        yield from steps_as(context, table.owner, act()) if isinstance(queue, EventQueue) else act()
+        yield from steps_as(context, table.owner, act())
     except SqlError as error:
         if error.context is None:
             error.context = describe()
@@ -1122,7 +1137,8 @@ def _update_children(
     child.check_functions(context)
     changed = triggers.changed
     links_of = {
-        flag: AffectedConstraints(child.target, child.writer, changed, was_written=flag) for flag in (False, True)
+        flag: AffectedConstraints(child.target, child.writer, changed, was_written=flag, role=table.owner)
+        for flag in (False, True)
     }
     update = child.writer.updater(changed)
     for count, (key, row) in enumerate(found):

@@ -226,15 +226,7 @@ def _drop_constraint(environment: DdlEnvironment, oid: int, action: Action) -> W
     removal.add(DropTarget("constraint", oid, found.oid))
     removal.run()
     for before in tables:
-        current = environment.draft.catalog.table(before.oid)
-        if not current.row_key or current.primary_key is not None:
-            continue
-        # The rows were stored under the dropped primary key. Move them to new storage under hidden row ids.
-        changed = msgspec.structs.replace(
-            table_rewrite.in_new_storage(environment, current, only_moves=True), row_key=()
-        )
-        environment.draft.put(changed)
-        yield from table_rewrite.rewrite_rows(environment, msgspec.structs.replace(before, indexes=()), changed)
+        yield from table_rewrite.release_row_key(environment, before)
 
 
 def _validate_constraint(environment: DdlEnvironment, oid: int, action: Action, *, asynchronous: bool = False) -> Work:

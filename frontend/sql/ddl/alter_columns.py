@@ -152,17 +152,10 @@ def _drop_column(environment: DdlEnvironment, oid: int, action: Action) -> Work:
             raise SqlError("42703", f'column "{name}" of relation "{table.name}" does not exist')
         environment.context.notice("00000", f'column "{name}" of relation "{table.name}" does not exist, skipping')
         return
-    in_key = column.number in table.row_key
     removal = Removal(environment, cascade=action.cascade)
     removal.add(DropTarget("column", oid, column.number))
     removal.run()
-    if in_key:
-        current = environment.draft.catalog.table(oid)
-        changed = msgspec.structs.replace(
-            table_rewrite.in_new_storage(environment, current, only_moves=True), row_key=()
-        )
-        environment.draft.put(changed)
-        yield from table_rewrite.rewrite_rows(environment, table, changed)
+    yield from table_rewrite.release_row_key(environment, table)
 
 
 # ── defaults and identity ───────────────────────────────────────────────────────────────────────────────────────────

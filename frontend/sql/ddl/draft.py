@@ -340,12 +340,20 @@ class CatalogDraft:
         self.touched: list[int] = []
 
     def over(self, newest: Catalog) -> Catalog:
-        """Return the newer catalog `newest` with this transaction's uncommitted DDL applied. `self` is unchanged."""
+        """Return the newer catalog `newest` with this transaction's uncommitted DDL applied. `self` is unchanged.
+
+        An object that another transaction has changed too keeps that change, which may be a REVOKE. This transaction
+        cannot commit then.
+        """
         if newest is self._base:
             return self.catalog
         mine, base, merged = self._over
         if mine is not self.catalog or base is not newest:
-            changes = {oid: self.catalog.objects.get(oid) for oid in self._transaction.catalog_changes}
+            changes = {
+                oid: self.catalog.objects.get(oid)
+                for oid in self._transaction.catalog_changes
+                if newest.objects.get(oid) == self._base.objects.get(oid)
+            }
             merged = newest.replace(changes, next(own_versions)) if changes else newest
             self._over = (self.catalog, newest, merged)
         return merged

@@ -7,13 +7,15 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from frontend.access.acl import Acl, owned_by
+from frontend.access.acl import GRANTABLE_PRIVILEGES, Access, Acl, AclKind, acl_kind, owned_by, revoked
+from frontend.access.privileges import Principal
 from frontend.errors import SqlError
-from frontend.sql.ddl import names
+from frontend.sql.ddl import names, role_grants
 from frontend.sql.ddl.dependencies import DropTarget, Removal, describe_relation
 from frontend.sql.ddl.draft import named_roles
 from frontend.sql.ddl.environment import as_generator
 from frontend.sql.ddl.publications import change_publication_owner
+from storage.catalog.catalog import Catalog
 from storage.catalog.objects import (
     BOOTSTRAP_ROLE_OID,
     CatalogObject,
@@ -70,9 +72,9 @@ def drop_owned(environment: DdlEnvironment, node: ast.DropOwned) -> str:
             elif isinstance(item, Publication):
                 environment.draft.drop(item.oid)
     removal.run()
-    environment.draft.put(
-        *[_without(item, old, environment.draft.catalog.database_oid) for item in _objects(environment)]
-    )
+    environment.draft.put(*[_without(item, old, environment.draft.catalog) for item in _objects(environment)])
+    for role in old:
+        role_grants.forget_grantor(environment, role)
     return "DROP OWNED"
 
 
@@ -94,31 +96,41 @@ def _objects(environment: DdlEnvironment) -> list[CatalogObject]:
     return [item for item in environment.draft.catalog.objects.values() if not isinstance(item, Role)]
 
 
-def _without(item: CatalogObject, roles: Collection[int], database: int) -> CatalogObject:
-    """Return the object without the privileges granted to or by these roles.
+def _without(item: CatalogObject, roles: Collection[int], catalog: Catalog) -> CatalogObject:
+    """Return the object without the privileges granted to or by these roles, and those that depend on them.
 
-    Args:
-        database: OID of the current database. The default and built-in ACLs of other databases are not changed.
+    The default and built-in ACLs of other databases are not changed.
     """
 
-    def kept(acl: Acl) -> Acl:
-        return tuple([entry for entry in acl if entry[0] not in roles and entry[1] not in roles])
+    def held(role: int, access: Access) -> frozenset[str]:
+        return Principal(catalog, role).held(access)
+
+    def kept(acl: Acl, kind: AclKind) -> Acl:
+        for to, by, _ in acl:
+            if to in roles or by in roles:
+                acl = revoked(Access(kind, item.owner, acl), by, to, GRANTABLE_PRIVILEGES[kind], False, True, held)
+        return acl
 
     if item.acl and item.owner not in roles:
-        item = msgspec.structs.replace(item, acl=kept(item.acl))
+        item = msgspec.structs.replace(item, acl=kept(item.acl, acl_kind(item)))
     if isinstance(item, Table | View):
         columns = tuple(
             [
-                msgspec.structs.replace(column, acl=kept(column.acl) or None) if column.acl else column
+                msgspec.structs.replace(column, acl=kept(column.acl, "column") or None) if column.acl else column
                 for column in item.columns
             ]
         )
         item = msgspec.structs.replace(item, columns=columns)
         return item if isinstance(item, View) else msgspec.structs.replace(item, policies=_policies(item, roles))
-    if isinstance(item, Database) and item.oid == database:
+    if isinstance(item, Database) and item.oid == catalog.database_oid:
         return msgspec.structs.replace(
             item,
-            builtin_acls=tuple([msgspec.structs.replace(one, acl=kept(one.acl)) for one in item.builtin_acls]),
+            builtin_acls=tuple(
+                [
+                    msgspec.structs.replace(one, acl=kept(one.acl, "table" if one.kind == "relation" else one.kind))
+                    for one in item.builtin_acls
+                ]
+            ),
             default_acls=tuple(
                 [
                     msgspec.structs.replace(one, acl=tuple([entry for entry in one.acl if entry[0] not in roles]))

@@ -9,7 +9,7 @@ from frontend.builtin.procs import procs_by_name
 from frontend.errors import SqlError, unsupported
 from frontend.sql.binder.types import POLYMORPHIC, Types
 from frontend.sql.ddl import names
-from frontend.sql.ddl.columns import resolve_collation
+from frontend.sql.ddl.columns import require_usage, resolve_collation
 from frontend.sql.ddl.default_privileges import initial_acl
 from frontend.sql.ddl.environment import as_generator
 from frontend.sql.ddl.user_types import require_free_name
@@ -42,6 +42,7 @@ def create_range(environment: DdlEnvironment, node: ast.CreateRange) -> str:
     subtype, _ = types.resolve(options["subtype"], environment.context.search_path)
     if types.fact(subtype).kind == "p" or subtype in POLYMORPHIC:
         raise SqlError("42804", f"range subtype cannot be {types.name(subtype)}")
+    require_usage(environment, types, subtype)
     operator_class = _operator_class(types, subtype, options.get("subtype_opclass"))
     collation = options.get("collation")
     if collation is not None and not types.fact(subtype).collation:
@@ -78,8 +79,6 @@ def create_range(environment: DdlEnvironment, node: ast.CreateRange) -> str:
         ),
     )  # fmt: skip
     draft.rely_on(schema.oid, multirange_schema.oid)
-    if type_oids.is_user_type(subtype):
-        draft.rely_on(type_oids.element_of(subtype) or subtype)
     return "CREATE TYPE"
 
 

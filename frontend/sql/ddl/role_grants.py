@@ -272,6 +272,11 @@ def forget_role(environment: DdlEnvironment, role: int) -> None:
     _replace(environment, dict.fromkeys(_grants_of(environment.draft.catalog, role)))
 
 
+def forget_grantor(environment: DdlEnvironment, role: int) -> None:
+    """Remove the memberships that a role has granted."""
+    _replace(environment, dict.fromkeys(grants_by(environment.draft.catalog, role)))
+
+
 def grants_by(catalog: Catalog, grantor: int) -> Iterator[Grant]:
     """Yield the grants made by a role that prevent dropping it. Memberships in or of the role do not count."""
     for item in catalog.objects.values():

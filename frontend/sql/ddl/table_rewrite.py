@@ -32,7 +32,7 @@ from frontend.sql.system_catalog import registry
 from frontend.transaction.transaction import ENTRY_PUT, KEY_SHARE, MOVED
 from frontend.transaction.write_only_buffer import make_readable
 from frontend.types.registry import type_by_oid
-from storage.catalog.objects import Column, Constraint, Index, MaterializedView, Routine, Table, is_temporary
+from storage.catalog.objects import Column, Constraint, Index, Table, is_temporary
 from storage.catalog.partitions import leaves
 from storage.encoding import keys
 from storage.encoding.rows import table_decoder
@@ -158,8 +158,6 @@ def as_owner(
 ) -> Generator[Pause, None, Result]:
     """Run work on a table as its owner, so that the owner's functions do not get a maintainer's privileges."""
     context = environment.context
-    if not (isinstance(table, MaterializedView) or context.catalog.has_members(Routine)):
-        return (yield from work)
     with context.settings_undone():
         return (yield from steps_as(context, table.owner, work, restricted=True))
 
@@ -341,6 +339,15 @@ def under_primary_key(environment: DdlEnvironment, table: Table) -> tuple[Table]
         msgspec.structs.replace(table, row_key=table.primary_key.columns),
         msgspec.structs.replace(index, index_id=0, holds_rows=True, primary_added_later=False),
     )
+
+
+def release_row_key(environment: DdlEnvironment, before: Table) -> Work:
+    """Move a table's rows to new storage under hidden row ids, if the primary key that held them has been dropped."""
+    current = environment.draft.catalog.objects.get(before.oid)
+    if isinstance(current, Table) and current.row_key and current.primary_key is None:
+        changed = msgspec.structs.replace(in_new_storage(environment, current, only_moves=True), row_key=())
+        environment.draft.put(changed)
+        yield from rewrite_rows(environment, msgspec.structs.replace(before, indexes=()), changed)
 
 
 def cluster_on_primary_key(environment: DdlEnvironment, table: Table) -> Work:

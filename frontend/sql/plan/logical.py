@@ -1008,8 +1008,8 @@ class BoundStatement:
             them.
         functions: pg_proc OIDs of the functions that the statement calls.
         cost: The planner's estimate of the execution time, roughly in microseconds.
-        depends_on_bind_time: True if a literal such as 'now' was resolved to the time of binding. The plan must then
-            not be shared through the plan cache.
+        depends_on_bind_time: True if a literal such as 'now' was resolved to the time of binding, or if a literal's
+            domain checks ran, which can change the session. The plan must then not be shared through the plan cache.
         calls_routines: True if other statements may run inside this one, in functions or triggers.
     """
 

@@ -250,7 +250,7 @@ def _may_read_past(principal: Principal, one: RequiredPrivileges, snapshot: Snap
     now = principal.catalog.objects.get(then.oid)
     if not isinstance(now, Table | View):
         return _may_read_dropped(principal, then, snapshot)
-    if one.acting_role is None and now.schema != then.schema and "U" not in principal.schema_privileges(now.schema):
+    if _has_moved_away(principal, one):
         return False
     has_history = HISTORY in principal.relation_privileges(now)
     if isinstance(then, View) or isinstance(now, View):
@@ -285,12 +285,22 @@ def _has_history_of_policies(principal: Principal, table: Table) -> bool:
     return all(HISTORY in principal.relation_privileges(item) for item in read if isinstance(item, Table | View))
 
 
+def _has_moved_away(principal: Principal, one: RequiredPrivileges) -> bool:
+    """Check whether a relation that the statement names has since moved to a schema that the role may not use."""
+    then, now = one.relation, principal.catalog.objects.get(one.relation.oid)
+    if one.acting_role is not None or now is None or not isinstance(then, Table | View | Sequence):
+        return False
+    return now.schema != then.schema and "U" not in principal.schema_privileges(now.schema)
+
+
 def _may_read_superseded(principal: Principal, one: RequiredPrivileges, snapshot: Snapshot) -> bool:
     """Check whether a role may read a relation that may have been redefined after the snapshot.
 
     A privilege granted after the snapshot must not expose a definition that was replaced before the grant.
     """
     then, now = one.relation, principal.catalog.objects.get(one.relation.oid)
+    if _has_moved_away(principal, one):
+        return False
     if not (isinstance(then, Table) and isinstance(now, Table)):
         return True
     is_superseded = (

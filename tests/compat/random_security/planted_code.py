@@ -30,7 +30,13 @@ _CONSTANTS = (
     """'{"(#)"}'::w.c[] IS NOT NULL""", "helper(#)::w.d > 0",
 )  # fmt: skip
 _CONDITIONS = ("w.tell(# + 0 * @k)", "@b IS DISTINCT FROM '{#}'", "@c IS DISTINCT FROM '(#)'::w.c", "@m = 'sad' OR {e}")
+_ACTIONS = "REFERENCES mine ON DELETE SET NULL ON UPDATE CASCADE"
+_CHILDREN = "INSERT INTO w.c# VALUES (1), (2)"
 _PLACES = (
+    f"CREATE DOMAIN w.k# AS int CHECK ({{e}}); CREATE TABLE w.c# (k w.k# {_ACTIONS}); {_CHILDREN}",
+    f"CREATE TABLE w.c# (k int {_ACTIONS}, EXCLUDE (k WITH =) WHERE (w.tell(# + 0 * k)) DEFERRABLE); {_CHILDREN}",
+    f"""CREATE TABLE w.c# (k int {_ACTIONS}) PARTITION BY LIST (w.tell(# + 0 * coalesce(k, 0)));
+    CREATE TABLE w.p# PARTITION OF w.c# DEFAULT; {_CHILDREN}""",
     "ALTER TABLE w.t ADD CHECK ({r})",
     "ALTER TABLE w.t ADD x# bool DEFAULT ({e})",
     "ALTER TABLE w.t ADD x# bool GENERATED ALWAYS AS ({r}) STORED",

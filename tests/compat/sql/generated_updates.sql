@@ -38,3 +38,16 @@ UPDATE parts SET b = 2 RETURNING *;
 UPDATE parts SET b = 3;
 UPDATE parts SET a = 5 RETURNING *;
 UPDATE parts SET id = 3 - id RETURNING *;
+-- CASCADE can drop a column of a primary key.
+CREATE TYPE e AS ENUM ('a');
+CREATE TABLE typed (k e, j int, a int UNIQUE, PRIMARY KEY (j, k));
+CREATE TABLE derived (a int, b int, k int GENERATED ALWAYS AS (a * 2) STORED PRIMARY KEY);
+INSERT INTO typed VALUES ('a', 1, 1);
+INSERT INTO derived VALUES (1, 1);
+DROP TYPE e CASCADE;
+ALTER TABLE derived DROP a CASCADE;
+INSERT INTO typed VALUES (1, 2);
+INSERT INTO derived VALUES (2);
+VACUUM FULL typed;
+SELECT * FROM typed WHERE a = 1;
+SELECT * FROM typed, derived ORDER BY a, b;

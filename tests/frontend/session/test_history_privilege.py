@@ -425,3 +425,29 @@ def test_emitting_a_message_requires_a_write_privilege(admin: Connection) -> Non
     admin.execute("SET ROLE staff")
     with pytest.raises(InsufficientPrivilege):
         admin.execute(emit)
+
+
+def test_a_parameter_cannot_move_its_statement_into_the_past(admin: Connection, eve: Connection) -> None:
+    admin.execute(f"""{TABLE}; ALTER TABLE t ENABLE ROW LEVEL SECURITY; CREATE POLICY p ON t USING (true);
+        GRANT SELECT ON t TO eve;
+        CREATE FUNCTION go(text) RETURNS bool LANGUAGE plpgsql AS $$BEGIN
+          FOR i IN 1..300000 LOOP EXIT WHEN i < 0; END LOOP;  -- Bind then restarts as a task, which may run SET.
+          IF current_setting('transaction_read_only') = 'off' THEN
+            EXECUTE format('SET TRANSACTION AS OF SYSTEM TIME %L', $1);
+          END IF;
+          RETURN true;
+        END$$;
+        CREATE DOMAIN moment AS text CHECK (go(VALUE))""")
+    then = value(admin, "SELECT now()::text")
+    admin.execute("UPDATE t SET ssn = ''")
+    with pytest.raises(psycopg.errors.ActiveSqlTransaction):
+        eve.execute("SELECT ssn FROM t WHERE %s::moment[] IS NOT NULL", [f'{{"{then}"}}'])
+
+
+def test_as_of_applies_a_policy_with_its_current_function(admin: Connection, eve: Connection) -> None:
+    admin.execute(f"{TABLE}; CREATE FUNCTION ok(text) RETURNS bool LANGUAGE sql AS 'SELECT true'")
+    then = value(admin, "SELECT now()::text")
+    admin.execute("""CREATE OR REPLACE FUNCTION ok(text) RETURNS bool LANGUAGE sql AS 'SELECT $1 = current_user';
+        ALTER TABLE t ENABLE ROW LEVEL SECURITY; CREATE POLICY p ON t USING (ok(ssn));
+        GRANT SELECT, HISTORY ON t TO eve""")
+    assert eve.execute(f"SELECT ssn FROM t AS OF SYSTEM TIME '{then}'").fetchall() == []

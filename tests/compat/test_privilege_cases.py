@@ -1,0 +1,49 @@
+"""Attacks on privileges that take several sessions end as they do in PostgreSQL.
+
+Method: run each case of `privilege_cases.txt` on both servers. A message must succeed on both with the same rows, or
+be marked as failing. The reader's function `r.tell` must run only as the reader, who must never see the secret.
+"""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+
+import pytest
+
+from tests.compat.random_security.sessions import Pair
+from tests.oracle import Oracle
+from tests.server import Server
+
+SECRET = "TOPSECRET"
+SETUP = f"""
+CREATE SCHEMA o AUTHORIZATION sec_owner; CREATE SCHEMA r AUTHORIZATION sec_reader; GRANT USAGE ON SCHEMA o, r TO PUBLIC;
+SET ROLE sec_owner;
+CREATE TABLE o.secret AS SELECT '{SECRET}' AS s;
+CREATE TABLE o.parent (a int PRIMARY KEY); INSERT INTO o.parent VALUES (1), (2);
+GRANT REFERENCES ON o.parent TO sec_reader;
+SET ROLE sec_reader;
+CREATE FUNCTION r.tell(int) RETURNS int IMMUTABLE LANGUAGE plpgsql
+  AS $$BEGIN RAISE WARNING 'as %', current_user; RETURN $1; END$$;
+RESET ROLE"""
+ROLES = {"admin": "postgres", "owner": "sec_owner", "reader": "sec_reader"}
+_TEXT = Path(__file__).with_name("privilege_cases.txt").read_text()
+CASES = dict(re.findall(r"^== (.*)\n((?:.+\n)+)", _TEXT, re.MULTILINE))
+
+
+@pytest.mark.parametrize("name", CASES)
+def test_case(boreal: Server, oracle: Oracle, name: str) -> None:
+    with Pair(boreal.dsn, oracle.dsn) as pair:
+        sessions = {each: pair.connect(role) for each, role in ROLES.items()}
+        sessions["admin"].require(SETUP)
+        for message in re.split(r"\n(?=\S)", CASES[name]):
+            who, mark, sql = re.split(r"([:!?]) ", message, maxsplit=1)
+            seen, right = sessions[who].run(sql)
+            assert [bool(seen.error), bool(right.error)] == [mark != ":", mark == "!"], (
+                message,
+                seen.error,
+                right.error,
+            )
+            assert seen.rows == right.rows, message
+            assert not [each for each in seen.notices - right.notices if re.match(r"as (?!sec_reader)", each)], message
+            assert who != "reader" or SECRET not in str(seen), message
