@@ -57,12 +57,10 @@ test: lint
 	$(BIN)/python -m pytest -n 3 --dist loadgroup $(APART)
 	$(BIN)/python -m pytest $(CLUSTERS)
 
+# Runs for many hours. `make soak PARTS="frontend cluster"` runs only those parts of tests/soak_parts.py.
 soak: $(VENV)/.test-ready
 	$(BIN)/pip install -q --no-compile -e '.[soak]'
-	BOREAL_SOAK=1 $(BIN)/python -m pytest -n 2 --dist loadgroup $(APART)
-	BOREAL_SOAK=1 $(BIN)/python -m pytest $(CLUSTERS)
-	SCALE_OUT=1 $(BIN)/python -m pytest -n 2 --dist loadgroup tests/compat tests/frontend tests/metamorphic
-	$(BIN)/python -m pytest tests/hosts
+	$(BIN)/python -m tests.soak_parts $(PARTS)
 
 # Test installation, upgrade and replacement on three hosts with systemd and sshd (docs/guides/deploy.md). This needs
 # root and the Debian packages mmdebstrap, systemd-container, iproute2 and openssh-client.

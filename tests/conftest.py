@@ -8,6 +8,7 @@ Two environment variables change every node that a test starts, and must not cha
 from __future__ import annotations
 
 import gc
+import os
 from collections.abc import Generator, Iterator
 
 import pytest
@@ -22,6 +23,13 @@ optimizations.check_plans = True
 # Disable Hypothesis's time checks, because they depend on the machine's speed.
 settings.register_profile("any machine", deadline=None, suppress_health_check=[HealthCheck.too_slow])
 settings.load_profile("any machine")
+
+
+def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+    """With `SOAK_SHARE=2/3`, keep the second of every three tests (`tests.soak_parts`)."""
+    if share := os.environ.get("SOAK_SHARE"):
+        number, count = map(int, share.split("/"))
+        items[:] = items[number - 1 :: count]
 
 
 def pytest_collection_finish() -> None:

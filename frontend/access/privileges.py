@@ -387,7 +387,7 @@ def has_lost_privileges(now: Principal, earlier: Catalog) -> bool:
         return False
     own, current = roles_of(earlier, now.role) | {PUBLIC}, now.catalog.objects
 
-    def rights(item: CatalogObject | None) -> set[object]:
+    def privileges_on(item: CatalogObject | None) -> set[object]:
         if item is None:
             return set()
         if isinstance(item, Role):
@@ -400,7 +400,7 @@ def has_lost_privileges(now: Principal, earlier: Catalog) -> bool:
         return {*own & {item.owner}, *[(*key, code) for *key, text in entries for code in parse_privileges(text)]}
 
     return any(
-        rights(item) - rights(current.get(oid))
+        privileges_on(item) - privileges_on(current.get(oid))
         for oid, item in earlier.objects.items()
         if (oid in own if isinstance(item, Role) else current.get(oid, item) is not item)
     )

@@ -288,9 +288,9 @@ def _has_history_of_policies(principal: Principal, table: Table) -> bool:
 def _has_moved_away(principal: Principal, one: RequiredPrivileges) -> bool:
     """Check whether a relation that the statement names has since moved to a schema that the role may not use."""
     then, now = one.relation, principal.catalog.objects.get(one.relation.oid)
-    if one.acting_role is not None or now is None or not isinstance(then, Table | View | Sequence):
+    if not (isinstance(then, Table | View | Sequence) and isinstance(now, Table | View | Sequence)):
         return False
-    return now.schema != then.schema and "U" not in principal.schema_privileges(now.schema)
+    return one.acting_role is None and now.schema != then.schema and "U" not in principal.schema_privileges(now.schema)
 
 
 def _may_read_superseded(principal: Principal, one: RequiredPrivileges, snapshot: Snapshot) -> bool:

@@ -437,11 +437,11 @@ def test_a_parameter_cannot_move_its_statement_into_the_past(admin: Connection, 
           END IF;
           RETURN true;
         END$$;
-        CREATE DOMAIN moment AS text CHECK (go(VALUE))""")
+        CREATE DOMAIN past AS text CHECK (go(VALUE))""")
     then = value(admin, "SELECT now()::text")
     admin.execute("UPDATE t SET ssn = ''")
     with pytest.raises(psycopg.errors.ActiveSqlTransaction):
-        eve.execute("SELECT ssn FROM t WHERE %s::moment[] IS NOT NULL", [f'{{"{then}"}}'])
+        eve.execute("SELECT ssn FROM t WHERE %s::past[] IS NOT NULL", [f'{{"{then}"}}'])
 
 
 def test_as_of_applies_a_policy_with_its_current_function(admin: Connection, eve: Connection) -> None:

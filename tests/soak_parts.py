@@ -1,0 +1,94 @@
+"""Run the parts of `make soak`, or those named, and print each one's commit, duration and result.
+
+Each part must finish within 45 minutes on two cores. The exit status is 1 if a part has failed.
+"""
+
+from __future__ import annotations
+
+import argparse
+import os
+import subprocess
+import sys
+import time
+from typing import NamedTuple
+
+
+class Part(NamedTuple):
+    """A set of tests that one pytest process runs.
+
+    Attributes:
+        paths: Folders, files or tests. Those that another part names more exactly are left to that part.
+        workers: The number of pytest-xdist workers; 0 for tests that need the whole machine.
+        share: "2/3" keeps the second of every three tests.
+        through_gateways: Run with `SCALE_OUT=1` instead of `BOREAL_SOAK=1`.
+    """
+
+    paths: tuple[str, ...]
+    workers: int = 2
+    share: str = ""
+    through_gateways: bool = False
+
+
+def _shares(name: str, count: int, part: Part) -> dict[str, Part]:
+    return {f"{name}-{number}": part._replace(share=f"{number}/{count}") for number in range(1, count + 1)}
+
+
+def _files(folder: str, names: str) -> tuple[str, ...]:
+    return tuple([f"tests/{folder}/test_{name}.py" for name in names.split()])
+
+
+PARTS = {
+    "core": Part(("tests",)),
+    "frontend": Part(("tests/frontend",)),
+    "hostile": Part(("tests/frontend/offload/test_hostile_calls.py::test_generated_calls_for_half_an_hour",), 0),
+    "compat": Part(("tests/compat",)),
+    "generated": Part(_files("compat", "generated random_routines random_security random_values interleavings")),
+    **_shares("metamorphic", 2, Part(("tests/metamorphic",))),
+    "deploy": Part(("tests/deploy", "tests/loadtest")),
+    "cluster": Part(("tests/cluster",)),
+    "regions": Part(_files("cluster", "three_regions lock_waits local_cluster region_activity region_locks"), 0),
+    "chaos": Part(("tests/cluster/chaos",), 0),
+    "chaos-long": Part(("tests/cluster/chaos/test_chaos.py::test_thirty_minutes",), 0),
+    **_shares("products", 2, Part(("tests/products",))),
+    "simulation": Part(("tests/simulation",)),
+    **_shares("journal-seeds", 2, Part(("tests/simulation/test_simulation.py::test_seeds",))),
+    "scale-out-seeds": Part(("tests/simulation/test_scale_out.py",)),
+    "gateways-compat": Part(("tests/compat", "tests/metamorphic"), through_gateways=True),
+    "gateways-frontend": Part(("tests/frontend",), through_gateways=True),
+    "hosts": Part(("tests/hosts",), 0),
+}
+
+
+def run(part: Part) -> bool:
+    """Run a part's tests, and return whether they have passed."""
+    named = {path for each in PARTS.values() if each.through_gateways == part.through_gateways for path in each.paths}
+    inside = tuple([path + separator for path in part.paths for separator in ("/", "::")])
+    others = [
+        f"--{'deselect' if '::' in path else 'ignore'}={path}" for path in sorted(named) if path.startswith(inside)
+    ]
+    command = [sys.executable, "-m", "pytest", f"-n{part.workers}", "--dist=loadgroup", "-rfEs", *others, *part.paths]
+    variables = {"SCALE_OUT" if part.through_gateways else "BOREAL_SOAK": "1", "SOAK_SHARE": part.share}
+    return not subprocess.run(command, env={**os.environ, **variables}, check=False).returncode
+
+
+def main() -> int:
+    """Parse the arguments and run."""
+    parser = argparse.ArgumentParser(prog="python -m tests.soak_parts", description=__doc__)
+    parser.add_argument("parts", nargs="*", metavar="PART", help=", ".join(PARTS))
+    names = parser.parse_args().parts or list(PARTS)
+    if unknown := [name for name in names if name not in PARTS]:
+        parser.error(f"there is no part {unknown[0]}; choose from {', '.join(PARTS)}")
+    commit = subprocess.check_output(["git", "describe", "--always", "--dirty"], text=True).strip()
+    results = []
+    for name in names:
+        began = time.monotonic()
+        result = "passed" if run(PARTS[name]) else "FAILED"
+        results.append(f"soak: {name} at {commit}, {(time.monotonic() - began) / 60:.1f} min, {result}")
+        print(results[-1], flush=True)
+    if len(results) > 1:
+        print("", *results, sep="\n")
+    return int(any(each.endswith("FAILED") for each in results))
+
+
+if __name__ == "__main__":
+    sys.exit(main())
