@@ -260,6 +260,7 @@ class StorageView:
         self._replayed: Derivation | None = None  # of the event whose parts are being applied
         self._changed_objects: dict[int, CatalogObject | None] = {}  # applied but not yet in `catalogs`
         self._changed_version = 0
+        self._filled: dict[bytes, int] = {}  # the key prefixes that those events wrote to, with a commit timestamp
         self.is_within_event = False  # some parts of a large event have been applied, but not the last
         self._changing_catalog = False  # a multi-part DDL event is incomplete; only its first part is flagged as DDL
         self.observers: tuple[Callable[[Sequence[Event]], None], ...] = ()
@@ -458,7 +459,7 @@ class StorageView:
             if not event.more:
                 position = event.position
                 commit_ts = event.commit_ts
-        if self._changed_objects and not self._changing_catalog:
+        if (self._changed_objects or self._filled) and not self._changing_catalog:
             self._change_catalog()
         if self.layers.direct_loaders:
             for event in events:
@@ -552,6 +553,8 @@ class StorageView:
         if self.layers.has(event.txid):
             self._row_counts.begin(self.layers.tally(event.txid))
             self._sizes.begin(self.layers.sizes(event.txid))
+            if event.catalog_changes:
+                self._filled.update(dict.fromkeys(self.layers.sizes(event.txid), event.commit_ts))
             event.writes, records = self.layers.publish(event)
             self._waiting_records += records
         self.apply([event])
@@ -583,10 +586,11 @@ class StorageView:
         """Record the catalog changes of an event or part, and queue dropped data for garbage collection."""
         if not event.part:
             if self._changing_catalog:
-                self._changed_objects = {}  # the same event is being delivered again from its start
+                self._changed_objects, self._filled = {}, {}  # the same event is being delivered again from its start
             elif event.more:
                 self._change_catalog()  # earlier changes take effect now, this event's with its last part
         self._changing_catalog = event.more
+        self._filled.update({write[0][: keys.PREFIX_LENGTH]: event.commit_ts for write in event.writes})
         changed = self._changed_objects
         # The objects as they were before this event, if they differ from `catalogs`. A large event's do not.
         earlier: ChainMap[int, CatalogObject | None] = ChainMap({}, changed)
@@ -613,6 +617,13 @@ class StorageView:
                 catalogs = first_catalogs().at(version)  # see `first_catalogs`
             self._set_catalogs(catalogs.replace(self._changed_objects, version))
             self._changed_objects = {}
+        # No record names a table or index that one transaction has both filled and dropped, truncated or rewritten.
+        filled = {place: ts for place, ts in self._filled.items() if place >= keys.prefix(FIRST_USER_STORAGE_ID, 0)}
+        owned = owned_prefixes(self.catalogs) if filled else set()
+        for place in filled.keys() - owned:
+            dropped = place if place[:4] + bytes(2) in owned else place[:4]
+            self._waiting_records.append(dropped_record(dropped, max(filled[place], self.catalogs.version)))
+        self._filled = {}
 
     def _set_catalogs(self, catalogs: Catalogs) -> None:
         self.catalogs = catalogs
@@ -760,8 +771,8 @@ class StorageView:
     def drop_unowned(self, before_us: int) -> None:
         """Queue for `collect` the rows and index entries from before a timestamp (µs) that belong to no relation.
 
-        The catalog never names a table or index that one transaction both fills and drops, truncates or rewrites. All
-        large transactions from before the timestamp must have been moved.
+        Builds up to 4c2a684d left them behind if one transaction both filled and dropped the relation. All large
+        transactions from before the timestamp must have been moved.
         """
         snapshot = min(max(before_us - 1, self.horizon), self.snapshot)
         owned = owned_prefixes(self.load_catalogs(snapshot))

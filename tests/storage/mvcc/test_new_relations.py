@@ -173,3 +173,22 @@ def test_crash_keeps_rows_only_if_published(tmp_path: Path, is_published: bool) 
     again = StorageView(tmp_path / "view")
     assert is_empty(again) is not is_published
     again.close()
+
+
+@pytest.mark.parametrize("delivery", ["whole", "in parts", "staged"])
+@pytest.mark.parametrize("storage", [TABLE.storage, TABLE.storage + 1])
+def test_rows_that_no_record_names_are_collected(tmp_path: Path, delivery: str, storage: int) -> None:
+    """The transaction has dropped the table's index, or has truncated the table, after it filled them."""
+    made, view = whole(1, rows(range(5)), storage), StorageView(tmp_path)
+    if delivery == "staged":
+        stage_and_publish(view, made)
+    elif delivery == "whole":
+        view.apply([made])
+    else:
+        view.apply([msgspec.structs.replace(made, writes=made.writes[:-1], more=True)])
+        view.apply([msgspec.structs.replace(last_part(made, 1), catalog_changes=[])])
+    while view.collect(100):
+        pass
+    left = [stored[: keys.PREFIX_LENGTH] for stored, _ in contents(view) if stored >= ROWS]
+    assert left == [ROWS] * 5 * (storage == TABLE.storage)
+    view.close()
