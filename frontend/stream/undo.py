@@ -12,7 +12,7 @@ and inserted again, and so are rows that an UPDATE cannot restore or find.
 
 Rows are compared by value, not by version, so that a transaction can be undone after all later ones have been. Each
 statement repeats the comparison and fails unless it changes exactly its rows, which makes the statements safe at any
-isolation level and at any later time.
+isolation level and at any later time. In a table without a primary key, the comparison counts equal rows.
 
 Stored rows are decoded with the table's current definition. That accounts for renamed, added and dropped columns, and
 is possible as long as the table has the same storage.
@@ -43,6 +43,7 @@ from journal.value_chunks import ChunkAssembler
 from storage.catalog.objects import MaterializedView, Table
 from storage.encoding import keys
 from storage.encoding.rows import table_decoder
+from storage.store import Scan
 from storage.view import StorageView
 from storage.waiting import ReadFailed
 
@@ -108,7 +109,7 @@ def _statements(
         raise SqlError("55000", f'transaction {txid} changed no rows in database "{context.database_name}"')
     changed: list[str] = []
     for table in tables:
-        changed += yield from table.changed_since(transaction)
+        changed += yield from table.changed_since(transaction, view)
     if changed:
         more = f"\nand {len(changed) - KEYS_SHOWN_MAX} more" if len(changed) > KEYS_SHOWN_MAX else ""
         message = f"cannot undo transaction {txid} because {len(changed)} of its rows changed later"
@@ -178,7 +179,7 @@ def _read_changes(
             yield None
             prefix = key[: keys.PREFIX_LENGTH]
             if prefix not in tables:
-                tables[prefix] = _TableUndo(_current_table(context, then[prefix], txid), context)
+                tables[prefix] = _TableUndo(_current_table(context, then[prefix], txid), event, context)
             try:
                 if not place % BATCH_ROWS:
                     view.store.prefetch([each[0] for each in writes[place : place + BATCH_ROWS]], event.commit_ts - 1)
@@ -233,10 +234,10 @@ class _TableUndo:
         is_restored: `changed_since` has found all rows as they were before the transaction.
     """
 
-    def __init__(self, table: Table, context: Context) -> None:
+    def __init__(self, table: Table, event: Event, context: Context) -> None:
         catalog = context.catalog
         plain = plain_context(catalog)
-        self._table = table
+        self._table, self._event = table, event
         self._name = f"{quote_identifier(catalog.objects[table.schema].name)}.{quote_identifier(table.name)}"
         self._columns = columns = [column for column in table.columns if not column.dropped]
         self._names = [quote_identifier(column.name) for column in columns]
@@ -253,6 +254,8 @@ class _TableUndo:
                 is_plain = all(numbers) and index.predicate is None
                 self._unique.update([places[number] for number in numbers] if is_plain else places.values())
         self._changes: list[_Change] = []
+        self._copies: dict[Texts, int] = {}  # without a primary key: how often the transaction left each changed row
+        self._had_equal_rows = False  # whether the table had any of those rows before the transaction
         self.is_restored = True
 
     def add(self, key: bytes, before: bytes | None, after: bytes) -> None:
@@ -267,10 +270,10 @@ class _TableUndo:
         row = self._decode(stored)
         return tuple([None if row[place] is None else output(row[place]) for place, output in self._outputs])
 
-    def changed_since(self, transaction: Transaction) -> Work[list[str]]:
+    def changed_since(self, transaction: Transaction, view: StorageView) -> Work[list[str]]:
         """Return a description of each row that is not as the transaction left it."""
         changed: list[Texts] = []
-        for place, (key, before, after) in enumerate(self._changes):
+        for place, (key, before, after) in enumerate(self._changes if self._key else ()):
             yield None
             if not place % BATCH_ROWS:
                 batch = self._changes[place : place + BATCH_ROWS]
@@ -279,27 +282,35 @@ class _TableUndo:
             self.is_restored &= now == before
             if now != after:
                 changed.append(after or before or ())
-        if changed and not self._table.row_key:
-            # A row that was deleted and inserted again has a new hidden id, so look for an equal row.
-            missing = Counter([after for _, _, after in self._changes if after is not None])
-            written = missing.total()
-            earlier = Counter([before for _, before, _ in self._changes if before is not None])
+        # A row that was deleted and inserted again has a new hidden id, so count the equal rows.
+        if not self._table.row_key and (changed or not self._key):
             low = keys.prefix(self._table.storage, 0)
-            scan = transaction.scan(low, keys.successor(low))
-            while not scan.done:
-                yield None
-                for _, stored in scan.fetch(BATCH_ROWS):
-                    if (row := self._texts(stored)) is not None and missing[row]:
-                        missing[row] -= 1
-                    elif row is not None and earlier[row]:
-                        earlier[row] -= 1
-            changed = list(missing.elements())
-            self.is_restored = len(changed) == written and not earlier.total()
+            added = Counter([after for _, _, after in self._changes if after is not None])
+            added.subtract([before for _, before, _ in self._changes if before is not None])
+            try:
+                left = yield from self._count(view.store.scan(low, keys.successor(low), self._event.commit_ts), added)
+            except ReadFailed as error:
+                raise _not_retained(self._event) if error.sqlstate == "72000" else error from None
+            _require_retained(view, self._event)
+            found = yield from self._count(transaction.scan(low, keys.successor(low)), added)
+            changed = [row for row in added if found[row] != left[row]]
+            self.is_restored = all(found[row] == left[row] - count for row, count in added.items())
+            self._copies, self._had_equal_rows = left, any(left[row] > count for row, count in added.items())
         described = []
         for row in changed:
             yield None
             described.append(self._describe(row))
         return described
+
+    def _count(self, scan: Scan, rows: Iterable[Texts]) -> Work[dict[Texts, int]]:
+        """Return how often a scan finds each of the rows."""
+        counts = dict.fromkeys(rows, 0)
+        while counts and not scan.done:
+            yield None
+            for _, stored in scan.fetch(BATCH_ROWS):
+                if (row := self._texts(stored)) in counts:
+                    counts[row] += 1
+        return counts
 
     def _describe(self, row: Texts) -> str:
         """Return the table and primary key of a row, or all of its values if there is no primary key."""
@@ -348,8 +359,12 @@ class _TableUndo:
         if self._key:
             for row in deleted:
                 yield _checked(f"DELETE FROM {self._name} AS t WHERE {self._where(row)}", 1, self._describe(row))
-        elif deleted:
-            yield (yield from self._delete_equal(deleted))
+        elif self._changes:
+            if self._had_equal_rows:  # no key or row lock would stop a concurrent undo of the same transaction
+                yield f"LOCK TABLE {self._name} IN SHARE ROW EXCLUSIVE MODE;"
+            yield (yield from self._check_copies())
+            if deleted:
+                yield (yield from self._delete_equal(deleted))
         yield from updates
         for start in range(0, len(inserted), BATCH_ROWS):
             yield self._insert(inserted[start : start + BATCH_ROWS])
@@ -365,16 +380,23 @@ class _TableUndo:
         statement = f"UPDATE {self._name} AS t SET {assignments} WHERE {self._where(after)}"
         return _checked(statement, 1, self._describe(after))
 
+    def _check_copies(self) -> Work[str]:
+        """Return a statement that fails unless the table has each changed row as often as the transaction left it."""
+        wanted = yield from _values(self._copies)
+        found = f"SELECT sys.row_text(ROW(t.*)) AS content FROM {self._name} AS t"
+        equal = (
+            f"SELECT FROM {wanted} LEFT JOIN ({found}) AS t USING (content) "
+            "GROUP BY wanted.content, copies HAVING count(t.content) = copies"
+        )
+        return f"SELECT sys.check_undo(count(*), {len(self._copies)}, {quote_literal(self._name)}) FROM ({equal}) AS t;"
+
     def _delete_equal(self, rows: list[Texts]) -> Work[str]:
         """Return a statement that deletes an equal row for each of `rows`, in one scan of the table."""
-        wanted = []
-        for row, count in Counter(rows).items():
-            yield None
-            wanted.append(f"({_row_literal(row)}, {count})")
+        wanted = yield from _values(Counter(rows))
         numbered = (
             "SELECT t.ctid AS place, copies, row_number() OVER (PARTITION BY content) AS number "
             f"FROM (SELECT ctid, sys.row_text(ROW(t.*)) AS content FROM {self._name} AS t) AS t "
-            f"JOIN (VALUES {', '.join(wanted)}) AS wanted (content, copies) USING (content)"
+            f"JOIN {wanted} USING (content)"
         )
         chosen = f"SELECT place FROM ({numbered}) AS numbered WHERE number <= copies"
         return _checked(f"DELETE FROM {self._name} WHERE ctid IN ({chosen})", len(rows), self._name)
@@ -395,6 +417,15 @@ def _literal(text: str | None) -> str:
 def _row_literal(row: Texts) -> str:
     """Return the result of sys.row_text for a row, as a literal."""
     return quote_literal(f"({','.join(['' if text is None else quote_field(text) for text in row])})")
+
+
+def _values(copies: dict[Texts, int]) -> Work[str]:
+    """Return a FROM item with the text of each row and its number of copies."""
+    values = []
+    for row, count in copies.items():
+        yield None
+        values.append(f"({_row_literal(row)}, {count})")
+    return f"(VALUES {', '.join(values)}) AS wanted (content, copies)"
 
 
 def _checked(statement: str, rows: int, what: str) -> str:

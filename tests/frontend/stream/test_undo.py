@@ -250,6 +250,23 @@ def test_the_summary_and_a_second_undo(db: Connection) -> None:
     assert "not a valid transaction ID" in CliRunner().invoke(undo_command, ["abc"]).output
 
 
+@pytest.mark.parametrize("change", ["delete from bag", "delete from bag where a = 2", "insert into bag values (1)"])
+def test_a_table_without_a_key_is_restored_only_once(node: Server, db: Connection, change: str) -> None:
+    commit(db, "create table bag (a int); insert into bag values (1), (1), (2)")
+    before, txid = contents(db), commit(db, change)
+    statements = undo_sql(db, txid)
+    with node.connect() as other:
+        other.execute("begin isolation level repeatable read; table bag")
+        commit(db, *statements)
+        with pytest.raises((errors.SerializationFailure, errors.ObjectNotInPrerequisiteState)):
+            other.execute(f"{''.join(statements)} commit".encode())
+    with pytest.raises(errors.ObjectNotInPrerequisiteState, match="already been undone"):
+        undo_sql(db, txid)
+    with pytest.raises(errors.ObjectNotInPrerequisiteState, match="changed later"):
+        commit(db, *statements)
+    assert contents(db) == before
+
+
 def test_later_changes_are_refused_with_their_keys(db: Connection) -> None:
     commit(db, ACCOUNTS, "create table bag (a int)")
     txid = commit(db, "update account set balance = 0 where id = 1; delete from account where id = 2",
