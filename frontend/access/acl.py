@@ -40,8 +40,22 @@ HISTORY = "H"
 """The privilege to read earlier states of a table or view.
 
 It is not part of GRANT ALL, and the owner always has it. It is stored in the ACL but left out of aclitem values,
-because pg_dump and drivers reject unknown privilege codes.
+because pg_dump and drivers reject unknown privilege codes. pg_dump finds it in a security label instead.
 """
+
+
+class HistoryGrant(msgspec.Struct, omit_defaults=True, forbid_unknown_fields=True):
+    """One element of the JSON array in a relation's security label.
+
+    Attributes:
+        history: The grantee's name, or "public".
+        grantor: None for the owner, so that the label can be restored under another one.
+    """
+
+    history: str
+    grantable: bool = False
+    grantor: str | None = None
+
 
 GRANTABLE_PRIVILEGES: dict[AclKind, str] = {**ALL_PRIVILEGES, "table": ALL_PRIVILEGES["table"] + HISTORY}
 """The privilege codes that can be granted by name, all of which REVOKE ALL removes."""

@@ -190,6 +190,7 @@ _HANDLERS: dict[type[ast.Statement], Callable[[DdlEnvironment, Any], Steps]] = {
     ast.GrantRole: role_grants.grant_role,
     ast.IamGrant: roles.iam_grant,
     ast.Grant: privileges.grant,
+    ast.SecurityLabel: privileges.set_history_label,
     ast.AlterDefaultPrivileges: default_privileges.alter_default_privileges,
     ast.Vacuum: vacuum_analyze.vacuum,
     ast.Reindex: reindex_cluster.reindex,

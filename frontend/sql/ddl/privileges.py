@@ -18,11 +18,13 @@ from frontend.access import memberships
 from frontend.access.acl import (
     ALL_PRIVILEGES,
     GRANTABLE_PRIVILEGES,
+    HISTORY,
     PUBLIC,
     Access,
     Acl,
     AclKind,
     Held,
+    HistoryGrant,
     access_of,
     format_privileges,
     granted,
@@ -108,6 +110,42 @@ def grant(environment: DdlEnvironment, node: ast.Grant) -> str:
         for target in targets:
             apply(environment, target, change._replace(letters=_chosen(node, target.access.kind)))
     return "GRANT" if node.grant else "REVOKE"
+
+
+@as_generator
+def set_history_label(environment: DdlEnvironment, node: ast.SecurityLabel) -> str:
+    """Execute SECURITY LABEL FOR boreal, which replaces a relation's HISTORY grants.
+
+    Raises:
+        SqlError: 42501 unless the role owns the relation; 22023 for an invalid label; 0LP01 for an impossible grant.
+    """
+    names.refuse_system_relation(environment, names.relation_name(node.names), "SECURITY LABEL")
+    relation = names.require_relation(environment, names.relation_name(node.names))
+    if names.kind_name(relation) != node.kind:
+        raise names.not_a(relation, node.kind)
+    assert isinstance(relation, Table | View)
+    names.require_owner(environment, relation)
+    try:
+        grants = msgspec.json.decode(node.text or "[]", type=list[HistoryGrant])
+    except msgspec.DecodeError as error:
+        raise SqlError("22023", "invalid security label", detail=f"{error}.") from None
+    by_grantor: dict[int, list[HistoryGrant]] = {}
+    for each in grants:
+        grantor = relation.owner if each.grantor is None else names.require_role(environment, each.grantor).oid
+        by_grantor.setdefault(grantor, []).append(each)
+    target, held = _relation(environment, relation), _held_by(environment.context.principal)
+    acl = tuple([(to, by, rest) for to, by, text in target.access.acl if (rest := text.partition(HISTORY)[0])])
+    grantors = [relation.owner]
+    for grantor in grantors:  # The list grows by each role that receives the grant option.
+        for each in by_grantor.pop(grantor, ()):
+            grantee = PUBLIC if each.history == "public" else names.require_role(environment, each.history).oid
+            acl = granted(target.access._replace(acl=acl), grantor, grantee, HISTORY, each.grantable, held)
+            grantors += [grantee] * each.grantable
+    if by_grantor:
+        raise SqlError("0LP01", "a grantor in the security label lacks the grant option for HISTORY")
+    if acl != target.access.acl:
+        target.store(acl)
+    return "SECURITY LABEL"
 
 
 def grantees_of(environment: DdlEnvironment, node: ast.Grant) -> tuple[int, ...]:

@@ -66,6 +66,7 @@ _ROW_MODULES = (
     "frontend.sql.system_catalog.extended_statistics",
     "frontend.sql.system_catalog.partitions",
     "frontend.sql.system_catalog.policies",
+    "frontend.sql.system_catalog.security_labels",
     "frontend.sql.system_catalog.triggers",
     "frontend.sql.system_catalog.publications",
     "frontend.sql.system_catalog.text_search",

@@ -322,6 +322,31 @@ def test_grants_are_shown_without_breaking_tools(server: Server, admin: Connecti
     assert admin.execute(asked).fetchall() == [(False, True)]
 
 
+def test_a_dump_restores_the_grants(server: Server, admin: Connection) -> None:
+    admin.execute(f"{TABLE}; CREATE VIEW v AS TABLE t; CREATE MATERIALIZED VIEW m AS TABLE t")
+    admin.execute("GRANT SELECT, HISTORY ON t TO eve WITH GRANT OPTION; GRANT HISTORY ON v, m TO PUBLIC")
+    admin.execute("SET ROLE eve; GRANT HISTORY ON t TO staff; RESET ROLE")
+    listed = "SELECT * FROM information_schema.table_privileges WHERE table_schema = 'public' ORDER BY 1, 2, 5, 6"
+    before, dsn = admin.execute(listed).fetchall(), f"{server.dsn} dbname={admin.info.dbname}"
+    dumped = subprocess.run([client("pg_dump"), "--clean", dsn], capture_output=True, check=True).stdout
+    subprocess.run([client("psql"), dsn, "--set=ON_ERROR_STOP=1"], input=dumped, capture_output=True, check=True)
+    assert admin.execute(listed).fetchall() == before
+    assert value(admin, "SELECT has_table_privilege('eve', 'm', 'HISTORY')")
+    kinds = admin.execute("SELECT objname, objtype FROM pg_seclabels JOIN pg_seclabel USING (objoid) ORDER BY 1")
+    assert kinds.fetchall() == [("m", "materialized view"), ("t", "table"), ("v", "view")]
+    for role, label, sqlstate in (
+        ("eve", "[]", "42501"),
+        ("NONE", "secret", "22023"),
+        ("NONE", '[{"history": "nobody"}]', "42704"),
+        ("NONE", '[{"history": "staff", "grantor": "eve"}]', "0LP01"),
+        ("NONE", '[{"history": "public", "grantable": true}]', "0LP01"),
+    ):
+        with pytest.raises(psycopg.errors.lookup(sqlstate)):
+            admin.execute(f"SET ROLE {role}; SECURITY LABEL FOR boreal ON TABLE t IS '{label}'")
+    admin.execute("SECURITY LABEL FOR boreal ON TABLE t IS NULL")
+    assert admin.execute(listed).fetchall() == [row for row in before if (row[4], row[5]) != ("t", "HISTORY")]
+
+
 # ── Change streams ───────────────────────────────────────────────────────────────────────────────────────────────────
 
 

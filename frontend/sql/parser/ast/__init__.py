@@ -104,6 +104,7 @@ from frontend.sql.parser.ast.objects import (
     CreateSchema,
     Drop,
     Rename,
+    SecurityLabel,
     SetOwner,
     SetSchema,
 )
@@ -243,10 +244,10 @@ __all__ = [
     "Persistence", "Prepare", "Privilege", "ProcedureArguments", "PublicationTable", "Quantified", "RangeOption",
     "ReassignOwned", "RecordColumn", "ReferentialAction", "RefreshCollation", "RefreshMaterializedView", "Reindex",
     "ReindexKind", "RelationKind", "RelationName", "Rename", "Reset", "RoleName", "RoutineOptions", "RoutineParameter",
-    "Row", "Select", "SequenceOption", "Set", "SetConstraints", "SetFromCurrent", "SetOwner", "SetSchema",
-    "SetToDefault", "SetTransaction", "Show", "SortItem", "SqlValue", "SqlValueName", "Statement", "SubqueryExpression",
-    "SubqueryItem", "Subscript", "TableItem", "TableLike", "TableSample", "Target", "Transaction", "TransactionModes",
-    "Truncate", "TypeName", "Unlisten", "UnsupportedStatement", "Update", "Vacuum", "VacuumTarget", "When",
-    "WindowDefinition", "With", "collation_of", "has_star", "is_job_wait", "is_transaction_exit", "nodes",
+    "Row", "SecurityLabel", "Select", "SequenceOption", "Set", "SetConstraints", "SetFromCurrent", "SetOwner",
+    "SetSchema", "SetToDefault", "SetTransaction", "Show", "SortItem", "SqlValue", "SqlValueName", "Statement",
+    "SubqueryExpression", "SubqueryItem", "Subscript", "TableItem", "TableLike", "TableSample", "Target", "Transaction",
+    "TransactionModes", "Truncate", "TypeName", "Unlisten", "UnsupportedStatement", "Update", "Vacuum", "VacuumTarget",
+    "When", "WindowDefinition", "With", "collation_of", "has_star", "is_job_wait", "is_transaction_exit", "nodes",
     "query_of_call", "same",
 ]  # fmt: skip

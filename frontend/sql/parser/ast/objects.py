@@ -86,6 +86,14 @@ class Drop(Statement):
     concurrently: bool = False
 
 
+class SecurityLabel(Statement):
+    """`SECURITY LABEL FOR boreal ON kind names IS text`, where `kind` is "table", "view" or "materialized view"."""
+
+    kind: str
+    names: list[str]
+    text: str | None
+
+
 class Comment(Statement):
     """`COMMENT ON kind names IS text`.
 

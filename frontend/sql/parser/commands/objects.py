@@ -298,10 +298,16 @@ def parse_comment(parser: Parser) -> ast.Comment:
     return result
 
 
-def parse_security_label(parser: Parser) -> ast.UnsupportedStatement:
-    """Skip SECURITY LABEL and return it as an unsupported statement."""
+def parse_security_label(parser: Parser) -> ast.SecurityLabel | ast.UnsupportedStatement:
+    """Parse SECURITY LABEL. Only the provider `boreal` is supported, and only on tables and views."""
     position = parser.position
     parser.expect("security", "label")
+    if parser.accept("for") and parser.name() == "boreal":
+        parser.expect("on")
+        if (kind := parser.words(QUALIFIED_DROPS, strict=False)) in ("table", "view", "materialized view"):
+            names = parser.qualified_name()
+            parser.expect("is")
+            return ast.SecurityLabel(kind, names, None if parser.accept("null") else parser.string(), position=position)
     parser.skip_statement()
     return ast.UnsupportedStatement("SECURITY LABEL", position=position)
 
