@@ -143,19 +143,29 @@ class Catalog:
                 new._set_schema(item, item)
         return new
 
-    def with_protection_of(self, current: Catalog, *, is_historical: bool) -> Catalog:
+    def with_protection_of(
+        self,
+        current: Catalog,
+        resolve_calls: Callable[[Catalog, set[str]], dict[int, CatalogObject]],
+        *,
+        is_historical: bool,
+    ) -> Catalog:
         """Return this catalog of an older snapshot with the routines and views of `current`, under the same version.
 
         Names find only the current routines. A dropped one remains for the old definitions that have its OID.
 
         Args:
+            resolve_calls: Returns a catalog's objects, in which calls of routines with the given names have OIDs.
+                Otherwise a newer routine could take over a call in a definition without references.
             is_historical: Views keep their old query and owner, and gain the security options that they have now.
         """
         if current is self:
             return self
         key, found = self._protected
         if key != (current.version, is_historical):
-            objects = dict(self.objects)
+            pairs = (self, current), (current, self)
+            names = {each.name for a, b in pairs for each in a.all_members(Routine) if b.objects.get(each.oid) != each}
+            objects = resolve_calls(self, names)
             for oid, now in sorted(current.objects.items(), key=lambda pair: not isinstance(pair[1], Schema)):
                 then = objects.get(oid)
                 if (

@@ -12,9 +12,11 @@ import subprocess
 import sys
 import threading
 import time
+from collections import Counter
 from collections.abc import Callable, Iterator
-from contextlib import closing
+from contextlib import closing, suppress
 from hashlib import sha256
+from itertools import count
 from pathlib import Path
 from zlib import crc32
 
@@ -371,6 +373,59 @@ def test_saved_columns_are_brought_up_to_date_from_the_journal(tmp_path: Path) -
         with server.connect() as connection:
             connection.execute("drop table t")
         wait_until(lambda: not [*file.parent.iterdir()])
+
+
+LARGE = """
+create table t (id int primary key, n numeric, s text, d date);
+create table bag (id int, n numeric(9, 2), s text) partition by hash (id);
+create table bag0 partition of bag for values with (modulus 2, remainder 0);
+create table bag1 partition of bag for values with (modulus 2, remainder 1);
+insert into t select i, i % 1000 * 0.5, md5(i::text), date '2020-01-01' + i % 999 from generate_series(1, 500000) i;
+insert into bag select id % 50000, n, left(s, 3) from t where id <= 200000
+"""
+LARGE_CHANGES = [
+    "",
+    "update t set n = n + 0.125 where id % 997 = 0; delete from bag where id % 991 = 0",
+    "update t set id = -id where id between 1000 and 21000; update bag set id = id + 1 where id < 3000",
+    "alter table t add e int default 7; update t set e = null, s = null where id % 499 = 0",
+    "delete from t where id > 300000",  # More than is read from the journal.
+    "truncate bag0; insert into bag select id, n, s from t where id between 100000 and 120000",
+]
+LARGE_QUERIES = [
+    "select d, count(*), count(s), sum(n), sum(id), max(s) from t group by d",
+    "select count(*), sum(bag.n), sum(length(bag.s)), min(t.s) from bag left join t using (id)",
+    "select * from t where id % 499 = 0 and n >= 0 order by n, id limit 2000",
+]
+
+
+@soak
+@pytest.mark.timeout(1800)
+def test_large_tables_after_restarts() -> None:
+    """The node is stopped or killed right after a change, and while another client writes."""
+
+    def write() -> None:
+        with suppress(psycopg.OperationalError), server.connect() as connection:
+            for number in count(400):
+                connection.execute("update t set n = n + 1 where id = %s", [number])
+
+    with Server(analytics_bytes_max="0") as server:
+        with server.connect() as connection:
+            connection.execute(LARGE)
+        for number, change in enumerate([*LARGE_CHANGES, ""]):
+            with closing(Session(server.dsn)) as session:
+                session.execute("analyze")
+                for query in LARGE_QUERIES:
+                    found = Counter(map(repr, on_columns(session, query)))
+                    session.execute("set boreal.analytics = off")
+                    assert found == Counter(map(repr, session.execute(query))), (number, query)
+                    session.execute("set boreal.analytics = always")
+                wait_until(lambda: saved_files(server))
+                (writer := threading.Thread(target=write)).start()
+                session.execute(change)
+            server.kill() if number % 3 else server.stop()
+            writer.join()
+            server.start()
+        assert "Traceback" not in server.log.read_text()
 
 
 @soak

@@ -24,6 +24,7 @@ from frontend.session.state.transaction_block import MODES
 from frontend.settings import read_only
 from frontend.settings.privileges import require_examinable, require_settable
 from frontend.settings.settings import IDENTITY, READ_ONLY_SESSION, TOKENS_VALID_FROM, split_identifiers
+from frontend.sql.ddl.definitions import with_calls_resolved
 from frontend.sql.routines.stack import add_stack
 from frontend.sql.system_catalog.registry import SYSTEM_SCHEMAS
 from frontend.sql.system_catalog.text_search import configuration_setting
@@ -197,7 +198,7 @@ class SessionContext:
     @property
     def definitions(self) -> Catalog:
         block = self.block
-        return block.catalog.with_protection_of(block.authority, is_historical=block.is_historical)
+        return block.catalog.with_protection_of(block.authority, with_calls_resolved, is_historical=block.is_historical)
 
     @property
     def is_rollback_only(self) -> bool:

@@ -10,7 +10,7 @@ references when a statement changes what its names would mean. That statement fa
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING, Any
 
 from frontend.evaluation.context import Context, plain_context
@@ -20,7 +20,7 @@ from frontend.sql.deparse.stored_text import current_text, private_tree
 from frontend.sql.parser import ast
 from frontend.sql.system_catalog import registry
 from storage.catalog.catalog import Catalog
-from storage.catalog.objects import CatalogObject, EnumType, Extension, Routine, Schema, is_temporary
+from storage.catalog.objects import CatalogObject, EnumType, Extension, Routine, Schema, UserType, is_temporary
 from storage.catalog.references import (
     SEPARATOR,
     Definition,
@@ -41,7 +41,7 @@ def add_references(environment: DdlEnvironment, before: Catalog, oids: Sequence[
     """Finish a DDL statement that began with the catalog `before` and has changed these objects."""
     draft = environment.draft
     changed = [name for oid in oids for name in _changed_names(draft.catalog, before.objects.get(oid), oid)]
-    words = {re.split(r"""["'\\]""", name)[0] for name in changed}  # What follows may be escaped in a text.
+    words = _words(changed)
     for holder in list(draft.catalog.objects.values()) if words else ():
         _keep_meaning(environment, before, holder, words)
     for oid in oids:
@@ -58,6 +58,29 @@ def add_references(environment: DdlEnvironment, before: Catalog, oids: Sequence[
             resolved = with_definitions(item, stored)
             if draft.is_readable(resolved):
                 draft.put(resolved)
+
+
+def with_calls_resolved(catalog: Catalog, names: Iterable[str]) -> dict[int, CatalogObject]:
+    """Return a catalog's objects, with references added to the definitions that may call routines of these names."""
+    words, objects = _words(names), dict(catalog.objects)
+    for item in catalog.objects.values() if words else ():
+        changed = {
+            each: joined(each.stored, known_references(catalog, registry, plain_context(catalog), item, each))
+            for each in _without_references(item, words)
+        }
+        if changed:
+            objects[item.oid] = with_definitions(item, changed)
+    return objects
+
+
+def _words(names: Iterable[str]) -> set[str]:
+    return {re.split(r"""["'\\]""", name)[0] for name in names}  # What follows may be escaped in a text.
+
+
+def _without_references(item: CatalogObject, words: set[str]) -> Iterator[Definition]:
+    for each in definitions_of(item):
+        if SEPARATOR not in each.stored and any(word in each.stored for word in words):
+            yield each
 
 
 def record_of(catalog: Catalog, oid: int) -> int:
@@ -93,10 +116,16 @@ def _changed_names(catalog: Catalog, old: Any, oid: int) -> Iterator[str]:
     is_moved = old is not None and (old.name, getattr(old, "schema", 0)) != (new.name, getattr(new, "schema", 0))
     if is_moved:
         yield catalog.objects[old.schema].name if isinstance(old, Extension) else old.name
-    if isinstance(new, Routine) and (is_moved or old is None):
-        is_overload = len(catalog.members(Routine, new.schema, new.name)) > 1 or catalog.type(new.schema, new.name)
-        if is_overload or any(each.schema == new.schema for each in catalog.extensions.values()):
+    if isinstance(new, Routine) and (is_moved or old is None or old.parameters != new.parameters):
+        is_overload = len(catalog.members(Routine, new.schema, new.name)) > 1
+        is_type = catalog.type(new.schema, new.name) or catalog.type(new.schema, new.name.removeprefix("_"))
+        if is_overload or is_type or any(each.schema == new.schema for each in catalog.extensions.values()):
             yield new.name
+    elif isinstance(new, UserType | Extension) and (is_moved or old is None):
+        # A call can also be a cast to a type or its array type, or call an extension's function.
+        for each in catalog.all_members(Routine):
+            if each.schema == new.schema and (isinstance(new, Extension) or each.name in (new.name, f"_{new.name}")):
+                yield each.name
     if old is not None and not isinstance(old, Schema):
         then, now = [{(each.number, each.name) for each in attributes_of(item)} for item in (old, new)]
         if isinstance(old, EnumType):
@@ -109,9 +138,7 @@ def _keep_meaning(environment: DdlEnvironment, before: Catalog, item: CatalogObj
     """Give references to those of an object's old definitions that would otherwise change their meaning."""
     old = before.objects.get(item.oid)
     catalog, changed = environment.draft.catalog, {}
-    for each in definitions_of(item):
-        if SEPARATOR in each.stored or not any(word in each.stored for word in words):
-            continue
+    for each in _without_references(item, words):
         if old is not None and each in definitions_of(old):
             references = known_references(before, registry, plain_context(before), old, each)
             stored = joined(each.stored, references)

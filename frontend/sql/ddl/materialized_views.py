@@ -86,8 +86,12 @@ def refresh_materialized_view(environment: DdlEnvironment, node: ast.RefreshMate
     fresh = msgspec.structs.replace(
         found, storage=draft.new_storage_id(found.oid), generation=found.generation + 1, populated=node.with_data
     )
+    # The query is bound with the current routines, so its calls must be resolved if the snapshot has others.
+    resolved = environment.context.definitions.objects[found.oid]
+    assert isinstance(resolved, MaterializedView)
     draft.put(fresh)
     if node.with_data:
+        fresh = msgspec.structs.replace(fresh, query=resolved.query)
         yield from as_owner(environment, fresh, _fill(environment, fresh, concurrently=node.concurrently))
     return "REFRESH MATERIALIZED VIEW"
 

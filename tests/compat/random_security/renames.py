@@ -9,7 +9,7 @@ from __future__ import annotations
 import random
 from collections.abc import Iterator
 
-from tests.compat.random_security.sessions import Pair
+from tests.compat.random_security.sessions import Both, Pair
 
 _SCHEMA = """
 CREATE SCHEMA s1; CREATE SCHEMA s2; CREATE SCHEMA fixed; SET search_path = s1, s2;
@@ -66,6 +66,11 @@ ORDER BY 1"""
 
 def findings(pair: Pair, rng: random.Random) -> Iterator[str]:
     both = pair.connect()
+    return check(both, define(both, rng), rng)
+
+
+def define(both: Both, rng: random.Random) -> dict[str, str]:
+    """Create the objects. Return the text of each definition, by the statement that uses it."""
     both.require(_SCHEMA)
     probes = {}
     for number, query in enumerate(rng.sample(_QUERIES, 8)):
@@ -75,6 +80,11 @@ def findings(pair: Pair, rng: random.Random) -> Iterator[str]:
         both.require(f"CREATE FUNCTION fixed.f{number}() RETURNS int BEGIN ATOMIC {statement}; END")
         probes[f"SELECT fixed.f{number}()"] = statement
     both.require("RESET search_path")
+    return probes
+
+
+def check(both: Both, probes: dict[str, str], rng: random.Random) -> Iterator[str]:
+    """Rename objects, and yield a description of the first definition that changes its meaning."""
     done = []
     for _ in range(8):
         for _ in range(4):
@@ -87,13 +97,16 @@ def findings(pair: Pair, rng: random.Random) -> Iterator[str]:
         for probe, source in probes.items():
             name = probe.split()[1]
             printed = f"pg_get_viewdef('{name}')" if "TABLE" in probe else f"pg_get_functiondef('{name[:-2]}'::regproc)"
-            text = both.boreal.values(f"SELECT {printed}")[0]
             both.require("BEGIN")
             seen, right = both.run(probe)
             both.require("ROLLBACK; BEGIN")
-            again = both.boreal.run(text)
-            again = again if "TABLE" in probe or again.error else both.boreal.run(probe)
+            # PostgreSQL's own text can mean something else too: it has no way to name a polymorphic overload.
+            text, oracle_text = [session.values(f"SELECT {printed}")[0] for session in both]
+            again, right_again = both.boreal.run(text), both.oracle.run(oracle_text)
+            if "TABLE" not in probe and not again.error:
+                again, right_again = both.run(probe)
             both.require("ROLLBACK")
-            if any((each.rows, each.sqlstate) != (right.rows, right.sqlstate) for each in (seen, again)):
+            found = [(each.rows, each.sqlstate) for each in (seen, again, right, right_again)]
+            if found[0] != found[2] or found[1] not in found[2:]:
                 yield f"after {done}, {source} gives {seen}, and as {text} gives {again}, instead of {right}"
                 return

@@ -26,8 +26,8 @@ class Outcome(NamedTuple):
 class Session:
     """A connection in autocommit mode."""
 
-    def __init__(self, dsn: str, role: str) -> None:
-        self.connection = psycopg.connect(dsn, dbname=_DATABASE, user=role, autocommit=True, prepare_threshold=None)
+    def __init__(self, dsn: str, role: str, database: str = _DATABASE) -> None:
+        self.connection = psycopg.connect(dsn, dbname=database, user=role, autocommit=True, prepare_threshold=None)
         self._notices: set[str] = set()
         self.connection.add_notice_handler(lambda notice: self._notices.add(notice.message_primary or ""))
 
