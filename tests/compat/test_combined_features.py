@@ -287,7 +287,9 @@ def test_logical_replication(node: Server, db: Connection, expected: list[State]
             with suppress(AssertionError):  # The comparison below shows the difference.
                 wait_until(lambda: "ERROR" in log.read_text() or rows_of(copy) == state.rows)  # noqa: B023
             assert rows_of(copy) == state.rows, (sql, re.findall("ERROR.*", log.read_text()))
-            commit(copy, *re.findall("ALTER TABLE .*", sql))
+            for ddl in re.findall("ALTER TABLE .*", sql):
+                copy.execute(ddl.encode())
+                copy.execute("ALTER SUBSCRIPTION s REFRESH PUBLICATION WITH (copy_data = false)")
 
 
 def test_backup(node: Server, db: Connection, expected: list[State], tmp_path: Path) -> None:

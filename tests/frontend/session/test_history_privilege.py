@@ -337,7 +337,7 @@ def test_a_dump_restores_the_grants(server: Server, admin: Connection) -> None:
     for role, label, sqlstate in (
         ("eve", "[]", "42501"),
         ("NONE", "secret", "22023"),
-        ("NONE", '[{"history": "nobody"}]', "42704"),
+        ("NONE", '[{"history": "unknown"}]', "42704"),
         ("NONE", '[{"history": "staff", "grantor": "eve"}]', "0LP01"),
         ("NONE", '[{"history": "public", "grantable": true}]', "0LP01"),
     ):
