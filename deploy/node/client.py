@@ -131,7 +131,7 @@ class Client(JournalPart):
     @property
     def lag_seconds(self) -> float:
         """Return the age of the latest instant up to which this node is known to have every commit."""
-        return max(self.client.now_us() - (self.client.closed_now_us() or 0), 0) / 1e6
+        return max(self.context.environment.clock.wall_us() - self.client.now_us(), 0) / 1e6
 
     async def fetch_ranges(self) -> Overview | None:
         """Return the key ranges and the state of the storage nodes, or None if no member answers."""

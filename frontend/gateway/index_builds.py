@@ -40,7 +40,7 @@ import msgspec
 
 from frontend.errors import SqlError
 from frontend.evaluation.context import plain_context
-from frontend.gateway.node_leases import has_left
+from frontend.gateway.node_leases import has_left, holder_in
 from frontend.gateway.usage import Account, Usage
 from frontend.sql.ddl import constraints, table_rewrite
 from frontend.sql.ddl.draft import CatalogDraft, IdentifierAllocator
@@ -59,6 +59,7 @@ from storage.encoding.rows import table_decoder
 from storage.mvcc.index_jobs import Job, StoredJob, all_jobs, encode_job, find_job, job_key
 
 if TYPE_CHECKING:
+    from frontend.gateway.region import Region
     from frontend.gateway.region_locks import RegionLocks
     from frontend.sql.ddl.environment import DdlEnvironment
     from frontend.transaction.locks import LockTable
@@ -107,6 +108,7 @@ class Node(Protocol):
     """The part of the gateway that index builds use."""
 
     view: StorageView
+    region: Region
     region_locks: RegionLocks
     identifiers: IdentifierAllocator
     node_id: int
@@ -184,7 +186,8 @@ class IndexBuilds:
     Jobs are replicated rows, and every node with tables polls them. A new job is *pending*: the node that submitted it
     waits for its own open writers to end, and then starts it. From then on the leader runs the batches, as does the
     node that wrote the last one. Any node takes over a job that has not advanced for `GONE_SECONDS`
-    (`PENDING_SECONDS_MAX` if it is pending). The leader also deletes the rows of finished jobs after `KEPT_US`.
+    (`PENDING_SECONDS_MAX` if it is pending, unless the submitter is a lost gateway of the node's region). The leader
+    also deletes the rows of finished jobs after `KEPT_US`.
 
     Args:
         monotonic: A monotonic clock, in seconds.
@@ -251,9 +254,13 @@ class IndexBuilds:
         ):
             return True
         seen = self._seen.get(job.index)
-        return seen is not None and self._monotonic() - seen[1] > (
-            PENDING_SECONDS_MAX if job.is_pending else GONE_SECONDS
-        )
+        seconds = 0 if seen is None else self._monotonic() - seen[1]
+        if job.is_pending and seconds > GONE_SECONDS:
+            # A node of the submitter's region waits for the same writers, so it need not wait for a dead one's lease.
+            region = self._node.region
+            name = holder_in(self._node.view, region.label, job.node)
+            return seconds > PENDING_SECONDS_MAX or (name != "" and name not in region.links)
+        return seconds > GONE_SECONDS
 
     def _forget(self, job: Job, commit_ts: int) -> None:
         view = self._node.view

@@ -116,6 +116,12 @@ def has_left(view: StorageView, number: int) -> bool:
     return number in LEASED_NODES and not _read(view, number)[0].holder
 
 
+def holder_in(view: StorageView, region: str, number: int) -> str:
+    """Return the name of the stateless gateway that holds a node number, or "" unless it is of this region."""
+    row = _read(view, number)[0]
+    return row.name if row.region == region else ""
+
+
 def has_expired_leases(view: StorageView) -> bool:
     """Check whether a lease awaits revocation, which takes a node that stays for `GRACE_SECONDS`."""
     return any(view.snapshot - commit_ts > EXPIRY_SECONDS * 1e6 for _, _, commit_ts in _held(view))
@@ -189,11 +195,10 @@ class NodeLease:
 
     def _choose(self) -> tuple[int, int]:
         """Return the number to ask for, and its mark. Numbers are reused, so that few rows are keyed by them."""
-        # A mark ahead of the clock would put the ids there too, where a search for their status would not look.
-        latest_us = max(self._view.snapshot, self._clock.wall_us())
+        # A mark ahead of the journal would put the ids there too, where a search for their status would not look.
         for number in LEASED_NODES:
             row = _read(self._view, number)[0]
-            if not row.holder and row.mark_us <= latest_us + SPARE_US:
+            if not row.holder and row.mark_us <= self._view.snapshot + SPARE_US:
                 return number, row.mark_us or self._view.snapshot  # a restore has deleted the marks
         raise LeaseLost(f"all {len(LEASED_NODES)} node numbers for stateless gateways are in use")
 
@@ -204,7 +209,8 @@ class NodeLease:
 
     def wall_us(self) -> int:
         """Return the timestamp for the next id (`TimestampSource`). Hot path: once per writing transaction."""
-        return min(self._clock.wall_us(), self._mark_us - SPARE_US)
+        # If the clock is far ahead, a search for a transaction's status would begin after its commit.
+        return min(self._clock.wall_us(), self._mark_us - SPARE_US, self._view.snapshot + SPARE_US)
 
     def _check(self, us: int) -> None:
         if us > self._mark_us:

@@ -81,6 +81,7 @@ class Region:
         since_us: When this node entered service, if not now.
 
     Attributes:
+        label: The name of the region.
         links: The channels to the other live nodes, by name.
         coordinator: The link to the region's coordinator, or None if this node has that role.
         lost_at: The monotonic time, in seconds, at which each recently lost node was lost, by name.
@@ -96,6 +97,7 @@ class Region:
         since_us: int = 0,
     ) -> None:
         self.name = name
+        self.label = "" if endpoint is None else endpoint.region
         self.wall_us = wall_us
         self.links: dict[str, Channel] = {}
         self.coordinator: Channel | None = None

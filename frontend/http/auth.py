@@ -102,7 +102,8 @@ class Login:
 
     async def _identify(self, request: web.Request, database: str) -> Startup:
         """Authenticate the client."""
-        assert request.transport is not None
+        if request.transport is None:
+            raise HttpError("08006", "the client has disconnected")
         name, password = _credentials(request)
         address = _address(request)
         certificate = request.transport.get_extra_info(CLIENT_CERTIFICATE)
@@ -152,5 +153,6 @@ def _credentials(request: web.Request) -> tuple[str, str | None]:
 
 
 def _address(request: web.Request) -> str:
-    assert request.transport is not None
-    return str(request.transport.get_extra_info("peername")[0])
+    """Return the client's IP address, also after it has disconnected."""
+    assert request.remote is not None
+    return request.remote

@@ -162,9 +162,8 @@ class JournalClient:
         return {channel.name: 1} if formats is None else {channel.name: 2} | formats
 
     def now_us(self) -> int:
-        """Return a timestamp from this host's clock that is later than every event that the subscriber has."""
-        self.clock.observe(self.frontier.commit_ts)
-        return self.clock.now_us()
+        """Return the journal's time (µs) as last reported. History expires by it, whatever this host's clock says."""
+        return max(self._follower.closed_us, self.frontier.commit_ts)
 
     async def _connected(self, timeout_seconds: float) -> Channel:
         links, loop = self._links, self.lifetime.loop
@@ -284,7 +283,7 @@ class JournalClient:
 
         It advances with each barrier and each status of the member.
         """
-        return max(self._follower.closed_us, self.frontier.commit_ts) if self.lifetime.running else None
+        return self.now_us() if self.lifetime.running else None
 
     # ---- transactions -----------------------------------------------------------------------------------------------
 

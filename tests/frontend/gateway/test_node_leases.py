@@ -31,6 +31,7 @@ from frontend.gateway.node_leases import (
 from journal.configuration import Peer
 from journal.event import Outcome, Proposal, Verdict
 from journal.proposals.transaction_ids import BLOCK_MAX, LEASED_NODES, NODE_BITS
+from journal.proposals.transaction_status import CLOCKS_APART_US_MAX
 from tests.frontend.gateway.test_cluster_locks import KEY, Cluster, JournalLink
 
 MEMBER = 1
@@ -193,3 +194,11 @@ def test_no_id_is_used_twice(cluster: Cluster, seed: int) -> None:
     reused = [(one, other) for one, other in zip(ordered, ordered[1:], strict=False) if one[0] == other[0]]
     assert len(reused) > 5
     assert all(one[2] < other[1] for one, other in reused)
+
+
+def test_ids_stay_near_the_journal_whatever_the_clock(cluster: Cluster) -> None:
+    host = Host(cluster, 2)
+    host.skew_seconds = 86400
+    lease = host.start()
+    pass_seconds(cluster, 10 * RENEWAL_SECONDS, lease.maintain, lease.ids.next)
+    assert abs((lease.ids.next() >> NODE_BITS) - cluster.now * 1e6) < CLOCKS_APART_US_MAX
