@@ -46,6 +46,7 @@ PARTS = {
     **_shares("metamorphic", 2, Part(("tests/metamorphic",))),
     "deploy": Part(("tests/deploy", "tests/loadtest")),
     "cluster": Part(("tests/cluster",)),
+    "role-faults": Part(("tests/cluster/test_role_faults.py",), 0),
     "regions": Part(_files("cluster", "three_regions lock_waits local_cluster region_activity region_locks"), 0),
     "chaos": Part(("tests/cluster/chaos",), 0),
     "chaos-long": Part(("tests/cluster/chaos/test_chaos.py::test_thirty_minutes",), 0),

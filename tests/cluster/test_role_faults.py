@@ -143,7 +143,7 @@ def waiting_for(node: Server) -> str:
     return "" if status.ready else f"{status.waiting_for} {status.problems}"
 
 
-def kill_at_once(*nodes: Server) -> None:
+def kill_together(*nodes: Server) -> None:
     for node in nodes:
         assert node.process is not None
         node.process.kill()
@@ -196,7 +196,7 @@ def test_loss_of_the_serving_member_of_a_region_and_of_all_processes(tmp_path: P
             ledger.advance()
             restart(member)
         for lost, (*_, gateway) in ((north, south), (south, north)):
-            kill_at_once(*lost)
+            kill_together(*lost)
             ledger.advance(gateway)
             replicas = f"SELECT count(*) FROM sys.ranges WHERE node_name = '{lost[1].settings['node_name']}'"
             wait_until(lambda: not value_of(gateway, replicas))  # noqa: B023 - called immediately
@@ -205,7 +205,7 @@ def test_loss_of_the_serving_member_of_a_region_and_of_all_processes(tmp_path: P
             ledger.advance()
             wait_until(lambda: value_of(gateway, f"{replicas} AND state = 'serving'"))  # noqa: B023
             wait_until(lambda: value_of(gateway, "SELECT bool_and(state = 'serving') FROM sys.ranges"))  # noqa: B023
-        kill_at_once(*cluster.nodes)
+        kill_together(*cluster.nodes)
         restart(*cluster.nodes)
 
 
@@ -233,7 +233,7 @@ def test_clock_jumps(tmp_path: Path) -> None:
             assert value_of(g1, past) == expected
         for skew_us in (-DAY_US, 2 * DAY_US, 0):
             jump(skew_us, n1)
-        kill_at_once(*cluster.nodes)  # All clocks are now far behind the journal.
+        kill_together(*cluster.nodes)  # All clocks are now far behind the journal.
         restart(*cluster.nodes)
 
 
@@ -275,7 +275,7 @@ def test_backup_erasure_and_restore(tmp_path: Path) -> None:
             restart(node)
         markers.run(g1, DELETIONS)
         erase(n1, "--before", "now", "--timeout", 0)
-        kill_at_once(cluster.storage_nodes[0])
+        kill_together(cluster.storage_nodes[0])
         restart(cluster.storage_nodes[0])
         assert erase(n1, "--expire-backups")["finished"]
         for directory in (target, *(node.data for node in cluster.nodes)):
@@ -323,7 +323,7 @@ def cut_power(disk: Disk, *nodes: Server) -> None:
     descriptor = os.open(disk.path, os.O_RDONLY)
     fcntl.ioctl(descriptor, EXT4_IOC_SHUTDOWN, struct.pack("I", EXT4_GOING_FLAGS_NOLOGFLUSH))
     os.close(descriptor)
-    kill_at_once(*nodes)
+    kill_together(*nodes)
     subprocess.run(["umount", disk.path], check=True)
     subprocess.run(["mount", "-o", "loop", disk.image, disk.path], check=True)
 
@@ -354,7 +354,7 @@ def test_sorted_loads_are_interrupted(tmp_path: Path, is_power_lost: bool) -> No
         if is_power_lost:
             cut_power(disk, member, storage)
         else:
-            kill_at_once(member, storage)
+            kill_together(member, storage)
         restart(member, storage)
         assert isinstance(running.exception(), psycopg.OperationalError | None)
         ledger.advance()
