@@ -320,6 +320,10 @@ def test_rolling_upgrade(tmp_path: Path, order: str) -> None:
 
 def cut_power(disk: Disk, *nodes: Server) -> None:
     """Lose what the nodes have not fsynced to an ext4 file system, kill them, and mount it again."""
+    for node in nodes:  # or they would see I/O errors
+        assert node.process is not None
+        node.process.send_signal(signal.SIGSTOP)
+        os.waitpid(node.process.pid, os.WUNTRACED)
     descriptor = os.open(disk.path, os.O_RDONLY)
     fcntl.ioctl(descriptor, EXT4_IOC_SHUTDOWN, struct.pack("I", EXT4_GOING_FLAGS_NOLOGFLUSH))
     os.close(descriptor)
