@@ -691,6 +691,7 @@ class FakeAsOfContext(FakeContext):
             is_used=False,
             savepoints=[],
             has_unstarted_plan=lambda: False,
+            is_nested=False,
             begin_at_snapshot=lambda snapshot, is_historical: self.entered.append(snapshot),
         )
         super().__init__()
