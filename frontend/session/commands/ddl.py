@@ -204,8 +204,25 @@ _HANDLERS: dict[type[ast.Statement], Callable[[DdlEnvironment, Any], Steps]] = {
 _RUN_QUERIES = (ast.CreateTable, ast.CreateMaterializedView, ast.RefreshMaterializedView, ast.Truncate)
 """The statements whose functions and triggers may run DDL on other tables."""
 
+_ON_PRIVILEGES = (
+    ast.Grant, ast.GrantRole, ast.IamGrant, ast.AlterDefaultPrivileges, ast.CreateRole, ast.AlterRole,
+    ast.AlterRoleSetting, ast.DropRole, ast.DropOwned, ast.ReassignOwned,
+)  # fmt: skip
+"""The statements that need the current catalog, because their effect depends on records that they do not write."""
+
+_MAY_TIGHTEN = (
+    ast.AlterTable, ast.AlterRoutine, ast.AlterPolicy, ast.AlterDatabase, ast.AlterPublication, ast.CreateView,
+    ast.CreateRoutine, ast.SetOwner, ast.SetSchema, ast.Drop,
+)  # fmt: skip
+"""The statements that must not succeed without an effect only because the snapshot is old."""
+
 DDL_STATEMENTS: tuple[type[ast.Statement], ...] = tuple(_HANDLERS)
 """The statement types that `execute_ddl` accepts. The session handles all others itself."""
+
+
+def _outdated() -> SqlError:
+    detail = "Owners, privileges, roles or definitions have changed since the transaction's snapshot."
+    return SqlError("40001", "could not serialize access due to a concurrent schema change", detail=detail)
 
 
 def run_statement(environment: DdlEnvironment, statement: ast.Statement) -> Steps:
@@ -215,15 +232,20 @@ def run_statement(environment: DdlEnvironment, statement: ast.Statement) -> Step
         text_search.alter_object if is_text_search else _HANDLERS[type(statement)]
     )
     draft = environment.draft
-    # DDL reads owners, privileges and roles from the records that it changes, which are those of the snapshot.
-    if not environment.transaction.is_read_committed and has_lost_privileges(
-        environment.context.principal, draft.catalog
+    principal = environment.context.principal
+    # DDL works on the records of the snapshot, and COMMIT detects conflicts only on those that it writes.
+    is_outdated = not environment.transaction.is_read_committed and principal.catalog is not draft.catalog
+    if is_outdated and (
+        isinstance(statement, _ON_PRIVILEGES)
+        or principal.catalog.database.default_acls != draft.catalog.database.default_acls
+        or has_lost_privileges(principal, draft.catalog)
     ):
-        detail = "Owners, privileges or roles have changed since the transaction's snapshot."
-        raise SqlError("40001", "could not serialize access due to a concurrent schema change", detail=detail)
+        raise _outdated()
     before, start = draft.catalog, len(draft.touched)
     try:
         tag = yield from run(environment, statement)
+        if is_outdated and isinstance(statement, _MAY_TIGHTEN) and len(draft.touched) == start:
+            raise _outdated()
         for oid in draft.touched[start:]:  # CASCADE may have dropped a column of a primary key.
             if isinstance(table := before.objects.get(oid), Table) and table.primary_key is not None:
                 yield from table_rewrite.release_row_key(environment, table)

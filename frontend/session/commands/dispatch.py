@@ -92,7 +92,7 @@ def run(client: Client, node: ast.Statement, text: str, arguments: Arguments = N
         name = node.name if isinstance(node, ast.UnsupportedStatement) else command_name(node)
         raise read_only.refused(f"execute {name}")
     if client.context.is_restricted:
-        if isinstance(node, ast.Prepare | ast.Deallocate | ast.Listen | ast.Unlisten):
+        if isinstance(node, ast.Prepare | ast.Deallocate | ast.Listen | ast.Unlisten | ast.CloseCursor):
             raise restricted(f"execute {command_name(node)}")
         if isinstance(node, ast.DeclareCursor) and node.hold:
             raise restricted("create a cursor WITH HOLD")

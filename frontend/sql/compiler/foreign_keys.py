@@ -18,7 +18,7 @@ The calls of AFTER triggers are in the same queue (`triggers.py`).
 from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
-from contextlib import AbstractContextManager, nullcontext
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from functools import cached_property, partial
 from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
@@ -170,8 +170,14 @@ class PendingCheck:
         self.parent_side = parent_side
 
 
+@contextmanager
+def _restricted_to(context: Context, role: int) -> Iterator[None]:
+    with context.settings_undone(), context.acting_as(role, restricted=True):
+        yield
+
+
 def _acting_as(context: Context, role: int) -> AbstractContextManager[None]:
-    return context.acting_as(role, restricted=True) if role else nullcontext()
+    return _restricted_to(context, role) if role else nullcontext()
 
 
 def _take(row: Sequence[Any], numbers: Sequence[int]) -> tuple[Any, ...]:

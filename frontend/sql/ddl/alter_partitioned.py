@@ -64,6 +64,9 @@ def run(
     before = draft.catalog.table(oid)
     _check(environment, before, action, only)
     below = subtree(draft.catalog, before)[1:]
+    if not only and (action.kind in _ON_COLUMNS or action.kind == "add column" or action.kind.endswith(" constraint")):
+        for table in below:  # These actions can run functions as the partition's owner.
+            names.require_owner(environment, table)
     if below:
         for _ in make_readable(environment.transaction):  # the statement reads one partition after writing another
             yield []

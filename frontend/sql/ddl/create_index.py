@@ -14,6 +14,7 @@ from frontend.sql.ddl.indexes import attach, check_features, check_method, index
 from frontend.sql.ddl.options import INDEX_OPTIONS, checked_options
 from frontend.sql.parser import ast
 from storage.catalog.objects import IndexMethod, Table, is_temporary
+from storage.catalog.partitions import subtree
 
 if TYPE_CHECKING:
     from frontend.sql.ddl.environment import DdlEnvironment, Steps
@@ -39,7 +40,8 @@ def create_index(environment: DdlEnvironment, node: ast.CreateIndex) -> Steps:
     method = cast(IndexMethod, node.method or "btree")
     check_features(method, node.elements, node.including)
     schema = names.schema_of(environment, found)
-    environment.context.principal.require_schema(schema, "C")
+    for each in [found] if node.only else subtree(environment.draft.catalog, found):
+        environment.context.principal.require_schema(names.schema_of(environment, each), "C")
     if node.name is not None and environment.draft.catalog.relation(schema.oid, node.name) is not None:
         if not node.if_not_exists:
             raise names.duplicate_relation(node.name)

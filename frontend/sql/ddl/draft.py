@@ -410,7 +410,9 @@ class CatalogDraft:
         if not is_temporary(item.oid) and item.oid not in self._transaction.catalog_changes:
             require_readable(item, self._base, self._node_formats)
             self._transaction.catalog_changes.add(item.oid)
-            self._transaction.put(object_key(item.oid), encode_object(item), KEY_UPDATE)
+            self._transaction.put(
+                object_key(item.oid), encode_object(item), UPDATE if isinstance(item, Role) else KEY_UPDATE
+            )
 
     def drop(self, *oids: int) -> None:
         """Remove the objects with these OIDs from the catalog."""

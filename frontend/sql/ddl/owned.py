@@ -46,6 +46,8 @@ def reassign_owned(environment: DdlEnvironment, node: ast.ReassignOwned) -> str:
         detail = f'Only roles with privileges of role "{new.name}" may reassign objects to it.'
         raise SqlError("42501", "permission denied to reassign objects", detail=detail)
     owned = [item for item in _objects(environment) if item.owner in old]
+    if owned:  # Views and SECURITY DEFINER functions act with their owner's attributes.
+        names.require_settable(environment, new.oid)
     for item in owned:
         if isinstance(item, Publication):
             change_publication_owner(environment, item, new.oid)

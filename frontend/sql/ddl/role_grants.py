@@ -101,6 +101,7 @@ def add_members(
         grantor: The role to record as grantor. None selects the best grantor available to the current role.
     """
     draft = environment.draft
+    draft.hold(draft.catalog.objects[role])  # A concurrent REVOKE … CASCADE must not miss these grants.
     grantor = _grantor(environment, role, grantor, granting=True)
     role_name = draft.catalog.objects[role].name
     for member in members:
@@ -208,6 +209,7 @@ def remove_members(
 ) -> None:
     """Revoke the role from each member or, if `options` names an option, only that option."""
     catalog = environment.draft.catalog
+    environment.draft.hold(catalog.objects[role])
     grantor = _grantor(environment, role, grantor, granting=False)
     grants = list(_grants_of(catalog, role))
     gone: set[Grant] = set()

@@ -345,6 +345,7 @@ def release_row_key(environment: DdlEnvironment, before: Table) -> Work:
     """Move a table's rows to new storage under hidden row ids, if the primary key that held them has been dropped."""
     current = environment.draft.catalog.objects.get(before.oid)
     if isinstance(current, Table) and current.row_key and current.primary_key is None:
+        environment.context.principal.require_owner(current)  # The rewrite runs functions as the owner.
         changed = msgspec.structs.replace(in_new_storage(environment, current, only_moves=True), row_key=())
         environment.draft.put(changed)
         yield from rewrite_rows(environment, msgspec.structs.replace(before, indexes=()), changed)
