@@ -206,7 +206,7 @@ _RUN_QUERIES = (ast.CreateTable, ast.CreateMaterializedView, ast.RefreshMaterial
 
 _ON_PRIVILEGES = (
     ast.Grant, ast.GrantRole, ast.IamGrant, ast.AlterDefaultPrivileges, ast.CreateRole, ast.AlterRole,
-    ast.AlterRoleSetting, ast.DropRole, ast.DropOwned, ast.ReassignOwned,
+    ast.AlterRoleSetting, ast.DropRole, ast.DropOwned, ast.ReassignOwned, ast.SecurityLabel,
 )  # fmt: skip
 """The statements that need the current catalog, because their effect depends on records that they do not write."""
 

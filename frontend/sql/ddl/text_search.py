@@ -186,7 +186,8 @@ def alter_mapping(environment: DdlEnvironment, node: ast.AlterTextSearchMapping)
 def alter_object(environment: DdlEnvironment, node: Change) -> str:
     """Execute RENAME TO, SET SCHEMA, OWNER TO or COMMENT ON."""
     draft, principal = environment.draft, environment.context.principal
-    if isinstance(node, ast.SetSchema):  # PostgreSQL checks this before the ownership.
+    if isinstance(node, ast.SetSchema):  # PostgreSQL checks this after the lookup and before the ownership.
+        objects.require(environment.context, KINDS[node.kind], node.names)
         principal.require_schema(names.find_schema(environment, node.schema), "C")
     before, item = draft.catalog, _owned(environment, KINDS[node.kind], node.names)
     if isinstance(node, ast.Comment):
