@@ -476,3 +476,9 @@ def test_as_of_applies_a_policy_with_its_current_function(admin: Connection, eve
         ALTER TABLE t ENABLE ROW LEVEL SECURITY; CREATE POLICY p ON t USING (ok(ssn));
         GRANT SELECT, HISTORY ON t TO eve""")
     assert eve.execute(f"SELECT ssn FROM t AS OF SYSTEM TIME '{then}'").fetchall() == []
+
+
+def test_only_the_owner_sets_the_security_label(admin: Connection, eve: Connection) -> None:
+    admin.execute(f"{TABLE}; GRANT ALL ON t TO eve")
+    with pytest.raises(InsufficientPrivilege):
+        eve.execute("""SECURITY LABEL FOR boreal ON TABLE t IS '[{"history": "eve"}]'""")
