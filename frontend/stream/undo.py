@@ -391,9 +391,10 @@ class _TableUndo:
         found = f"SELECT sys.row_text(ROW(t.*)) AS content FROM {self._name} AS t"
         equal = (
             f"SELECT FROM {wanted} LEFT JOIN ({found}) AS t USING (content) "
-            "GROUP BY wanted.content, copies HAVING count(t.content) = copies"
+            "GROUP BY wanted.content, copies HAVING pg_catalog.count(t.content) = copies"
         )
-        return f"SELECT sys.check_undo(count(*), {len(self._copies)}, {quote_literal(self._name)}) FROM ({equal}) AS t;"
+        check = f"sys.check_undo(pg_catalog.count(*), {len(self._copies)}, {quote_literal(self._name)})"
+        return f"SELECT {check} FROM ({equal}) AS t;"
 
     def _delete_equal(self, rows: list[Texts]) -> Work[str]:
         """Return a statement that deletes an equal row for each of `rows`, in one scan of the table."""

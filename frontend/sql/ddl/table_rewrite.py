@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 import msgspec
 
+from frontend.access.privileges import may_reveal_values
 from frontend.errors import SqlError
 from frontend.evaluation.context import steps_as
 from frontend.sql.binder.statement import Query, StatementBinding
@@ -547,9 +548,9 @@ def validate_foreign_key(
                     value_text(table.columns[place].type, value, environment.context)
                     for place, value in zip(places, values, strict=True)
                 )
-                raise _violates(
-                    environment, table, constraint, f'Key ({labels})=({texts}) is not present in table "{parent.name}".'
-                )
+                may_reveal = may_reveal_values(environment.context.principal, table, constraint.columns)
+                shown = f"Key ({labels})=({texts})" if may_reveal else "Key"
+                raise _violates(environment, table, constraint, f'{shown} is not present in table "{parent.name}".')
             if locks_left:
                 transaction.lock(key, KEY_SHARE)
                 locks_left -= 1

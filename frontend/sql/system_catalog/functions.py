@@ -331,6 +331,8 @@ def pg_sequence_last_value(context: Context, oid: int) -> int | None:
 def pg_sequence_parameters(context: Context, oid: int) -> Iterator[tuple[Any, ...]]:
     item = context.catalog.objects.get(oid)
     if isinstance(item, Sequence):
+        if not context.principal.may_use_sequence(oid, "rwU"):
+            raise denied("sequence", item.name)
         yield (item.start, item.minimum, item.maximum, item.increment, item.cycle, item.cache, item.type)
 
 
