@@ -18,6 +18,7 @@ import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
+from functools import partial
 from itertools import count, cycle
 from pathlib import Path
 from typing import Any
@@ -199,12 +200,12 @@ def test_loss_of_the_serving_member_of_a_region_and_of_all_processes(tmp_path: P
             kill_together(*lost)
             ledger.advance(gateway)
             replicas = f"SELECT count(*) FROM sys.ranges WHERE node_name = '{lost[1].settings['node_name']}'"
-            wait_until(lambda: not value_of(gateway, replicas))  # noqa: B023 - called immediately
+            wait_until(partial(value_of, gateway, f"SELECT ({replicas}) = 0"))
             ledger.advance(gateway)
             restart(*lost)
             ledger.advance()
-            wait_until(lambda: value_of(gateway, f"{replicas} AND state = 'serving'"))  # noqa: B023
-            wait_until(lambda: value_of(gateway, "SELECT bool_and(state = 'serving') FROM sys.ranges"))  # noqa: B023
+            wait_until(partial(value_of, gateway, f"{replicas} AND state = 'serving'"))
+            wait_until(partial(value_of, gateway, "SELECT bool_and(state = 'serving') FROM sys.ranges"))
         kill_together(*cluster.nodes)
         restart(*cluster.nodes)
 
