@@ -9,7 +9,6 @@ import argparse
 import os
 import subprocess
 import sys
-import time
 from typing import NamedTuple
 
 
@@ -52,7 +51,7 @@ PARTS = {
     "chaos-long": Part(("tests/cluster/chaos/test_chaos.py::test_thirty_minutes",), 0),
     **_shares("products", 2, Part(("tests/products",))),
     "simulation": Part(("tests/simulation",)),
-    **_shares("journal-seeds", 2, Part(("tests/simulation/test_simulation.py::test_seeds",))),
+    **_shares("journal-seeds", 5, Part(("tests/simulation/test_simulation.py::test_seeds",))),
     "scale-out-seeds": Part(("tests/simulation/test_scale_out.py",)),
     "gateways-compat": Part(("tests/compat", "tests/metamorphic"), through_gateways=True),
     "gateways-frontend": Part(("tests/frontend",), through_gateways=True),
@@ -83,9 +82,10 @@ def main() -> int:
     commit = subprocess.check_output(["git", "describe", "--always", "--dirty"], text=True).strip()
     results = []
     for name in names:
-        began = time.monotonic()
+        before = os.times()
         result = "passed" if run(PARTS[name]) else "FAILED"
-        results.append(f"soak: {name} at {commit}, {(time.monotonic() - began) / 60:.1f} min, {result}")
+        *cpu_minutes, minutes = [(after - began) / 60 for after, began in zip(os.times(), before, strict=True)]
+        results.append(f"soak: {name} at {commit}, {minutes:.1f} min, {sum(cpu_minutes):.1f} min of CPU time, {result}")
         print(results[-1], flush=True)
     if len(results) > 1:
         print("", *results, sep="\n")

@@ -51,9 +51,9 @@ class Session:
     def close(self) -> None:
         self.connection.close()
 
-    def execute(self, sql: str) -> psycopg.Cursor[tuple[object, ...]]:
+    def execute(self, sql: str, *parameters: object) -> psycopg.Cursor[tuple[object, ...]]:
         self.notices.clear()
-        return self.connection.execute(sql.encode())
+        return self.connection.execute(sql.encode(), parameters or None)
 
     @property
     def used_columns(self) -> bool:

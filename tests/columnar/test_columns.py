@@ -56,10 +56,10 @@ def session(server: Server) -> Iterator[Session]:
         yield session
 
 
-def on_columns(session: Session, sql: str) -> list[tuple[object, ...]]:
+def on_columns(session: Session, sql: str, *parameters: object) -> list[tuple[object, ...]]:
     """Return a query's rows once DuckDB answers it. A commit of the node's own can make its first snapshot too old."""
     for _ in range(5):
-        rows = session.execute(sql).fetchall()
+        rows = session.execute(sql, *parameters).fetchall()
         if session.used_columns:
             return rows
     raise AssertionError(session.notices)
@@ -223,8 +223,9 @@ def test_a_fallback_does_not_reveal_hidden_rows(session: Session, condition: str
     session.execute("alter table t add day date default '2020-01-01'")
     session.execute("update t set day = 'infinity', n = 5 where id = 7")
     session.execute("drop table if exists guesses; create table guesses as select i, i n from generate_series(4, 5) i")
-    on_columns(session, SUM)
-    on_columns(session, "select sum(n) from guesses")
+    # The transaction cannot take a newer snapshot, so every column that it reads must be loaded before it begins.
+    on_columns(session, "select sum(id), sum(n), count(day) from t")
+    on_columns(session, "select sum(i), sum(n) from guesses")
     session.execute(f"begin; create view v with (security_barrier) as select * from t where {condition}")
     for guess in (4, 5):
         for rest in (f"where n = {guess} and day > now()", f"join guesses using (n) where i = {guess}"):
@@ -255,9 +256,7 @@ def test_parameters_cursors_and_copy(session: Session) -> None:
     # A short query would end on the fast path of the extended protocol.
     sql = "select count(*) from t a, t b where a.id <= %s and a.s = any (%s) and a.n + b.n > 0"
     for limit in (900, 800, 900):
-        session.notices.clear()
-        assert session.connection.execute(sql, [limit, ["a", "B", "c"]]).fetchall() == [(limit * 1000,)]
-        assert session.used_columns
+        assert on_columns(session, sql, limit, ["a", "B", "c"]) == [(limit * 1000,)]
     with session.connection.cursor().copy(f"copy ({SUM}) to stdout") as copy:
         assert b"".join(copy) == b"1000\t1000\n"
     session.execute(f"begin; declare c cursor for {SUM}; delete from t")

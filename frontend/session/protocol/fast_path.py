@@ -20,7 +20,7 @@ from struct import Struct
 from typing import TYPE_CHECKING, Any
 
 from frontend.gateway.plan_cache import PlannedStatement
-from frontend.session.state.prepared import PreparedStatement, expand_formats
+from frontend.session.state.prepared import LONG, PreparedStatement, expand_formats
 from frontend.sql.parser import ast
 from frontend.types.integers import SURE_BYTES, SURE_DIGITS
 from frontend.wire.codec import messages
@@ -156,7 +156,7 @@ def build_batch(client: Client, batches: BoundedCache[bytes, PreparedBatch], bod
         return None
     bind = messages.parse_bind(body)
     prepared = client.statements.by_name.get(bind.statement)
-    if prepared is None or isinstance(prepared.node, ast.AsOfQuery):
+    if prepared is None or prepared.node is LONG or isinstance(prepared.node, ast.AsOfQuery):
         return None
     batch = PreparedBatch(prepared, len(head))
     planned = prepared.planned

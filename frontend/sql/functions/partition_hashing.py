@@ -14,10 +14,11 @@ from frontend.builtin.registry import scalar
 from frontend.errors import SqlError
 from frontend.evaluation.context import PLAIN_CONTEXT, Context
 from frontend.sql.functions.hashing import hash_bigint_extended, hash_bytes_extended, hash_inet_extended
+from frontend.sql.system_catalog.registry import find_by_oid
 from frontend.types import oids
 from frontend.types.casts import is_binary_coercible
 from frontend.types.registry import type_by_oid
-from storage.catalog.objects import PartitionKey, Table
+from storage.catalog.objects import PartitionKey, Relation, Table
 from storage.catalog.type_oids import form_of
 
 _SEED = 0x7A5B22367996DCFD
@@ -108,7 +109,9 @@ def satisfies_hash_partition(
     table = context.catalog.objects.get(oid)
     key = table.partition_key if isinstance(table, Table) else None
     if key is None or key.strategy != "h":
-        raise SqlError("22023", f'"{oid if table is None else table.name}" is not a hash partitioned table')
+        if (relation := table if isinstance(table, Relation) else find_by_oid(oid)) is None:
+            raise SqlError("XX000", f"could not open relation with OID {oid}")
+        raise SqlError("22023", f'"{relation.name}" is not a hash partitioned table')
     if len(values) != len(key.parts):
         counts = f"({len(key.parts)}) does not match number of partition keys provided ({len(values)})"
         raise SqlError("22023", f"number of partitioning columns {counts}")

@@ -266,7 +266,7 @@ BYTES = [
     b"\0\0\0\1\0\0\0\0\0\0\0\x17\x7f\xff\xff\xff\0\0\0\1",
 ]
 
-SAID_BY_POSTGRESQL = ("unsupported jsonb version number",)
+SAID_BY_POSTGRESQL = ("unsupported jsonb version number", "could not open relation with OID")
 """Messages that PostgreSQL itself reports with XX000."""
 
 
