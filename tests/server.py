@@ -18,12 +18,15 @@ import time
 from collections.abc import Callable, Iterable
 from pathlib import Path
 from types import TracebackType
+from typing import IO
 
 import psycopg
 
 from loadtest.target import foreign_environment, free_port
+from tests.fork_server import ForkedProcess
 from tests.stopwatch import stopwatch
 
+CHECKOUT = Path(__file__).parent.parent
 READY_SECONDS_MAX = 30.0
 LIBRARIES = "aiohttp.web, sqlglot, uvloop, rocksdict, msgspec, cryptography.x509, prometheus_client, click, pysyncobj"
 LIBRARIES_SECONDS = 0.4
@@ -59,6 +62,8 @@ class Server:
         checkout: The source tree to run from.
         python: The interpreter to run.
         descriptors_max: The limit on open files; 0 inherits the limit of this process.
+        may_fork: Start the process with `tests.fork_server`, unless `environment` or one of the last three attributes
+            is set. Clear this to measure the time or the memory that a start takes.
         ready_seconds: The time from the last start until the node reported that it was ready.
         log_offset: The size of `log` at the last start.
         behind: With `SCALE_OUT`, the cluster of which this is the gateway. It starts, stops and dies with this node.
@@ -72,12 +77,13 @@ class Server:
         self.settings = settings
         self.environment: dict[str, str] = {}
         self.module = "tests.tiny_thresholds" if "TINY_THRESHOLDS" in os.environ else "deploy.cli"
-        self.checkout = Path(__file__).parent.parent
+        self.checkout = CHECKOUT
         self.python = sys.executable
         self.descriptors_max = 0
+        self.may_fork = True
         self.port = free_port()
         self.http_port = free_port()
-        self.process: subprocess.Popen[bytes] | None = None
+        self.process: subprocess.Popen[bytes] | ForkedProcess | None = None
         self.ready_seconds = 0.0
         self.log = self.directory / "log"
         self.log_offset = 0
@@ -117,23 +123,35 @@ class Server:
         """Start the process without waiting for it."""
         self._launched_at = time.perf_counter()
         settings = {f"BOREAL_{name.upper()}": value for name, value in self.settings.items()}
-        if self.checkout == Path(__file__).parent.parent:  # an older build may not know the setting
+        if self.checkout == CHECKOUT:  # an older build may not know the setting
             settings.setdefault("BOREAL_CHECK_PLANS", "true")
             if self.module != "tests.tiny_thresholds":
                 settings.setdefault("BOREAL_ANALYTICS_BYTES_MAX", "1")
             settings.setdefault("BOREAL_LOCALE", os.environ.get("TEST_LOCALE", "C"))
         self.directory.mkdir(parents=True, exist_ok=True)
+        ports = ["--pg-port", str(self.port), "--http-port", str(self.http_port)]
+        self.log_offset = self.log.stat().st_size if self.log.exists() else 0
         with self.log.open("ab") as log:
-            self.log_offset = log.tell()
-            self.process = subprocess.Popen(
-                [self.python, "-m", self.module, "start", "--data", str(self.data)]
-                + ["--pg-port", str(self.port), "--http-port", str(self.http_port)],
-                stdout=subprocess.PIPE,
-                stderr=log,
-                env={**foreign_environment(), **self.environment, **settings},
-                cwd=self.checkout,
-                preexec_fn=self._limit if self.descriptors_max else None,
-            )
+            arguments = [self.module, "start", "--data", str(self.data), *ports]
+            self.process = self._run(arguments, {**self.environment, **settings}, log)
+
+    def _run(
+        self, arguments: list[str], variables: dict[str, str], stderr: IO[bytes]
+    ) -> subprocess.Popen[bytes] | ForkedProcess:
+        """Start `python -m` with these arguments and additional environment variables, and a pipe for its output."""
+        environment = {**foreign_environment(), **variables}
+        is_usual = (self.checkout, self.python, self.descriptors_max) == (CHECKOUT, sys.executable, 0)
+        if self.may_fork and is_usual and not self.environment:
+            has_sql = "start" in arguments and "frontend" in self.settings.get("roles", "frontend")
+            return ForkedProcess(arguments, environment, stderr, has_sql=has_sql)
+        return subprocess.Popen(
+            [self.python, "-m", *arguments],
+            stdout=subprocess.PIPE,
+            stderr=stderr,
+            env=environment,
+            cwd=self.checkout,
+            preexec_fn=self._limit if self.descriptors_max else None,
+        )
 
     def wait_until_ready(self) -> None:
         """Wait for the launched node's first line. Kill it and raise RuntimeError unless that says it is ready."""
@@ -172,15 +190,12 @@ class Server:
         if self.behind is not None:
             with_data = (*self.behind.members, *self.behind.storage_nodes)
             return min((node.verify() for node in with_data), key=lambda report: bool(report["ok"]))
-        done = subprocess.run(
-            [self.python, "-m", "deploy.cli", "verify", "--data", str(self.data), "--json"],
-            capture_output=True,
-            text=True,
-            check=False,
-            cwd=self.checkout,
-            env=foreign_environment(),
-        )
-        report: dict[str, object] = json.loads(done.stdout)
+        with open(os.devnull, "wb") as stderr:
+            process = self._run(["deploy.cli", "verify", "--data", str(self.data), "--json"], {}, stderr)
+        assert process.stdout is not None
+        with process.stdout:
+            report: dict[str, object] = json.load(process.stdout)
+        process.wait()
         return report
 
     @property

@@ -73,6 +73,7 @@ class Writer(threading.Thread):
 @pytest.mark.xdist_group("kill")
 def test_kill_nine_loses_nothing(tmp_path: Path) -> None:
     server = Server(tmp_path)
+    server.may_fork = False
     delays = random.Random(20261123)
     server.start()
     with server.connect() as connection:

@@ -167,7 +167,9 @@ def test_start_is_quick_and_small(tmp_path: Path) -> None:
     """Start on an empty directory. One of three attempts must be fast enough, since other tests run in parallel."""
     ready = [math.inf]
     while len(ready) < 4 and min(ready) >= READY_SECONDS_MAX:
-        with Server(tmp_path / str(len(ready))) as server:
+        server = Server(tmp_path / str(len(ready)))
+        server.may_fork = False
+        with server:
             ready.append(server.ready_seconds / slowness())
             assert server.resident_bytes < IDLE_BYTES_MAX
     assert min(ready) < READY_SECONDS_MAX

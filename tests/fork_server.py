@@ -1,0 +1,129 @@
+"""Starts the tests' nodes by forking a process that has imported the server. Imports are most of a node's start.
+
+    test ──arguments, environment, files──▶ fork server ──fork──▶ monitor ──fork──▶ python -m MODULE …
+         ◀──────────────process ID, exit status───────────────────┘
+
+A fork server imports only what its nodes import at their start, so imports on demand stay under test. A forked node
+has the hash seed of its fork server. Three take turns, so that replicas that depend on the order of a set still differ.
+"""
+
+from __future__ import annotations
+
+import gc
+import json
+import os
+import runpy
+import select
+import signal
+import socket
+import subprocess
+import sys
+import time
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from functools import cache
+from importlib import import_module
+from itertools import cycle
+from pathlib import Path
+from typing import IO
+
+_MESSAGE_BYTES_MAX = 1 << 17
+_TURNS = cycle(range(3))
+
+
+@cache
+def _fork_server(turn: int, has_sql: bool) -> tuple[socket.socket, subprocess.Popen[bytes]]:
+    """Start a fork server, which exits when this process does, and return the socket for its requests."""
+    ours, theirs = socket.socketpair(type=socket.SOCK_SEQPACKET)
+    with theirs:
+        command = [sys.executable, "-m", __name__, "deploy.cli.main", "deploy.node.server"]
+        command += ["deploy.node.member_sql"] if has_sql else []
+        return ours, subprocess.Popen(command, stdin=theirs, stdout=subprocess.DEVNULL, cwd=Path(__file__).parents[1])
+
+
+class ForkedProcess:
+    """Runs `python -m` with these arguments in this checkout. The attributes and methods are those of `Popen`.
+
+    Args:
+        has_sql: The process is a node that serves SQL, and so would import the SQL engine at its start.
+    """
+
+    def __init__(
+        self, arguments: Sequence[str], environment: Mapping[str, str], stderr: IO[bytes], *, has_sql: bool
+    ) -> None:
+        requests, _ = _fork_server(next(_TURNS), has_sql)
+        self._monitor, theirs = socket.socketpair(type=socket.SOCK_SEQPACKET)
+        read, write = os.pipe()
+        self.stdout = os.fdopen(read, "rb")
+        self.returncode: int | None = None
+        with theirs, os.fdopen(write, "wb"):
+            request = json.dumps([arguments, environment]).encode()
+            socket.send_fds(requests, [request], [theirs.fileno(), write, stderr.fileno()])
+        self.pid = int(self._monitor.recv(32))
+
+    def poll(self) -> int | None:
+        with suppress(subprocess.TimeoutExpired):
+            self.wait(0)
+        return self.returncode
+
+    def wait(self, timeout: float | None = None) -> int:
+        if self.returncode is None:
+            waiting = select.poll()
+            waiting.register(self._monitor, select.POLLIN)
+            if not waiting.poll(None if timeout is None else timeout * 1000):
+                raise subprocess.TimeoutExpired(f"process {self.pid}", timeout or 0)
+            with self._monitor:
+                self.returncode = int(self._monitor.recv(32))
+        return self.returncode
+
+    def send_signal(self, number: int) -> None:
+        if self.poll() is None:
+            with suppress(ProcessLookupError):  # it has just exited
+                os.kill(self.pid, number)
+
+    def terminate(self) -> None:
+        self.send_signal(signal.SIGTERM)
+
+    def kill(self) -> None:
+        self.send_signal(signal.SIGKILL)
+
+
+def _fork_requested() -> None:
+    """Serve requests until the tests end. Return only in a forked process, once it is set up as requested."""
+    with socket.socket(fileno=0) as requests:
+        signal.signal(signal.SIGCHLD, signal.SIG_IGN)  # the kernel reaps the monitors
+        while True:
+            request, descriptors, _, _ = socket.recv_fds(requests, _MESSAGE_BYTES_MAX, 3)
+            if not request:
+                os._exit(0)
+            if not os.fork():
+                break
+            for descriptor in descriptors:
+                os.close(descriptor)
+    signal.signal(signal.SIGCHLD, signal.SIG_DFL)
+    os.set_inheritable(os.open(os.devnull, os.O_RDONLY), True)  # takes the place of the standard input
+    monitor, stdout, stderr = descriptors
+    if pid := os.fork():
+        os.close(stdout)
+        with suppress(BrokenPipeError):  # the test has ended
+            os.write(monitor, b"%d" % pid)
+            os.write(monitor, b"%d" % os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]))
+        os._exit(0)
+    os.dup2(stdout, 1)
+    os.dup2(stderr, 2)
+    for descriptor in descriptors:
+        os.close(descriptor)
+    sys.argv, environment = json.loads(request)
+    os.environ.clear()
+    os.environ.update(environment)
+    time.tzset()
+
+
+if __name__ == "__main__":
+    gc.disable()
+    for name in sys.argv[1:]:
+        import_module(name)
+    gc.freeze()  # a collection would otherwise copy the shared pages
+    gc.enable()
+    _fork_requested()
+    runpy.run_module(sys.argv[0], run_name="__main__", alter_sys=True)
