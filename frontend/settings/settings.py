@@ -250,6 +250,17 @@ def _application_name(value: str, definition: Definition) -> str:
     return "".join(shown)[:63]
 
 
+SETTING_CHARACTERS_MAX = 1 << 16
+"""Limit on the name of a parameter, and on the value of a built-in one. The node parses both without yielding."""
+
+
+def require_short(name: str, value: str) -> None:
+    """Raise 54000 if the name or the value of a parameter exceeds `SETTING_CHARACTERS_MAX`."""
+    if len(name) > SETTING_CHARACTERS_MAX or (len(value) > SETTING_CHARACTERS_MAX and name.lower() in definitions()):
+        message = f'name or value of parameter "{name[:63]}" is longer than {SETTING_CHARACTERS_MAX} characters'
+        raise SqlError("54000", message)
+
+
 METADATA_BYTES_MAX = 8 << 10
 """Size limit of boreal.metadata, which is stored in the event of every transaction that writes."""
 
@@ -831,6 +842,7 @@ class Settings:
 
     def normalize(self, name: str, value: str) -> str:
         """Validate `value` and return it as SHOW would print it. Raise the same errors as SET."""
+        require_short(name, value)
         definition = definitions().get(name.lower())
         if definition is None:
             if "." not in name:

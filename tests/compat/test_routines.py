@@ -7,6 +7,8 @@ sql/routines.sql and sql/plpgsql.sql.
 
 from __future__ import annotations
 
+import os
+import socket
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -18,6 +20,7 @@ from psycopg import errors
 
 from tests.oracle import Oracle
 from tests.server import Server
+from tests.soak import soak
 
 Connection = psycopg.Connection[Any]
 
@@ -255,13 +258,75 @@ def test_new_dependency_conflicts_with_drop(boreal: Server, session: Connection,
             dropping.execute("COMMIT")
 
 
-def test_caller_cannot_suspend_the_triggers_of_a_definer(boreal: Server, session: Connection) -> None:
+NO_ACTION = "SET CONSTRAINTS ALL DEFERRED NO ACTION"
+
+
+@pytest.mark.parametrize(
+    ("definition", "body", "error"),
+    [
+        ("CREATE TRIGGER g BEFORE INSERT ON t EXECUTE FUNCTION refuse()", "INSERT INTO t VALUES (3)", "P0001"),
+        ("CREATE TRIGGER g AFTER DELETE ON log FOR EACH ROW EXECUTE FUNCTION refuse()", "DELETE FROM t", "P0001"),
+        ("", "INSERT INTO log VALUES (3)", "23503"),
+        ("", NO_ACTION, "42501"),
+    ],
+)
+def test_no_action_stops_at_a_definer(session: Connection, definition: str, body: str, error: str) -> None:
     session.execute(
-        "CREATE TRIGGER g BEFORE UPDATE ON t FOR EACH ROW EXECUTE FUNCTION suppress_redundant_updates_trigger()"
+        f"""CREATE FUNCTION refuse() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RAISE EXCEPTION ''no''; END';
+        ALTER TABLE log ADD FOREIGN KEY (n) REFERENCES t ON DELETE CASCADE; INSERT INTO log VALUES (1); {definition};
+        CREATE PROCEDURE p() SECURITY DEFINER LANGUAGE plpgsql AS 'BEGIN {body}; END'""".encode()
     )
-    session.execute("ALTER FUNCTION put SECURITY DEFINER; GRANT USAGE ON SCHEMA coded TO PUBLIC")
-    with connect(boreal.dsn) as caller, pytest.raises(errors.InsufficientPrivilege, match="suspend the triggers"):
-        caller.execute("SET SESSION AUTHORIZATION pg_monitor; SET CONSTRAINTS ALL DEFERRED NO ACTION; SELECT put(1)")
+    with session.transaction(force_rollback=True), pytest.raises(psycopg.Error) as raised:
+        session.execute(f"{NO_ACTION}; CALL p()".encode())
+    assert raised.value.sqlstate == error
+
+
+def test_no_action_needs_ownership_of_partitions(session: Connection) -> None:
+    session.execute(
+        """CREATE TABLE p (a int) PARTITION BY LIST (a); CREATE TABLE p1 PARTITION OF p DEFAULT;
+        CREATE TRIGGER g BEFORE UPDATE ON p1 FOR EACH ROW EXECUTE FUNCTION suppress_redundant_updates_trigger();
+        ALTER TABLE p OWNER TO pg_monitor; GRANT USAGE ON SCHEMA coded TO PUBLIC"""
+    )
+    with session.transaction(force_rollback=True), pytest.raises(errors.InsufficientPrivilege, match='table "p1"'):
+        session.execute(f"SET LOCAL ROLE pg_monitor; {NO_ACTION}; UPDATE p SET a = 1".encode())
+
+
+@pytest.mark.parametrize(
+    "statement",
+    [
+        "FOR i IN 1..12 LOOP EXECUTE format('CREATE TYPE c%s AS (a c%s, b c%2$s, c c%2$s)', i, i - 1); END LOOP",
+        "FOR i IN 1..200 LOOP EXECUTE format('CREATE TYPE c%s AS (a c%s[])', i, i - 1); END LOOP",
+        pytest.param(
+            "FOR i IN 1..70 LOOP EXECUTE format('CREATE TABLE c%s (); COMMENT ON TABLE c%1$s IS %L', i, "
+            "repeat('x', 1000000)); END LOOP",
+            marks=soak,
+        ),
+        "PERFORM set_config('application_name', repeat('é', 1 << 20), true)",
+        "PERFORM set_config(repeat('a.', 1 << 20) || 'a', '', true)",
+        "EXECUTE format('ALTER FUNCTION put SET search_path = %L', repeat('a', 1 << 20))",
+    ],
+)
+def test_limits_of_what_the_node_handles_in_one_step(session: Connection, statement: str) -> None:
+    with pytest.raises(errors.ProgramLimitExceeded):
+        session.execute(f"DO $do$ BEGIN CREATE TYPE c0 AS (a int); {statement}; END $do$".encode())
+
+
+def test_bound_portal_loses_revoked_privileges(boreal: Server, session: Connection) -> None:
+    session.execute("GRANT USAGE ON SCHEMA coded TO PUBLIC; GRANT ALL ON t TO pg_monitor")
+    with connect(boreal.dsn) as other, socket.socket(fileno=os.dup(other.pgconn.socket)) as raw:
+        other.execute("SET ROLE pg_monitor; BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1")
+        raw.settimeout(None)
+
+        def exchange(*messages: bytes) -> bytes:
+            raw.sendall(b"".join([each[:1] + (len(each) + 3).to_bytes(4) + each[1:] for each in (*messages, b"S")]))
+            reply = b""
+            while reply[-6:-1] != b"Z\0\0\0\5":
+                reply += raw.recv(4096)
+            return reply
+
+        exchange(b"P\0UPDATE t SET v = 1 WHERE id = 1\0\0\0", b"Bp\0\0" + bytes(6))
+        session.execute("REVOKE ALL ON t FROM pg_monitor")
+        assert b"42501" in exchange(b"Ep\0" + bytes(4))
 
 
 def test_limits_of_a_body(session: Connection) -> None:

@@ -197,6 +197,9 @@ def set_constraints(client: Client, node: ast.SetConstraints) -> Generator[Signa
     warn_outside_block(client, "SET CONSTRAINTS")
     modes: dict[int | None, bool] = {None: node.deferred}
     if node.no_action:
+        if client.context.is_acting:  # The mode would outlast this code, and apply to the caller's statements.
+            place = "a security-definer function or a security-restricted operation"
+            raise SqlError("42501", f"cannot suspend triggers and referential actions within {place}")
         modes[NO_ACTION] = True
     if node.constraints:
         named = [oid for name in node.constraints for oid in _constraint_oids(client, name, node.deferred)]

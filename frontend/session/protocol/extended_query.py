@@ -92,12 +92,12 @@ def _gather(client: Client, portal: Portal) -> Generator[Signal, None, None]:
 
 
 def _plan_of(client: Client, portal: Portal) -> PlannedStatement:
-    """Return the plan made at Bind, or a new one if the transaction's snapshot has another schema.
+    """Return the plan made at Bind, or a new one if the schema, the privileges or the role have changed since.
 
     Bind takes no snapshot, and COMMIT detects only the schema changes that come after the snapshot.
     """
     assert portal.planned is not None
-    if portal.prepared is not None and client.block.catalog is not portal.catalog:
+    if portal.prepared is not None and client.context.basis != portal.basis:
         return client.statements.plan(portal.prepared) or portal.planned
     return portal.planned
 

@@ -610,7 +610,7 @@ class Session(Client):
         parameters: list[bytes | None],
         result_formats: Sequence[int],
     ) -> None:
-        catalog = self.block.catalog  # read first, because the schema may change during planning
+        basis = self.context.basis  # read first, because the schema may change during planning
         planned = self.statements.plan(prepared)
         columns = (
             planned.columns if planned is not None else dispatch.columns_of(self, prepared.node, prepared.parameters)
@@ -622,7 +622,7 @@ class Session(Client):
         if count or prepared.values is not None:
             values = self.statements.decode(prepared, parameter_formats, parameters, portal)
         formats = expand_formats(result_formats, len(columns), "result") if columns else ()
-        self.portals.open(Portal(portal, prepared, planned, values, formats, columns, catalog))
+        self.portals.open(Portal(portal, prepared, planned, values, formats, columns, basis))
         self.connection.send(messages.BIND_COMPLETE)
 
     def describe_portal(self, name: str) -> None:
@@ -660,7 +660,7 @@ class Session(Client):
             and planned.compiled.inline
             and found.state is None
             and not (found.finished or row_count_max)
-            and found.catalog is self.block.catalog
+            and found.basis == self.context.basis
             and not self.block.must_plan_again
             and not (self.meter.has_budget and self.throttle.is_due())
         ):

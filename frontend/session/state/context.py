@@ -23,7 +23,7 @@ from frontend.session.state.notices import Notices
 from frontend.session.state.transaction_block import MODES
 from frontend.settings import read_only
 from frontend.settings.privileges import require_examinable, require_settable
-from frontend.settings.settings import IDENTITY, READ_ONLY_SESSION, TOKENS_VALID_FROM, split_identifiers
+from frontend.settings.settings import IDENTITY, READ_ONLY_SESSION, TOKENS_VALID_FROM, require_short, split_identifiers
 from frontend.sql.ddl.definitions import with_calls_resolved
 from frontend.sql.routines.stack import add_stack
 from frontend.sql.system_catalog.registry import SYSTEM_SCHEMAS
@@ -59,6 +59,9 @@ _NOTICE_LEVELS = {
     "error": 9,
 }
 _SEVERITY_LEVELS = {"DEBUG": 4, "LOG": 5, "INFO": 8, "NOTICE": 6, "WARNING": 7}
+
+Basis = tuple["Catalog", "Catalog", int]
+"""What the privilege checks of a plan depend on: the snapshot's catalog, the current one, and the role."""
 
 
 class SessionContext:
@@ -249,6 +252,11 @@ class SessionContext:
         finally:
             self.role_oid, self._acting_role, self._first_schema, self.is_restricted = before
 
+    @property
+    def is_acting(self) -> bool:
+        """Check whether the running code has a role that the client did not choose, as under SECURITY DEFINER."""
+        return bool(self._acting_role)
+
     @contextmanager
     def settings_undone(self) -> Iterator[None]:
         mark = self.settings.mark()
@@ -309,6 +317,10 @@ class SessionContext:
             self.role_name(self.session_role_oid) or "",
             self.settings.get("application_name") or "",
         )
+
+    @property
+    def basis(self) -> Basis:
+        return self.block.catalog, self.block.authority, self.role_oid
 
     def scope(self) -> int:
         """Return the scope in which plans and compiled routines are valid, and update `plan_scope` and `known_scope`.
@@ -460,6 +472,7 @@ class SessionContext:
 
         This also applies the side effects of special parameters: transaction modes, role and session_authorization.
         """
+        require_short(name, value or "")
         if self.is_read_only_session:
             read_only.require_harmless(name, value, is_rollback_only=self.is_rollback_only)
         if name.lower() == READ_ONLY_SESSION:

@@ -19,12 +19,12 @@ from frontend.sql.executor.state import size_of
 
 if TYPE_CHECKING:
     from frontend.gateway.plan_cache import PlannedStatement
+    from frontend.session.state.context import Basis
     from frontend.session.state.prepared import PreparedStatement
     from frontend.session.state.runner import Runner
     from frontend.session.state.transaction_block import TransactionBlock
     from frontend.sql.executor.state import ExecutionState
     from frontend.sql.plan.logical import Column
-    from storage.catalog.catalog import Catalog
 
 Rows = list[Sequence[Any]]
 
@@ -49,7 +49,7 @@ class Portal:
         name: "" for the unnamed portal.
         prepared: The statement that it was bound from; None for a cursor created by DECLARE.
         planned: The plan of a query or DML statement; None for a utility statement.
-        catalog: The catalog at Bind, which `planned` is valid for; None for a cursor created by DECLARE.
+        basis: The catalogs and the role at Bind, which `planned` is valid for; None for a cursor created by DECLARE.
         parameters: The decoded parameter values.
         formats: Result format codes, one per column.
         state: The execution state, once started.
@@ -70,7 +70,7 @@ class Portal:
     """
 
     __slots__ = (
-        "at_end", "catalog", "columns", "created_us", "exhausted", "failed", "finished", "formats", "held",
+        "at_end", "basis", "columns", "created_us", "exhausted", "failed", "finished", "formats", "held",
         "held_bytes", "held_elsewhere", "held_values", "hold", "iterator", "kept", "level", "name", "parameters",
         "place", "planned", "prepared", "rows", "scroll", "sql", "state", "tag",
     )  # fmt: skip
@@ -83,12 +83,12 @@ class Portal:
         parameters: Sequence[Any],
         formats: tuple[int, ...],
         columns: Sequence[Column],
-        catalog: Catalog | None = None,
+        basis: Basis | None = None,
     ) -> None:
         self.name = name
         self.prepared = prepared
         self.planned = planned
-        self.catalog = catalog
+        self.basis = basis
         self.parameters = parameters
         self.formats = formats
         self.columns = columns

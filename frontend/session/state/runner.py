@@ -28,7 +28,7 @@ from frontend.offload.interruptible import Work, offloaded_to
 from frontend.offload.offloadable import run_offloadable
 from frontend.offload.tasks import PARK, TICK
 from frontend.session.state.retry import is_region_conflict
-from frontend.sql.compiler.triggers import Event
+from frontend.sql.compiler.triggers import NO_ACTION, Event
 from frontend.sql.executor.state import ExecutionState
 from frontend.sql.plan.logical import LockRows
 from frontend.sql.plan.walk import walk
@@ -304,6 +304,9 @@ class Runner:
         limits = self._limits
         limits.refresh()
         block = self._block
+        modes = block.constraints_deferred
+        if NO_ACTION in modes and self._context.is_acting:  # The client may not switch off what a definer relies on.
+            modes = {oid: is_deferred for oid, is_deferred in modes.items() if oid != NO_ACTION}
         return ExecutionState(
             block.current(),
             parameters,
@@ -312,7 +315,7 @@ class Runner:
             hash_bytes_max=limits.hash_bytes_max,
             files=limits.files,
             deferred=block.deferred,
-            constraints_deferred=block.constraints_deferred,
+            constraints_deferred=modes,
         )
 
     # ── first attempts in a message handler ───────────────────────────────────────────────────────────────────────────

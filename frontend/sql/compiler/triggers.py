@@ -16,7 +16,6 @@ from collections.abc import Callable, Sequence
 from functools import cached_property
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from frontend.access.memberships import can_set_role
 from frontend.errors import SqlError
 from frontend.evaluation.trigger_data import BUILTIN_TRIGGERS, Operation, Row, TriggerData
 from frontend.sql.compiler.codegen import Binding, Function, Module
@@ -188,6 +187,7 @@ class Triggers:
                 self._list_for(trigger).append(_Compiled(trigger, data, _compile_condition(bound)))
         of_leaves = [each.trigger for leaf in target.leaves for each in leaf.triggers if each.trigger.enabled in modes]
         self.is_empty = not (own or of_leaves)
+        self._tables = [] if self.is_empty else [self.table, *[leaf.table for leaf in target.leaves if leaf.triggers]]
         self.has_before_row = bool(self.before_row) or any(each.timing == "BEFORE" for each in of_leaves)
         self._modes = modes
         self._of_leaves: dict[tuple[Leaf, Operation], Triggers] = {}
@@ -232,12 +232,10 @@ class Triggers:
         """
         triggers = self
         if state.constraints_deferred and NO_ACTION in state.constraints_deferred and self.relation is self.table:
-            if not self.is_empty and not _may_suspend(state.context, self.table):
-                raise SqlError(
-                    "42501",
-                    f'permission denied to suspend the triggers of table "{self.table.name}"',
-                    hint="The role must own the table.",
-                )
+            for table in self._tables:
+                if not state.context.principal.owns(table):
+                    message = f'permission denied to suspend the triggers of table "{table.name}"'
+                    raise SqlError("42501", message, hint="The role must own the table.")
             triggers = self._suspended
         key = self.table.oid, self.operation
         changes = queue.changes.get(key)
@@ -252,11 +250,6 @@ class Triggers:
 
             return PartitionFiring(target, triggers, state, queue, changes)
         return Firing(triggers, state, queue, changes)
-
-
-def _may_suspend(context: Context, table: Table) -> bool:
-    """Check whether the client could disable the table's triggers. SECURITY DEFINER does not give it that right."""
-    return context.principal.owns(table) and can_set_role(context.authority, context.session_role_oid, context.role_oid)
 
 
 class Firing:

@@ -72,6 +72,7 @@ from storage.catalog.objects import (
     TEMPLATE0_OID,
     TEMPLATE1_OID,
     CatalogObject,
+    CompositeType,
     Database,
     Extension,
     ExtensionType,
@@ -111,6 +112,11 @@ PUBLICATION_NAMES = 0xFFFFFFFD
 TYPE_NAMES = 0x80000000
 """Added to the schema OID to give types their own namespace, because an index may have the name of a type."""
 EXTENSION_NAMES = 0xFFFFFFFC
+
+FIELDS_MAX = 20_000
+FIELD_LEVELS_MAX = 50
+CHANGED_BYTES_MAX = 64 << 20
+"""Limit on the records that one transaction writes. Every node decodes them in one step."""
 
 _U32 = struct.Struct(">I")
 _OBJECT_PREFIX = keys.prefix(CATALOG_STORAGE_ID, OBJECT_INDEX)
@@ -286,6 +292,19 @@ def named_roles(item: CatalogObject | None) -> set[int]:
     return found.union(*[entry[:2] for acl in acls for entry in acl or ()])
 
 
+def _require_few_fields(item: Table | CompositeType) -> None:
+    """Raise 54000 if a record's `Column.fields`, which grow exponentially with nesting, are too many or too deep."""
+    level = [column.fields for column in (item.columns if isinstance(item, Table) else item.attributes)]
+    count = 0
+    for _ in range(FIELD_LEVELS_MAX):
+        if (count := count + sum(map(len, level))) > FIELDS_MAX:
+            break
+        if not (level := [field.fields for fields in level for field in fields if field.fields]):
+            return
+    detail = f"They can have {FIELDS_MAX} attributes in all, in {FIELD_LEVELS_MAX} levels."
+    raise SqlError("54000", f'the composite types in "{item.name}" are too complex', detail=detail)
+
+
 def _mentions(value: object, catalog: Catalog, text: str) -> bool:
     """Check whether part of a record refers to a temporary object, which other sessions cannot resolve.
 
@@ -322,7 +341,9 @@ class CatalogDraft:
         touched: The OIDs of the objects that the running DDL statements have changed, in order.
     """
 
-    __slots__ = ("_allocator", "_base", "_node_formats", "_over", "_transaction", "catalog", "touched")
+    __slots__ = (
+        "_allocator", "_base", "_bytes", "_node_formats", "_over", "_record_bytes", "_transaction", "catalog", "touched"
+    )  # fmt: skip
 
     def __init__(
         self,
@@ -337,6 +358,8 @@ class CatalogDraft:
         self._allocator = allocator
         self._base = catalog
         self._over = (catalog, catalog, catalog)
+        self._bytes = 0
+        self._record_bytes: dict[int, int] = {}
         self.touched: list[int] = []
 
     def over(self, newest: Catalog) -> Catalog:
@@ -424,6 +447,8 @@ class CatalogDraft:
         changed: dict[int, CatalogObject | None] = {}
         for oid, item in self._by_record(changes).items():
             old = before.objects.get(oid)
+            if isinstance(item, Table | CompositeType):
+                _require_few_fields(item)
             if old == item:
                 continue
             assert not isinstance(item, _IN_DATABASES) or item.database == before.database_oid
@@ -446,7 +471,7 @@ class CatalogDraft:
             self.rely_on(*sorted([role for role in named_roles(item) - named_roles(old) if role >= FIRST_USER_OID]))
             # Only DROP conflicts with the transactions that rely on a database or a role.
             changed_kind = UPDATE if isinstance(item, Database | Role) else KEY_UPDATE
-            transaction.put(object_key(oid), encode_object(item), INSERT if old is None else changed_kind)
+            transaction.put(object_key(oid), self._encoded(item), INSERT if old is None else changed_kind)
             if old is None and isinstance(item, _IN_DATABASES) and item.database != DATABASE_OID:
                 self.rely_on(item.database)
             for name in new_names.keys() - old_names.keys():
@@ -454,6 +479,15 @@ class CatalogDraft:
         if changed:
             self.catalog = before.replace(changed, next(own_versions))
         self.touched += changed
+
+    def _encoded(self, item: CatalogObject) -> bytes:
+        record = encode_object(item)
+        total = self._bytes + len(record) - self._record_bytes.get(item.oid, 0)
+        if total > CHANGED_BYTES_MAX:
+            message = f"the definitions that one transaction changes cannot exceed {CHANGED_BYTES_MAX >> 20} MB"
+            raise SqlError("54000", message, hint="Divide the DDL into several transactions.")
+        self._bytes, self._record_bytes[item.oid] = total, len(record)
+        return record
 
     def is_readable(self, item: CatalogObject) -> bool:
         """Check whether all nodes of the cluster can read a record."""

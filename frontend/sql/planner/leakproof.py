@@ -1,8 +1,8 @@
 """Identifies leakproof conditions, which may be evaluated on rows that a security barrier hides.
 
 A leakproof condition reveals nothing about a row except through its result. A function that is not leakproof
-(pg_proc.proleakproof) may expose its arguments in an error message. Comparisons of built-in types never fail in Boreal,
-so all of them count as leakproof even where PostgreSQL's flag differs. This lets secured tables use indexes.
+(pg_proc.proleakproof) may expose its arguments in an error message. Comparisons of built-in types other than rows never
+fail in Boreal, so they count as leakproof even where PostgreSQL's flag differs. This lets secured tables use indexes.
 """
 
 from __future__ import annotations
@@ -14,8 +14,8 @@ from frontend.builtin.procs import proc_by_signature
 from frontend.sql.binder.collations import is_key
 from frontend.sql.plan import logical, walk
 from frontend.sql.planner.probes import is_known_at_start
-from frontend.types import oids
 from frontend.types.casts import CastPath
+from frontend.types.pg_type import UNORDERED, pg_type_rows
 from storage.catalog.type_oids import form_of
 
 COMPARISONS = frozenset({"=", "<>", "<", "<=", ">", ">="})
@@ -65,13 +65,19 @@ def stable_operand(condition: logical.Expression) -> logical.Expression | None:
 def may_leak(node: object) -> bool:
     """Check whether this node itself can fail or reveal its operands other than through its result."""
     if isinstance(node, logical.Call):
-        compares = node.operator in COMPARISONS and all(
-            form_of(part.type) < oids.FIRST_USER_OID for part in node.arguments
-        )
+        compares = node.operator in COMPARISONS and all(_always_compares(part.type) for part in node.arguments)
         return not (compares or node.proc_oid in _leakproof_functions() or is_key(node))
     if isinstance(node, logical.Cast):
         return not _is_leakproof_cast(node.path)
     return not isinstance(node, _PLAIN)
+
+
+def _always_compares(type_oid: int) -> bool:
+    """Check whether values of a type compare without fail. The types inside a row or an array may not have an order."""
+    fact = pg_type_rows().get(form_of(type_oid))
+    if fact is not None and fact.category == "A":
+        return fact.element not in UNORDERED and _always_compares(fact.element)
+    return fact is not None and fact.kind not in "cp"
 
 
 def _is_leakproof_cast(path: CastPath) -> bool:
