@@ -204,6 +204,7 @@ PLACES = {
     "trigger": "INSERT INTO triggered VALUES ($do${0}$do$)",
     "cursor": "DECLARE c CURSOR FOR {0}; FETCH c; CLOSE c",
     "command": "CREATE TEMPORARY TABLE made ON COMMIT DROP AS {0}",
+    "nested command": "DO $do$ BEGIN CREATE TEMPORARY TABLE made ON COMMIT DROP AS {0}; END $do$",
 }
 """Statements that evaluate a query."""
 

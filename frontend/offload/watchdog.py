@@ -59,6 +59,7 @@ GROWTH_BYTES_MIN = 128 << 20
 
 _RUN = asyncio.Runner.run.__code__
 _SLICE = TaskRunner.run_slice.__code__
+_NESTED = TaskRunner.run_here.__code__  # Its callers expect to be suspended, as when a routine runs DDL.
 
 
 class Watchdog:
@@ -214,7 +215,7 @@ def task_to_preempt(frame: FrameType | None) -> TaskRunner | None:
     can_wait, innermost = False, frame
     while frame is not None:
         code = frame.f_code
-        if code is _SLICE:
+        if code is _SLICE or code is _NESTED:
             runner: TaskRunner = frame.f_locals["self"]
             return runner if can_wait else None
         number = id(code)

@@ -807,7 +807,7 @@ class Settings:
             if value is not None:
                 return value
         definition = definitions().get(lowered)
-        return None if definition is None else self._base.get(lowered, definition.default)
+        return self._base.get(lowered, None if definition is None else definition.default)
 
     def show(self, name: str) -> tuple[str, str]:
         """Return (column name, value) for SHOW. Raise SqlError 42704 if the name is unknown."""
@@ -940,7 +940,7 @@ class Settings:
     def _put(self, lowered: str, value: str | None) -> None:
         before = self.stored(lowered)
         if value is None and "." in lowered and lowered not in definitions():
-            value = ""  # a custom parameter stays defined once it has been set
+            value = self._base.get(lowered, "")  # a custom parameter stays defined once it has been set
         if value is None:
             self._values.pop(lowered, None)
         else:

@@ -7,11 +7,12 @@ be marked as failing. The reader's function `r.tell` must run only as the reader
 from __future__ import annotations
 
 import re
+from contextlib import closing
 from pathlib import Path
 
 import pytest
 
-from tests.compat.random_security.sessions import Pair
+from tests.compat.random_security.sessions import Pair, Session
 from tests.oracle import Oracle
 from tests.server import Server
 
@@ -47,3 +48,17 @@ def test_case(boreal: Server, oracle: Oracle, name: str) -> None:
             assert seen.rows == right.rows, message
             assert not [each for each in seen.notices - right.notices if re.match(r"as (?!sec_reader)", each)], message
             assert who != "reader" or SECRET not in str(seen), message
+
+
+def test_custom_parameters_of_a_role_a_database_and_a_connection(boreal: Server, oracle: Oracle) -> None:
+    with Pair(boreal.dsn, oracle.dsn) as pair:
+        pair.connect().require(
+            "ALTER ROLE sec_reader SET app.a = 'role'; ALTER DATABASE random_security SET app.a = 'database';"
+            "ALTER DATABASE random_security SET app.b = 'database'"
+        )
+        for dsn in (boreal.dsn, oracle.dsn):
+            with closing(Session(f"{dsn} options='-c app.C=client'", "sec_reader").connection) as connection:
+                for undone in ("", "SET app.a = 1; RESET app.a", "SET LOCAL app.b = 1", "SET app.c = 1; RESET ALL"):
+                    connection.execute(f"BEGIN; {undone}; COMMIT".encode())
+                    values = connection.execute("SELECT current_setting('app.' || unnest('{a,b,c}'::text[]))")
+                    assert values.fetchall() == [("role",), ("database",), ("client",)], undone

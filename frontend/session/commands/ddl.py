@@ -7,7 +7,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Iterator
+from collections.abc import Callable, Generator, Iterator, Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
@@ -60,7 +60,8 @@ from frontend.sql.dsql import checks
 from frontend.sql.dsql.transaction import StrictTransaction
 from frontend.sql.executor.state import ExecutionState, Sleep
 from frontend.sql.parser import ast
-from storage.catalog.objects import Table
+from frontend.sql.parser.ast.base import nodes
+from storage.catalog.objects import Schema, Table
 
 if TYPE_CHECKING:
     from frontend.evaluation.context import Context
@@ -68,6 +69,7 @@ if TYPE_CHECKING:
     from frontend.session.state.client import Client
     from frontend.transaction.transaction import Transaction
     from journal.event import Write
+    from storage.catalog.catalog import Catalog
     from storage.catalog.databases import Catalogs
     from storage.mvcc.index_jobs import Job
 
@@ -210,19 +212,30 @@ _ON_PRIVILEGES = (
 )  # fmt: skip
 """The statements that need the current catalog, because their effect depends on records that they do not write."""
 
-_MAY_TIGHTEN = (
-    ast.AlterTable, ast.AlterRoutine, ast.AlterPolicy, ast.AlterDatabase, ast.AlterPublication, ast.CreateView,
-    ast.CreateRoutine, ast.SetOwner, ast.SetSchema, ast.Drop,
-)  # fmt: skip
-"""The statements that must not succeed without an effect only because the snapshot is old."""
-
 DDL_STATEMENTS: tuple[type[ast.Statement], ...] = tuple(_HANDLERS)
 """The statement types that `execute_ddl` accepts. The session handles all others itself."""
 
 
-def _outdated() -> SqlError:
-    detail = "Owners, privileges, roles or definitions have changed since the transaction's snapshot."
-    return SqlError("40001", "could not serialize access due to a concurrent schema change", detail=detail)
+def _names_changed_object(statement: ast.Statement, path: Sequence[str], snapshot: Catalog, newest: Catalog) -> bool:
+    """Check whether a name in the statement may mean something else in `newest`, or a changed object."""
+    values = [getattr(node, name) for node in nodes(statement) for name in node.__struct_fields__]
+    words = set()
+    while values:
+        if isinstance(value := values.pop(), str):
+            words.add(value)
+        elif isinstance(value, list | tuple):
+            values += value
+    schemas_reached = {*words, *path}
+    for catalog, other in ((snapshot, newest), (newest, snapshot)):
+        for oid, item in catalog.objects.items():
+            if (counterpart := other.objects.get(oid)) is item or counterpart == item:
+                continue
+            if isinstance(item, Schema) and item.name in schemas_reached:
+                return True
+            schema = catalog.objects.get(getattr(item, "schema", 0))
+            if item.name in words and (not isinstance(schema, Schema) or schema.name in schemas_reached):
+                return True
+    return False
 
 
 def run_statement(environment: DdlEnvironment, statement: ast.Statement) -> Steps:
@@ -239,13 +252,13 @@ def run_statement(environment: DdlEnvironment, statement: ast.Statement) -> Step
         isinstance(statement, _ON_PRIVILEGES)
         or principal.catalog.database.default_acls != draft.catalog.database.default_acls
         or has_lost_privileges(principal, draft.catalog)
+        or _names_changed_object(statement, environment.context.search_path, draft.catalog, principal.catalog)
     ):
-        raise _outdated()
+        detail = "Owners, privileges, roles or definitions have changed since the transaction's snapshot."
+        raise SqlError("40001", "could not serialize access due to a concurrent schema change", detail=detail)
     before, start = draft.catalog, len(draft.touched)
     try:
         tag = yield from run(environment, statement)
-        if is_outdated and isinstance(statement, _MAY_TIGHTEN) and len(draft.touched) == start:
-            raise _outdated()
         for oid in draft.touched[start:]:  # CASCADE may have dropped a column of a primary key.
             if isinstance(table := before.objects.get(oid), Table) and table.primary_key is not None:
                 yield from table_rewrite.release_row_key(environment, table)

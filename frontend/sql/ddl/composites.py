@@ -99,6 +99,8 @@ def alter_composite(environment: DdlEnvironment, node: ast.AlterComposite) -> st
             raise not_owner("table", record.name)  # PostgreSQL reports a composite type as a table here.
         attributes = _altered(environment, record, action)
         if attributes is not None:
+            if any(_holds(environment.draft.catalog, each.type, record) for each in attributes if not each.dropped):
+                raise SqlError("42P16", f"composite type {record.name} cannot be made a member of itself")
             environment.draft.put(msgspec.structs.replace(record, attributes=tuple(attributes)))
             refresh_column_fields(environment)
     return "ALTER TYPE"
@@ -112,11 +114,7 @@ def _altered(environment: DdlEnvironment, record: CompositeType, action: ast.Att
         assert action.definition is not None
         if place >= 0:
             raise SqlError("42701", f'column "{action.name}" of relation "{record.name}" already exists')
-        added = _attribute(environment, action.definition, len(attributes) + 1)
-        inner = environment.draft.catalog.user_type(added.type)
-        if inner is not None and inner.oid == record.oid:
-            raise SqlError("42P16", f"composite type {record.name} cannot be made a member of itself")
-        return [*attributes, added]
+        return [*attributes, _attribute(environment, action.definition, len(attributes) + 1)]
     if place < 0:
         message = f'column "{action.name}" of relation "{record.name}" does not exist'
         if action.kind == "rename":

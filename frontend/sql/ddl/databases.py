@@ -119,7 +119,9 @@ def _connection_limit(option: Option | None) -> int:
     try:
         limit = int(str(option.value))
     except ValueError:
-        raise SqlError("42601", f"{option.name} requires an integer value") from None
+        limit = None
+    if limit is None or abs(limit) >= 1 << 31:
+        raise SqlError("42601", f"{option.name} requires an integer value")
     if limit < -1:
         raise SqlError("22023", f"invalid connection limit: {limit}", position=option.position or None)
     return limit

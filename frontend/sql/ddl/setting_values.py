@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from frontend.errors import SqlError
+from frontend.settings.settings import definitions
 from frontend.sql.parser import ast
 
 if TYPE_CHECKING:
@@ -22,16 +23,23 @@ def changed_settings(
     settings = {name: value for name, value in before.items() if name.lower() != change.name.lower()}
     value = written_value(change) if isinstance(change, ast.Set) else None
     if (value is not None or before) and change.name.lower() != "role":  # Permission to SET ROLE is checked at login.
-        context.check_setting(change.name, value)
+        _check(context, change.name, value)
     if value is not None:
         settings[change.name] = value
     return settings
 
 
+def _check(context: Context, name: str, value: str | None) -> None:
+    """Raise the errors of SET. As in PostgreSQL, only a superuser may store a custom parameter, which policies read."""
+    context.check_setting(name, value)
+    if name.lower() not in definitions() and not context.principal.is_superuser:
+        raise SqlError("42501", f'permission denied to set parameter "{name}"')
+
+
 def _may_reset(context: Context, name: str) -> bool:
     """Check whether the current role may reset the setting. RESET ALL keeps superuser-only settings if not."""
     try:
-        context.check_setting(name, None)
+        _check(context, name, None)
     except SqlError as error:
         return error.sqlstate != "42501"
     return True

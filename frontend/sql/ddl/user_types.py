@@ -125,9 +125,10 @@ def create_enum(environment: DdlEnvironment, node: ast.CreateEnum) -> str:
     schema = names.creation_schema(environment, name)
     require_free_name(environment, schema.oid, name.name)
     oid = draft.new_type_oid(type_oids.ENUM)
+    first_places: dict[str, int] = {}
     for place, label in enumerate(node.labels):
         _check_label(label)
-        if label in node.labels[:place]:
+        if first_places.setdefault(label, place) != place:
             raise SqlError(
                 "23505",
                 'duplicate key value violates unique constraint "pg_enum_typid_label_index"',

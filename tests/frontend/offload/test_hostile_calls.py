@@ -61,6 +61,23 @@ def test_a_long_call_times_out_in_other_work(node: WatchedNode, statement: str) 
 
 
 @pytest.mark.parametrize(
+    "command",
+    ["CREATE VIEW z AS", "CREATE TABLE z AS", "OPEN c FOR", "PREPARE p AS", "EXPLAIN", "DECLARE d CURSOR FOR"],
+)
+def test_long_planning_in_a_routine_times_out(node: WatchedNode, command: str) -> None:
+    """Each view refers twice to the one before it. Filling them in backward makes that cheap until the last is used."""
+    if node.session.execute("SELECT to_regclass('v0')").fetchall() == [(None,)]:
+        for level in range(31):
+            node.session.execute(f"CREATE VIEW v{level} AS SELECT 1 AS a".encode())
+        for level in range(30, 0, -1):
+            node.session.execute(
+                f"CREATE OR REPLACE VIEW v{level} AS SELECT x.a FROM v{level - 1} x, v{level - 1} y".encode()
+            )
+    statement = f"{command} TABLE v30" if command.startswith("OPEN") else f"EXECUTE '{command} TABLE v30'"
+    assert node.run(f"DO $$DECLARE c refcursor; BEGIN {statement}; END$$", 150) == "57014"
+
+
+@pytest.mark.parametrize(
     "statement",
     [
         f"INSERT INTO lists VALUES ({TEN_GIGABYTES})",
