@@ -37,6 +37,7 @@ function Console() {
 
   function signOut() {
     sessionStorage.clear();
+    localStorage.removeItem(`recent ${account.role}`);
     setAccount(null);
   }
   const links = Object.keys(PAGES).map((name) => html`
