@@ -28,6 +28,7 @@ from contextlib import closing
 from functools import cache
 from itertools import count
 from pathlib import Path
+from typing import Any
 
 import psycopg
 
@@ -85,7 +86,7 @@ class WatchedNode:
         try:
             self.session.execute(f"RESET ALL; SET statement_timeout = {timeout_ms}".encode())
             running = self._threads.submit(self.session.execute, statement.encode())
-            self._watch(running, timeout_ms / 1000 + LATE_SECONDS)
+            self.watch(running, timeout_ms / 1000 + LATE_SECONDS)
             peak = re.search(r"VmHWM:\s+(\d+)", Path(f"/proc/{self._pid}/status").read_text())
             if peak is not None and int(peak[1]) << 10 > MEMORY_BYTES:
                 raise Finding(f"memory: {int(peak[1]) >> 10} MB")
@@ -100,7 +101,8 @@ class WatchedNode:
             raise Finding(f"{finding}\n    {statement}") from None
         return sqlstate
 
-    def _watch(self, running: Future[object], seconds_max: float) -> None:
+    def watch(self, running: Future[Any], seconds_max: float) -> None:
+        """Raise `Finding` if the node stalls before `running` is done, or if that takes longer than `seconds_max`."""
         if wait([running], 0.01).done:
             return
         elapsed = self.server.stopwatch()

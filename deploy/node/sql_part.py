@@ -316,13 +316,13 @@ class SqlPart(ABC):
     def _awaits_roles(self, startup: Startup, done: Callable[[], None]) -> bool:
         """Start a strong read of the catalog for a login if needed. Return True if the login must wait for `done`.
 
-        Password logins always take this path, so that timing does not reveal which roles and databases exist. If the
-        node cannot confirm that its catalog is current, the login uses the local catalog, because AS OF reads also need
-        a login.
+        All but trusted logins take this path, so that they see every revocation, and so that timing does not reveal
+        which roles and databases exist. If the node cannot confirm that its catalog is current, the login uses the
+        local catalog, because AS OF reads also need a login.
         """
         catalog, reads = self.gateway.view.catalogs.first, self.gateway.reads
         is_known = catalog.role(startup.user) is not None and catalog.database_named(startup.database) is not None
-        if not reads.waits or (startup.authentication in ("trust", "peer", "cert") and is_known):
+        if not reads.waits or (startup.authentication == "trust" and is_known):
             return False
         reads.barrier(lambda _: done())
         return True

@@ -55,7 +55,7 @@ PLANNING = FunctionSet()
 SUSPENDABLE = FunctionSet()
 """Functions that may be suspended while other sessions run.
 
-They either build plans that are revalidated before use, or change only their own transaction.
+They either build plans that are revalidated before use, or change only their own transaction or change stream.
 """
 
 ROUTINE_STEPS = FunctionSet()

@@ -317,21 +317,25 @@ class Stream:
 
     async def _send_parts(self, parts: Sequence[Part]) -> None:
         """Encode and send `parts`, yielding to the event loop between batches. Hot path."""
+        left = list(reversed(parts))
+        while left:
+            lines, last = await waiting.call(self._encode_some, left)  # The watchdog can preempt such a call.
+            await self._send(lines)
+            self._advance_cursor(last)
+            if left:
+                await asyncio.sleep(0)
+
+    def _encode_some(self, left: list[Part]) -> tuple[list[Line], Part]:
+        """Pop and encode parts until a batch is full. Return its lines and its last part."""
         encode = self._encoder.encode
         lines: list[Line] = []
-        size = 0
-        began = time.monotonic()
-        for part in parts:
-            for line in encode(part):
+        size, began = 0, time.monotonic()
+        while True:
+            for line in encode(part := left.pop()):
                 lines.append(line)
                 size += len(line.body)
-            if size > SENT_BYTES or time.monotonic() - began > STEP_SECONDS:
-                await self._send(lines)
-                self._advance_cursor(part)
-                await asyncio.sleep(0)
-                lines, size, began = [], 0, time.monotonic()
-        await self._send(lines)
-        self._advance_cursor(parts[-1])
+            if not left or size > SENT_BYTES or time.monotonic() - began > STEP_SECONDS:
+                return lines, part
 
     async def _send(self, lines: Sequence[Line]) -> None:
         if lines:
@@ -370,7 +374,7 @@ class Stream:
             self._selection.renew()
             relation, rows = found
             if rows:
-                await self._send(self._encoder.rows(commit, relation, catalog, rows))
+                await self._send(await waiting.call(self._encoder.rows, commit, relation, catalog, rows))
                 self._cursor = Cursor(commit.lsn, table=relation.oid, key=rows[-1][0])
             if asyncio.get_running_loop().time() >= self._heartbeat_due:
                 await self._send_heartbeat()

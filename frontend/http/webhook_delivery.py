@@ -183,7 +183,7 @@ class WebhookSender:
         try:
             while True:
                 parts = await follower.next(PROGRESS_SECONDS)
-                lines = [line for part in parts for line in encoder.encode(part)]
+                lines = [line for part in parts for line in await waiting.call(encoder.encode, part)]
                 if parts:
                     self._reached = max(self._reached, _end_of(parts[-1]))
                 if lines:

@@ -9,7 +9,8 @@ stack:
 - If the callback is a task that is parsing, planning, or executing a statement, it is preempted: its stack is suspended
   until other sessions have run.
 - Otherwise it is offloaded to a forked worker, provided that it is a statement at a safepoint (`WorkerPool.offload`).
-- Background work, such as an index build or a change stream, is preempted while it evaluates an expression.
+- Background work, such as an index build or a change stream, is preempted while it evaluates an expression or
+  encodes rows.
 
 **Memory.** The growth of the process since the previous tick is charged to the work that is running. Work that has
 taken more than it has left for all others fails with 53200. It can therefore double once more within the limit.
@@ -197,9 +198,9 @@ def _is_planning(frame: FrameType | None) -> bool:
 
 
 def _is_evaluating(frame: FrameType | None) -> bool:
-    """Check whether `frame` is a compiled expression, or preemptible code that one has called."""
+    """Check whether `frame` is a compiled expression or a `SUSPENDABLE` function, or preemptible code in one."""
     while frame is not None and is_preemptible(frame):
-        if frame.f_code.co_filename.startswith(PLAN_FILE):
+        if frame.f_code.co_filename.startswith(PLAN_FILE) or id(frame.f_code) in SUSPENDABLE:
             return True
         frame = frame.f_back
     return False

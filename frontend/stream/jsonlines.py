@@ -17,6 +17,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from frontend.builtin.keywords import quote_identifier
+from frontend.evaluation.safepoints import SUSPENDABLE
 from frontend.stream.changes import Change, Definition, Message, Operation, Part, Row
 from frontend.stream.cursors import Cursor, format_lsn
 from frontend.stream.jsonvalues import Mapping, object_encoder, utc_text
@@ -122,6 +123,9 @@ class LineEncoder:
     ) -> Sequence[Line]:
         """Encode a table's rows for an initial snapshot. `rows` contains (storage key, row) pairs."""
         return self._changes.rows(commit, relation, catalog, rows)
+
+
+SUSPENDABLE.add(LineEncoder.encode, LineEncoder.rows)
 
 
 def heartbeat(cursor: Cursor, commit: CommitPoint, complete_until: int | None) -> Line:

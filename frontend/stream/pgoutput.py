@@ -19,6 +19,7 @@ from struct import Struct
 from typing import Any, NamedTuple
 
 from frontend.errors import SqlError
+from frontend.evaluation.safepoints import SUSPENDABLE
 from frontend.stream.changes import Change, Operation, Part, Row
 from frontend.stream.privileges import Permission
 from frontend.stream.publications import Publications, PublishedTable
@@ -405,3 +406,6 @@ def messages_of(data: bytes, txid: int) -> Iterator[tuple[int, int, bytes]]:
 def _framed(lsn: int, time: int, message: bytes) -> bytes:
     """Wrap `message` in XLogData inside CopyData."""
     return _XLOG_DATA(b"d", _XLOG_DATA_BYTES + len(message), b"w", lsn, lsn, time) + message
+
+
+SUSPENDABLE.add(PgOutput.encode)

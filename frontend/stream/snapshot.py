@@ -19,6 +19,7 @@ from storage.encoding import keys
 from storage.store import Scan
 
 ROWS_MAX = 500
+BYTES_MAX = 1 << 20
 _BEHIND_KEY = b"\xff" * 9
 """A suffix that sorts after every version suffix of a key."""
 
@@ -74,8 +75,15 @@ class TableSnapshot:
             low = self._key + _BEHIND_KEY if self._key else relation.prefix
             scan = view.store.scan(low, keys.successor(relation.prefix), self._commit_ts)
         rows: list[tuple[bytes, Row]] = []
-        while not scan.done and len(rows) < ROWS_MAX and time.monotonic() - began < STEP_SECONDS:
-            rows += [(key, relation.decode(value)) for key, value in scan.fetch(100)]
+        defaults_bytes = sum([len(column.missing or b"") for column in relation.table.columns])  # not stored per row
+        size_bytes, count = 0, 1
+        while not scan.done and len(rows) < ROWS_MAX and size_bytes < BYTES_MAX:
+            pairs = scan.fetch(min(count, ROWS_MAX - len(rows)))
+            rows += [(key, relation.decode(value)) for key, value in pairs]
+            size_bytes += sum([len(value) + defaults_bytes for _, value in pairs])
+            count *= 2
+            if time.monotonic() - began > STEP_SECONDS:
+                break
         if view.horizon > self._commit_ts:
             raise HistoryRemoved(view.horizon)
         if rows:

@@ -20,6 +20,7 @@ import re
 import unicodedata
 from collections.abc import Callable
 from functools import cached_property, lru_cache, partial
+from time import thread_time
 from typing import Any
 
 from msgspec.structs import astuple, replace
@@ -35,6 +36,9 @@ from frontend.types.registry import element_type, hash_key, sort_key
 from storage.catalog.objects import C_LOCALE, Locale
 from storage.catalog.type_oids import CASELESS_TEXT, form_of, holds_labels
 from storage.encoding.keys import array_encoder, value_encoder
+
+RULES_SECONDS_MAX = 0.5
+"""The CPU time for compiling ICU rules, which is exponential in their length. A node does it without yielding."""
 
 Key = Callable[[Any], Any]
 
@@ -110,13 +114,25 @@ class Collator:
         made = library.Collator.createInstance(library.Locale(self._name))
         return library.RuleBasedCollator(made.getRules() + self.locale.rules) if self.locale.rules else made
 
-    def check(self) -> None:
-        """Raise 22023 if ICU cannot open the locale or its rules."""
+    def check(self, *, is_trusted: bool) -> None:
+        """Raise 22023 if ICU cannot open the locale or its rules.
+
+        Args:
+            is_trusted: If not, raise 54000 for rules that take longer than `RULES_SECONDS_MAX` to compile.
+        """
+        seconds = call_costly(VALUE_BYTES_MAX + 1 if self.locale.rules else 0, self._open)
+        if self.locale.rules and seconds > RULES_SECONDS_MAX and not is_trusted:
+            raise SqlError("54000", "the collation rules are too complex", hint="A superuser can use such rules.")
+
+    def _open(self) -> float:
+        """Open the ICU collator, and return the CPU time that this took in seconds."""
+        began = thread_time()
         try:
             self.key("")
         except icu().ICUError as error:
             rules = f' with rules "{self.locale.rules}"' if self.locale.rules else ""
             raise SqlError("22023", f'could not open collator for locale "{self._name}"{rules}: {error}') from None
+        return thread_time() - began
 
     def _call(self, function: Callable[..., Any], *texts: str) -> Any:
         """Call a function of ICU, which takes quadratic time in the length of a run of combining marks."""

@@ -7,7 +7,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Iterator, Sequence
+from collections.abc import Callable, Generator, Iterator
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
@@ -17,6 +17,7 @@ from frontend.evaluation.safepoints import SUSPENDABLE
 from frontend.gateway.index_derivation import derive_index
 from frontend.offload.tasks import TICK, Signal
 from frontend.session.commands.transactions import require_outside_block
+from frontend.settings.settings import split_identifiers
 from frontend.sql.compiler.foreign_keys import pending_checks
 from frontend.sql.ddl import (
     aggregates,
@@ -216,8 +217,9 @@ DDL_STATEMENTS: tuple[type[ast.Statement], ...] = tuple(_HANDLERS)
 """The statement types that `execute_ddl` accepts. The session handles all others itself."""
 
 
-def _names_changed_object(statement: ast.Statement, path: Sequence[str], snapshot: Catalog, newest: Catalog) -> bool:
-    """Check whether a name in the statement may mean something else in `newest`, or a changed object."""
+def _names_changed_object(statement: ast.Statement, context: Context, snapshot: Catalog) -> bool:
+    """Check whether a name in the statement may mean something else in the current catalog, or a changed object."""
+    newest, path = context.authority, split_identifiers(context.get_setting("search_path") or "") or ()
     values = [getattr(node, name) for node in nodes(statement) for name in node.__struct_fields__]
     words = set()
     while values:
@@ -225,7 +227,7 @@ def _names_changed_object(statement: ast.Statement, path: Sequence[str], snapsho
             words.add(value)
         elif isinstance(value, list | tuple):
             values += value
-    schemas_reached = {*words, *path}
+    schemas_reached = {*words, *path, *context.search_path, context.current_user}
     for catalog, other in ((snapshot, newest), (newest, snapshot)):
         for oid, item in catalog.objects.items():
             if (counterpart := other.objects.get(oid)) is item or counterpart == item:
@@ -252,7 +254,7 @@ def run_statement(environment: DdlEnvironment, statement: ast.Statement) -> Step
         isinstance(statement, _ON_PRIVILEGES)
         or principal.catalog.database.default_acls != draft.catalog.database.default_acls
         or has_lost_privileges(principal, draft.catalog)
-        or _names_changed_object(statement, environment.context.search_path, draft.catalog, principal.catalog)
+        or _names_changed_object(statement, environment.context, draft.catalog)
     ):
         detail = "Owners, privileges, roles or definitions have changed since the transaction's snapshot."
         raise SqlError("40001", "could not serialize access due to a concurrent schema change", detail=detail)

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 from frontend.errors import SqlError
 from frontend.gateway.plan_cache import PLANNABLE
 from frontend.offload.offloadable import TEXT_HERE_MAX
+from frontend.settings.settings import IDENTITY
 from frontend.sql.parser import ast
 from frontend.sql.parser.fingerprint import fingerprint
 from frontend.sql.parser.parameter_lists import find_lists
@@ -23,7 +24,6 @@ if TYPE_CHECKING:
 _QUERY, _PARSE, _DESCRIBE, _BIND = b"QPDB"
 _WITHOUT_SNAPSHOT = (
     ast.Transaction,
-    ast.Set,
     ast.SetTransaction,
     ast.SetConstraints,
     ast.Reset,
@@ -96,4 +96,6 @@ def reads_now(client: Client, node: ast.Statement) -> bool:
     """Check whether a statement reads current data, unlike session-only commands and AS OF queries."""
     if isinstance(node, ast.Execute) and (prepared := client.statements.by_name.get(node.name)) is not None:
         node = prepared.node or node
+    if isinstance(node, ast.Set):  # A session keeps a role that it has set, so the membership must be current.
+        return node.values is not None and node.name.lower() in IDENTITY
     return not isinstance(_unwrapped(node), (*_WITHOUT_SNAPSHOT, ast.AsOfQuery))

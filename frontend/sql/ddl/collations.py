@@ -95,7 +95,7 @@ def _defined_locale(environment: DdlEnvironment, written: Sequence[ast.Option]) 
                     "22023", f'could not create locale "{name}": No such file or directory', hint=LOCALE_HINT
                 )
     locale = replace(locale, is_deterministic=is_deterministic)
-    Collator(locale).check()
+    Collator(locale).check(is_trusted=environment.context.principal.is_superuser)
     return with_version(locale, values.get("version", ""))
 
 

@@ -52,7 +52,7 @@ def database_locale(environment: DdlEnvironment, template: Locale, given: Mappin
             raise SqlError("22023", "LOCALE or ICU_LOCALE must be specified")
         tag = name if name == template.icu else standard_tag(environment, name)
         locale = replace(locale, icu=tag, rules=given.get("icu_rules", template.rules))
-        Collator(locale).check()
+        Collator(locale).check(is_trusted=environment.context.principal.is_superuser)
     for option, what in (("icu_locale", "ICU locale"), ("icu_rules", "ICU rules")):
         if option in given and provider != "icu":
             raise SqlError("42P17", f"{what} cannot be specified unless locale provider is ICU")

@@ -9,8 +9,10 @@ from __future__ import annotations
 import time
 import unicodedata
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from itertools import islice
+from urllib.request import urlopen
 
 import psycopg
 import pytest
@@ -89,6 +91,39 @@ def test_long_planning_in_a_routine_times_out(node: WatchedNode, command: str) -
 )
 def test_a_value_is_measured_before_it_is_expanded(node: WatchedNode, statement: str) -> None:
     assert node.run(statement, 60_000) == "54000"
+
+
+def test_collation_rules_are_compiled_in_a_worker(node: WatchedNode) -> None:
+    create = "CREATE COLLATION ruled (provider = icu, locale = 'und', rules = '{}')"
+    assert node.run(create.format("&a<" + "Å" * 9), 150) == "57014"
+    assert node.run(create.format("&a<z"), 60_000) == ""
+
+
+@soak
+def test_slow_collation_rules_are_refused(node: WatchedNode) -> None:
+    rules = "".join([f"&a<{letter}ÅÅÅÅÅÅ" for letter in "bcdefghi"])
+    assert node.run(f"CREATE COLLATION slow (provider = icu, locale = 'und', rules = '{rules}')", 600_000) == "54000"
+
+
+@soak
+@pytest.mark.parametrize("start", ["snapshot=true", "from=now"])
+def test_a_stream_of_large_rows_is_preempted(node: WatchedNode, start: str) -> None:
+    node.session.execute(
+        "DROP TABLE IF EXISTS wide; CREATE TABLE wide (a int PRIMARY KEY);"
+        "INSERT INTO wide SELECT generate_series(1, 400);"
+        "ALTER TABLE wide ADD c timestamptz[] DEFAULT array_fill(now(), '{3000}')"
+    )
+
+    def read() -> None:
+        with urlopen(f"http://127.0.0.1:{node.server.http_port}/v1/stream?tables=wide&{start}") as response:
+            response.readline()
+            node.session.execute("DELETE FROM wide")
+            while b'"a":400' not in (line := response.readline()):
+                assert line
+
+    with ThreadPoolExecutor() as threads:
+        node.watch(reading := threads.submit(read), 600)
+    reading.result()
 
 
 def test_a_routine_that_keeps_growing_is_ended(node: WatchedNode) -> None:

@@ -162,6 +162,7 @@ BARRIERS = [
     (query("select run('select clock_timestamp()')"), 2),
     (query("do 'begin perform pg_sleep(0.001); perform from t; perform from t; end'"), 2),
     (query("savepoint s; set work_mem = 1000"), 0),
+    (query("set role none"), 1),
     (query("insert into child values (1)"), 1),
     (query("set constraints all immediate"), 1),
     (query("set constraints all deferred; insert into child values (1)"), 1),
