@@ -56,6 +56,7 @@ SUSPENDABLE = FunctionSet()
 """Functions that may be suspended while other sessions run.
 
 They either build plans that are revalidated before use, or change only their own transaction or change stream.
+One whose module is not preemptible is suspended only within the preemptible code that it calls.
 """
 
 ROUTINE_STEPS = FunctionSet()

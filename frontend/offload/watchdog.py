@@ -223,7 +223,9 @@ def task_to_preempt(frame: FrameType | None) -> TaskRunner | None:
         if number in ROUTINE_STEPS and frame is not innermost:
             runner = frame.f_locals["self"].tasks
             return runner if runner.is_running_here or runner.is_attempting else None
-        if code is OFFLOADABLE_STEP or number in INLINE_ENTRY_POINTS or number in OPTIONAL or not is_preemptible(frame):
+        if code is OFFLOADABLE_STEP or number in INLINE_ENTRY_POINTS or number in OPTIONAL:
+            return None
+        if not is_preemptible(frame) and (frame is innermost or number not in SUSPENDABLE):
             return None
         if number in PLANNING:
             context = frame.f_locals.get("context")

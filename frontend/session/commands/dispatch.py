@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any
 
 from frontend.access.privileges import Principal, denied, object_kind, restricted
 from frontend.errors import SqlError, unsupported
+from frontend.evaluation.safepoints import SUSPENDABLE
 from frontend.gateway.plan_cache import NO_ARGUMENTS, PLANNABLE, Arguments, PlannedStatement
 from frontend.offload.tasks import TICK, Signal
 from frontend.session.commands import concurrent_index, cursors, lock_table, routines, transactions
@@ -462,7 +463,9 @@ def _lock(client: Client, node: ast.Lock, arguments: Arguments) -> Steps:
     if client.block.must_plan_again:
         client.block.advance_snapshot()
     tables: dict[int, Table] = {}
-    for target in node.targets:
+    for count, target in enumerate(node.targets):
+        if count:
+            yield TICK
         relation = client.gateway.resolve_relation(client.context, target.relation)
         require = partial(_require_lock, client, node.mode)
         require(relation)
@@ -569,3 +572,5 @@ HANDLERS: dict[type[ast.Statement], Callable[[Client, Any, Arguments], Steps]] =
     ast.Call: _call,
     ast.Do: _do,
 }
+
+SUSPENDABLE.add(_prepare)

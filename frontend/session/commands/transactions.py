@@ -202,8 +202,10 @@ def set_constraints(client: Client, node: ast.SetConstraints) -> Generator[Signa
             raise SqlError("42501", f"cannot suspend triggers and referential actions within {place}")
         modes[NO_ACTION] = True
     if node.constraints:
-        named = [oid for name in node.constraints for oid in _constraint_oids(client, name, node.deferred)]
-        modes = dict.fromkeys(named, node.deferred)
+        modes = {}
+        for name in node.constraints:
+            modes |= dict.fromkeys(_constraint_oids(client, name, node.deferred), node.deferred)
+            yield TICK
     if client.block.has_several:
         for _ in client.block.defer_constraints(modes):
             yield TICK

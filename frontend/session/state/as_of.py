@@ -31,6 +31,8 @@ from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any, Final
 
 from frontend.errors import SqlError
+from frontend.evaluation.large_values import SMALL_BYTES_MAX
+from frontend.evaluation.safepoints import SUSPENDABLE
 from frontend.session.state.clock import POSTGRES_EPOCH_US, postgres_now
 from frontend.sql.dsql.checks import check_syntax
 from frontend.sql.executor.state import ExecutionState, Sleep
@@ -307,6 +309,8 @@ def _time(context: Context, clause: ast.AsOf, value: Any, type_oid: int) -> int:
 
 
 def _time_of_text(context: Context, clause: ast.AsOf, text: str) -> int:
+    if len(text) > SMALL_BYTES_MAX:
+        raise SqlError("22007", "the AS OF argument is too long for a timestamp or an interval")
     try:
         return parse_timestamptz(text, context)
     except SqlError as error:
@@ -349,9 +353,10 @@ def _query(clause: ast.AsOf, numbers: Sequence[int], types: Mapping[int, int]) -
     """Build `SELECT argument` with parameters renumbered from 1; return it and their types (0: unknown)."""
     argument = copy.deepcopy(clause.argument)
     query = ast.Select(targets=[ast.Target(argument)])
+    places = {number: place for place, number in enumerate(numbers, 1)}
     for node in ast.nodes(query):
         if isinstance(node, ast.Parameter):
-            node.number = numbers.index(node.number) + 1
+            node.number = places[node.number]
     return query, [types.get(number, 0) for number in numbers]
 
 
@@ -393,3 +398,6 @@ def standalone_execution(context: SessionContext, parameters: Sequence[Any]) -> 
     gateway = context.gateway
     reader = Transaction(gateway.view.store, gateway.view.snapshot, gateway.next_transaction_id, read_only=True)
     return ExecutionState(reader, parameters, context)
+
+
+SUSPENDABLE.add(resolve_target)

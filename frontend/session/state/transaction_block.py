@@ -29,6 +29,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
 from frontend.errors import SqlError
 from frontend.evaluation.context import Context
+from frontend.evaluation.safepoints import SUSPENDABLE
 from frontend.session.state.clock import postgres_now
 from frontend.session.state.lock_release import LARGE_BYTES, IncrementalRelease, free_temporary_rows, release_locks
 from frontend.settings.read_only import refused, require_harmless
@@ -1057,3 +1058,6 @@ def _verdict_of(busy: LockConflict) -> Verdict:
     if isinstance(busy.key, int):
         return Verdict(Outcome.SCHEMA_CONFLICT, relation=busy.key)
     return Verdict(Outcome.CONFLICT, key=busy.key)
+
+
+SUSPENDABLE.add(TransactionBlock.check_deferred, TransactionBlock.defer_constraints, TransactionBlock._run_checks)

@@ -9,6 +9,7 @@ from typing import Any, TypeVar
 from frontend.errors import SqlError
 from frontend.evaluation.context import plain_context
 from frontend.evaluation.large_values import ValueTooLarge
+from frontend.evaluation.safepoints import SUSPENDABLE
 from frontend.sql.compiler.row_functions import row_values
 from frontend.sql.planner.access_paths import bound_parts
 from frontend.sql.planner.sampling import Analysis, ColumnStatistics, IndexedExpression, analyzed_column
@@ -21,6 +22,8 @@ Item = TypeVar("Item")
 SAMPLE_ROWS = 1000
 REMOTE_SAMPLE_ROWS = SAMPLE_ROWS * 3 // 2
 """The rows to request from a store that samples by itself (`Store.sample`)."""
+SAMPLE_BYTES_MAX = 8 << 20
+"""The stored size of a sample. A table with large rows has a smaller one."""
 
 _ROWS_PER_STEP = 100
 
@@ -37,15 +40,14 @@ class Sampler:
         self._table = table
         self._every = 1
         self._chance = random.Random(table.storage)
-        self._decode = table_decoder(table.columns)
-        self._sample: list[list[Any]] = []
+        self._sample: list[bytes] = []
         self.rows = 0
 
     def take(self, chunk: Sequence[tuple[bytes, bytes]]) -> None:
         """Add the next batch of (key, encoded row) pairs from the scan."""
-        self._sample += [self._decode(value) for _, value in self._some(chunk, self._every)]
+        self._sample += [value for _, value in self._some(chunk, self._every)]
         self.rows += len(chunk)
-        while len(self._sample) >= 2 * SAMPLE_ROWS:
+        while len(self._sample) >= 2 * SAMPLE_ROWS or sum(map(len, self._sample)) > SAMPLE_BYTES_MAX:
             self._sample = self._some(self._sample, 2)
             self._every *= 2
 
@@ -58,17 +60,19 @@ class Sampler:
 
     def analyze(self) -> Generator[None, None, Analysis]:
         """Compute the table's statistics, yielding after each column or every few milliseconds of work."""
+        decode = table_decoder(self._table.columns)
+        rows = [decode(value) for value in self._sample]
         columns: dict[int, ColumnStatistics] = {}
         for column in self._table.columns:
             if not column.dropped:
-                values = [row[column.number - 1] for row in self._sample]
+                values = [row[column.number - 1] for row in rows]
                 columns[column.number] = analyzed_column(column, values, self.rows)
                 yield
         expressions: dict[str, ColumnStatistics] = {}
         for expression, compute in self._indexed_expressions():
             values = []
             try:
-                for row in self._sample:
+                for row in rows:
                     values += compute(row)
                     if len(values) % _ROWS_PER_STEP == 0:
                         yield
@@ -86,3 +90,6 @@ class Sampler:
             for part, key in zip(index.key, () if bound is None else bound[0], strict=False):
                 if part.expression is not None:
                     yield IndexedExpression(key.type, part.expression), row_values(table, [key], plain_context(catalog))
+
+
+SUSPENDABLE.add(Sampler.analyze)

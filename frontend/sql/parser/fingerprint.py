@@ -58,7 +58,7 @@ _UNUSUAL = re.compile(
     r"""(?<=&)(?:"|\0s)|(?<=\0)s(?:(?<=\w\0s)(?<![a-zA-Z]{2}\0s)|\s*\0s))"""
 )
 
-_QUOTED_OR_COMMENT = re.compile(r"""('[^']*'|"[^"]*"|--[^\n\r]*|/\*.*?\*/)""", re.DOTALL)
+_QUOTED_OR_COMMENT = re.compile(r"""('[^']*'|"[^"]*"|--[^\n\r]*|/\*.*?(?:\*/|\Z))""", re.DOTALL)
 _UNMATCHED = re.compile(r"""['"]|/\*|\$(?![0-9])""")
 _SPACES = " \t\n\r"
 
@@ -108,7 +108,7 @@ def without_comments(text: str, *, keeps_positions: bool = False) -> str:
         if piece[0] == "'" and ("\\" in piece or (follows_comment and not pieces[index - 1].strip())):
             return text
         if follows_comment := piece[0] in "-/":
-            if piece[0] == "/" and "/*" in piece[2:]:
+            if piece[0] == "/" and ("/*" in piece[2:] or not piece[2:].endswith("*/")):
                 return text
             pieces[index] = " " * len(piece) if keeps_positions else " "
     return "".join(pieces) if keeps_positions else "".join(pieces).strip(_SPACES)

@@ -17,6 +17,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
+from frontend.evaluation.large_values import value_bytes
 from frontend.types.collators import collator_of
 from frontend.types.registry import hash_key, sort_key
 from storage.catalog.objects import Column
@@ -117,7 +118,9 @@ def analyzed_column(column: Column, values: Sequence[Any], rows: int) -> ColumnS
         return ColumnStatistics(0.0, 1.0 if values else 0.0)
     nulls = 1.0 - len(present) / len(values)
     width = sum([_width(value) for value in present]) // len(present)
-    if column.fields or not is_indexable(column.type):
+    # Hashing long arrays is slow. Like PostgreSQL, assume that they are distinct.
+    is_wide = sum([value_bytes(value) for value in present if type(value) is list]) > VALUE_BYTES_MAX * len(present)
+    if column.fields or is_wide or not is_indexable(column.type):
         return ColumnStatistics(-1.0, nulls, width)
     hashing = hash_key(column.type)
     counts = Counter(present if hashing is None else [hashing(value) for value in present])

@@ -62,6 +62,38 @@ def test_a_long_call_times_out_in_other_work(node: WatchedNode, statement: str) 
     assert node.run(statement, 150) == "57014"
 
 
+def test_deferred_checks_time_out(node: WatchedNode) -> None:
+    """The exclusion's expression is cheap when the rows are inserted, and has no end when they are checked."""
+    node.session.execute(
+        """CREATE FUNCTION size() RETURNS int IMMUTABLE RETURN current_setting('app.size')::int;
+        CREATE TABLE late (a int, EXCLUDE ((repeat('a', size()) ~ '^(a*)*\\1(a*)*\\2b') WITH =) DEFERRABLE)"""
+    )
+    insert = "SET CONSTRAINTS ALL DEFERRED; SET app.size = 1; INSERT INTO late VALUES (1); SET app.size = 500"
+    assert node.run(f"{insert}; SET CONSTRAINTS ALL IMMEDIATE", 150) == "57014"
+
+
+@soak
+@pytest.mark.parametrize(
+    ("start", "item", "end"),
+    [
+        ("SELECT; LOCK ", "marks, ", "marks"),
+        ("SELECT; SET CONSTRAINTS ", "checked_t_check, ", "checked_t_check IMMEDIATE"),
+        ("PREPARE q AS SELECT AS OF SYSTEM TIME coalesce(", "$1::timestamptz, ", "now())"),
+        ("BEGIN AS OF SYSTEM TIME '", "1 " * 20, "'"),
+    ],
+)
+def test_long_utility_statements_do_not_stall(node: WatchedNode, start: str, item: str, end: str) -> None:
+    node.run(start + item * 200_000 + end, 10_000)
+    node.session.execute("ROLLBACK")
+
+
+@soak
+def test_automatic_analyze_does_not_stall(node: WatchedNode) -> None:
+    node.session.execute("CREATE TABLE sampled AS SELECT a, array_fill(1.5, '{2000}') FROM generate_series(1, 1000) a")
+    while not node.session.execute("SELECT 1 FROM pg_stats WHERE tablename = 'sampled'").fetchall():
+        assert node.run("SELECT pg_sleep(1)", 60_000) == ""
+
+
 @pytest.mark.parametrize(
     "command",
     ["CREATE VIEW z AS", "CREATE TABLE z AS", "OPEN c FOR", "PREPARE p AS", "EXPLAIN", "DECLARE d CURSOR FOR"],
