@@ -59,7 +59,9 @@ class ForkedProcess:
         with theirs, os.fdopen(write, "wb"):
             request = json.dumps([arguments, environment]).encode()
             socket.send_fds(requests, [request], [theirs.fileno(), write, stderr.fileno()])
-        self.pid = int(self._monitor.recv(32))
+        if not (answer := self._monitor.recv(32)):
+            raise RuntimeError("the fork server has failed; the standard error of the tests has the reason")
+        self.pid = int(answer)
 
     def poll(self) -> int | None:
         with suppress(subprocess.TimeoutExpired):

@@ -481,7 +481,9 @@ class IndexBuilds:
                 try:
                     if rows_max == 1:  # earlier batches have conflicted
                         row_locks.require(key, transaction, SHARE)
-                    for entry, suffix, is_unique in entries_of(row, key):
+                    for number, (entry, suffix, is_unique) in enumerate(entries_of(row, key), 1):
+                        if not number % CHUNK_ROWS:  # A row can have any number of entries in an inverted index.
+                            yield 0
                         there = transaction.get(entry)  # a writer that changed the row may have added the entry
                         if there is None:
                             transaction.put(entry, suffix, UNIQUE_PUT if is_unique else ENTRY_PUT)

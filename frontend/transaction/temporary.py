@@ -13,6 +13,7 @@ handling. Temporary objects are recognized by number: their OIDs start at `FIRST
 
 from __future__ import annotations
 
+from collections import defaultdict
 from itertools import count, islice
 from typing import TYPE_CHECKING, Any, NamedTuple
 
@@ -211,24 +212,29 @@ def _without(objects: Objects, dropped: Iterable[int]) -> Objects:
     gone = set(dropped)
     if not gone:
         return objects
-    before = 0
-    while len(gone) > before:
-        before = len(gone)
-        gone |= {item.oid for item in objects.values() if _needs(item, gone)}
+    dependents = defaultdict(list)
+    for item in objects.values():
+        for oid in _needed_by(item):
+            dependents[oid].append(item.oid)
+    todo = list(gone)
+    while todo:
+        found = dependents.pop(todo.pop(), ())
+        gone.update(found)
+        todo += found
     return {oid: _unreferenced(item, gone) for oid, item in objects.items() if oid not in gone}
 
 
-def _needs(item: CatalogObject, gone: set[int]) -> bool:
+def _needed_by(item: CatalogObject) -> Iterable[int | None]:
     match item:
         case Index() | ExtendedStatistics():
-            return item.table in gone
+            return (item.table,)
         case Sequence():
-            return item.owned_by_table in gone
+            return (item.owned_by_table,)
         case View():
-            return not gone.isdisjoint(item.depends_on)
+            return item.depends_on
         case Table():
-            return item.parent in gone
-    return False
+            return (item.parent,)
+    return ()
 
 
 def _unreferenced(item: CatalogObject, gone: set[int]) -> CatalogObject:

@@ -63,6 +63,7 @@ from frontend.sql.executor.state import ExecutionState, Sleep
 from frontend.sql.parser import ast
 from frontend.sql.parser.ast.base import nodes
 from storage.catalog.objects import Schema, Table
+from storage.catalog.partitions import ancestors
 
 if TYPE_CHECKING:
     from frontend.evaluation.context import Context
@@ -234,9 +235,10 @@ def _names_changed_object(statement: ast.Statement, context: Context, snapshot: 
                 continue
             if isinstance(item, Schema) and item.name in schemas_reached:
                 return True
-            schema = catalog.objects.get(getattr(item, "schema", 0))
-            if item.name in words and (not isinstance(schema, Schema) or schema.name in schemas_reached):
-                return True
+            for each in (item, *ancestors(catalog, item)) if isinstance(item, Table) else (item,):
+                schema = catalog.objects.get(getattr(each, "schema", 0))
+                if each.name in words and (not isinstance(schema, Schema) or schema.name in schemas_reached):
+                    return True
     return False
 
 

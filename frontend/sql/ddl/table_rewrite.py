@@ -294,10 +294,13 @@ def index_key_text(environment: DdlEnvironment, table: Table, index: Index, row:
 
 def not_unique(environment: DdlEnvironment, table: Table, index: Index, row: Row) -> SqlError:
     """Build error 23505 for a row whose key in a new unique index is duplicated."""
+    is_shown = may_reveal_values(environment.context.principal, table, [part.number for part in index.key])
     return SqlError(
         "23505",
         f'could not create unique index "{index.name}"',
-        detail=f"Key {index_key_text(environment, table, index, row)} is duplicated.",
+        detail=f"Key {index_key_text(environment, table, index, row)} is duplicated."
+        if is_shown
+        else "Duplicate keys exist.",
         schema=names.schema_of(environment, table).name,
         table=table.name,
         constraint=index.name,
