@@ -10,9 +10,8 @@ from deploy.mcp.database import APPLICATION, OWN_STATEMENT, Call, Record, Sessio
 from deploy.mcp.queries import Limit
 
 TRACKING_NOTE = (
-    "No statements are recorded. To record those of new sessions, a superuser runs CREATE EXTENSION "
-    "pg_stat_statements and ALTER ROLE ALL SET pg_stat_statements.track = 'top'. Until then, this result uses the "
-    "latest statement of each open session."
+    "No statements are recorded. To record those of new sessions, a superuser runs ALTER ROLE ALL SET "
+    "pg_stat_statements.track = 'top'. Until then, this result uses the latest statement of each open session."
 )
 
 _ORDERS = {"cost": "total_dpu", "read": "read_dpu", "time": "total_exec_time", "calls": "calls"}
@@ -80,16 +79,14 @@ def workload(call: Call, session: Session, order: str, limit: int) -> list[Recor
 
     If none are recorded, return the latest statements of the open sessions, and note that in `call`.
     """
-    extension = "FROM pg_catalog.pg_extension WHERE extname = 'pg_stat_statements'"
-    schema = session.value(f"SELECT extnamespace::pg_catalog.regnamespace {extension}")
     recorded = f"""
         SELECT query, pg_get_userbyid(userid) AS role, calls, round(total_exec_time::numeric, 1)::float8 AS total_ms,
                round(mean_exec_time::numeric, 3)::float8 AS mean_ms, round(total_dpu::numeric, 5)::float8 AS total_dpu,
                round(read_dpu::numeric, 5)::float8 AS read_dpu, round(write_dpu::numeric, 5)::float8 AS write_dpu
-        FROM {schema}.pg_stat_statements s
+        FROM sys.statements s
         WHERE dbid = (SELECT oid FROM pg_database WHERE datname = current_database())
-          AND queryid IS NOT NULL AND query !~ $1 ORDER BY s.{order} DESC LIMIT $2"""
-    if schema is not None and (found := session.records(recorded, OWN_STATEMENT, limit)):
+          AND query !~ $1 ORDER BY s.{order} DESC LIMIT $2"""
+    if found := session.records(recorded, OWN_STATEMENT, limit):
         return found
     call.notes.append(TRACKING_NOTE)
     latest = """

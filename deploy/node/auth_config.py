@@ -70,9 +70,9 @@ class CatalogRoles:
         found, where = catalog.role(role), catalog.database_named(database)
         if found is None or not found.login or password_expired(found, postgres_now()):
             return math.inf
-        sources = [found.settings]
+        sources = [found.settings, catalog.database.default_settings]  # ALTER ROLE ALL stores in the first database
         if where is not None:
-            sources += [found.settings_in(where.oid), where.settings, where.default_settings]
+            sources += [found.settings_in(where.oid), where.settings]
         timestamps = [
             value for source in sources for name, value in source.items() if name.lower() == TOKENS_VALID_FROM and value
         ]

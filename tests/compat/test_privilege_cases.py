@@ -62,3 +62,23 @@ def test_custom_parameters_of_a_role_a_database_and_a_connection(boreal: Server,
                     connection.execute(f"BEGIN; {undone}; COMMIT".encode())
                     values = connection.execute("SELECT current_setting('app.' || unnest('{a,b,c}'::text[]))")
                     assert values.fetchall() == [("role",), ("database",), ("client",)], undone
+
+
+def test_the_view_of_an_extension_cannot_be_replaced(boreal: Server, oracle: Oracle) -> None:
+    """The oracle lacks the extension."""
+    with Pair(boreal.dsn, oracle.dsn) as pair:
+        admin, reader = pair.connect().boreal, pair.connect("sec_reader").boreal
+        for session, sql, sqlstate in (
+            (admin, "ALTER DATABASE random_security OWNER TO sec_reader", None),
+            (reader, "CREATE EXTENSION pg_stat_statements", "42501"),
+            (admin, "CREATE EXTENSION pg_stat_statements", None),
+            (reader, "DROP VIEW pg_stat_statements", "2BP01"),
+            (reader, "CREATE SCHEMA r CREATE VIEW pg_stat_statements AS SELECT 1", None),
+            (admin, "ALTER EXTENSION pg_stat_statements SET SCHEMA r", "42P07"),
+            (
+                admin,
+                "CREATE SCHEMA e; ALTER EXTENSION pg_stat_statements SET SCHEMA e; TABLE e.pg_stat_statements",
+                None,
+            ),
+        ):
+            assert (session.run(sql).error or [None])[0] == sqlstate, sql

@@ -23,6 +23,7 @@ PUBLICLY_READABLE = {
     "sys.ranges": "has rows for members of pg_read_all_stats only",
     "sys.sessions": "process IDs, which pg_stat_activity shows every role, too, and their nodes",
     "sys.settings": "a role's own settings, without those that pg_settings hides",
+    "sys.statements": "those of the roles whose sessions the role may see",
     "sys.storage": "names and sizes, which pg_class and pg_relation_size show every role, too",
     "sys.usage": "the roles whose sessions the role may see, and the size of the current database",
     "sys.webhooks": "has rows for superusers only",

@@ -22,9 +22,7 @@ export const READABLE_AGE = `
   SELECT greatest(extract(epoch FROM clock_timestamp() - sys.oldest_readable_time()) * 1000, 0) AS age_ms`;
 
 export const PRIVILEGES = `
-  SELECT pg_has_role('pg_read_all_stats', 'USAGE') AS sees_all,
-    (SELECT extnamespace::regnamespace::text FROM pg_extension WHERE extname = 'pg_stat_statements')
-      AS extension_schema`;
+  SELECT pg_has_role('pg_read_all_stats', 'USAGE') AS sees_all`;
 
 export const SESSIONS = `
   SELECT pid, usename AS role, datname AS database, application_name AS application, state, left(query, 2000) AS query,
@@ -41,7 +39,7 @@ export const TERMINATE = `SELECT pg_terminate_backend($1::int)`;
 export const STATEMENTS = `
   SELECT left(query, 2000) AS query, pg_get_userbyid(userid) AS role, calls, total_exec_time AS total_ms,
     mean_exec_time AS mean_ms, bytes_read, bytes_written, total_dpu
-  FROM pg_stat_statements WHERE query NOT LIKE '/* boreal console */%' AND query NOT LIKE '/* boreal mcp */%'
+  FROM sys.statements WHERE query NOT LIKE '/* boreal console */%' AND query NOT LIKE '/* boreal mcp */%'
   ORDER BY total_dpu DESC LIMIT 50`;
 
 export const CONFLICTS = `

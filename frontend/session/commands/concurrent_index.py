@@ -20,7 +20,6 @@ from frontend.sql.ddl.index_jobs import defer
 from frontend.sql.executor.state import Sleep
 from frontend.sql.executor.values import run_blocking
 from frontend.sql.parser import ast
-from frontend.sql.system_catalog.sessions import sees_session_of
 from frontend.transaction.locks import UPDATE, LockConflict
 from storage.catalog.objects import Index, Table
 
@@ -178,7 +177,7 @@ def wait_for(client: Client, find: Callable[[], Job | None]) -> Generator[float,
 
 
 def _raise_failure(client: Client, job: Job) -> None:
-    is_visible = job.role == client.context.session_role_oid or sees_session_of(client.context, job.role)
+    is_visible = job.role == client.context.session_role_oid or client.context.principal.has_privileges_of(job.role)
     if job.status != "completed" and not is_visible:
         # The reason can contain values of rows, and every role sees job ids in sys.jobs.
         raise JobFailed("42501", f"job {job.job_id} did not complete, and its details are hidden from this role")

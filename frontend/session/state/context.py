@@ -509,6 +509,8 @@ class SessionContext:
     # ── sequences ──────────────────────────────────────────────────────────────────────────────────────────────────
 
     def next_sequence_value(self, sequence_oid: int) -> int:
+        if sequence_oid not in self.principal.catalog.objects:  # A forked worker's node may know a later sequence.
+            raise SqlError("42P01", f"could not open relation with OID {sequence_oid}")
         self._require_sequence(sequence_oid, "Uw")
         return self.next_identity_value(sequence_oid)
 

@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
+from frontend.access.privileges import history_denied
 from frontend.builtin.lookup import find_schema
 from frontend.errors import SqlError, unsupported
 from frontend.sql.binder.coercion import coerce, common_type, to_boolean
@@ -174,6 +175,11 @@ def _bind_virtual(
     position: int,
     privileges: RequiredPrivileges | None,
 ) -> Bound:
+    binding = query.binding
+    if (binding.securing or binding.variables is not None) and binding.context.reads_history:
+        principal = binding.context.principal  # An old catalog has memberships and privileges that have been revoked.
+        if not (principal.is_superuser or principal.reads_all_history):
+            raise history_denied("table", relation.name)
     source = VirtualSource(query, alias, relation)
     source.privileges = privileges
     columns = [

@@ -66,7 +66,7 @@ class WrittenView:
         """
         numbers = [self.attributes[name] for name in names if name in self.attributes]
         for privileges, own in self.levels:
-            written(privileges).update([own[number] for number in numbers if number in own])
+            written(privileges).update([own[number] for number in numbers])
 
 
 def base_table(binding: StatementBinding, view: View, command: str) -> Table:
@@ -174,7 +174,11 @@ def view_target(
     ):
         if now > count:
             raise _not_updatable(view, command, f"Views that return {what}")
-    numbers = {identifier: number for number, identifier in enumerate(row_ids, 1) if identifier}
+    # The binder folds a field of a row into the table's column. That must not make it updatable where the view below
+    # has no such column, whose privileges could be checked.
+    numbers = {
+        identifier: number for number, identifier in enumerate(row_ids, 1) if identifier and number in levels[0][1]
+    }
     attributes: dict[str, int] = {}
     own: dict[int, int] = {}
     columns = []

@@ -221,8 +221,12 @@ def _missing(environment: DdlEnvironment, node: ast.Drop, missing_schema: str | 
 
 
 def _check_droppable(environment: DdlEnvironment, found: Relation) -> None:
-    """Raise 2BP01 for an index owned by a constraint, or for the sequence of an identity column."""
+    """Raise 2BP01 for a relation that is part of an extension, an index, a constraint or an identity column."""
     catalog = environment.draft.catalog
+    for extension in catalog.extensions.values():
+        if found.oid in extension.relations:
+            message = f"cannot drop view {found.name} because extension {extension.name} requires it"
+            raise SqlError("2BP01", message, hint=f"You can drop extension {extension.name} instead.")
     if isinstance(found, Index) and found.parent:
         parent = catalog.index(found.parent).name
         message = f"cannot drop index {found.name} because index {parent} requires it"

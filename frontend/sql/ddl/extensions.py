@@ -21,7 +21,7 @@ from frontend.sql.ddl.environment import as_generator
 from frontend.sql.parser import ast
 from frontend.sql.parser.statements import parse
 from frontend.sql.system_catalog.initial_objects import PLPGSQL
-from storage.catalog.objects import Extension, ExtensionType
+from storage.catalog.objects import Extension, ExtensionType, View
 
 if TYPE_CHECKING:
     from frontend.sql.ddl.environment import Batch, DdlEnvironment, Steps
@@ -45,12 +45,11 @@ def create_extension(environment: DdlEnvironment, node: ast.CreateExtension) -> 
         )
     _check_release(node.name, node.release)
     schema = names.creation_schema(environment, ast.RelationName(node.name, node.schema))
+    denied = f'permission denied to create extension "{node.name}"'
+    if fact.views and not context.principal.is_superuser:  # Their owner could redefine them for all readers.
+        raise SqlError("42501", denied, hint="Must be superuser to create this extension.")
     if "C" not in context.principal.database_privileges():
-        raise SqlError(
-            "42501",
-            f'permission denied to create extension "{node.name}"',
-            hint="Must have CREATE privilege on current database to create this extension.",
-        )
+        raise SqlError("42501", denied, hint="Must have CREATE privilege on current database to create this extension.")
     environment.draft.rely_on(schema.oid)
     owner = names.current_role_oid(environment)
     for name, _ in fact.types:
@@ -130,6 +129,12 @@ def alter_extension(environment: DdlEnvironment, node: ast.AlterExtension) -> st
     if schema.oid != extension.schema:
         for _, oid in EXTENSIONS[node.name].types:
             user_types.move(environment, oid, schema)
+        catalog = environment.draft.catalog
+        for view in map(catalog.objects.get, extension.relations):
+            if isinstance(view, View):
+                if catalog.relation(schema.oid, view.name) is not None:
+                    raise SqlError("42P07", f'relation "{view.name}" already exists in schema "{schema.name}"')
+                environment.draft.put(msgspec.structs.replace(view, schema=schema.oid))
         environment.draft.put(msgspec.structs.replace(require_extension(environment, node.name), schema=schema.oid))
     return "ALTER EXTENSION"
 

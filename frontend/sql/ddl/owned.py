@@ -15,9 +15,9 @@ from frontend.sql.ddl.dependencies import DropTarget, Removal, describe_relation
 from frontend.sql.ddl.draft import named_roles
 from frontend.sql.ddl.environment import as_generator
 from frontend.sql.ddl.publications import change_publication_owner
-from storage.catalog.catalog import Catalog
 from storage.catalog.objects import (
     BOOTSTRAP_ROLE_OID,
+    FIRST_USER_OID,
     CatalogObject,
     Database,
     Index,
@@ -74,7 +74,7 @@ def drop_owned(environment: DdlEnvironment, node: ast.DropOwned) -> str:
             elif isinstance(item, Publication):
                 environment.draft.drop(item.oid)
     removal.run()
-    environment.draft.put(*[_without(item, old, environment.draft.catalog) for item in _objects(environment)])
+    environment.draft.put(*[_without(item, old, environment) for item in _objects(environment)])
     for role in old:
         role_grants.forget_grantor(environment, role)
     return "DROP OWNED"
@@ -88,7 +88,7 @@ def _roles(environment: DdlEnvironment, written: Collection[ast.RoleName], verb:
             detail = f'Only roles with privileges of role "{role.name}" may {verb} objects owned by it.'
             raise SqlError("42501", f"permission denied to {verb} objects", detail=detail)
     for role in found:
-        if role.oid == BOOTSTRAP_ROLE_OID:
+        if role.oid < FIRST_USER_OID:
             message = f"cannot {what} owned by role {role.name} because they are required by the database system"
             raise SqlError("2BP01", message)
     return frozenset([role.oid for role in found])
@@ -98,18 +98,20 @@ def _objects(environment: DdlEnvironment) -> list[CatalogObject]:
     return [item for item in environment.draft.catalog.objects.values() if not isinstance(item, Role)]
 
 
-def _without(item: CatalogObject, roles: Collection[int], catalog: Catalog) -> CatalogObject:
+def _without(item: CatalogObject, roles: Collection[int], environment: DdlEnvironment) -> CatalogObject:
     """Return the object without the privileges granted to or by these roles, and those that depend on them.
 
-    The default and built-in ACLs of other databases are not changed.
+    As in PostgreSQL, a grant remains unless the current role could revoke it, as its grantor or as the owner. The
+    default and built-in ACLs of other databases are not changed.
     """
+    catalog, may_act_as = environment.draft.catalog, environment.context.principal.has_privileges_of
 
     def held(role: int, access: Access) -> frozenset[str]:
         return Principal(catalog, role).held(access)
 
-    def kept(acl: Acl, kind: AclKind) -> Acl:
+    def kept(acl: Acl, kind: AclKind, owner: int = item.owner) -> Acl:
         for to, by, _ in acl:
-            if to in roles or by in roles:
+            if by in roles or (to in roles and (may_act_as(by) or may_act_as(owner))):
                 acl = revoked(Access(kind, item.owner, acl), by, to, GRANTABLE_PRIVILEGES[kind], False, True, held)
         return acl
 
@@ -129,7 +131,9 @@ def _without(item: CatalogObject, roles: Collection[int], catalog: Catalog) -> C
             item,
             builtin_acls=tuple(
                 [
-                    msgspec.structs.replace(one, acl=kept(one.acl, "table" if one.kind == "relation" else one.kind))
+                    msgspec.structs.replace(
+                        one, acl=kept(one.acl, "table" if one.kind == "relation" else one.kind, BOOTSTRAP_ROLE_OID)
+                    )
                     for one in item.builtin_acls
                 ]
             ),

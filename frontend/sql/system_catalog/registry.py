@@ -472,6 +472,19 @@ _SYS_COLUMNS: dict[str, tuple[tuple[str, int], ...]] = {
         ("stored_bytes", 20),
     ),
     "sessions": (("pid", 23), ("node", 23), ("node_name", 25)),
+    "statements": (
+        ("userid", 26),
+        ("dbid", 26),
+        ("query", 25),
+        ("calls", 20),
+        ("total_exec_time", 701),
+        ("mean_exec_time", 701),
+        ("bytes_read", 20),
+        ("bytes_written", 20),
+        ("read_dpu", 701),
+        ("write_dpu", 701),
+        ("total_dpu", 701),
+    ),
 }
 
 

@@ -33,6 +33,7 @@ def _jobs(context: Context) -> Iterator[Row]:
 
     `status` is `submitted`, `processing`, `completed`, `failed` or `cancelled`. `job_type` is `INDEX_BUILD` or
     `VALIDATE_CONSTRAINT`, and the object is the index or the table. Jobs of other roles are shown without details.
+    Members of pg_read_all_stats see those too, except for errors.
     """
     for job in context.system.jobs():
         if job.database != context.catalog.database_oid:
@@ -40,7 +41,9 @@ def _jobs(context: Context) -> Iterator[Row]:
         kind = "VALIDATE_CONSTRAINT" if job.is_validation else "INDEX_BUILD"
         about: Row = (None, kind, None, None, None)
         if sees_session_of(context, job.role):
-            details = job.details or f"{job.rows_done} of {job.rows_total} rows"
+            details: str | None = f"{job.rows_done} of {job.rows_total} rows"
+            if job.details:  # An error can quote rows.
+                details = job.details if context.principal.has_privileges_of(job.role) else None
             about = (details, kind, CLASS_OID, job.index_oid, job.index_name)
         yield (job.job_id, job.status, *about, job.started_at, job.updated_at)
 
@@ -51,6 +54,18 @@ def _sessions(context: Context) -> Iterator[Row]:
     for node in context.system.activity():
         for session in sessions_and_streams(node):
             yield (session.process_id, node.node_id, node.name)
+
+
+@rows_of("sys", "statements", from_catalog=False)
+def _statements(context: Context) -> Iterator[Row]:
+    """The main columns of pg_stat_statements, for the roles whose sessions the current role may see.
+
+    This relation needs no extension, and no role can put a view of its own in its place. Tools should read it.
+    """
+    for each in context.system.statements():
+        if sees_session_of(context, each.role):
+            times, sizes = (each.total_ms, each.mean_ms), (each.bytes_read, each.bytes_written)
+            yield (each.role, each.database, each.text, each.calls, *times, *sizes, *each.dpus[1:3], sum(each.dpus))
 
 
 @rows_of("sys", "storage", from_catalog=False)

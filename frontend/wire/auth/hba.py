@@ -160,9 +160,8 @@ class NameMapping:
             if found is None:
                 return False
             if "\\1" in role.text and not role.text.startswith("/"):
-                if not found.re.groups:
-                    return False
-                role = Word(role.text.replace("\\1", found[1] or "", 1), is_quoted=True)
+                # The client chooses this text, so it is only a name, and never a pattern or a group.
+                return bool(found.re.groups) and role.text.replace("\\1", found[1] or "", 1) == user
         elif self.system_name.text != system_name:
             return False
         return _is_role(role, user, is_member)

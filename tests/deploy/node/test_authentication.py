@@ -339,7 +339,8 @@ def test_sql_over_http_rejects_the_same_credentials(server: Server, keys: Keys, 
         assert CLOSED[way][2] in client.post({"query": "select 1"})["message"]
 
 
-def test_a_bearer_token_stops_working_when_it_is_revoked(server: Server, keys: Keys) -> None:
+@pytest.mark.parametrize("scope", ["database borne", "role all"])
+def test_a_bearer_token_stops_working_when_it_is_revoked(server: Server, keys: Keys, scope: str) -> None:
     headers = {
         "Neon-Connection-String": "postgresql://app@db/borne",
         "Authorization": f"Bearer {token(keys.old, since=-60)['password']}",
@@ -348,8 +349,12 @@ def test_a_bearer_token_stops_working_when_it_is_revoked(server: Server, keys: K
         connection.execute("create database borne")
         assert client.post({"query": "select current_user"}, headers)["rows"] == [["app"]]
         (revoked_at,) = connection.execute("select now()").fetchone() or ("",)
-        connection.execute(f"alter database borne set boreal.tokens_valid_from = '{revoked_at}'")
-        assert "revoked" in client.post({"query": "select 1"}, headers)["detail"]
+        connection.execute(f"alter {scope} set boreal.tokens_valid_from = '{revoked_at}'")
+        try:
+            assert "revoked" in client.post({"query": "select 1"}, headers)["detail"]
+        finally:
+            connection.execute(f"alter {scope} reset boreal.tokens_valid_from")
+            connection.execute("drop database borne with (force)")
 
 
 @needs_external_address

@@ -259,3 +259,16 @@ def test_job_details_are_hidden_from_other_roles(node: Server) -> None:
             shown = "select status, object_name, details from sys.jobs where job_id = %s"
             assert outsider.execute(shown, (job,)).fetchone() == ("completed", None, None)
         assert value(connection, f"select object_name from sys.jobs where job_id = '{job}'") == "public.t_seen"
+
+
+def test_a_monitoring_role_does_not_see_the_error_of_a_job(node: Server) -> None:
+    with node.connect() as connection:
+        connection.execute("create table twice as select 'hidden' a from generate_series(1, 2)")
+        job = value(connection, "create unique index async on twice (a)")
+        assert value(connection, f"call sys.wait_for_job('{job}')") is False
+        details = f"select details from sys.jobs where job_id = '{job}'"
+        assert "hidden" in str(value(connection, details))
+        connection.execute("set session authorization pg_monitor")
+        assert value(connection, details) is None
+        with pytest.raises(errors.InsufficientPrivilege):
+            connection.execute("select sys.wait_for_job(%s)", (job,))

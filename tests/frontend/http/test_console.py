@@ -116,9 +116,7 @@ def test_the_statements_run(profile: str, request: pytest.FixtureRequest) -> Non
         for text in ("CREATE TABLE t (id int PRIMARY KEY)", "INSERT INTO t VALUES (7)", "CREATE ROLE guest"):
             connection.execute(text)
         if profile == "strict":  # the pages do not offer these
-            del statements["STATEMENTS"], statements["CANCEL"], statements["TERMINATE"]
-        else:
-            connection.execute("CREATE EXTENSION pg_stat_statements")
+            del statements["CANCEL"], statements["TERMINATE"]
         [(txid,)] = connection.execute("SELECT txid::text FROM sys.journal")
         period = ["1970-01-01Z", "2999-01-01Z"]
         values = {

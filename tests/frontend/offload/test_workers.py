@@ -444,6 +444,20 @@ def test_others_are_served_while_parameters_are_decoded(node: Server, connection
 
 
 @soak
+def test_a_worker_cannot_use_a_sequence_that_it_does_not_know(node: Server, connection: Connection) -> None:
+    connection.execute("create sequence known; select pg_advisory_lock(7)")
+    [(last,)] = connection.execute("select 'known'::regclass::int8")
+    filler = "/* " + "x" * (1 << 20) + " */"  # The statement runs in a worker.
+    sql = f"select {filler} nextval(({last} + 16 + length(pg_advisory_lock(7)::text))::oid::regclass)"
+    with node.connect() as other, ThreadPoolExecutor() as threads:
+        running = threads.submit(other.execute, sql)
+        wait_until(lambda: bool(connection.execute("select 1 from pg_locks where not granted").fetchall()))
+        connection.execute("create sequence later")
+        assert connection.execute("select 'later'::regclass::int8 - %s", (last,)).fetchall() == [(16,)]
+        connection.execute("select pg_advisory_unlock(7)")
+        assert isinstance(running.exception(), errors.UndefinedTable)
+
+
 def test_texts_too_long_for_the_plan_cache(node: Server, connection: Connection) -> None:
     filler = "/* " + "x" * (1 << 20) + " */"
     made = metric(node, "boreal_copies_made_total")

@@ -478,6 +478,15 @@ def test_as_of_applies_a_policy_with_its_current_function(admin: Connection, eve
     assert eve.execute(f"SELECT ssn FROM t AS OF SYSTEM TIME '{then}'").fetchall() == []
 
 
+@pytest.mark.parametrize("condition", ["EXISTS (TABLE pg_auth_members)", "is_member()"])
+def test_a_policy_does_not_read_old_memberships(admin: Connection, eve: Connection, condition: str) -> None:
+    admin.execute(f"""{TABLE}; CREATE FUNCTION is_member() RETURNS bool RETURN EXISTS (TABLE pg_auth_members);
+        ALTER TABLE t ENABLE ROW LEVEL SECURITY; CREATE POLICY p ON t USING ({condition});
+        GRANT SELECT, HISTORY ON t TO eve""")
+    with pytest.raises(InsufficientPrivilege, match="pg_auth_members"):
+        eve.execute(f"SELECT ssn FROM t AS OF SYSTEM TIME '{value(admin, 'SELECT now()::text')}'")
+
+
 def test_only_the_owner_sets_the_security_label(admin: Connection, eve: Connection) -> None:
     admin.execute(f"{TABLE}; GRANT ALL ON t TO eve")
     with pytest.raises(InsufficientPrivilege):

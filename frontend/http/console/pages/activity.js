@@ -45,17 +45,11 @@ const JOB_COLUMNS = [
   ["Started", (row) => time(row.at_ms)],
 ];
 
-/** Return the costliest statements, or null if the extension is not installed. */
-async function loadStatements(session) {
-  const [{ extension_schema }] = await session.rows(sql.PRIVILEGES);
-  return extension_schema && session.rows(sql.STATEMENTS.replace("FROM ", () => `FROM ${extension_schema}.`));
-}
-
 export function ActivityPage({ account }) {
   const session = useSession(account);
   const privileges = usePolling(() => session.rows(sql.PRIVILEGES), [session]);
   const sessions = usePolling(() => session.rows(sql.SESSIONS), [session], SESSIONS_POLL_MS);
-  const statements = usePolling(() => loadStatements(session), [session], OTHER_POLL_MS);
+  const statements = usePolling(() => session.rows(sql.STATEMENTS), [session], OTHER_POLL_MS);
   const conflicts = usePolling(() => session.rows(sql.CONFLICTS), [session], OTHER_POLL_MS);
   const jobs = usePolling(() => session.rows(sql.JOBS), [session], OTHER_POLL_MS);
   return html`
@@ -65,13 +59,13 @@ export function ActivityPage({ account }) {
           The role ${account.role} sees the details of only its own work. Members of <code>pg_monitor</code> see all.
         <//>`}
       <${Sessions} session=${session} sessions=${sessions} />
-      <${Card} title="Statements by cost" note="The top 50 in pg_stat_statements">
+      <${Card} title="Statements by cost" note="The top 50 in sys.statements">
         <${Loaded} from=${statements}>${(rows) => html`
-          <${Table} label="Statements" columns=${STATEMENT_COLUMNS} rows=${rows ?? []}>
+          <${Table} label="Statements" columns=${STATEMENT_COLUMNS} rows=${rows}>
             <${Empty} title="No statements are recorded">
-              ${isStrict ? "The profile dsql-strict has no extensions. The Usage page shows cost by role." : html`
+              ${isStrict ? "The profile dsql-strict does not record statements. The Usage page shows cost by role." : html`
                 <p>A superuser can start recording, for sessions that begin afterward:</p>
-                <${Code}>${rows ? "" : "CREATE EXTENSION pg_stat_statements;\n"}${ENABLE_TRACKING}<//>`}
+                <${Code}>${ENABLE_TRACKING}<//>`}
             <//>
           <//>`}
         <//>

@@ -209,6 +209,7 @@ def test_maps() -> None:
     assert isinstance(rule, AccessRule)
     for name, user, is_mapped in (
         ("anna", "postgres", True),
+        ("/.@example.com", "postgres", False),
         ("anna", "anna", False),
         ("berta@example.com", "berta", True),
         ("berta@example.com", "postgres", False),
