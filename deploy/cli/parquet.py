@@ -36,7 +36,7 @@ _BEGIN = """
 BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY;
 SET row_security = off; SET statement_timeout = 0; SET idle_in_transaction_session_timeout = 0;
 SET TimeZone = 'UTC'; SET DateStyle = 'ISO'; SET IntervalStyle = 'iso_8601'; SET bytea_output = 'hex';
-SET extra_float_digits = 1; SET client_encoding = 'UTF8'
+SET extra_float_digits = 1
 """
 _RELATIONS = """
 SELECT nspname, relname FROM pg_catalog.pg_class c JOIN pg_catalog.pg_namespace n ON n.oid = relnamespace WHERE

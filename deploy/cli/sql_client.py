@@ -68,7 +68,8 @@ class Client(Connection):  # type: ignore[misc]  # pg8000 has no type annotation
                 database=target.database,
                 password=target.password or os.environ.get("PGPASSWORD", ""),
                 application_name=application,
-                startup_params=parameters,
+                # A database's owner can set its encoding, and in some a character would come back as a backslash.
+                startup_params={**(parameters or {}), "client_encoding": "UTF8"},
                 sock=connected,
                 ssl_context=tls or False,
             )

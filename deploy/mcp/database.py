@@ -160,7 +160,7 @@ class Call:
             parameters = {"boreal.metadata": self.metadata(reason)}
         try:
             # The role or the database may have another default, under which `undo` would write damaged text.
-            connection = self._connection = self.database.connect({**parameters, "client_encoding": "UTF8"})
+            connection = self._connection = self.database.connect(parameters)
         except BorealError as error:
             if mode == "rollback" and ": 25006: " in str(error):
                 # The role must have read-only sessions. The tool can still do whatever needs no writes.

@@ -61,8 +61,7 @@ class _Trial:
 
     def __init__(self, session: Session, author: JsonValue) -> None:
         self.session = session
-        is_member = "SELECT pg_catalog.pg_has_role($1, current_user, 'USAGE')"
-        self._author = None if author is None or session.value(is_member, author) == "t" else author
+        self._author = author  # Even a trusted author's names may now mean another role's objects.
         if self._author is not None:
             session.require_setting(AUTHOR_PARAMETER, "")
 

@@ -273,7 +273,7 @@ class RemoteLocks(LockTable):
 
     def _asking(self, transaction: LockOwner, wake: Callable[[], object]) -> Generator[None, None, list[Request]]:
         """Send the pending requests. Return the first refused one and those after it, or [] if all were granted."""
-        pending, self._pending = list(self._pending), {}
+        pending, self._pending, held_count = list(self._pending), {}, len(transaction.locked_keys)
         for start in range(0, len(pending), REQUESTS_MAX):
             places, requests = [], []
             needs_answer = len(pending) > REQUESTS_MAX  # waiting lets other sessions run between the batches
@@ -300,7 +300,10 @@ class RemoteLocks(LockTable):
                 if not counts:
                     self._withdraw(transaction)
             if counts[0] < len(requests):
-                return pending[places[counts[0]] :]
+                refused = places[counts[0]]
+                if all(isinstance(key, int) and request == KEY_SHARE for key, request in pending[: refused + 1]):
+                    self.release(transaction, held_count)  # as in `Transaction.depend`, or DDL could deadlock
+                return pending[refused:]
         return []
 
     def _is_new(self, key: LockKey, transaction: LockOwner, request: int) -> bool:

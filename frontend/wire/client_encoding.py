@@ -7,9 +7,11 @@ session/commands/copy.py.
 
 from __future__ import annotations
 
+import re
 from struct import Struct
 from typing import Protocol
 
+from frontend.errors import SqlError
 from frontend.types.encodings import Recoder
 from frontend.wire.codec import messages
 from frontend.wire.session_contract import Session
@@ -39,6 +41,23 @@ _STRINGS = {
 """By frontend message type: (offset of the first string, number of strings)."""
 
 
+_CLIENT_ONLY = ("SJIS", "GBK", "UHC", "GB18030")
+"""The encodings in which a client can take part of a character for a backslash, or the reverse."""
+
+_QUOTED = re.compile(
+    rb"""--[^\n\r]*+|/\*.*?(?:\*/|\Z)|"[^"]*+"?|(\$(?!\d)\w*+\$).*?(?:\1|\Z)"""
+    rb"""|[eE]'(?:[^'\\]++|''|\\[^'])*+(?P<escape>\\')?'?|'[^']*+'?|[\w\x80-\xff][\w$\x80-\xff]*+""",
+    re.DOTALL,
+)
+
+
+def _refuse_escaped_quotes(sql: bytes) -> None:
+    """Raise 22P06 if an escape string has a backslash before a quote, as backslash_quote = safe_encoding demands."""
+    if any(found["escape"] for found in _QUOTED.finditer(sql)):
+        hint = "Use '' to write quotes in strings. \\' is insecure in client-only encodings."
+        raise SqlError("22P06", "unsafe use of \\' in a string literal", hint=hint)
+
+
 def _to_server(recoder: Recoder, kind: int, body: bytes) -> bytes:
     """Convert the strings in a frontend message body to UTF-8. Malformed bodies are left to the parser."""
     if kind not in _STRINGS:
@@ -50,6 +69,8 @@ def _to_server(recoder: Recoder, kind: int, body: bytes) -> bytes:
         if not end:
             return body
     strings = [recoder.to_server(text) for text in body[start : end - 1].split(b"\0")]
+    if kind in (_QUERY, _PARSE) and recoder.encoding.name in _CLIENT_ONLY and b"\\'" in strings[-1]:
+        _refuse_escaped_quotes(strings[-1])
     return b"".join((body[:start], b"\0".join(strings), body[end - 1 :]))
 
 

@@ -101,6 +101,8 @@ async def resolve(journal: Journal, txid: int) -> TransactionStatus:
         return TransactionStatus.PENDING
     if not is_current or not search.is_complete or search.began_us > journal.clock.now_us() + CLOCKS_APART_US_MAX:
         return TransactionStatus.UNKNOWN
+    if txid < 1 << 32:  # No transaction has such an id, and the fence would change the catalog object with that OID.
+        return TransactionStatus.UNKNOWN
     own = journal.transaction_ids.next()
     who = (node_of_transaction(own), "", "sys.transaction_status")
     verdict = await journal.submit(

@@ -11,6 +11,7 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
+from psycopg import errors
 
 from tests.compat.random_security.sessions import Pair, Session
 from tests.oracle import Oracle
@@ -82,3 +83,16 @@ def test_the_view_of_an_extension_cannot_be_replaced(boreal: Server, oracle: Ora
             ),
         ):
             assert (session.run(sql).error or [None])[0] == sqlstate, sql
+
+
+def test_a_cursor_that_outlives_a_domain_does_not_switch_it_off(boreal: Server) -> None:
+    """PostgreSQL fails with an internal error."""
+    with boreal.connect() as connection:
+        connection.execute("CREATE DOMAIN outlived AS int CHECK (VALUE > 0)")
+        connection.execute("BEGIN; DECLARE c CURSOR FOR SELECT generate_series(1, 2)::outlived; DROP DOMAIN outlived")
+        with pytest.raises(errors.UndefinedObject):
+            connection.execute("FETCH ALL c")
+        connection.execute("ROLLBACK")
+        with pytest.raises(errors.CheckViolation):
+            connection.execute("SELECT (-1)::outlived")
+        connection.execute("DROP DOMAIN outlived")

@@ -68,9 +68,13 @@ def _with_enabled(
 def _bind_trigger(binding: StatementBinding, table: Table, trigger: Trigger) -> logical.BoundTrigger:
     if trigger.condition is None:
         return logical.BoundTrigger(trigger=trigger)
+    others, binding.functions = binding.functions, set()
     with binding.inside_view(table.name):
         condition, old_ids, new_ids = bind_condition(binding, table, binding.stored_expression(trigger.condition))
-    return logical.BoundTrigger(trigger=trigger, condition=condition, old_ids=old_ids, new_ids=new_ids)
+    functions, binding.functions = tuple(binding.functions), others | binding.functions
+    return logical.BoundTrigger(
+        trigger=trigger, condition=condition, old_ids=old_ids, new_ids=new_ids, functions=functions
+    )
 
 
 def bind_condition(

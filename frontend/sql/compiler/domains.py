@@ -101,7 +101,9 @@ def check_domain(oid: int, value: Any, context: Context) -> Any:
     catalog = context.catalog
     found = _latest.get(oid)
     if found is None or any(catalog.objects.get(record.oid) is not record for record in found.records):
-        found = _latest[oid] = _compile(domains_of(catalog, oid), context)
+        if not (records := domains_of(catalog, oid)):
+            raise SqlError("42704", f"type with OID {oid} does not exist")
+        found = _latest[oid] = _compile(records, context)
     check_functions(context, found.functions)
     if value is None and found.not_null:
         refused = partial(SqlError, "23502", f"domain {Types(catalog).name(oid)} does not allow null values")

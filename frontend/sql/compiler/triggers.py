@@ -23,6 +23,7 @@ from frontend.sql.compiler.expressions import Expressions
 from frontend.sql.compiler.row_writer import with_generated
 from frontend.sql.executor.state import ExecutionState
 from frontend.sql.plan import logical
+from frontend.sql.plan.required_privileges import check_functions
 from frontend.transaction import locks
 from storage.catalog.objects import FIRST_USER_OID, Table, Trigger, View, is_temporary
 
@@ -185,10 +186,11 @@ class Triggers:
                     updated,
                 )  # fmt: skip
                 self._list_for(trigger).append(_Compiled(trigger, data, _compile_condition(bound)))
-        of_leaves = [each.trigger for leaf in target.leaves for each in leaf.triggers if each.trigger.enabled in modes]
+        of_leaves = [each for leaf in target.leaves for each in leaf.triggers if each.trigger.enabled in modes]
+        self._functions = {oid for each in (*own, *of_leaves) for oid in each.functions}
         self.is_empty = not (own or of_leaves)
         self._tables = [] if self.is_empty else [self.table, *[leaf.table for leaf in target.leaves if leaf.triggers]]
-        self.has_before_row = bool(self.before_row) or any(each.timing == "BEFORE" for each in of_leaves)
+        self.has_before_row = bool(self.before_row) or any(each.trigger.timing == "BEFORE" for each in of_leaves)
         self._modes = modes
         self._of_leaves: dict[tuple[Leaf, Operation], Triggers] = {}
         live = [column.number for column in self.table.columns if not column.dropped]
@@ -228,7 +230,8 @@ class Triggers:
         """Start one execution, and fire the BEFORE STATEMENT triggers unless they have fired for this queue.
 
         Raises:
-            SqlError: 42501 under SET CONSTRAINTS … NO ACTION, unless the role could also disable the triggers.
+            SqlError: 42501 under SET CONSTRAINTS … NO ACTION, unless the role could also disable the triggers; or if
+                it may not call a function of a WHEN condition.
         """
         triggers = self
         if state.constraints_deferred and NO_ACTION in state.constraints_deferred and self.relation is self.table:
@@ -237,6 +240,8 @@ class Triggers:
                     message = f'permission denied to suspend the triggers of table "{table.name}"'
                     raise SqlError("42501", message, hint="The role must own the table.")
             triggers = self._suspended
+        if triggers._functions:  # TRUNCATE and referential actions have no plan whose privileges would include these.
+            check_functions(state.context, triggers._functions)
         key = self.table.oid, self.operation
         changes = queue.changes.get(key)
         if changes is None or changes.is_closed:

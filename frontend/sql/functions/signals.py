@@ -89,7 +89,7 @@ def _send(context: Context, process_id: int, signal: _Signal) -> bool:
 
 def _require_privilege(context: Context, role: int, signal: _Signal) -> None:
     principal = context.principal
-    if is_superuser(context.authority, role):
+    if is_superuser(context.authority, role) or role not in context.authority.objects:  # It may be newer.
         allowed = principal.is_superuser
         who = "the SUPERUSER attribute"
         detail = f"Only roles with {who} may {signal.of_others} of roles with {who}."

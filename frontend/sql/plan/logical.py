@@ -810,12 +810,16 @@ class ViewCheck:
 
 @plan_node
 class BoundTrigger:
-    """An enabled trigger. Its WHEN `condition` refers to OLD and NEW by these column ids, indexed like `row_ids`."""
+    """An enabled trigger. Its WHEN `condition` refers to OLD and NEW by these column ids, indexed like `row_ids`.
+
+    `functions` has the pg_proc OIDs of the functions that the condition calls.
+    """
 
     trigger: Trigger
     condition: Expression | None = None
     old_ids: tuple[int, ...] = ()
     new_ids: tuple[int, ...] = ()
+    functions: tuple[int, ...] = ()
 
 
 class ViewTarget(Table, frozen=True, kw_only=True):

@@ -43,7 +43,8 @@ if TYPE_CHECKING:
     from frontend.evaluation.context import Context
 
 _ACTIONS = {"a": "", "r": "RESTRICT", "c": "CASCADE", "n": "SET NULL", "d": "SET DEFAULT"}
-_REGCLASS = re.compile(r"'((?:[^']|'')*)'::regclass")
+_REG_CONSTANT = re.compile(r""""[^"]*"|(\bE)?'((?:[^']|'')*)'(::reg\w+)?""")
+"""Matches a string, with its cast if that is to a reg* type. Also matches quoted names, to skip them."""
 _NAME_PART = re.compile(r'"((?:[^"]|"")*)"|([^".]+)')
 
 
@@ -78,7 +79,7 @@ def column_list(columns: Items[Column], numbers: Items[int]) -> str:
 
 
 _CAST_TO_QUALIFIED = re.compile(
-    r"""'(?:[^']|'')*'|"(?:[^"]|"")*"(?!\.)|::((?:"(?:[^"]|"")*"|[\w$]+)\.(?:"(?:[^"]|"")*"|[\w$]+))"""
+    r"""'(?:[^']|'')*'|"(?:[^"]|"")*"|::((?:"(?:[^"]|"")*"|[\w$]+)\.(?:"(?:[^"]|"")*"|[\w$]+))"""
 )
 """Matches the schema-qualified type of a cast. Also matches string literals and quoted names, to skip them."""
 
@@ -136,23 +137,26 @@ _QUOTED = re.compile(r"""\bE('(?:[^'\\]|''|\\\\)*')|\bE'(?:[^'\\]|''|\\.)*'|'[^'
 def shortened(context: Context, text: str) -> str:
     """Remove unnecessary schemas from the types and regclass constants in an expression or query."""
     text = _with_short_types(context, text)
-    for made in text_search.outside_pg_catalog(context.catalog) if "'::reg" in text else ():
-        stored = text_search.constant(context.catalog, made)
-        shown = quote_literal(text_search.written_name(context, made))
-        text = text.replace(stored, shown + stored[stored.rindex("::") :])
-    if "::regclass" not in text:
+    if "'::reg" not in text:
         return text
+    made = {
+        text_search.constant(context.catalog, each): each for each in text_search.outside_pg_catalog(context.catalog)
+    }
 
     def shortened(match: re.Match[str]) -> str:
-        parts = _NAME_PART.findall(match.group(1).replace("''", "'"))
+        if match[0] in made:
+            return quote_literal(text_search.written_name(context, made[match[0]])) + match[3]
+        if match[3] != "::regclass":
+            return match[0]
+        parts = _NAME_PART.findall(match[2].replace("''", "'"))
         names = [plain or quoted.replace('""', '"') for quoted, plain in parts]
         schema = context.catalog.schema(names[0]) if len(names) == 2 else None
         item = None if schema is None else context.catalog.relation(schema.oid, names[1])
         if not isinstance(item, Sequence):
             return match.group(0)
-        return "'" + relation_text(context, item).replace("'", "''") + "'::regclass"
+        return (match[1] or "") + "'" + relation_text(context, item).replace("'", "''") + "'::regclass"
 
-    return _REGCLASS.sub(shortened, text)
+    return _REG_CONSTANT.sub(shortened, text)
 
 
 def _without_schemas(context: Context, text: str) -> str:
