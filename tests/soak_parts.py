@@ -38,7 +38,7 @@ def _files(folder: str, names: str) -> tuple[str, ...]:
 
 PARTS = {
     "core": Part(("tests",)),
-    "columnar": Part(("tests/columnar",)),
+    **_shares("columnar", 3, Part(("tests/columnar",))),
     "frontend": Part(("tests/frontend",)),
     "hostile": Part(("tests/frontend/offload/test_hostile_calls.py::test_generated_calls_for_half_an_hour",), 0),
     "compat": Part(("tests/compat",)),

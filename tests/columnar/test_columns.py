@@ -490,9 +490,10 @@ def test_random_queries(oracle_dsn: str) -> None:
 
 
 @soak
-@pytest.mark.timeout(7200)
-def test_many_random_queries() -> None:
-    subprocess.run([sys.executable, "-m", "tests.columnar", "--queries", "20000"], check=True)
+@pytest.mark.timeout(3600)
+@pytest.mark.parametrize("seed", range(20))
+def test_many_random_queries(seed: int) -> None:
+    subprocess.run([sys.executable, "-m", "tests.columnar", "--queries", "1000", "--seed", str(seed)], check=True)
 
 
 @soak
