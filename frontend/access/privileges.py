@@ -18,7 +18,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from functools import cache
-from typing import Literal, Protocol
+from typing import Literal, Protocol, TypeVar
 
 from frontend.access import memberships
 from frontend.access.acl import (
@@ -156,6 +156,8 @@ def restricted_functions(catalog: Catalog) -> frozenset[int]:
 
 # ── principals ──────────────────────────────────────────────────────────────────────────────────────────────────────
 
+Item = TypeVar("Item", bound=CatalogObject)
+
 
 class Principal:
     """A role whose privileges are checked against one version of the catalog.
@@ -207,9 +209,14 @@ class Principal:
             found |= options(letters)
         return frozenset(found)
 
+    def _own_record(self, item: Item) -> Item:
+        """Return the object as `catalog` has it, so that a caller with an old snapshot cannot apply an old ACL."""
+        found = self.catalog.objects.get(item.oid)
+        return found if isinstance(found, type(item)) else item
+
     def relation_privileges(self, item: Table | View | Sequence) -> frozenset[str]:
         """Return the role's privileges on a relation as a whole."""
-        held = self._with_all_data(self.held(access_of(item)))
+        held = self._with_all_data(self.held(access_of(self._own_record(item))))
         return held | {HISTORY} if self.owns(item) or self.reads_all_history else held
 
     @property
@@ -234,7 +241,8 @@ class Principal:
 
     def column_privileges(self, item: Table | View, number: int) -> frozenset[str]:
         """Return the role's column-level privileges on a column, excluding those on the whole relation."""
-        if number <= 0:
+        item = self._own_record(item)
+        if not 0 < number <= len(item.columns):
             return frozenset()
         acl = item.columns[number - 1].acl
         return self.held(Access("column", item.owner, acl or ()))
@@ -285,7 +293,7 @@ class Principal:
         """Check whether the role has the privileges of the object's owner. An index belongs to its table's owner."""
         if isinstance(item, Index):
             item = self.catalog.objects.get(item.table, item)
-        return self.has_privileges_of(item.owner)
+        return self.has_privileges_of(self._own_record(item).owner)
 
     def require_owner(self, item: CatalogObject) -> None:
         """Raise 42501 unless the role has the privileges of the object's owner."""

@@ -37,7 +37,7 @@ def run(client: Client, sql: str) -> Generator[Signal, None, bool]:
     reply = yield from work() if block.in_block else client.runner.until_committed(work)
     if reply is None:
         if began:
-            block.transaction = None  # the transaction was not used
+            block.forget_unused_transaction()
         return False
     client.connection.send(reply)
     client.limits.idle()

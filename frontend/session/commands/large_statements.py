@@ -71,7 +71,7 @@ def plan(
 
     found: Outline | None = yield from run_offloadable(client, outline(), immediately=True)
     if began:
-        block.transaction = None  # nothing has been read yet
+        block.forget_unused_transaction()
     if found is None:
         return False
     bound, refusal = found

@@ -71,7 +71,7 @@ def run_large(client: Client, sql: str) -> Generator[Signal, None, None]:
         client.limits.idle()
         return
     if began:
-        block.transaction = None  # it was used only for parsing, and the first statement may set its modes
+        block.forget_unused_transaction()
     yield from _run_all(client, _read_again(client, result), len(result), None)
 
 

@@ -150,11 +150,15 @@ def planning_at(context: SessionContext, clause: ast.AsOf) -> Iterator[None]:
     wanted = resolve_target(context, clause, {}, {})
     if clause.kind == "position":
         _require_position(context, clause, wanted)
+    if context.block.transaction is not None:  # The argument has called a function that ran a statement.
+        raise _has_snapshot()
     context.block.begin_at_snapshot(_snapshot(context, clause, wanted))
     try:
         yield
     finally:
-        context.block.transaction, context.block.is_historical = None, False
+        is_forgotten = context.block.forget_unused_transaction()
+    if not is_forgotten:
+        raise _has_snapshot()
 
 
 def is_unresolved(context: SessionContext, clause: ast.AsOf) -> bool:

@@ -558,6 +558,17 @@ class TransactionBlock:
         while self.restorers:
             self.restorers.popitem()[1]()
 
+    def forget_unused_transaction(self) -> bool:
+        """Forget a transaction that was begun only to parse or plan, so that the next can choose its own snapshot.
+
+        Return False, and keep the transaction, if it must be ended properly: the check of a literal's domain can write.
+        """
+        transaction = self.transaction
+        if transaction is not None and (transaction.must_propose or transaction.locked_keys or self.draft is not None):
+            return False
+        self.transaction, self.is_historical = None, False
+        return True
+
     def begin_at_snapshot(self, snapshot: int, *, is_historical: bool = True) -> None:
         """Start a read-only transaction at `snapshot`.
 
@@ -569,6 +580,7 @@ class TransactionBlock:
         Raises:
             SqlError: 3D000 if the database did not exist at that snapshot.
         """
+        assert self.transaction is None
         past = self._view.catalogs_at(snapshot).of(self.newest.catalog.database_oid)
         if past is None:
             raise SqlError("3D000", f'database "{self.newest.catalog.database.name}" did not exist at that time')

@@ -31,8 +31,7 @@ def _relation(context: Context, schema: str, name: str) -> Table | View | Sequen
     """Return the user relation with this name, or None for a system relation, which all roles can see."""
     record = context.catalog.schema(schema)
     found = None if record is None else context.catalog.relation(record.oid, name)
-    now = found and context.authority.objects.get(found.oid, found)  # Privileges are always the current ones.
-    return now if isinstance(now, Table | View | Sequence) else None
+    return found if isinstance(found, Table | View | Sequence) else None
 
 
 def _has_any(principal: Principal, relation: Table | View | Sequence, letters: frozenset[str]) -> bool:
