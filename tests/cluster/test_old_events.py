@@ -25,12 +25,14 @@ import psycopg
 import pytest
 
 from deploy.admin.api import ControlError, MemberOrder, send_admin_request
+from deploy.data.retention import LENT_SECONDS
 from loadtest.target import free_port
 from tests.server import Server
 
 SOAK = os.environ.get("BOREAL_SOAK") == "1"
 ROUNDS = 12 if SOAK else 1
-SECONDS_MAX = 120
+SECONDS_MAX = LENT_SECONDS + 120
+"""A member that has lent its base snapshot removes no events for `LENT_SECONDS`."""
 NAMES = ("n1", "n2", "n3")
 ROWS = 200
 

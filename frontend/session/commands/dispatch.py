@@ -469,7 +469,7 @@ def _lock(client: Client, node: ast.Lock, arguments: Arguments) -> Steps:
         relation = client.gateway.resolve_relation(client.context, target.relation)
         require = partial(_require_lock, client, node.mode)
         require(relation)
-        tables.update((table.oid, table) for table in lock_table.tables_of(client.context.catalog, relation, require))
+        tables.update((table.oid, table) for table in lock_table.tables_of(client.context, relation, require))
     yield from lock_table.lock_tables(client, list(tables.values()), node.mode, waits=not node.nowait)
     return CommandResult("LOCK TABLE")
 

@@ -29,8 +29,8 @@ from storage.catalog.partitions import subtree
 from storage.encoding import keys
 
 if TYPE_CHECKING:
+    from frontend.evaluation.context import Context
     from frontend.session.state.client import Client
-    from storage.catalog.catalog import Catalog
     from storage.catalog.objects import CatalogObject, Relation
 
 _NOTHING = ("access share", "row share")
@@ -44,7 +44,7 @@ _MODE_NAMES = {
 """The pg_locks names of the modes that block writers."""
 
 
-def tables_of(catalog: Catalog, relation: Relation, require: Callable[[Relation, int | None], None]) -> list[Table]:
+def tables_of(context: Context, relation: Relation, require: Callable[[Relation, int | None], None]) -> list[Table]:
     """Return the tables to lock for a relation: the table itself, or all tables that a view reads.
 
     Cycles among views are tolerated, since they are an error only when queried.
@@ -65,10 +65,12 @@ def tables_of(catalog: Catalog, relation: Relation, require: Callable[[Relation,
                 continue
             found[each.oid] = each
             if isinstance(each, View):
-                below = [catalog.objects.get(oid) for oid in each.depends_on]
+                below = [context.catalog.objects.get(oid) for oid in each.depends_on]
                 relations = [item for item in below if isinstance(item, Table | View)]
+                now = context.authority.objects.get(each.oid)  # whatever the snapshot
+                is_as_owner = isinstance(now, View) and not has_option(now, "security_invoker")
                 for item in relations:
-                    require(item, None if has_option(each, "security_invoker") else each.owner)
+                    require(item, now.owner if now is not None and is_as_owner else None)
                 todo += reversed(relations)
         return [each for each in found.values() if isinstance(each, Table)]
     if not isinstance(relation, Table):

@@ -144,7 +144,7 @@ def planning_at(context: SessionContext, clause: ast.AsOf) -> Iterator[None]:
     The current catalog is used instead if the target is not known yet (`is_unresolved`). No transaction is left open by
     this context manager.
     """
-    if context.block.transaction is not None or is_unresolved(context, clause):
+    if context.block.transaction is not None or context.block.savepoints or is_unresolved(context, clause):
         yield
         return
     wanted = resolve_target(context, clause, {}, {})

@@ -148,6 +148,8 @@ def coerce(
     if path is not None:
         if (path.element or path).method == "domain":
             _depend_on_domain(binding, element_of(target) or target)
+        elif (path.element or path).method == "io" and target >= oids.FIRST_USER_OID:
+            binding.may_check_any_domain()
         binding.functions.update(_functions_of(path))
         if path.signature in _TYPMOD_DEPENDENT_CASTS:
             return logical.Call(

@@ -17,7 +17,7 @@ from functools import cached_property
 from typing import TYPE_CHECKING, Any, Literal, NamedTuple, NoReturn, cast
 
 from frontend.access.privileges import Principal
-from frontend.builtin.lookup import is_routine
+from frontend.builtin.lookup import is_routine, may_call_routine
 from frontend.builtin.procs import Proc
 from frontend.errors import SqlError
 from frontend.settings.settings import parse_boolean, split_identifiers
@@ -32,7 +32,7 @@ from frontend.sql.plan.required_privileges import RequiredPrivileges
 from frontend.sql.plan.virtual_relations import SystemRelations, VirtualRelation
 from frontend.sql.plan.walk import walk
 from frontend.types import oids
-from storage.catalog.objects import is_temporary
+from storage.catalog.objects import Domain, is_temporary
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -133,6 +133,13 @@ class ResolvedShorthand:
 
 _RUN_QUERIES = frozenset({"ts_stat1", "ts_stat2", "tsquery_rewrite_query"})
 """The built-in functions that run a query, by `Proc.source`."""
+
+_CHECK_DOMAINS = frozenset({
+    "json_populate_record", "json_populate_recordset", "json_to_record", "json_to_recordset", "jsonb_populate_record",
+    "jsonb_populate_recordset", "jsonb_to_record", "jsonb_to_recordset", "pg_input_error_info", "pg_input_is_valid",
+    "populate_record",
+})  # fmt: skip
+"""The built-in functions that call the input function of a type that their caller chooses."""
 
 
 class Variables(NamedTuple):
@@ -303,6 +310,13 @@ class StatementBinding:
             self.volatile = True
         if is_routine(proc.oid) or proc.source in _RUN_QUERIES:
             self.calls_routines = True
+        elif proc.name in _CHECK_DOMAINS:
+            self.may_check_any_domain()
+
+    def may_check_any_domain(self) -> None:
+        """Record that the statement converts text or JSON to a type that may be, or contain, any domain."""
+        checks = [check for item in self.catalog.types if isinstance(item, Domain) for check in item.constraints]
+        self.calls_routines |= any(may_call_routine(self.catalog, check.expression) for check in checks)
 
     def literal(self, type_oid: int, text: str, typmod: int = -1, position: int = 0) -> Any:
         """Parse a literal as the given type. Raise the type's input errors, but leave domains to `check_literals`."""

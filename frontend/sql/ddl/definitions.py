@@ -13,6 +13,7 @@ import re
 from collections.abc import Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING, Any
 
+from frontend.builtin.installed_extensions import installed_functions
 from frontend.evaluation.context import Context, plain_context
 from frontend.sql.binder.definitions import attributes_of
 from frontend.sql.binder.references import find_references, known_references
@@ -51,8 +52,9 @@ def add_references(environment: DdlEnvironment, before: Catalog, oids: Sequence[
         known = set(definitions_of(old) if old is not None else ())
         new = [each for each in definitions_of(item) if each not in known]
         stored = {each: _resolved(draft.catalog, environment.context, item, each) for each in new}
-        if not is_temporary(oid):  # A concurrent DROP must conflict.
+        if stored and not is_temporary(oid):  # A concurrent DROP must conflict.
             used = {each for text in stored.values() for each in used_oids(references_of(text))}
+            used |= {extension.oid for extension, proc in installed_functions(draft.catalog) if proc.oid in used}
             draft.rely_on(*sorted([record_of(draft.catalog, each) for each in used]))
         if any(each.stored != text for each, text in stored.items()):
             resolved = with_definitions(item, stored)

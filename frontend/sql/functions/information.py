@@ -253,7 +253,8 @@ def _input_error(context: Context, text: str, type_text: str) -> SqlError | None
     try:
         type_by_oid(oid).input(text, typmod, context)
     except SqlError as error:
-        if error.sqlstate in ("0A000", "25006"):  # Input that cannot be checked is not necessarily invalid.
+        # Input that cannot be checked is not necessarily invalid. The writes of a failed routine must be rolled back.
+        if error.sqlstate in ("0A000", "25006") or error.has_stack:
             raise
         return error
     return None

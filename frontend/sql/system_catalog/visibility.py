@@ -177,7 +177,9 @@ def _sequence_positions(context: Context, principal: Principal, places: dict[str
 
     def shown(row: Row) -> Row:
         relation = _relation(context, row[at_schema], row[at_name])
-        if isinstance(relation, Sequence) and principal.relation_privileges(relation).isdisjoint("rU"):
+        if isinstance(relation, Sequence) and (
+            relation.oid not in principal.catalog.objects or principal.relation_privileges(relation).isdisjoint("rU")
+        ):
             return (*row[:at_value], None, *row[at_value + 1 :])
         return row
 
