@@ -26,8 +26,7 @@ class SqlError(BorealError):
     Attributes:
         violating_key: The storage key whose presence or absence caused the error, or None if it has another cause.
         internal_query, internal_position: The statement in a routine's body that has the error, and the offset in it.
-        has_stack: `context` already lists the routines that were running. Code that catches an error with this flag
-            must roll back or raise it again, because a routine that has failed may have written.
+        has_stack: `context` already lists the routines that were running.
         is_from_raise: A PL/pgSQL RAISE statement made the error.
     """
 

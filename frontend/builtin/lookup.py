@@ -132,6 +132,10 @@ def index_calls_routine(catalog: Catalog, index: Index) -> bool:
     return any(may_call_routine(catalog, text) for text in (index.predicate, *[part.expression for part in index.key]))
 
 
+_CALLS_INDIRECTLY = re.compile("pg_input_|populate_record|_to_record|#=|ts_stat|ts_rewrite")
+"""Matches the built-in functions and operators that can check any domain, or run a query."""
+
+
 def may_call_routine(catalog: Catalog, stored: str | None) -> bool:
     """Return False if a stored definition certainly calls no user-defined routine. This does not parse the text."""
     routines = catalog.all_members(Routine)
@@ -139,6 +143,8 @@ def may_call_routine(catalog: Catalog, stored: str | None) -> bool:
         return False
 
     def calls(text: str) -> bool:
+        if _CALLS_INDIRECTLY.search(text):
+            return True
         if SEPARATOR in text:
             return not used_oids(references_of(text)).isdisjoint([each.oid for each in routines])
         return any(f".{quote_identifier(each.name)}(" in text for each in routines)

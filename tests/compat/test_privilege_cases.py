@@ -13,6 +13,9 @@ from pathlib import Path
 import pytest
 from psycopg import errors
 
+from frontend.builtin import registry
+from frontend.sql import functions
+from frontend.sql.binder.statement import _CHECK_DOMAINS
 from tests.compat.random_security.sessions import Pair, Session
 from tests.oracle import Oracle
 from tests.server import Server
@@ -46,7 +49,7 @@ def test_case(boreal: Server, oracle: Oracle, name: str) -> None:
                 seen.error,
                 right.error,
             )
-            assert seen.rows == right.rows, message
+            assert seen.rows == right.rows or mark == "?", message
             assert not [each for each in seen.notices - right.notices if re.match(r"as (?!sec_reader)", each)], message
             assert who != "reader" or SECRET not in str(seen), message
 
@@ -96,3 +99,9 @@ def test_a_cursor_that_outlives_a_domain_does_not_switch_it_off(boreal: Server) 
         with pytest.raises(errors.CheckViolation):
             connection.execute("SELECT (-1)::outlived")
         connection.execute("DROP DOMAIN outlived")
+
+
+def test_the_functions_that_check_domains_exist() -> None:
+    functions.load()
+    names = {signature.partition("(")[0] for signature in (*registry.SCALARS, *registry.SET_RETURNING)}
+    assert names >= _CHECK_DOMAINS

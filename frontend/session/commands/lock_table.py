@@ -58,19 +58,18 @@ def tables_of(context: Context, relation: Relation, require: Callable[[Relation,
     """
     if isinstance(relation, View):
         found: dict[int, CatalogObject] = {}
-        todo: list[Relation] = [relation]
+        objects = context.authority.objects  # whatever the snapshot
+        todo = [objects[relation.oid]] if relation.oid in objects else []
         while todo:
             each = todo.pop()
             if each.oid in found:
                 continue
             found[each.oid] = each
             if isinstance(each, View):
-                below = [context.catalog.objects.get(oid) for oid in each.depends_on]
+                below = [objects.get(oid) for oid in each.depends_on]
                 relations = [item for item in below if isinstance(item, Table | View)]
-                now = context.authority.objects.get(each.oid)  # whatever the snapshot
-                is_as_owner = isinstance(now, View) and not has_option(now, "security_invoker")
                 for item in relations:
-                    require(item, now.owner if now is not None and is_as_owner else None)
+                    require(item, None if has_option(each, "security_invoker") else each.owner)
                 todo += reversed(relations)
         return [each for each in found.values() if isinstance(each, Table)]
     if not isinstance(relation, Table):

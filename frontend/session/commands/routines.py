@@ -120,6 +120,7 @@ class SessionRoutines:
         self._view: Reader | None = None  # What such a routine reads
         self._cpu_end = self._attempt_end = 0.0
         self._cursor_count = 0
+        self._writes_count = 0  # The statements in routines that may have written
 
     # ── calls ─────────────────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -280,12 +281,14 @@ class SessionRoutines:
             self._view = None
         if routine.kind != "p":
             self._may_commit = False
-        self.depth = depth + 1
+        self.depth, writes_count = depth + 1, self._writes_count
         try:
             self.tick()
             return body(self, self.context, arguments)
         except (Interrupted, ReadFailed, RecursionError, SqlError) as error:
             found = _located(error)
+            if self._writes_count != writes_count:
+                self._block.deferred.append(found)  # If a caller swallows it without a rollback, COMMIT raises it.
             if not depth and found.sqlstate == "57014" and not found.is_from_raise:
                 # The caller may be parsing a literal. It would take an error for the result, and parse it again.
                 raise Interrupted(found) from None
@@ -447,6 +450,7 @@ class SessionRoutines:
             state.cursor_view = self._view = self._view or transaction.view()
         if writes and transaction.write_only is not None:
             raise unsupported("a write by a function that an index or a constraint calls")
+        self._writes_count += writes
         rows, count = self._rows_of(planned, state, query.rows_max)
         if writes and transaction.has_remote_locks:
             transaction.confirm_locks()
@@ -500,6 +504,7 @@ class SessionRoutines:
         if isinstance(node, ast.Prepare | ast.Deallocate):
             block.restorers.setdefault("prepared", partial(_put_back, prepared, prepared.copy()))
         arguments = NO_ARGUMENTS if variables is None else Arguments(values, (), variables)
+        self._writes_count += 1
         outer = self._is_top, block.is_nested, block.is_alone
         self._is_top, block.is_nested, block.is_alone = False, not self._is_top, False
         try:

@@ -137,7 +137,7 @@ _RUN_QUERIES = frozenset({"ts_stat1", "ts_stat2", "tsquery_rewrite_query"})
 _CHECK_DOMAINS = frozenset({
     "json_populate_record", "json_populate_recordset", "json_to_record", "json_to_recordset", "jsonb_populate_record",
     "jsonb_populate_recordset", "jsonb_to_record", "jsonb_to_recordset", "pg_input_error_info", "pg_input_is_valid",
-    "populate_record",
+    "hstore.populate_record",
 })  # fmt: skip
 """The built-in functions that call the input function of a type that their caller chooses."""
 

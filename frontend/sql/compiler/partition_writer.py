@@ -152,12 +152,8 @@ class PartitionWriter(RowWriter):
     ) -> None:
         batches: dict[Leaf, list[Row | None]] = {}
         for row in filter(None, rows):
-            try:
+            with suppress(SqlError):  # storing the row raises it
                 leaf = self.leaf_for(row, context)
-            except SqlError as error:  # Storing the row raises it again, but a failed routine may have written.
-                if error.has_stack:
-                    raise
-            else:
                 batches.setdefault(leaf, []).append(leaf.own(row))
         for leaf, batch in batches.items():
             leaf.writer.prefetch(transaction, batch, context, with_rows=with_rows)

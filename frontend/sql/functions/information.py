@@ -253,7 +253,7 @@ def _input_error(context: Context, text: str, type_text: str) -> SqlError | None
     try:
         type_by_oid(oid).input(text, typmod, context)
     except SqlError as error:
-        # Input that cannot be checked is not necessarily invalid. The writes of a failed routine must be rolled back.
+        # Input that cannot be checked is not necessarily invalid. As in PostgreSQL, a routine's error is not caught.
         if error.sqlstate in ("0A000", "25006") or error.has_stack:
             raise
         return error
