@@ -63,7 +63,7 @@ export function ActivityPage({ account }) {
         <${Loaded} from=${statements}>${(rows) => html`
           <${Table} label="Statements" columns=${STATEMENT_COLUMNS} rows=${rows}>
             <${Empty} title="No statements are recorded">
-              ${isStrict ? "The profile dsql-strict does not record statements. The Usage page shows cost by role." : html`
+              ${isStrict ? "The profile dsql-strict records none. The Usage page shows cost by role." : html`
                 <p>A superuser can start recording, for sessions that begin afterward:</p>
                 <${Code}>${ENABLE_TRACKING}<//>`}
             <//>
