@@ -120,7 +120,7 @@ class SessionRoutines:
         self._view: Reader | None = None  # What such a routine reads
         self._cpu_end = self._attempt_end = 0.0
         self._cursor_count = 0
-        self._writes_count = 0  # The statements in routines that may have written
+        self._effects_count = 0  # Calls of definers, and statements in routines that may have written
 
     # ── calls ─────────────────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -261,6 +261,8 @@ class SessionRoutines:
         stack.callback(setattr, context, "known_scope", 0)
         self._may_commit = False
         if routine.is_security_definer:
+            if not (self.tasks.is_running_here or self.tasks.is_attempting):
+                raise MustRetry  # Nothing here could undo its settings if it stopped halfway.
             require_definer(context, routine)
             stack.enter_context(context.acting_as(routine.owner))
         stack.enter_context(context.overridden(routine.settings))
@@ -281,14 +283,16 @@ class SessionRoutines:
             self._view = None
         if routine.kind != "p":
             self._may_commit = False
-        self.depth, writes_count = depth + 1, self._writes_count
+        self.depth, effects_count = depth + 1, self._effects_count
+        self._effects_count += routine.is_security_definer
         try:
             self.tick()
             return body(self, self.context, arguments)
         except (Interrupted, ReadFailed, RecursionError, SqlError) as error:
             found = _located(error)
-            if self._writes_count != writes_count:
-                self._block.deferred.append(found)  # If a caller swallows it without a rollback, COMMIT raises it.
+            if self._effects_count != effects_count:
+                found.has_effects = True
+                self._block.deferred.append(found)  # If a caller swallows it all the same, COMMIT raises it.
             if not depth and found.sqlstate == "57014" and not found.is_from_raise:
                 # The caller may be parsing a literal. It would take an error for the result, and parse it again.
                 raise Interrupted(found) from None
@@ -450,7 +454,7 @@ class SessionRoutines:
             state.cursor_view = self._view = self._view or transaction.view()
         if writes and transaction.write_only is not None:
             raise unsupported("a write by a function that an index or a constraint calls")
-        self._writes_count += writes
+        self._effects_count += writes
         rows, count = self._rows_of(planned, state, query.rows_max)
         if writes and transaction.has_remote_locks:
             transaction.confirm_locks()
@@ -504,7 +508,7 @@ class SessionRoutines:
         if isinstance(node, ast.Prepare | ast.Deallocate):
             block.restorers.setdefault("prepared", partial(_put_back, prepared, prepared.copy()))
         arguments = NO_ARGUMENTS if variables is None else Arguments(values, (), variables)
-        self._writes_count += 1
+        self._effects_count += 1
         outer = self._is_top, block.is_nested, block.is_alone
         self._is_top, block.is_nested, block.is_alone = False, not self._is_top, False
         try:

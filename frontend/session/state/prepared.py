@@ -207,7 +207,7 @@ class Statements:
         try:
             self.plan(statement)
         except SqlError as error:
-            undefined = error.sqlstate[:2] in ("42", "3F")
+            undefined = error.sqlstate[:2] in ("42", "3F") and not error.has_effects
             if (
                 not undefined
                 or not isinstance(node, ast.AsOfQuery)

@@ -152,8 +152,12 @@ class PartitionWriter(RowWriter):
     ) -> None:
         batches: dict[Leaf, list[Row | None]] = {}
         for row in filter(None, rows):
-            with suppress(SqlError):  # storing the row raises it
+            try:
                 leaf = self.leaf_for(row, context)
+            except SqlError as error:  # storing the row raises it
+                if error.has_effects:
+                    raise
+            else:
                 batches.setdefault(leaf, []).append(leaf.own(row))
         for leaf, batch in batches.items():
             leaf.writer.prefetch(transaction, batch, context, with_rows=with_rows)

@@ -113,7 +113,9 @@ def fill_new_column(environment: DdlEnvironment, before: Table, after: Table, co
         if volatility != "v":
             try:
                 value = compute([None] * len(after.columns))[0]
-            except SqlError:  # A domain rejects the value. That is an error only if the table has rows.
+            except SqlError as error:  # A domain rejects the value. That is an error only if the table has rows.
+                if error.has_effects:
+                    raise
                 draft.put(after)
                 for chunk in table_rewrite.table_rows(environment, after):
                     if chunk:
