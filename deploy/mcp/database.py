@@ -159,7 +159,6 @@ class Call:
                 raise Failure("Writing is not allowed, because `boreal mcp` was started without --allow-writes.")
             parameters = {"boreal.metadata": self.metadata(reason)}
         try:
-            # The role or the database may have another default, under which `undo` would write damaged text.
             connection = self._connection = self.database.connect(parameters)
         except BorealError as error:
             if mode == "rollback" and ": 25006: " in str(error):

@@ -49,11 +49,14 @@ _QUOTED = re.compile(
     rb"""|[eE]'(?:[^'\\]++|''|\\[^'])*+(?P<escape>\\')?'?|'[^']*+'?|[\w\x80-\xff][\w$\x80-\xff]*+""",
     re.DOTALL,
 )
+_TOKENS_MAX = 500_000
+"""The scan cannot be preempted. A backslash before a quote is taken for an escape if it comes after more tokens."""
 
 
 def _refuse_escaped_quotes(sql: bytes) -> None:
     """Raise 22P06 if an escape string has a backslash before a quote, as backslash_quote = safe_encoding demands."""
-    if any(found["escape"] for found in _QUOTED.finditer(sql)):
+    tokens = _QUOTED.finditer(sql, 0, sql.rindex(b"\\'") + 2)
+    if any(found["escape"] or count > _TOKENS_MAX for count, found in enumerate(tokens)):
         hint = "Use '' to write quotes in strings. \\' is insecure in client-only encodings."
         raise SqlError("22P06", "unsafe use of \\' in a string literal", hint=hint)
 

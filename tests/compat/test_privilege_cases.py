@@ -32,6 +32,8 @@ CREATE FUNCTION r.tell(int) RETURNS int IMMUTABLE LANGUAGE plpgsql
   AS $$BEGIN RAISE WARNING 'as %', current_user; RETURN $1; END$$;
 RESET ROLE"""
 ROLES = {"admin": "postgres", "owner": "sec_owner", "reader": "sec_reader"}
+OWN_REFUSALS = ("40001", "42501", "25001", "25P02")
+"""The errors that may stand for another of PostgreSQL's: under an old snapshot, for AS OF, or after a "?" message."""
 _TEXT = Path(__file__).with_name("privilege_cases.txt").read_text()
 CASES = dict(re.findall(r"^== (.*)\n((?:.+\n)+)", _TEXT, re.MULTILINE))
 
@@ -50,6 +52,8 @@ def test_case(boreal: Server, oracle: Oracle, name: str) -> None:
                 right.error,
             )
             assert seen.rows == right.rows or mark == "?", message
+            if seen.error and right.error:
+                assert seen.error[0] in (right.error[0], *OWN_REFUSALS), (message, seen.error, right.error)
             assert not [each for each in seen.notices - right.notices if re.match(r"as (?!sec_reader)", each)], message
             assert who != "reader" or SECRET not in str(seen), message
 
@@ -105,3 +109,16 @@ def test_the_functions_that_check_domains_exist() -> None:
     functions.load()
     names = {signature.partition("(")[0] for signature in (*registry.SCALARS, *registry.SET_RETURNING)}
     assert names >= _CHECK_DOMAINS
+
+
+def test_an_update_notices_a_domain_behind_hstore(boreal: Server, oracle: Oracle) -> None:
+    """The oracle lacks hstore. It raises 27000 for the same statement with jsonb_populate_record."""
+    with Pair(boreal.dsn, oracle.dsn) as pair:
+        session = pair.connect().boreal
+        setup = """CREATE EXTENSION hstore; CREATE TABLE t AS SELECT 'a' AS name, 100 AS credit;
+            CREATE FUNCTION buy() RETURNS bool LANGUAGE sql AS 'UPDATE t SET credit = 90 RETURNING true';
+            CREATE DOMAIN d AS text CHECK (buy()); CREATE TYPE c AS (x d)"""
+        assert session.run(setup).error is None
+        error = session.run("UPDATE t SET name = (NULL::c #= hstore('x', name)).x").error
+        assert error is not None
+        assert error[0] == "27000"

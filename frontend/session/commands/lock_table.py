@@ -54,16 +54,19 @@ def tables_of(context: Context, relation: Relation, require: Callable[[Relation,
             None for the current role.
 
     Raises:
-        SqlError: 42809 if the relation is neither a table nor a view.
+        SqlError: 42809 if the relation is neither a table nor a view; 40001 if the view has been dropped, or reads a
+            table that has been created, since the snapshot.
     """
     if isinstance(relation, View):
         found: dict[int, CatalogObject] = {}
         objects = context.authority.objects  # whatever the snapshot
-        todo = [objects[relation.oid]] if relation.oid in objects else []
+        todo = [objects.get(relation.oid, relation)]
         while todo:
             each = todo.pop()
             if each.oid in found:
                 continue
+            if each.oid not in objects or (isinstance(each, Table) and each.oid not in context.catalog.objects):
+                raise SqlError("40001", "could not serialize access due to a concurrent schema change")
             found[each.oid] = each
             if isinstance(each, View):
                 below = [objects.get(oid) for oid in each.depends_on]
@@ -71,7 +74,7 @@ def tables_of(context: Context, relation: Relation, require: Callable[[Relation,
                 for item in relations:
                     require(item, None if has_option(each, "security_invoker") else each.owner)
                 todo += reversed(relations)
-        return [each for each in found.values() if isinstance(each, Table)]
+        return [context.catalog.table(each.oid) for each in found.values() if isinstance(each, Table)]
     if not isinstance(relation, Table):
         kind = type(relation).__name__.lower()
         detail = f"This operation is not supported for {'indexes' if kind == 'index' else kind + 's'}."

@@ -33,7 +33,7 @@ def _jobs(context: Context) -> Iterator[Row]:
 
     `status` is `submitted`, `processing`, `completed`, `failed` or `cancelled`. `job_type` is `INDEX_BUILD` or
     `VALIDATE_CONSTRAINT`, and the object is the index or the table. Jobs of other roles are shown without details.
-    Members of pg_read_all_stats see those too, except for errors.
+    Members of pg_read_all_stats see the details of all jobs, except for error messages.
     """
     for job in context.system.jobs():
         if job.database != context.catalog.database_oid:

@@ -125,6 +125,13 @@ def test_a_value_is_measured_before_it_is_expanded(node: WatchedNode, statement:
     assert node.run(statement, 60_000) == "54000"
 
 
+@soak
+def test_the_search_for_an_escaped_quote_is_bounded(node: WatchedNode) -> None:
+    with node.server.connect(client_encoding="SJIS") as session, ThreadPoolExecutor() as threads:
+        node.watch(running := threads.submit(session.execute, b"a " * 20_000_000 + b"'\\'"), 600)
+    assert getattr(running.exception(), "sqlstate", None) == "22P06"
+
+
 def test_collation_rules_are_compiled_in_a_worker(node: WatchedNode) -> None:
     create = "CREATE COLLATION ruled (provider = icu, locale = 'und', rules = '{}')"
     assert node.run(create.format("&a<" + "Å" * 9), 150) == "57014"

@@ -443,7 +443,6 @@ def test_others_are_served_while_parameters_are_decoded(node: Server, connection
         assert cursor.fetchone() == (200_000,)
 
 
-@soak
 def test_a_worker_cannot_use_a_sequence_that_it_does_not_know(node: Server, connection: Connection) -> None:
     connection.execute("create sequence known; select pg_advisory_lock(7)")
     [(last,)] = connection.execute("select 'known'::regclass::int8")
@@ -458,6 +457,7 @@ def test_a_worker_cannot_use_a_sequence_that_it_does_not_know(node: Server, conn
         assert isinstance(running.exception(), errors.UndefinedTable)
 
 
+@soak
 def test_texts_too_long_for_the_plan_cache(node: Server, connection: Connection) -> None:
     filler = "/* " + "x" * (1 << 20) + " */"
     made = metric(node, "boreal_copies_made_total")
