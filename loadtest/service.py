@@ -160,6 +160,15 @@ class Service:
         return self.log.read_text().count(f"{cluster}: asleep")
 
 
+def clusters_bytes(service: Service) -> int:
+    """Return the disk space that the files of all clusters take."""
+    total = 0
+    for path in (service.data / "clusters").rglob("*"):
+        with contextlib.suppress(FileNotFoundError):  # A cluster that is awake replaces its files.
+            total += path.lstat().st_blocks * 512
+    return total
+
+
 def sleeping(service: Service, count: int, rest_seconds: float = 10.0) -> Figures:
     """Create `count` clusters, write 1,000 rows to each, let them sleep, and wake up to 20 of them again."""
     clusters, creations, wakes, sizes = [], [], [], []
@@ -177,7 +186,7 @@ def sleeping(service: Service, count: int, rest_seconds: float = 10.0) -> Figure
     before = cpu_time_seconds(service.process.pid)
     time.sleep(rest_seconds)
     rest_cpu_seconds = cpu_time_seconds(service.process.pid) - before
-    disk_bytes = sum(path.lstat().st_blocks * 512 for path in (service.data / "clusters").rglob("*"))
+    disk_bytes = clusters_bytes(service)
     for cluster in clusters[:20]:
         login = service.login(cluster)
         began = time.perf_counter()

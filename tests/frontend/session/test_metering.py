@@ -367,10 +367,15 @@ READ = "SELECT k FROM t WHERE id = 7"
 
 
 def limit(admin: Connection, connection: Connection) -> None:
-    """Give the role of `connection` a tiny budget, and have it spend 500 minutes' worth on rows 50 to 99."""
-    admin.execute(f"ALTER ROLE {connection.info.user} SET boreal.dpu_per_minute = 0.001")
-    admin.execute("SELECT FROM sys.usage")  # applies the budget, as happens once a second
+    """Have the role of `connection` overspend on rows 50 to 99, and leave it a budget that repays that in 5 hours."""
+
+    def allow(dpu_per_minute: float) -> None:
+        admin.execute(f"ALTER ROLE {connection.info.user} SET boreal.dpu_per_minute = {dpu_per_minute}")
+        admin.execute("SELECT FROM sys.usage")  # applies the budget, as happens once a second
+
+    allow(0.2)  # A tiny budget could be spent on planning the UPDATE, which would then be delayed itself.
     connection.execute(f"UPDATE t SET v = {V} WHERE id BETWEEN 50 AND 99")
+    allow(0.001)
 
 
 @pytest.fixture
