@@ -354,8 +354,9 @@ def test_a_damaged_view_is_replaced_while_the_other_ranges_go_on(tmp_path: Path,
         if found_by == "a read":
             _flip_bits(path)
             node = await storage.start("a")
-            await storage.until(lambda: node.replica_for(UPPER.low) or storage.folders("a")[".damaged"])
-            if view := node.replica_for(UPPER.low):  # unless the background work was first
+            # The timing of flushes decides which block is damaged, so the start or background work may read it first.
+            await storage.until(lambda: node.replica_for(UPPER.low) or node._damaged)
+            if view := node.replica_for(UPPER.low):
                 with pytest.raises(DamagedView) as damage:
                     fetch_all(view.store.dedicated_scan(*UPPER, view.horizon))
                 node.report_damage(view, damage.value)
