@@ -7,14 +7,14 @@ OID, because they belong to one version of one catalog.
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import Literal
 
 from frontend.builtin.installed_extensions import schema_of
 from frontend.builtin.keywords import quote_identifier
 from frontend.builtin.procs import Proc, builtin_element, proc_by_oid, procs_by_name
 from storage.catalog.catalog import Catalog
-from storage.catalog.objects import FIRST_USER_OID, Domain, Index, Routine, Schema, is_temporary
+from storage.catalog.objects import FIRST_USER_OID, Domain, Index, Routine, Schema, Table, View, is_temporary
 from storage.catalog.references import SEPARATOR, references_of, used_oids, written_text
 from storage.catalog.type_oids import element_of, is_user_type
 
@@ -31,17 +31,48 @@ class SearchPath(tuple[str, ...]):
 
     Attributes:
         require_schema: `Principal.require_schema` of the session's current role.
+        require_current: Under an outdated catalog, a function that may refuse a possibly qualified name.
     """
 
     require_schema: Callable[[Schema, Literal["U"]], None]
+    require_current: Callable[[Sequence[str]], None] | None = None
 
 
-def find_schema(catalog: Catalog, search_path: Sequence[str], name: str, *, is_written: bool) -> Schema | None:
-    """Return a user schema, or None. If a name `is_written` with it, raise 42501 as `SearchPath` describes."""
-    schema = catalog.schema(name)
-    if is_written and schema is not None and isinstance(search_path, SearchPath):
-        search_path.require_schema(schema, "U")
-    return schema
+def searched_schemas(
+    catalog: Catalog, search_path: Sequence[str], names: Sequence[str]
+) -> Iterator[tuple[str, Schema | None]]:
+    """Yield the schemas in which to look for a possibly qualified name, as (name, record of a user schema or None).
+
+    Raises:
+        SqlError: 42501 or 40001, as `SearchPath` describes.
+    """
+    if isinstance(search_path, SearchPath):
+        if len(names) > 1 and (schema := catalog.schema(names[-2])) is not None:
+            search_path.require_schema(schema, "U")
+        if search_path.require_current is not None:
+            search_path.require_current(names)
+    for name in names[-2:-1] or search_path:
+        yield name, catalog.schema(name)
+
+
+def means_the_same(names: Sequence[str], *places: tuple[Catalog, Sequence[str]]) -> bool:
+    """Check whether a name finds the same objects in each (catalog, search path), and their column names do too."""
+    meanings = set()
+    numbers: dict[tuple[int, str], int] = {}
+    for catalog, path in places:
+        found = [
+            item
+            for _, schema in searched_schemas(catalog, path, names)
+            if schema is not None
+            for name in (names[-1], names[-1].removeprefix("_"))  # It may be an array type.
+            for item in catalog.in_schema(schema.oid, name)
+        ]
+        for item in found:
+            for column in item.columns if isinstance(item, Table | View) else ():
+                if not column.dropped and numbers.setdefault((item.oid, column.name), column.number) != column.number:
+                    return False
+        meanings.add((*[item.oid for item in found], *[proc.oid for proc in functions_named(catalog, path, names)]))
+    return len(meanings) == 1
 
 
 def is_routine(oid: int) -> bool:
@@ -56,12 +87,12 @@ def functions_named(catalog: Catalog, search_path: Sequence[str], names: Sequenc
     """
     name = names[-1]
     found: list[Proc] = []
-    for schema_name in names[-2:-1] or search_path:
+    for schema_name, schema in searched_schemas(catalog, search_path, names):
         if schema_name == "pg_catalog":
             found += procs_by_name(name) if "." not in name else ()
         elif schema_name in ("sys", "information_schema") and len(names) > 1:
             found += procs_by_name(f"{schema_name}.{name}")
-        elif (schema := find_schema(catalog, search_path, schema_name, is_written=len(names) > 1)) is not None:
+        elif schema is not None:
             if len(names) == 1 and is_temporary(schema.oid):
                 continue
             for extension in catalog.extensions.values():

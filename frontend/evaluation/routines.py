@@ -67,6 +67,7 @@ class Routines(Protocol):
     """Runs routines in a session. Each method raises the errors of the routine, with PostgreSQL's CONTEXT."""
 
     depth: int
+    is_compiling: bool
 
     def call(self, site: CallSite, arguments: Sequence[Any]) -> Any:
         """Run a function and return its value. The caller has handled NULL arguments of a strict function."""

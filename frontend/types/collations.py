@@ -21,7 +21,7 @@ from importlib.resources import files
 from msgspec.structs import replace
 
 from frontend.builtin.keywords import quote_identifier
-from frontend.builtin.lookup import find_schema
+from frontend.builtin.lookup import searched_schemas
 from frontend.errors import SqlError
 from frontend.types.character_types import icu, is_c, is_c_utf8
 from frontend.types.collators import Collator, collator_of, icu_version, string_form
@@ -88,13 +88,13 @@ def collation_by_oid(catalog: Catalog, oid: int) -> Collation | None:
 def find_collation(catalog: Catalog, search_path: Sequence[str], names: Sequence[str]) -> Collation | None:
     """Return the collation with a possibly qualified name, or None."""
     name = names[-1]
-    path = names[-2:-1] or (search_path if "pg_catalog" in search_path else ("pg_catalog", *search_path))
-    for schema_name in path:
+    path = search_path if "pg_catalog" in search_path else ("pg_catalog", *search_path)
+    for schema_name, schema in searched_schemas(catalog, path, names):
         if schema_name == "pg_catalog":
             found = _BASIC_BY_NAME.get(name) or _builtin_by_name().get(name.replace(".UTF-8", ".utf8"))
             if found is not None:
                 return found
-        elif (schema := find_schema(catalog, search_path, schema_name, is_written=len(names) > 1)) is not None:
+        elif schema is not None:
             for found in (
                 catalog.members(Collation, schema.oid, name) if names[1:] or not is_temporary(schema.oid) else ()
             ):

@@ -183,20 +183,6 @@ class Catalog:
             self._protected = (current.version, is_historical), found
         return found or self
 
-    def has_names_unlike(self, current: Catalog) -> bool:
-        """Check whether the name of a schema, relation or type means another object in `current`, or none."""
-        pairs: list[tuple[Mapping[Any, Any], Mapping[Any, Any]]] = [
-            (self._schema_by_name, current._schema_by_name),
-            (self._by_name, current._by_name),
-            (self._type_by_name, current._type_by_name),
-        ]
-        return any(
-            name not in now or now[name].oid != item.oid
-            for then, now in pairs
-            for name, item in then.items()
-            if not isinstance(item, Index)
-        )
-
     def _with_extension_types(self, changed: dict[int, CatalogObject | None]) -> dict[int, CatalogObject | None]:
         complete = dict(changed)
         for oid in changed:
@@ -255,6 +241,13 @@ class Catalog:
     def has_members(self, kind: builtins.type[SchemaMember]) -> bool:
         """Check whether any object of this kind exists."""
         return kind in self._members
+
+    def in_schema(self, schema_oid: int, name: str) -> list[CatalogObject]:
+        """Return the objects of all kinds with this name in the schema, ordered by OID."""
+        key = schema_oid, name
+        found = [self._by_name.get(key), self._type_by_name.get(key)]
+        found += [item for by_name in self._members.values() for item in by_name.get(key, ())]
+        return sorted(filter(None, found), key=lambda item: item.oid)
 
     def named(self, name: str) -> list[Relation | UserType]:
         """Return the relations and types with this name in all schemas, ordered by OID."""

@@ -7,6 +7,8 @@ be marked as failing. The reader's function `r.tell` must run only as the reader
 from __future__ import annotations
 
 import re
+import time
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from pathlib import Path
 
@@ -70,6 +72,26 @@ def test_custom_parameters_of_a_role_a_database_and_a_connection(boreal: Server,
                     connection.execute(f"BEGIN; {undone}; COMMIT".encode())
                     values = connection.execute("SELECT current_setting('app.' || unnest('{a,b,c}'::text[]))")
                     assert values.fetchall() == [("role",), ("database",), ("client",)], undone
+
+
+@pytest.mark.parametrize("begin", ["", "BEGIN;"])
+def test_a_definer_uses_the_current_names_after_its_caller_has_waited(
+    boreal: Server, oracle: Oracle, begin: str
+) -> None:
+    define = "CREATE OR REPLACE FUNCTION o.f() RETURNS int STABLE SECURITY DEFINER SET search_path = o, pg_temp"
+    with Pair(boreal.dsn, oracle.dsn) as pair, ThreadPoolExecutor() as pool:
+        pair.connect().require(f"{SETUP}; {define} RETURN 0")
+        for dsn in (boreal.dsn, oracle.dsn):
+            admin, reader = Session(dsn, "postgres").connection, Session(dsn, "sec_reader").connection
+            with closing(reader), closing(admin):
+                admin.execute("SELECT pg_advisory_lock(1)")
+                reader.execute(f"CREATE TEMP VIEW cfg AS SELECT 7 AS a; {begin}".encode())
+                result = pool.submit(reader.execute, "SELECT o.f() FROM pg_advisory_xact_lock(1)")
+                while not (result.done() or admin.execute("SELECT 1 FROM pg_locks WHERE NOT granted").fetchall()):
+                    time.sleep(0.01)
+                admin.execute(f"CREATE TABLE o.cfg (a int); {define} LANGUAGE sql AS 'SELECT a FROM cfg'".encode())
+                admin.execute("SELECT pg_advisory_unlock(1)")
+                assert result.result().fetchall() in ([(0,)], [(None,)])  # the old or the new definition
 
 
 def test_the_view_of_an_extension_cannot_be_replaced(boreal: Server, oracle: Oracle) -> None:

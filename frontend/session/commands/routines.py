@@ -106,6 +106,7 @@ class SessionRoutines:
 
     Attributes:
         depth: The number of running routines.
+        is_compiling: A body is being compiled, which resolves some of its names.
     """
 
     def __init__(self, client: Client, command: Command) -> None:
@@ -114,6 +115,7 @@ class SessionRoutines:
         self.context, self.tasks = client.context, client.tasks
         self.scope = client.context.scope
         self.depth = 0
+        self.is_compiling = False
         self._is_top = False  # The statements of the running body are not nested.
         self._may_commit = False
         self._is_read_only = False  # The running routine is not VOLATILE.
@@ -252,7 +254,11 @@ class SessionRoutines:
     def _compile(self, routine: Routine, site: CallSite) -> Body:
         from frontend.sql.routines.bodies import compile_routine
 
-        return compile_routine(self.context, routine, site, self.scope())
+        outer, self.is_compiling = self.is_compiling, True
+        try:
+            return compile_routine(self.context, routine, site, self.scope())
+        finally:
+            self.is_compiling = outer
 
     def _enter_environment(self, routine: Routine, stack: ExitStack) -> None:
         """Apply SECURITY DEFINER and the SET clauses until `stack` is closed."""

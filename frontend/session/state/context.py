@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 from frontend.access.audit import note
 from frontend.access.memberships import is_superuser
 from frontend.access.privileges import Principal, denied
-from frontend.builtin.lookup import SearchPath
+from frontend.builtin.lookup import SearchPath, means_the_same
 from frontend.errors import SqlError
 from frontend.evaluation.strong_reads import SHARED_SECONDS
 from frontend.session.state import identity
@@ -25,6 +25,7 @@ from frontend.settings import read_only
 from frontend.settings.privileges import require_examinable, require_settable
 from frontend.settings.settings import IDENTITY, READ_ONLY_SESSION, TOKENS_VALID_FROM, require_short, split_identifiers
 from frontend.sql.ddl.definitions import with_calls_resolved
+from frontend.sql.plan.required_privileges import newer_than_snapshot
 from frontend.sql.routines.stack import add_stack
 from frontend.sql.system_catalog.registry import SYSTEM_SCHEMAS
 from frontend.sql.system_catalog.text_search import configuration_setting
@@ -389,7 +390,28 @@ class SessionContext:
             names.insert(0, catalog.temporary_schema.name)
         path = SearchPath(names)
         path.require_schema = principal.require_schema
+        if catalog is not principal.catalog:
+            path.require_current = self._require_current
         return path
+
+    def _require_current(self, names: Sequence[str]) -> None:
+        """Refuse a name in a routine's body if it has another meaning now than at the snapshot.
+
+        The body is the current one, and its author relies on the current names. In the snapshot, the name may find a
+        table that has been replaced, or one that the caller has put later in the search path.
+
+        Raises:
+            MustRetry: Under READ COMMITTED.
+            SqlError: 40001, or 42501 under AS OF.
+        """
+        if not (self.routines.depth or self.routines.is_compiling):
+            return
+        now = self.authority, tuple(self._resolve_path(self.authority, self.principal))
+        if not means_the_same(names, (self.definitions, tuple(self.search_path)), now):
+            if self.block.must_plan_again:
+                raise MustRetry
+            detail = f'A function uses the name "{".".join(names)}", whose meaning has changed since the snapshot.'
+            raise newer_than_snapshot(self, detail)
 
     @property
     def is_superuser(self) -> bool:

@@ -167,7 +167,7 @@ class _Renaming:
             self.by_position.setdefault(node.position, []).append(node)
         self.whole_rows: list[ast.ColumnReference] = []
         # The name by which the text refers to each FROM item and target.
-        self.ranges: list[tuple[Any, str]] = [(node, name) for node in self.nodes if (name := _range_name(node))]
+        self.ranges: list[tuple[Any, str]] = [(node, name) for node in self.nodes if (name := range_name(node))]
 
     def at(self, position: int, kinds: Any) -> Any:
         """Return the innermost node of these kinds that has the position."""
@@ -356,7 +356,8 @@ def _own_name(item: Any) -> str | None:
     return item.relation.name if isinstance(item, ast.TableItem | ast.Insert) else None
 
 
-def _range_name(node: Any) -> str | None:
+def range_name(node: Any) -> str | None:
+    """Return the name that qualifies the columns of a FROM item or an INSERT's target, or None for other nodes."""
     if not isinstance(node, ast.FromItem | ast.Insert):
         return None
     item: Any = node

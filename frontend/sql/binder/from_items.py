@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from frontend.access.privileges import history_denied
-from frontend.builtin.lookup import find_schema
+from frontend.builtin.lookup import searched_schemas
 from frontend.errors import SqlError, unsupported
 from frontend.sql.binder.coercion import coerce, common_type, to_boolean
 from frontend.sql.binder.collations import inherit
@@ -99,11 +99,11 @@ def find_relation(
             f'cross-database references are not implemented: "{node.catalog}.{node.schema}.{node.name}"',
             position=node.position or None,
         )
-    for schema in (node.schema,) if node.schema is not None else binding.search_path:
+    names = (node.name,) if node.schema is None else (node.schema, node.name)
+    for schema, record in searched_schemas(binding.catalog, binding.search_path, names):
         virtual = binding.system.find(schema, node.name)
         if virtual is not None:
             return virtual, schema
-        record = find_schema(binding.catalog, binding.search_path, schema, is_written=node.schema is not None)
         if record is not None:
             relation = binding.catalog.relation(record.oid, node.name)
             if relation is not None:

@@ -90,13 +90,10 @@ def _expanding(binding: StatementBinding, table: Table, item: NamespaceItem, que
     if table.oid in binding.securing:
         raise SqlError("42P17", f'infinite recursion detected in policy for relation "{table.name}"')
     binding.securing.append(table.oid)
-    before = query.namespace
-    query.namespace = [item]
     try:
-        with binding.inside_view(table.name), query.clause("POLICY"):
+        with binding.inside_view(table.name), query.seeing_only(item), query.clause("POLICY"):
             yield
     finally:
-        query.namespace = before
         binding.securing.pop()
 
 

@@ -28,7 +28,7 @@ from frontend.sql.parser import ast
 from frontend.sql.parser.statements import parse_expression
 from frontend.sql.plan import logical
 from frontend.sql.plan.nodes import replace
-from frontend.sql.plan.required_privileges import RequiredPrivileges
+from frontend.sql.plan.required_privileges import RequiredPrivileges, newer_than_snapshot
 from frontend.sql.plan.virtual_relations import SystemRelations, VirtualRelation
 from frontend.sql.plan.walk import walk
 from frontend.types import oids
@@ -361,9 +361,7 @@ class StatementBinding:
     def newer_than_snapshot(self) -> SqlError:
         """Return the error for a current policy or view that cannot be applied to the transaction's snapshot."""
         detail = "A policy or view depends on a definition that is newer than the snapshot."
-        if self.context.reads_history:
-            return SqlError("42501", "permission denied to read this data at a past snapshot", detail=detail)
-        return SqlError("40001", "could not serialize access due to a concurrent schema change", detail=detail)
+        return newer_than_snapshot(self.context, detail)
 
     def new_id(self) -> int:
         """Return a column or WITH query id that is unique within the statement."""
@@ -582,6 +580,16 @@ class Query:
             yield
         finally:
             self.kind = before
+
+    @contextmanager
+    def seeing_only(self, item: NamespaceItem) -> Iterator[None]:
+        """Hide all names but those of `item`, so that the statement cannot capture a name of a stored definition."""
+        before = self.namespace, self.common_tables, self.parent
+        self.namespace, self.common_tables, self.parent = [item], {}, None
+        try:
+            yield
+        finally:
+            self.namespace, self.common_tables, self.parent = before
 
     def new_column(self, name: str, expression: logical.Expression) -> logical.Column:
         """Create a column at this level for the value of an expression."""

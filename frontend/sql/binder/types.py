@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 
 from frontend.builtin import catalog_rows
 from frontend.builtin.keywords import quote_identifier
-from frontend.builtin.lookup import find_schema
+from frontend.builtin.lookup import searched_schemas
 from frontend.errors import SqlError, unsupported
 from frontend.sql.parser import ast
 from frontend.sql.plan import logical
@@ -311,17 +311,12 @@ class Types:
         Raises:
             SqlError: 42501 if `search_path` is a session's, and its role lacks USAGE on the schema that is named.
         """
-        if len(names) == 1:
-            schemas: Sequence[str] = search_path
-        else:
-            schemas = (names[-2],)
         name = names[-1]
-        for schema in schemas:
+        for schema, record in searched_schemas(self._catalog, search_path, names):
             if schema == "pg_catalog":
                 oid = type_oids_by_name().get(name)
                 if oid is not None:
                     return oid
-            record = find_schema(self._catalog, search_path, schema, is_written=len(names) > 1)
             if record is not None:
                 found = self._named(record.oid, name)
                 if not found and name.startswith("_"):

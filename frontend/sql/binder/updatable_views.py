@@ -154,18 +154,16 @@ def view_target(
                 inner.source.is_only = source.only
             levels = ((inner.source.privileges, {column.number: column.number for column in relation.columns}),)
         inner.columns = rename(inner.columns, source.alias, 0)  # the column names at the time the view was created
-        before = query.namespace
-        query.namespace = [inner]
         calls = (len(query.aggregates), len(query.windows), len(query.set_returning))
-        targets = bind_targets(query, select.targets)
+        with query.seeing_only(inner):
+            targets = bind_targets(query, select.targets)
         if select.where is not None:
-            with query.clause("WHERE"):
+            with query.seeing_only(inner), query.clause("WHERE"):
                 where = to_boolean(binding, bind(query, select.where), "WHERE")
                 if command != "DELETE" and (is_checked or view.check_option):
                     again = to_boolean(binding, bind(query, select.where), "WHERE")  # with subqueries of its own
                     checks += (logical.ViewCheck(condition=again, view=view.name),)
             condition = where if condition is None else _both(condition, where)
-        query.namespace = before
     for count, now, what in zip(
         calls,
         (len(query.aggregates), len(query.windows), len(query.set_returning)),

@@ -15,9 +15,9 @@ from typing import TYPE_CHECKING, NamedTuple
 import msgspec
 
 from frontend.access.privileges import not_owner
-from frontend.errors import SqlError
+from frontend.errors import SqlError, unsupported
 from frontend.sql.binder.coercion import to_boolean
-from frontend.sql.binder.definitions import stored_expression
+from frontend.sql.binder.definitions import range_name, stored_expression
 from frontend.sql.binder.expressions import bind
 from frontend.sql.binder.scopes import PlanSource, RowSource, Source, TableSource
 from frontend.sql.binder.statement import Query, ResolvedShorthand, StatementBinding
@@ -252,6 +252,7 @@ def _bound(environment: DdlEnvironment, table: Table, node: ast.Expression | Non
         pin_overloads(tree, spelling.routines, environment.draft.catalog)
         named = {position for position, (_, column) in spelling.scoped.items() if column is not None}
         _name_sources(tree, [each for each in references if each.position in named])
+        _omit_own_schema(tree, table, references)
         relations |= frozenset(qualify_expression(tree, environment, spelling))
         text = deparse_expression(tree)
     return _Condition(text, relations, _uses(references, relations))
@@ -269,6 +270,20 @@ def _uses(references: Sequence[_Reference], relations: frozenset[int]) -> frozen
     return frozenset(
         [(item.relation, item.attribute) for item in references if item.relation in relations and item.attribute > 0]
     )
+
+
+def _omit_own_schema(tree: ast.Expression, table: Table, references: Sequence[_Reference]) -> None:
+    """Shorten `schema.table.column` where it means the policy's row, whose stored name has no schema."""
+    own = {item.position for item in references if item.source.query.parent is None}
+    nodes = list(ast.nodes(tree))
+    for node in nodes:
+        if isinstance(node, ast.ColumnReference) and node.position in own and len(node.names) + node.star > 2:
+            if table.name in map(range_name, nodes):
+                raise unsupported(
+                    "a schema-qualified column in a policy that has another FROM item with its table's name",
+                    hint="Give that item an alias.",
+                )
+            del node.names[: node.star - 2]
 
 
 def _name_sources(tree: ast.Expression, references: Sequence[_Reference]) -> None:

@@ -253,12 +253,18 @@ def history_denial(
     return None
 
 
+def newer_than_snapshot(context: Context, detail: str) -> SqlError:
+    """Return the error for a current definition that cannot be applied to the snapshot: 40001, or 42501 under AS OF."""
+    if context.reads_history:
+        return SqlError("42501", "permission denied to read this data at a past snapshot", detail=detail)
+    return SqlError("40001", "could not serialize access due to a concurrent schema change", detail=detail)
+
+
 def require_definer(context: Context, routine: Routine) -> None:
     """Refuse to run a SECURITY DEFINER routine if the transaction's snapshot would give its caller too much.
 
     Raises:
-        SqlError: 42501 if the routine was dropped, or would read the past for a role that may not. 40001 if it is
-            newer than the snapshot, in which the names in its body may mean other objects.
+        SqlError: 42501 if the routine was dropped, or would read the past for a role that may not.
     """
     then, principal = context.catalog, context.principal
     now = principal.catalog
@@ -266,13 +272,6 @@ def require_definer(context: Context, routine: Routine) -> None:
         return
     if routine.oid not in now.objects or (context.reads_history and not principal.reads_all_history):
         raise SqlError("42501", f"permission denied for function {routine.name} at a past snapshot")
-    earlier = earlier_principal(principal, then)
-    is_new = then.objects.get(routine.oid) != routine or earlier is None or not earlier.may_execute(routine.oid)
-    if (is_new or context.reads_history) and then.has_names_unlike(now):
-        if context.reads_history:
-            raise SqlError("42501", f"permission denied for function {routine.name} at a past snapshot")
-        detail = f"Function {routine.name} has changed since the snapshot, and so have the names of other objects."
-        raise SqlError("40001", "could not serialize access due to a concurrent schema change", detail=detail)
 
 
 def _may_read_past(principal: Principal, one: RequiredPrivileges, snapshot: Snapshot) -> bool:

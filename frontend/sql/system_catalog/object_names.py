@@ -10,7 +10,7 @@ from functools import cache
 
 from frontend.builtin import catalog_rows
 from frontend.builtin.keywords import quote_identifier
-from frontend.builtin.lookup import find_schema, functions_named, written_name
+from frontend.builtin.lookup import functions_named, searched_schemas, written_name
 from frontend.builtin.procs import Proc, operator_by_oid, operator_named, operators_by_name
 from frontend.errors import SqlError
 from frontend.evaluation.context import Context
@@ -101,11 +101,10 @@ def find_relation_oid(parts: list[str], context: Context) -> int | None:
         SqlError: 42501 if the name has a schema on which the current role lacks USAGE.
     """
     catalog = context.catalog
-    for schema_name in (parts[-2],) if len(parts) > 1 else context.search_path:
+    for schema_name, schema in searched_schemas(catalog, context.search_path, parts):
         system = registry.find(schema_name, parts[-1])
         if system is not None:
             return system.oid
-        schema = find_schema(catalog, context.search_path, schema_name, is_written=len(parts) > 1)
         found = None if schema is None else catalog.relation(schema.oid, parts[-1])
         if found is not None:
             return found.oid

@@ -13,7 +13,7 @@ from functools import cache
 from typing import TypeVar
 
 from frontend.builtin.keywords import quote_identifier, quote_literal
-from frontend.builtin.lookup import find_schema
+from frontend.builtin.lookup import searched_schemas
 from frontend.errors import SqlError
 from frontend.evaluation.context import Context
 from storage.catalog.catalog import Catalog
@@ -145,11 +145,11 @@ def require_oid(catalog: Catalog, kind: type[Kind], oid: int) -> Kind:
 
 def find(context: Context, kind: type[Kind], names: Sequence[str]) -> Kind | None:
     """Return the object with a possibly qualified name, or None. Raises 42501 without USAGE on a named schema."""
-    for schema_name in names[-2:-1] or context.search_path:
+    for schema_name, schema in searched_schemas(context.catalog, context.search_path, names):
         item = None
         if schema_name == "pg_catalog":
             item = _built_in_names().get((kind, names[-1]))
-        elif schema := find_schema(context.catalog, context.search_path, schema_name, is_written=len(names) > 1):
+        elif schema is not None:
             item = in_schema(context.catalog, kind, schema.oid, names[-1])
         if isinstance(item, kind):
             return item

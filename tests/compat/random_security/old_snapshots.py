@@ -21,6 +21,7 @@ CREATE FUNCTION ok(text) RETURNS bool STABLE LANGUAGE sql AS 'SELECT true';
 CREATE FUNCTION strict_ok(text) RETURNS bool STABLE LANGUAGE sql AS $$SELECT $1 = 'sec_reader'$$;
 CREATE FUNCTION outer_ok(x text) RETURNS bool STABLE LANGUAGE plpgsql AS 'BEGIN RETURN ok(x); END';
 CREATE FUNCTION is_listed(x int) RETURNS bool STABLE LANGUAGE sql AS 'SELECT x IN (TABLE listed)';
+CREATE FUNCTION is_known(x int) RETURNS bool STABLE LANGUAGE sql AS 'SELECT x IN (TABLE public.everyone)';
 CREATE FUNCTION secrets() RETURNS SETOF text SECURITY DEFINER LANGUAGE sql AS 'SELECT secret FROM t';
 CREATE VIEW v AS SELECT secret FROM t WHERE ok(owner); CREATE VIEW above AS TABLE v;
 GRANT sec_group TO sec_reader; GRANT SELECT ON everyone, few, listed TO PUBLIC"""
@@ -30,7 +31,7 @@ _READS = {
 }  # fmt: skip
 _CONDITIONS = (
     "true", "ok(owner)", "outer_ok(owner)", "decoy = current_user", "id IN (TABLE everyone)", "id IN (TABLE listed)",
-    "is_listed(id)", "pg_has_role('sec_group', 'member')", "owner = current_user",
+    "is_listed(id)", "pg_has_role('sec_group', 'member')", "owner = current_user", "is_known(id)",
 )  # fmt: skip
 _SWAP = "ALTER {0} {1} RENAME TO swapped; ALTER {0} {2} RENAME TO {1}; ALTER {0} swapped RENAME TO {2}"
 _CHANGES = (
@@ -40,6 +41,9 @@ _CHANGES = (
     "ALTER POLICY p ON t TO sec_owner",
     "CREATE OR REPLACE FUNCTION ok(text) RETURNS bool STABLE LANGUAGE sql AS $$SELECT $1 = 'sec_reader'$$",
     "CREATE OR REPLACE FUNCTION outer_ok(x text) RETURNS bool STABLE RETURN x = 'sec_reader'",
+    "CREATE TABLE IF NOT EXISTS newer (id int); GRANT SELECT ON newer TO PUBLIC;"
+    "CREATE OR REPLACE FUNCTION ok(text) RETURNS bool STABLE SET search_path = public, pg_temp LANGUAGE sql"
+    " AS 'SELECT EXISTS (TABLE newer)'",
     _SWAP.format("FUNCTION", "ok", "strict_ok"),
     _SWAP.format("TABLE", "everyone", "few"),
     "ALTER TABLE t RENAME owner TO x; ALTER TABLE t RENAME decoy TO owner; ALTER TABLE t RENAME x TO decoy",
@@ -67,6 +71,7 @@ def findings(pair: Pair, rng: random.Random) -> Iterator[str]:
     held = []
     for _ in range(6):
         session = pair.connect("sec_reader").boreal
+        assert session.run("CREATE TEMP VIEW newer AS SELECT 1 AS id").error is None
         position = admin.boreal.values("SELECT max(position) FROM sys.journal")[0]
         begin = rng.choice(["BEGIN ISOLATION LEVEL REPEATABLE READ", "BEGIN ISOLATION LEVEL SERIALIZABLE", ""])
         if begin:
