@@ -29,12 +29,13 @@ class SqlError(BorealError):
         has_stack: `context` already lists the routines that were running.
         has_effects: A routine has failed after a write or a call of a definer. Roll back, or raise the error again.
         is_from_raise: A PL/pgSQL RAISE statement made the error.
+        is_from_check: A domain's CHECK expression raised the error, instead of returning false.
     """
 
     deterministic = True
     internal_query: str | None = None
     internal_position: int | None = None
-    has_stack = has_effects = is_from_raise = False
+    has_stack = has_effects = is_from_raise = is_from_check = False
     violating_key: bytes | None = None
 
     def __init__(
@@ -68,6 +69,12 @@ class SqlError(BorealError):
         self.context = context
         self.routine = routine
         self.severity = severity
+
+
+def truncated(text: str, characters_max: int = 1000) -> str:
+    """Shorten a text that is stored or logged. An error message can quote a value of any size."""
+    rest = len(text) - characters_max
+    return f"{text[:characters_max]} … (and {rest} more characters)" if rest > 0 else text
 
 
 def unsupported(feature: str, *, position: int | None = None, hint: str | None = None) -> SqlError:

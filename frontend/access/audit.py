@@ -10,6 +10,11 @@ from __future__ import annotations
 
 import logging
 
+from frontend.errors import truncated
+
+FACT_CHARACTERS_MAX = 5000
+"""The length at which a detail of an event is truncated. A statement from `format_for_log` is shorter."""
+
 logger = logging.getLogger("boreal.audit")
 """The audit logger, which `deploy.logs` enables or disables."""
 
@@ -30,6 +35,10 @@ def note(event: str, *, refused: bool = False, **facts: str | int | None) -> Non
     """
     level = logging.WARNING if refused else logging.INFO
     if logger.isEnabledFor(level):
-        known = {name: fact for name, fact in facts.items() if fact is not None}
+        known = {
+            name: truncated(fact, FACT_CHARACTERS_MAX) if isinstance(fact, str) else fact
+            for name, fact in facts.items()
+            if fact is not None
+        }
         text = ", ".join(f"{name} {one_line(str(fact))}" for name, fact in known.items())
         logger.log(level, "%s: %s", event, text, extra={"facts": {"event": event, **known}})

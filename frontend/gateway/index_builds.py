@@ -23,6 +23,9 @@ if it holds at one snapshot. The node scans the whole table at that snapshot, an
 Reading each batch at a new snapshot would be wrong: an UPDATE of the primary key can move a row behind the scan without
 checking its foreign keys. The scan starts over after a restart, on another node, and after DDL on the tables.
 
+**Failures.** Any error discards the batch, and a new transaction records it in the job. If that fails too, the job
+releases its locks and its slot, and a later poll starts it again.
+
 **Pacing.** A batch is limited in rows and bytes, its steps run with background pacing (`journal.pacing`), and its
 COMMIT is small enough not to delay other commits.
 """
@@ -38,7 +41,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, cast
 
 import msgspec
 
-from frontend.errors import SqlError
+from frontend.errors import SqlError, truncated
 from frontend.evaluation.context import plain_context
 from frontend.gateway.node_leases import has_left, holder_in
 from frontend.gateway.usage import Account, Usage
@@ -56,7 +59,7 @@ from storage import waiting
 from storage.catalog.objects import Index, Role, Table
 from storage.encoding import keys
 from storage.encoding.rows import table_decoder
-from storage.mvcc.index_jobs import Job, StoredJob, all_jobs, encode_job, find_job, job_key
+from storage.mvcc.index_jobs import Job, StoredJob, all_jobs, encode_job, find_job, job_key, jobs_from
 
 if TYPE_CHECKING:
     from frontend.gateway.region import Region
@@ -72,6 +75,9 @@ ROWS_MAX = 1024
 BYTES_MAX = 256 << 10
 CHUNK_ROWS = 128
 """Rows indexed in one step, between two yields."""
+
+POLLED_MAX = 500
+"""Maximum job records that one poll reads. The next poll continues after them."""
 
 RUNNING_MAX = 8
 GONE_SECONDS = 10.0
@@ -93,7 +99,7 @@ UNAVAILABLE_SECONDS = 0.5
 KEPT_US = 30 * 60 * 1_000_000
 """How long the outcome of a finished job is retained."""
 
-_RETRYABLE_OUTCOMES = (Outcome.CONFLICT, Outcome.SCHEMA_CONFLICT, Outcome.TOO_OLD)
+_RETRYABLE_OUTCOMES = (Outcome.CONFLICT, Outcome.SCHEMA_CONFLICT, Outcome.TOO_OLD, Outcome.TOO_LARGE)
 
 Steps = Generator[float | None, None, Any]
 """A generator that yields how long to wait: seconds, 0 for the next background slot, or None until it is woken."""
@@ -205,6 +211,7 @@ class IndexBuilds:
         self._works: dict[int, _Work] = {}  # by index OID
         # by index OID: (commit timestamp of the job row, monotonic time when first seen)
         self._seen: dict[int, tuple[int, float]] = {}
+        self._poll_from = b""
         self.leads: Callable[[], bool] = lambda: True
         self.run_in_background: Callable[[Callable[[], None]], object] = _soon
         self.later: Callable[[float, Callable[[], None]], object] = _later
@@ -227,20 +234,24 @@ class IndexBuilds:
         return all_jobs(view.store, view.snapshot)
 
     def poll(self) -> None:
-        """Start the jobs that this node should run and delete the records of expired ones.
+        """Call `poll_job` for the next `POLLED_MAX` jobs. The node does this about once a second."""
+        view = self._node.view
+        jobs, self._poll_from = jobs_from(view.store, view.snapshot, self._poll_from, POLLED_MAX)
+        for stored in jobs:
+            self.poll_job(stored)
 
-        Called about once a second, and by sessions that wait for a job.
-        """
-        for job, commit_ts in list(self.jobs()):
-            seen = self._seen.get(job.index)
-            if seen is None or seen[0] != commit_ts:
-                self._seen[job.index] = commit_ts, self._monotonic()
-            if job.index in self._works:
-                continue
-            if job.is_over:
-                self._forget(job, commit_ts)
-            elif len(self._works) < RUNNING_MAX and self._is_mine(job):
-                self._begin(job.index)
+    def poll_job(self, stored: StoredJob) -> None:
+        """Start the job if this node should run it, or delete its record if that has expired."""
+        job, commit_ts = stored
+        if job.is_over:
+            self._seen.pop(job.index, None)
+            self._forget(job, commit_ts)
+            return
+        seen = self._seen.get(job.index)
+        if seen is None or seen[0] != commit_ts:
+            self._seen[job.index] = commit_ts, self._monotonic()
+        if job.index not in self._works and len(self._works) < RUNNING_MAX and self._is_mine(job):
+            self._begin(job.index)
 
     def cancel(self, index: int) -> None:
         """Cancel the job for the index with this OID, regardless of which node is running it."""
@@ -269,7 +280,6 @@ class IndexBuilds:
         transaction = self._transaction()
         transaction.takes_locks = False
         transaction.put(job.key, b"", DELETE)
-        self._seen.pop(job.index, None)
         # a conflict means that there is a newer job
         self._node.propose(transaction, self._provenance(job), b"", lambda _: None)
 
@@ -288,11 +298,14 @@ class IndexBuilds:
 
     def _stepped(self, work: _Work, seconds: float | None, error: BaseException | None) -> None:
         work.meter.stop()
-        if isinstance(error, StopIteration):
+        if error is not None:
             del self._works[work.index]
+            self._release_transaction(work)
             self._node.usage.close(work.meter)
-        elif error is not None:
-            raise error
+            if isinstance(error, NodeFatal) or not isinstance(error, Exception):
+                raise error
+            if not isinstance(error, StopIteration):
+                logger.error("the job with OID %d has stopped, and will be started again", work.index, exc_info=error)
         elif seconds is None:
             work.is_parked = True
         elif seconds:
@@ -309,6 +322,7 @@ class IndexBuilds:
 
     def _build(self, work: _Work) -> Steps:
         """Run batches until the job ends or is no longer this node's responsibility."""
+        failures: dict[StoredJob, Job] = {}  # A failure is void once REINDEX or another node has changed the record.
         while True:
             found = self.find(work.index)
             if found is None or found.job.is_over or not (work.is_cancelled or self._is_mine(found.job)):
@@ -322,12 +336,16 @@ class IndexBuilds:
                 work.transaction.restart(self._node.view.snapshot)
             transaction = work.transaction
             try:
-                job = yield from self._advance(job, transaction, work)
+                job = yield from self._advance(failures.get(found, job), transaction, work)
                 if job.is_pending:
                     transaction.put(job_key(work.index, is_pending=True), b"", DELETE)
-                stored = encode_job(msgspec.structs.replace(job, is_pending=False))
+                after = b"" if job.is_over else job.after  # a key can be very long, and each poll reads the record
+                stored = encode_job(msgspec.structs.replace(job, is_pending=False, after=after))
                 transaction.put(job.key, stored, INSERT if job.is_pending else UPDATE)
                 yield from _locks_of(transaction).confirming(transaction, partial(self._wake, work))
+                verdict = yield from self._commit(transaction, job, work)
+                if verdict.outcome == Outcome.TOO_LARGE and work.batch_rows_max == 1:
+                    raise SqlError("54000", "transaction size limit exceeded", detail=verdict.reason or None)
             except LockConflict as busy:
                 yield from (self._wait_briefly if job.is_pending else self._wait)(busy, work)
                 continue
@@ -337,7 +355,13 @@ class IndexBuilds:
                 self._release_transaction(work)
                 yield UNAVAILABLE_SECONDS
                 continue
-            verdict = yield from self._commit(transaction, job, work)
+            except Exception as error:  # unforeseen values fail the job, but must not stop the node
+                if isinstance(error, NodeFatal) or found in failures:
+                    raise
+                failures = {found: _failed(found.job, error)}
+                work.validation = None  # the ended scan must not pass for a successful one
+                self._release_transaction(work)
+                continue
             work.meter.end_transaction()
             if verdict.committed:
                 work.batch_rows_max = min(2 * work.batch_rows_max, ROWS_MAX)
@@ -349,7 +373,6 @@ class IndexBuilds:
             self._release_transaction(work)
             if not verdict.committed:
                 yield UNAVAILABLE_SECONDS
-        self._release_transaction(work)
 
     def _transaction(self) -> Transaction:
         node = self._node
@@ -420,7 +443,7 @@ class IndexBuilds:
     def _advance(self, job: Job, transaction: Transaction, work: _Work) -> Generator[float, None, Job]:
         """Write the next batch into the transaction and return the updated job.
 
-        The last batch also marks the index as valid.
+        The last batch also marks the index as valid. If `job` has failed, the batch only abandons the index.
 
         Raises:
             LockConflict: Another transaction holds a required lock, and the batch has nothing to commit yet.
@@ -428,7 +451,7 @@ class IndexBuilds:
         node = self._node
         catalog = node.view.catalogs.of(job.database)
         if job.constraint:
-            return (yield from self._validate(job, catalog, transaction, work))
+            return job if job.is_over else (yield from self._validate(job, catalog, transaction, work))
         index = catalog.objects.get(job.index) if catalog is not None else None
         if catalog is None or not isinstance(index, Index):
             return _failed(job, SqlError("42704", f'index "{job.name}" was dropped before it was complete'))
@@ -439,6 +462,8 @@ class IndexBuilds:
         draft = CatalogDraft(catalog, transaction, node.identifiers)
         if work.is_cancelled:
             return _abandon_index(draft, index, msgspec.structs.replace(job, status="cancelled"))
+        if job.is_over:
+            return _abandon_index(draft, index, job)
         if job.is_pending:  # from this commit on every writer maintains the index
             _locks_of(transaction).require(table.oid, transaction, EXCLUSIVE)
             draft.hold(table)
@@ -447,12 +472,7 @@ class IndexBuilds:
         environment = cast("DdlEnvironment", _Environment(transaction, draft, plain_context(catalog)))
         is_done = table.storage != job.storage
         if not is_done:
-            try:
-                job, is_done = yield from self._backfill(environment, table, index, job, work)
-            except (LockConflict, NodeFatal, waiting.ReadFailed):
-                raise
-            except Exception as error:  # unforeseen values fail the build, but must not stop the node
-                return _abandon_index(draft, index, _failed(job, error))
+            job, is_done = yield from self._backfill(environment, table, index, job, work)
         if is_done:
             draft.put(msgspec.structs.replace(index, valid=True))
         return msgspec.structs.replace(job, status="completed" if is_done else "processing", node=node.node_id)
@@ -471,12 +491,14 @@ class IndexBuilds:
         while not scan.done and count < rows_max and transaction.bytes < BYTES_MAX:
             pairs = scan.fetch(min(CHUNK_ROWS, rows_max - count))
             if transaction.store.is_remote:
-                prefetch_keys(
-                    transaction, [entry for key, value in pairs for entry, _, _ in entries_of(decode(value), key)]
-                )
+                entries = (entry for key, value in pairs for entry, _, _ in entries_of(decode(value), key))
+                prefetch_keys(transaction, list(_within_batch(entries)))
             for key, value in pairs:
                 if key == job.after:
                     continue
+                if transaction.bytes >= BYTES_MAX:
+                    work.batch_rows_max = count  # the next batch should not fetch many more rows than fit
+                    return _with_progress(job, last, count), False
                 row = decode(value)
                 try:
                     if rows_max == 1:  # earlier batches have conflicted
@@ -520,17 +542,11 @@ class IndexBuilds:
             chunks = table_rewrite.validate_constraint(cast("DdlEnvironment", environment), table, constraint)
             work.validation = _Validation(versions, reader, enumerate(chunks, 1))
         deadline = self._monotonic() + PROGRESS_SECONDS
-        try:
-            for count, _ in work.validation.chunks:
-                if self._monotonic() > deadline:
-                    rows_done = min(count * table_rewrite.CHUNK_ROWS, job.rows_total)
-                    return msgspec.structs.replace(job, status="processing", rows_done=rows_done, node=node.node_id)
-                yield 0
-        except (NodeFatal, waiting.ReadFailed):
-            raise
-        except Exception as error:  # unforeseen values fail the job, but must not stop the node
-            work.validation = None  # if this batch is retried, the ended scan must not pass for a successful one
-            return _failed(job, error)
+        for count, _ in work.validation.chunks:
+            if self._monotonic() > deadline:
+                rows_done = min(count * table_rewrite.CHUNK_ROWS, job.rows_total)
+                return msgspec.structs.replace(job, status="processing", rows_done=rows_done, node=node.node_id)
+            yield 0
         transaction.depend(versions)
         draft = CatalogDraft(catalog, transaction, node.identifiers)
         draft.put(constraints.with_validated(table, constraint))
@@ -538,6 +554,15 @@ class IndexBuilds:
         # Plans for the table stay correct, so its open writers need not fail. Other DDL conflicts on its record.
         transaction.catalog_changes = {constraint.oid}
         return completed
+
+
+def _within_batch(entries: Iterator[bytes]) -> Iterator[bytes]:
+    """Yield index keys until they fill a batch."""
+    size = 0
+    for entry in entries:
+        yield entry
+        if (size := size + len(entry)) >= BYTES_MAX:
+            return
 
 
 def _with_progress(job: Job, last: bytes, count: int) -> Job:
@@ -548,9 +573,8 @@ def _failed(job: Job, error: Exception) -> Job:
     if not isinstance(error, SqlError):
         logger.error("the job for %s failed", job.name, exc_info=error)
         error = SqlError("XX000", f"{type(error).__name__}: {error}")
-    return msgspec.structs.replace(
-        job, status="failed", sqlstate=error.sqlstate, message=error.message, detail=error.detail
-    )
+    message, detail = truncated(error.message), error.detail and truncated(error.detail)
+    return msgspec.structs.replace(job, status="failed", sqlstate=error.sqlstate, message=message, detail=detail)
 
 
 def _abandon_index(draft: CatalogDraft, index: Index, job: Job) -> Job:

@@ -24,7 +24,7 @@ import aiohttp
 import msgspec
 
 from frontend.access.memberships import LoggedIn
-from frontend.errors import SqlError
+from frontend.errors import SqlError, truncated
 from frontend.gateway.node_state import Gateway
 from frontend.stream.changes import Part
 from frontend.stream.cursors import Cursor
@@ -165,7 +165,7 @@ class WebhookSender:
                 {"message": "fatal error during webhook delivery", "exception": error}
             )
         except (SqlError, IndexError, HistoryRemoved, waiting.ReadFailed) as error:
-            await self._note(self._webhook.attempts, str(error))
+            await self._note(self._webhook.attempts, truncated(str(error)))
         except Exception:
             logger.exception("the sender of webhook %s failed", self._slot.name)
         # Such errors rarely pass by themselves, so a node that can sleep need not stay awake for the restart.
@@ -235,7 +235,8 @@ class WebhookSender:
             async with self._session.post(
                 self._webhook.url, data=body, headers=headers, allow_redirects=False
             ) as response:
-                return None if 200 <= response.status < 300 else f"{response.status} {response.reason}"
+                status = f"{response.status} {response.reason}"[:ERROR_CHARACTERS_MAX]
+                return None if 200 <= response.status < 300 else status
         except TimeoutError:
             return f"no response within {POST_SECONDS_MAX:g} s"
         except (aiohttp.ClientError, OSError, ValueError) as error:

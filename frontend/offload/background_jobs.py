@@ -37,7 +37,7 @@ class BackgroundJob:
     transaction = None
     last_sequence = 0
     times = (0, 0)
-    write_paused = False
+    write_paused = is_acting = False
     temporary_files = temporary_bytes = 0
 
     def __init__(self, view: StorageView, deliver: Callable[[bytes], None]) -> None:

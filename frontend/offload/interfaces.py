@@ -10,6 +10,7 @@ if TYPE_CHECKING:
     import random
 
     from frontend.offload.tasks import TaskRunner
+    from frontend.settings.settings import Settings
     from frontend.sql.ddl.sequence_allocator import SessionSequences
     from frontend.sql.executor.temporary_files import Counts
     from frontend.transaction.transaction import Transaction
@@ -60,6 +61,11 @@ class OffloadContextState(Context, Protocol):
     sequences: SessionSequences
     random: random.Random
     times: tuple[int, int]
+    settings: Settings
+
+    @property
+    def is_acting(self) -> bool:
+        """Check whether the running code is inside `acting_as`."""
 
     def set_setting(self, name: str, value: str | None, is_local: bool) -> str:
         """Execute SET [LOCAL], or RESET if `value` is None."""

@@ -212,9 +212,15 @@ class WorkerSide:
     # ── requests to the node ───────────────────────────────────────────────────────────────────────────────────────
 
     def ask(self, verb: str, *arguments: Any) -> Any:
-        """Send a request to the node, and return its result or raise its error. `Worker` implements the verbs."""
+        """Send a request to the node, and return its result or raise its error. `Worker` implements the verbs.
+
+        The node serves it as the role that the calling code acts as. Any other role follows from the settings, which
+        are the same in both processes.
+        """
         self._session.connection.flush()
-        ipc.send(self._node, ipc.REQUEST, (verb, arguments))
+        context = self._session.context
+        acting = (context.role_oid, context.is_restricted) if context.is_acting else (0, False)
+        ipc.send(self._node, ipc.REQUEST, (*acting, verb, arguments))
         answered, value = ipc.receive(self._node)
         if not answered:
             raise ipc.rebuild_error(value)

@@ -36,6 +36,7 @@ from time import perf_counter
 from typing import TYPE_CHECKING, Any, NoReturn, cast
 
 from frontend.errors import SqlError
+from frontend.evaluation.context import steps_as
 from frontend.offload import ipc
 from frontend.offload.interruptible import Offloaded, is_building_shared_cache, offloadable_session, offloaded_to
 from frontend.offload.state_transfer import ForkBaseline
@@ -432,7 +433,9 @@ class Worker:
                 parts = []
                 transaction = session.block.transaction
                 if kind == ipc.REQUEST:
-                    yield from self._answer(*value)
+                    role, is_restricted, verb, arguments = value
+                    steps = self._answer(verb, arguments)
+                    yield from steps_as(session.context, role, steps, restricted=is_restricted) if role else steps
                 elif kind == ipc.READS:
                     assert transaction is not None
                     transaction.reads += value[0]
@@ -585,8 +588,14 @@ class Worker:
         """Stop the node because the worker found corruption in the storage files, which both processes share."""
         raise DamagedView(message)
 
-    def _do_set_parameter(self, name: str, value: str | None, local: bool) -> str:
-        return self._session.context.set_setting(name, value, local)
+    def _do_set_parameter(self, name: str, value: str | None, local: bool, is_at_mark: bool) -> str:
+        context = self._session.context
+        if is_at_mark:  # Both processes must have the same undo records, so that the worker's marks are valid here.
+            context.settings.mark()
+        return context.set_setting(name, value, local)
+
+    def _do_undo_settings(self, mark: int) -> None:
+        self._session.context.settings.rollback_to(mark)
 
     def _do_last_sequence(self) -> int:
         return self._session.context.sequences.last_sequence

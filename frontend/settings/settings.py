@@ -967,6 +967,11 @@ class Settings:
         """Check whether the current transaction has set any parameter."""
         return bool(self.undo)
 
+    @property
+    def is_at_mark(self) -> bool:
+        """Check whether no parameter has been set since the latest savepoint."""
+        return len(self.undo) <= self._mark
+
     def mark(self) -> int:
         """Create a savepoint in the undo stack and return its mark, for `rollback_to`."""
         self._mark = len(self.undo)

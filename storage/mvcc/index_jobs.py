@@ -40,7 +40,7 @@ class Job(msgspec.Struct, array_like=True, frozen=True, kw_only=True):
         name: Schema-qualified name of the index, or of the validated table, at that time.
         storage, index_id: Where the entries are written. If the table has a different storage id by now, that was
             written with all its entries.
-        after: Key of the last indexed row, or b"" for none.
+        after: Key of the last indexed row, or b"" if there is none or the job is over.
         rows_done, rows_total: Rows indexed so far, and rows in the table as known when the job started.
         node: The node that wrote the last batch, or 0 if no batch has been written.
         started_us: Start time in µs since 2000-01-01.
@@ -108,11 +108,21 @@ def find_job(store: VersionedStore, snapshot: int, index: int) -> StoredJob | No
     return None
 
 
+def jobs_from(store: VersionedStore, snapshot: int, start: bytes, count: int) -> tuple[list[StoredJob], bytes]:
+    """Return at most `count` jobs from the key `start` on, and the next start. b"" is both the first and the last."""
+    scan = store.scan(start or _PREFIX, keys.successor(_VALIDATION_PREFIX), snapshot)
+    found: list[bytes] = []
+    while not scan.done and len(found) <= count:
+        found += [key for key, _ in scan.fetch(count + 1 - len(found))]
+    jobs = [find_job(store, snapshot, int.from_bytes(key[keys.PREFIX_LENGTH :], "big")) for key in found[:count]]
+    return [job for job in jobs if job is not None], found[count] if len(found) > count else b""
+
+
 def all_jobs(store: VersionedStore, snapshot: int) -> Iterator[StoredJob]:
     """Yield all running and recently finished jobs."""
-    scan = store.scan(_PREFIX, keys.successor(_VALIDATION_PREFIX), snapshot)
-    while not scan.done:
-        for key, _ in scan.fetch(100):
-            found = find_job(store, snapshot, int.from_bytes(key[keys.PREFIX_LENGTH :], "big"))
-            if found is not None:
-                yield found
+    start = b""
+    while True:
+        jobs, start = jobs_from(store, snapshot, start, 100)
+        yield from jobs
+        if not start:
+            return

@@ -72,6 +72,21 @@ def test_custom_parameters_of_a_role_a_database_and_a_connection(boreal: Server,
                     assert values.fetchall() == [("role",), ("database",), ("client",)], undone
 
 
+def test_a_forked_worker_undoes_the_same_settings_as_the_node(boreal: Server, oracle: Oracle) -> None:
+    """After a referential action, Boreal computes the old partition key again, and undoes the settings of that."""
+    with Pair(boreal.dsn, oracle.dsn) as pair:
+        pair.connect().require(SETUP)
+        pair.connect("sec_reader").require(
+            """CREATE DOMAIN r.d AS int CHECK (set_config('app.a', VALUE::text, false) <> '');
+            CREATE TABLE r.c (a int REFERENCES o.parent ON UPDATE CASCADE) PARTITION BY RANGE ((a::r.d + 0));
+            CREATE TABLE r.c1 PARTITION OF r.c FOR VALUES FROM (0) TO (99); INSERT INTO r.c VALUES (1), (2)"""
+        )
+        admin = pair.connect().boreal.connection
+        for key, length in ((1, 1), (2, 3_000_000)):
+            admin.execute(f"UPDATE o.parent SET a = a + 10 WHERE a = {key} AND repeat(a::text, {length}) > ''".encode())
+            assert admin.execute("SHOW app.a").fetchall() == [(str(key + 10),)]
+
+
 def test_the_view_of_an_extension_cannot_be_replaced(boreal: Server, oracle: Oracle) -> None:
     """The oracle lacks the extension."""
     with Pair(boreal.dsn, oracle.dsn) as pair:

@@ -21,6 +21,7 @@ import psycopg
 import pytest
 
 from deploy.logs import JournalFormatter, JsonFormatter
+from frontend.access import audit
 from tests.server import Server
 
 
@@ -79,6 +80,12 @@ def events(server: Server) -> list[dict[str, Any]]:
         for each in records
         if each["logger"] == "boreal.audit"
     ]
+
+
+def test_the_audit_log_truncates_an_error(caplog: pytest.LogCaptureFixture) -> None:
+    with caplog.at_level(logging.INFO, audit.logger.name):
+        audit.note("refused", refused=True, reason="x" * 100_000)
+    assert len(str(vars(caplog.records[0]))) < 50_000
 
 
 def test_the_audit_log() -> None:

@@ -164,13 +164,13 @@ def wait_for(client: Client, find: Callable[[], Job | None]) -> Generator[float,
     builds, pause = client.gateway.index_builds, POLL_SECONDS_MIN
     job = find()
     while job is not None:
-        builds.poll()
         found = builds.find(job.index)
         if found is None or found.job.job_id != job.job_id:
             break
         if found.job.is_over:
             _raise_failure(client, found.job)
             return
+        builds.poll_job(found)
         yield pause
         pause = min(1.5 * pause, POLL_SECONDS_MAX)
     raise SqlError("42704", "there is no such job, or it ended a while ago")

@@ -261,6 +261,8 @@ class SessionContext:
     def settings_undone(self) -> Iterator[None]:
         mark = self.settings.mark()
         yield
+        if len(self.settings.undo) > mark and (worker_side := self.gateway.workers.worker_side) is not None:
+            worker_side.ask("undo_settings", mark)
         self.settings.rollback_to(mark)
 
     @property
@@ -482,7 +484,7 @@ class SessionContext:
             raise SqlError("55P02", f'parameter "{name}" cannot be set after connection start', hint=hint)
         inside = self.gateway.workers.worker_side
         if inside is not None:
-            inside.ask("set_parameter", name, value, is_local)
+            inside.ask("set_parameter", name, value, is_local, self.settings.is_at_mark)
         lowered, block = name.lower(), self.block
         block.remember_settings()
         self.known_scope = 0

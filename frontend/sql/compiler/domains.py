@@ -1,7 +1,7 @@
 """Domain constraints, compiled into functions of a value.
 
 Every value that enters a domain is checked by these functions: literals, parameters, COPY input, casts, assignments and
-JSON fields. The constraints are compiled on first use and cached until a different version of the domain is seen.
+JSON fields. The constraints are compiled on first use and cached until the catalog objects that they use change.
 """
 
 from __future__ import annotations
@@ -20,6 +20,7 @@ from frontend.sql.compiler.row_functions import row_values
 from frontend.sql.plan.required_privileges import check_functions
 from frontend.types.user_types import set_domain_check
 from storage.catalog.catalog import Catalog
+from storage.catalog.dependencies import CatalogDependencies, RecordingCatalog
 from storage.catalog.objects import Column, Domain, Table
 
 if TYPE_CHECKING:
@@ -40,9 +41,13 @@ class _Compiled(NamedTuple):
     names: tuple[str, ...]
     test: Callable[..., tuple[Any, ...]] | None
     functions: set[int]
+    dependencies: CatalogDependencies
 
 
-_latest: dict[int, _Compiled] = {}
+CACHED_MAX = 2000
+
+_latest: dict[tuple[int, int], _Compiled] = {}
+"""Cache by domain OID and identity of the temporary schema, which would make sessions replace each other's entries."""
 
 
 def domains_of(catalog: Catalog, oid: int) -> tuple[Domain, ...]:
@@ -62,8 +67,7 @@ def value_row(domain: Domain) -> Table:
     return Table(oid=0, name=domain.name, schema=domain.schema, storage=0, columns=(column,))
 
 
-def _compile(records: tuple[Domain, ...], context: Context) -> _Compiled:
-    catalog = context.catalog
+def _compile(records: tuple[Domain, ...], catalog: RecordingCatalog, context: Context) -> _Compiled:
     checks = [(record, constraint) for record in reversed(records) for constraint in record.constraints]
     test = None
     functions: set[int] = set()
@@ -83,7 +87,7 @@ def _compile(records: tuple[Domain, ...], context: Context) -> _Compiled:
         # Each call passes its own context.
         test = row_values(value_row(records[0]), [one.expression for one in bound], PLAIN_CONTEXT)
     names = tuple([constraint.name for _, constraint in checks])
-    return _Compiled(records, any(record.not_null for record in records), names, test, functions)
+    return _Compiled(records, any(record.not_null for record in records), names, test, functions, catalog.dependencies)
 
 
 def check_domain(oid: int, value: Any, context: Context) -> Any:
@@ -99,20 +103,28 @@ def check_domain(oid: int, value: Any, context: Context) -> Any:
         context.has_skipped_check = True
         return value
     catalog = context.catalog
-    found = _latest.get(oid)
-    if found is None or any(catalog.objects.get(record.oid) is not record for record in found.records):
+    key = oid, id(catalog.temporary_schema)
+    found = _latest.get(key)
+    if found is None or catalog.objects.get(oid) is not found.records[0] or not found.dependencies.hold(catalog):
         if not (records := domains_of(catalog, oid)):
             raise SqlError("42704", f"type with OID {oid} does not exist")
-        found = _latest[oid] = _compile(records, context)
+        if len(_latest) >= CACHED_MAX:
+            _latest.clear()
+        with RecordingCatalog(catalog) as recording:
+            found = _latest[key] = _compile(records, recording, context)
     check_functions(context, found.functions)
     if value is None and found.not_null:
         refused = partial(SqlError, "23502", f"domain {Types(catalog).name(oid)} does not allow null values")
-    elif found.test is not None and False in (results := found.test((value,), context)):
+    else:
+        try:
+            if found.test is None or False not in (results := found.test((value,), context)):
+                return value
+        except SqlError as error:
+            error.is_from_check = True
+            raise
         name = found.names[results.index(False)]
         message = f'value for domain {Types(catalog).name(oid)} violates check constraint "{name}"'
         refused = partial(SqlError, "23514", message, constraint=name)
-    else:
-        return value
     record = found.records[0]
     raise refused(schema=catalog.objects[record.schema].name, datatype=record.name)
 

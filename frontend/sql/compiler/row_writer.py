@@ -128,7 +128,7 @@ def row_writer(target: logical.WriteTarget) -> RowWriter:
 
 def _routine_calls(target: logical.WriteTarget) -> Iterator[Hashable]:
     """Yield what can change in the target's calls of user-defined functions while the table stays the same."""
-    for item in walk.walk((target.generated, target.checks, target.indexes)):
+    for item in walk.walk((target.generated, target.checks, target.indexes, target.ancestors)):
         if isinstance(item, logical.Call) and is_routine(item.proc_oid):
             yield item.proc_oid, item.strict, *[argument for argument in item.arguments if not argument.position]
 

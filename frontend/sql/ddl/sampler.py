@@ -8,7 +8,7 @@ from typing import Any, TypeVar
 
 from frontend.errors import SqlError
 from frontend.evaluation.context import plain_context
-from frontend.evaluation.large_values import ValueTooLarge
+from frontend.evaluation.large_values import ValueTooLarge, value_bytes
 from frontend.evaluation.safepoints import SUSPENDABLE
 from frontend.sql.compiler.row_functions import row_values
 from frontend.sql.planner.access_paths import bound_parts
@@ -70,10 +70,12 @@ class Sampler:
                 yield
         expressions: dict[str, ColumnStatistics] = {}
         for expression, compute in self._indexed_expressions():
-            values = []
+            values, size = [], 0
             try:
                 for row in rows:
                     values += compute(row)
+                    if (size := size + value_bytes(values[-1])) > SAMPLE_BYTES_MAX:
+                        break
                     if len(values) % _ROWS_PER_STEP == 0:
                         yield
             except (SqlError, ValueTooLarge):

@@ -253,8 +253,9 @@ def _input_error(context: Context, text: str, type_text: str) -> SqlError | None
     try:
         type_by_oid(oid).input(text, typmod, context)
     except SqlError as error:
-        # Input that cannot be checked is not necessarily invalid. As in PostgreSQL, a routine's error is not caught.
-        if error.sqlstate in ("0A000", "25006") or error.has_stack:
+        # Catch only PostgreSQL's soft errors: bad data or syntax, violated constraints, unknown names and size limits.
+        is_soft = error.sqlstate.startswith(("22", "23", "3F", "42", "54000")) and error.sqlstate != "42501"
+        if not is_soft or error.is_from_check or error.has_stack:
             raise
         return error
     return None

@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from itertools import count
 
 from frontend.access.audit import one_line
+from frontend.errors import truncated
 
 TEXT_CHARACTERS_MAX = 4000
 
@@ -37,7 +38,7 @@ def format_for_log(sql: str) -> str:
         sql = "".join(_tokens(sql, keeps_literals=False))
     elif len(sql) > TEXT_CHARACTERS_MAX:
         sql = "".join(_tokens(sql, keeps_literals=True))
-    return _truncate(one_line(sql.strip()))
+    return truncated(one_line(sql.strip()), TEXT_CHARACTERS_MAX)
 
 
 def normalized(sql: str, key: str) -> str:
@@ -49,9 +50,9 @@ def normalized(sql: str, key: str) -> str:
         key: The statement's plan cache key from `fingerprint`: its text with markers in place of literals.
     """
     if _may_contain_secret(sql):
-        return _truncate("".join(_tokens(sql, keeps_literals=False)))
+        return truncated("".join(_tokens(sql, keeps_literals=False)), TEXT_CHARACTERS_MAX)
     numbers = count(1)
-    return _truncate(_MARK.sub(lambda _: f"${next(numbers)}", key))
+    return truncated(_MARK.sub(lambda _: f"${next(numbers)}", key), TEXT_CHARACTERS_MAX)
 
 
 def _may_contain_secret(sql: str) -> bool:
@@ -82,8 +83,3 @@ def _tokens(sql: str, *, keeps_literals: bool) -> Iterator[str]:
         is_blank = False
         yield "…" if kind and not keeps_literals else sql[start:offset]
     yield f" … (and {len(sql) - offset} more characters)"
-
-
-def _truncate(text: str) -> str:
-    rest = len(text) - TEXT_CHARACTERS_MAX
-    return f"{text[:TEXT_CHARACTERS_MAX]} … (and {rest} more characters)" if rest > 0 else text
