@@ -21,6 +21,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 
 from frontend.access.privileges import Principal
 from frontend.builtin.effects import first_with_effects
+from frontend.builtin.lookup import find_schema
 from frontend.columnar.execution import ColumnarPlan, may_use_columns
 from frontend.columnar.store import ColumnStore
 from frontend.errors import SqlError, unsupported
@@ -744,13 +745,13 @@ class Gateway:
 
         Raises:
             SqlError: 42P01 if there is none, without a position, as in PostgreSQL's utility commands; 0A000 for a
-                system catalog.
+                system catalog; 42501 without USAGE on the schema.
         """
         catalog = context.catalog
         for schema in (name.schema,) if name.schema is not None else context.search_path:
             if system_registry.find(schema, name.name) is not None:
                 raise unsupported(f'this command on the system catalog "{name.name}"')
-            record = catalog.schema(schema)
+            record = find_schema(catalog, context.search_path, schema, is_written=name.schema is not None)
             relation = catalog.relation(record.oid, name.name) if record is not None else None
             if relation is not None:
                 return relation

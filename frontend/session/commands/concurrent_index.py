@@ -119,6 +119,7 @@ def _lock_table_with_backoff(client: Client, node: Concurrent) -> Generator[Sign
     oid = relation.table if isinstance(relation, Index) else relation.oid
     if not isinstance(client.context.catalog.objects.get(oid), Table):
         return  # the DDL statement reports the error
+    client.context.principal.require_owner(relation)
     transaction, lock_wait = client.block.current(), client.lock_wait
     row_locks, pause = transaction.lock_manager, QUEUED_SECONDS
     if row_locks is None or not has_writers(transaction, oid):

@@ -20,6 +20,7 @@ from frontend.access.privileges import Principal
 from frontend.builtin.lookup import is_routine, may_call_routine
 from frontend.builtin.procs import Proc
 from frontend.errors import SqlError
+from frontend.evaluation.context import PLAIN_CONTEXT
 from frontend.settings.settings import parse_boolean, split_identifiers
 from frontend.sql.binder.collations import Derived, derive, inherit
 from frontend.sql.binder.definitions import StoredLiteral, Tree, stored_tree
@@ -171,6 +172,7 @@ class LiteralContext:
     It runs no code that a user has written: it skips the checks of domains, and has no access to routines.
 
     Attributes:
+        is_stored: The literal is part of a stored definition, so the session's date and time settings do not apply.
         is_time_dependent: A literal depends on the current time, as 'now' and 'today' do.
         has_skipped_check: A value in the literal has a domain type (`frontend.sql.compiler.domains`).
     """
@@ -198,7 +200,8 @@ class LiteralContext:
         return self._context.transaction_timestamp
 
     def __getattr__(self, name: str) -> Any:
-        return getattr(self._context, name)
+        is_fixed = self.is_stored and name in ("time_zone", "date_style", "interval_style")
+        return getattr(PLAIN_CONTEXT if is_fixed else self._context, name)
 
 
 class StatementBinding:

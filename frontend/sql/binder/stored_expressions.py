@@ -212,7 +212,7 @@ def is_immutable(expression: logical.Expression) -> bool:
             if item.signature not in _CONCATENATIONS:
                 return False
             # PostgreSQL inlines these functions first, so the volatility is that of the operand's cast to text.
-            if any(_has_changing_text(operand.type) for operand in item.arguments):
+            if any(has_changing_text(operand.type) for operand in item.arguments):
                 return False
         if isinstance(item, logical.Cast):
             path = item.path
@@ -222,12 +222,12 @@ def is_immutable(expression: logical.Expression) -> bool:
                 proc = proc_by_signature(path.signature)
                 if proc is not None and proc.volatility != "i":
                     return False
-            if path.method == "io" and (_has_changing_text(path.source) or _has_changing_text(path.target)):
+            if path.method == "io" and (has_changing_text(path.source) or has_changing_text(path.target)):
                 return False
     return True
 
 
-def _has_changing_text(oid: int) -> bool:
+def has_changing_text(oid: int) -> bool:
     """Check whether a value's text form can vary with settings or the catalog.
 
     As in PostgreSQL, this is assumed for every array type, because of its elements.

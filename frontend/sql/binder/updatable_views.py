@@ -50,6 +50,7 @@ class WrittenView:
         levels: One pair for this view, each underlying view, and finally the table: (required privileges, map from the
             table's attribute numbers to the relation's own).
         checks: The conditions that CHECK OPTION imposes on written rows, innermost view first.
+        paths: For each column in `attributes`, its attribute number at each of the `levels`.
     """
 
     item: NamespaceItem
@@ -58,15 +59,16 @@ class WrittenView:
     barrier: bool
     levels: tuple[tuple[RequiredPrivileges, dict[int, int]], ...]
     checks: tuple[logical.ViewCheck, ...]
+    paths: dict[str, tuple[int, ...]]
 
     def require_columns(self, names: Iterable[str], written: Callable[[RequiredPrivileges], set[int]]) -> None:
         """Record that the statement writes these view columns, in the required privileges of every level.
 
         `written` selects the set to update in each level's record, such as its inserted or updated columns.
         """
-        numbers = [self.attributes[name] for name in names if name in self.attributes]
-        for privileges, own in self.levels:
-            written(privileges).update([own[number] for number in numbers])
+        for name in self.paths.keys() & names:
+            for (privileges, _), number in zip(self.levels, self.paths[name], strict=True):
+                written(privileges).add(number)
 
 
 def base_table(binding: StatementBinding, view: View, command: str) -> Table:
@@ -157,7 +159,8 @@ def view_target(
         before = query.namespace
         query.namespace = [inner]
         calls = (len(query.aggregates), len(query.windows), len(query.set_returning))
-        targets = bind_targets(query, select.targets)
+        # Without its alias, a target has the name of the column that it shows.
+        targets = bind_targets(query, [ast.Target(each.expression) for each in select.targets])
         if select.where is not None:
             with query.clause("WHERE"):
                 where = to_boolean(binding, bind(query, select.where), "WHERE")
@@ -174,11 +177,8 @@ def view_target(
     ):
         if now > count:
             raise _not_updatable(view, command, f"Views that return {what}")
-    # The binder folds a field of a row into the table's column. That must not make it updatable where the view below
-    # has no such column, whose privileges could be checked.
-    numbers = {
-        identifier: number for number, identifier in enumerate(row_ids, 1) if identifier and number in levels[0][1]
-    }
+    numbers = {identifier: number for number, identifier in enumerate(row_ids, 1) if identifier}
+    paths: dict[str, tuple[int, ...]] = {}
     attributes: dict[str, int] = {}
     own: dict[int, int] = {}
     columns = []
@@ -186,12 +186,21 @@ def view_target(
         value = target.expression
         columns.append(ScopeColumn(column.name, value.type, value.typmod, None, column.number, value, privileges))
         if isinstance(value, logical.ColumnRef) and value.id in numbers:
+            path: tuple[int, ...] = (numbers[value.id],)
+            if isinstance(relation, View):
+                # Only the name identifies the column of the view below, whose privileges are checked: that view may
+                # show a table column twice, or inside a row whose field the binder has folded into the table's column.
+                pairs = zip(inner.columns, relation.columns, strict=True)
+                path = next((below.paths.get(real.name, ()) for seen, real in pairs if seen.name == target.name), ())
+                if path[-1:] != (numbers[value.id],):
+                    continue
+            paths[column.name] = (column.number, *path)
             attributes[column.name] = numbers[value.id]
             own.setdefault(numbers[value.id], column.number)
     if not attributes and command not in ("DELETE", ""):
         raise _not_updatable(view, command, "Views that have no updatable columns")
     item = NamespaceItem(alias, columns, None, schema=schema, relation_oid=view.oid)
-    return WrittenView(item, condition, attributes, barrier, ((privileges, own), *levels), checks)
+    return WrittenView(item, condition, attributes, barrier, ((privileges, own), *levels), checks, paths)
 
 
 def require_checkable(binding: StatementBinding, view: View) -> None:

@@ -10,6 +10,8 @@ from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from msgspec.structs import replace
+
 from frontend.errors import SqlError
 from frontend.evaluation.context import PLAIN_CONTEXT
 from frontend.sql.binder.definitions import stored_expression
@@ -20,7 +22,7 @@ from frontend.sql.compiler.row_functions import row_values
 from frontend.sql.plan.required_privileges import check_functions
 from frontend.types.user_types import set_domain_check
 from storage.catalog.catalog import Catalog
-from storage.catalog.objects import Column, Domain, Table
+from storage.catalog.objects import Column, Constraint, Domain, Table
 
 if TYPE_CHECKING:
     from frontend.evaluation.context import Context
@@ -84,6 +86,15 @@ def _compile(records: tuple[Domain, ...], context: Context) -> _Compiled:
         test = row_values(value_row(records[0]), [one.expression for one in bound], PLAIN_CONTEXT)
     names = tuple([constraint.name for _, constraint in checks])
     return _Compiled(records, any(record.not_null for record in records), names, test, functions)
+
+
+def constraint_test(domain: Domain, constraint: Constraint, context: Context) -> Callable[[Any], bool]:
+    """Compile one CHECK into a test of a value. Raise 42501 if the current role may not call its functions."""
+    compiled = _compile((replace(domain, constraints=(constraint,)),), context)
+    check_functions(context, compiled.functions)
+    test = compiled.test
+    assert test is not None
+    return lambda value: False not in test((value,), context)
 
 
 def check_domain(oid: int, value: Any, context: Context) -> Any:

@@ -40,9 +40,13 @@ def _key_functions(target: logical.WriteTarget, keys: Sequence[logical.BoundKey]
     return [names[f"key{distinct.index(key.parts)}"] for key in keys]
 
 
-def bound_test(target: logical.WriteTarget) -> Callable[[Row, Context], bool]:
-    """Return a function that checks whether each ancestor of the target would route a row toward the target."""
-    children = [target.table.oid, *[key.table.oid for key in target.ancestors]]
+def bound_test(target: logical.WriteTarget, child: int = 0) -> Callable[[Row, Context], bool]:
+    """Return a function that checks whether each ancestor of the target would route a row toward the target.
+
+    Args:
+        child: OID of the partition that the first of `target.ancestors` must choose, if that is not the target.
+    """
+    children = [child or target.table.oid, *[key.table.oid for key in target.ancestors]]
     functions = _key_functions(target, target.ancestors)
     finders = [bounds_of(key.table).find for key in target.ancestors]
     levels = list(zip(finders, functions, children, strict=False))

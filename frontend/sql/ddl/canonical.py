@@ -15,9 +15,10 @@ from typing import Any
 from frontend.builtin.keywords import quote_identifier, quote_literal
 from frontend.builtin.lookup import function_by_oid, is_routine, written_name
 from frontend.builtin.procs import procs_by_name
-from frontend.evaluation.context import PLAIN_CONTEXT, plain_context
+from frontend.evaluation.context import plain_context
 from frontend.sql.binder.collations import is_key
 from frontend.sql.binder.statement import StatementBinding
+from frontend.sql.binder.stored_expressions import has_changing_text
 from frontend.sql.binder.types import Types
 from frontend.sql.deparse.statements import deparse_expression
 from frontend.sql.parser import ast
@@ -80,7 +81,7 @@ def _as_written(
 ) -> str:
     """Return the text of the syntax tree, with columns unqualified because the table may be renamed."""
     tree = deepcopy(node)
-    constants = [item for item in walk_bound(expression) if isinstance(item, logical.Constant)]
+    constants = [item for item in walk_bound(expression) if isinstance(item, logical.Constant) and item.position]
     normalize_literals(tree, {item.position: (item.type, item.value) for item in constants}, catalog, search_path)
     calls = [item for item in walk_bound(expression) if isinstance(item, logical.Call) and not item.operator]
     schemas = {item.position: written_name(catalog, function_by_oid(catalog, item.proc_oid))[0] for item in calls}
@@ -94,7 +95,7 @@ def _as_written(
 def spell_out(tree: ast.Node, binding: StatementBinding) -> None:
     """Rewrite a statement that `binding` has bound, in place, so that new columns and settings cannot affect it.
 
-    Column references are qualified, NATURAL joins become USING joins, and date and time literals are normalized.
+    Column references are qualified, NATURAL joins become USING joins, and literals are normalized.
     """
     assert binding.spelling is not None
     normalize_literals(tree, binding.spelling.literals, binding.catalog, binding.search_path)
@@ -142,7 +143,6 @@ def pin_overloads(tree: ast.Node, routines: Mapping[int, tuple[int, list[int]]],
 
 
 _NAMED_TYPES = frozenset({oids.REGCLASS, oids.REGCONFIG, oids.REGDICTIONARY})
-_DATETIME_TYPES = frozenset({oids.DATE, oids.TIME, oids.TIMETZ, oids.TIMESTAMP, oids.TIMESTAMPTZ, oids.INTERVAL})
 
 
 def normalize_literals(
@@ -150,8 +150,8 @@ def normalize_literals(
 ) -> None:
     """Rewrite literals and type names in place so that they do not depend on settings or the current time.
 
-    This covers dates, times, relation names, collations and user-defined types. Literals of a user-defined type and of
-    `_NAMED_TYPES` get an explicit cast, so that they can be found when an enum label or a sequence is renamed.
+    This covers collations and all types whose text form can vary. Literals of a user-defined type and of `_NAMED_TYPES`
+    get an explicit cast, so that they can be found when an enum label or a sequence is renamed.
 
     Args:
         values: (type OID, value) of each literal, by its position in the statement text.
@@ -170,14 +170,9 @@ def normalize_literals(
             written[:] = collation_names(catalog, require_collation(catalog, search_path, written).oid)
         if isinstance(node, ast.Constant) and node.kind == "string":
             type_oid, value = values.get(node.position, (oids.TEXT, None))
-            if value is not None and is_known_type(type_oid):
-                entry = type_by_oid(type_oid)
-                if type_oid == oids.REGCLASS:
-                    node.value = _qualified(catalog, value) or node.value
-                elif type_oid in _NAMED_TYPES:
-                    node.value = entry.output(value, plain_context(catalog))
-                elif type_oid in _DATETIME_TYPES or entry.element in _DATETIME_TYPES:
-                    node.value = entry.output(value, PLAIN_CONTEXT)
+            if value is not None and has_changing_text(types.element(type_oid) or type_oid):
+                name = _qualified(catalog, value) if type_oid == oids.REGCLASS else None
+                node.value = name or type_by_oid(type_oid).output(value, plain_context(catalog))
 
 
 def _qualify_types(tree: ast.Node, catalog: Catalog, search_path: Sequence[str]) -> None:

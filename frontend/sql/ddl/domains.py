@@ -15,14 +15,13 @@ import msgspec
 from frontend.errors import SqlError, unsupported
 from frontend.sql.binder.stored_expressions import bind_expression
 from frontend.sql.binder.types import POLYMORPHIC, Types
-from frontend.sql.compiler.domains import domains_of, value_row
+from frontend.sql.compiler.domains import constraint_test, domains_of, value_row
 from frontend.sql.ddl import expressions, names, table_rewrite
 from frontend.sql.ddl.canonical import Word, canonical_text
 from frontend.sql.ddl.columns import refuse_unstorable, require_usage, resolve_collation
 from frontend.sql.ddl.default_privileges import initial_acl
 from frontend.sql.ddl.user_types import require_free_name, require_type
 from frontend.sql.system_catalog import registry
-from frontend.types.user_types import checked_in_domain
 from storage.catalog import type_oids
 from storage.catalog.objects import Column, Constraint, Domain, Field, Table, UserMultirange, UserRange
 
@@ -161,14 +160,15 @@ def alter_domain(environment: DdlEnvironment, node: ast.AlterDomain) -> Steps:
         case "set not null":
             changed = msgspec.structs.replace(domain, not_null=True)
             put(changed)
-            yield from _validate(environment, changed)
+            yield from _validate(environment, changed, None)
         case "add constraint":
             assert node.constraint is not None
             assert node.constraint.kind == "check"  # The grammar accepts no other kind.
             changed = _with_check(environment, domain, node.constraint)
             put(changed)
             if not node.constraint.not_valid:
-                yield from _validate(environment, changed)
+                (added,) = [each for each in changed.constraints if each not in domain.constraints]
+                yield from _validate(environment, changed, added)
         case _:
             yield from _alter_constraint(environment, domain, node)
     return "ALTER DOMAIN"
@@ -195,7 +195,7 @@ def _alter_constraint(environment: DdlEnvironment, domain: Domain, node: ast.Alt
     changed = msgspec.structs.replace(domain, constraints=ordered)
     environment.draft.put(changed)
     if node.action == "validate constraint":
-        yield from _validate(environment, changed)
+        yield from _validate(environment, changed, found)
 
 
 def _columns_of(environment: DdlEnvironment, domain: Domain) -> Iterator[tuple[Table, Column]]:
@@ -230,20 +230,20 @@ def _columns_of(environment: DdlEnvironment, domain: Domain) -> Iterator[tuple[T
                     yield table, column
 
 
-def _validate(environment: DdlEnvironment, domain: Domain) -> Work:
-    """Raise 23502 or 23514 if a stored value violates the domain's current constraints."""
+def _validate(environment: DdlEnvironment, domain: Domain, check: Constraint | None) -> Work:
+    """Raise 23514 if a stored value violates `check`. If `check` is None, raise 23502 if a stored value is NULL."""
+    test = check and constraint_test(domain, check, environment.context)
     for table, column in list(_columns_of(environment, domain)):
         for chunk in table_rewrite.table_rows(environment, table):
             for _, row in chunk:
-                try:
-                    checked_in_domain(domain.oid, row[column.number - 1], environment.context)
-                except SqlError as error:
-                    what = "null values" if error.sqlstate == "23502" else "values that violate the new constraint"
+                value = row[column.number - 1]
+                if not (test(value) if test else value is not None):
+                    what = "values that violate the new constraint" if check else "null values"
                     raise SqlError(
-                        error.sqlstate,
+                        "23514" if check else "23502",
                         f'column "{column.name}" of table "{table.name}" contains {what}',
                         schema=names.schema_of(environment, table).name,
                         table=table.name,
                         column=column.name,
-                    ) from None
+                    )
             yield []

@@ -12,15 +12,22 @@ from msgspec.structs import replace
 
 from frontend.access.privileges import may_reveal_values
 from frontend.errors import SqlError
+from frontend.sql.binder.partitions import bind_keys
+from frontend.sql.binder.statement import Query, StatementBinding
+from frontend.sql.binder.write_targets import by_number, new_row_ids
 from frontend.sql.compiler.foreign_keys import parent_finder
+from frontend.sql.compiler.partition_routing import bound_test
 from frontend.sql.compiler.row_writer import value_text
 from frontend.sql.ddl import inherited, names, partition_keys, table_rewrite, triggers
 from frontend.sql.ddl.columns import DefinedColumn, define_column
 from frontend.sql.executor.key_types import in_parent_types
 from frontend.sql.parser import ast
 from frontend.sql.partition_bounds import bounds_of
+from frontend.sql.plan.logical import WriteTarget
+from frontend.sql.plan.required_privileges import check_functions
+from frontend.sql.system_catalog import registry
 from storage.catalog.objects import Column, Index, MaterializedView, PartitionKey, Table, is_temporary
-from storage.catalog.partitions import column_numbers, leaves, references_to, subtree
+from storage.catalog.partitions import ancestors, column_numbers, leaves, references_to, subtree
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -92,7 +99,7 @@ def attach(
     yield from inherited.inherit_all(environment, parent.oid, child.oid, fresh=fresh)
     triggers.inherit_triggers(environment, parent, draft.catalog.table(child.oid))
     if not fresh:
-        yield from _validate(environment, child.oid, _VIOLATED)
+        yield from _validate(environment, child.oid, _VIOLATED, levels=None)
     if default:
         message = 'updated partition constraint for default partition "{}" would be violated by some row'
         yield from _validate(environment, default, message)
@@ -109,16 +116,30 @@ def replace_key(environment: DdlEnvironment, oid: int, key: PartitionKey) -> Wor
         yield from table_rewrite.as_owner(environment, table, _validate(environment, partition.table, _VIOLATED))
 
 
-def _validate(environment: DdlEnvironment, oid: int, message: str) -> Work:
-    """Raise 23514 if the table has a row outside its bound, and make concurrent writers conflict."""
+def _bound_test(environment: DdlEnvironment, oid: int, leaf: Table, levels: int | None) -> Callable[..., bool]:
+    """Compile the bound of partition `oid` for rows of `leaf`, without the keys in between, which others may own."""
+    catalog = environment.draft.catalog
+    binding = StatementBinding(catalog, (), registry, environment.context)
+    row_ids = new_row_ids(Query(binding), leaf)
+    keys = bind_keys(binding, ancestors(catalog, catalog.table(oid))[:levels], leaf, by_number(leaf, row_ids))
+    check_functions(environment.context, binding.functions)
+    target = WriteTarget(table=leaf, row_ids=row_ids, generated=(), checks=(), not_null=(), indexes=(), ancestors=keys)
+    return bound_test(target, oid)
+
+
+def _validate(environment: DdlEnvironment, oid: int, message: str, levels: int | None = 1) -> Work:
+    """Raise 23514 if the table has a row outside its bound, and make concurrent writers conflict.
+
+    Args:
+        levels: The number of ancestors whose keys are checked, or None for all.
+    """
     draft = environment.draft
     for table in subtree(draft.catalog, draft.catalog.table(oid)):
         draft.hold(table)
         fits = None
         for chunk in table_rewrite.table_rows(environment, table):
             for _, row in chunk:
-                fits = fits or table_rewrite.table_writer(environment, table).fits
-                assert fits is not None
+                fits = fits or _bound_test(environment, oid, table, levels)
                 if not fits(row, environment.context):
                     schema = names.schema_of(environment, table).name
                     raise SqlError("23514", message.format(table.name), schema=schema, table=table.name)

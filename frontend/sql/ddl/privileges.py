@@ -43,8 +43,11 @@ from frontend.sql.system_catalog import registry
 from storage.catalog.objects import BuiltinAcl, Domain, Index, Routine, Schema, Sequence, Table, UserType, View
 
 if TYPE_CHECKING:
-    from frontend.sql.ddl.environment import DdlEnvironment
+    from frontend.sql.ddl.environment import DdlEnvironment, Steps
     from frontend.sql.parser import ast
+
+LABEL_CHARACTERS_MAX = 2**20
+"""Bounds the time for decoding a security label, which cannot yield."""
 
 PRIVILEGE_CODES = {
     "select": "r",
@@ -112,12 +115,12 @@ def grant(environment: DdlEnvironment, node: ast.Grant) -> str:
     return "GRANT" if node.grant else "REVOKE"
 
 
-@as_generator
-def set_history_label(environment: DdlEnvironment, node: ast.SecurityLabel) -> str:
+def set_history_label(environment: DdlEnvironment, node: ast.SecurityLabel) -> Steps:
     """Execute SECURITY LABEL FOR boreal, which replaces a relation's HISTORY grants.
 
     Raises:
-        SqlError: 42501 unless the role owns the relation; 22023 for an invalid label; 0LP01 for an impossible grant.
+        SqlError: 42501 unless the role owns the relation; 22023 for an invalid label; 0LP01 for an impossible grant;
+            54000 for a label of more than `LABEL_CHARACTERS_MAX`.
     """
     names.refuse_system_relation(environment, names.relation_name(node.names), "SECURITY LABEL")
     relation = names.require_relation(environment, names.relation_name(node.names))
@@ -125,6 +128,8 @@ def set_history_label(environment: DdlEnvironment, node: ast.SecurityLabel) -> s
         raise names.not_a(relation, node.kind)
     assert isinstance(relation, Table | View)
     names.require_owner(environment, relation)
+    if len(node.text or "") > LABEL_CHARACTERS_MAX:
+        raise SqlError("54000", f"a security label can have at most {LABEL_CHARACTERS_MAX} characters")
     try:
         grants = msgspec.json.decode(node.text or "[]", type=list[HistoryGrant])
     except msgspec.DecodeError as error:
@@ -141,6 +146,7 @@ def set_history_label(environment: DdlEnvironment, node: ast.SecurityLabel) -> s
             grantee = PUBLIC if each.history == "public" else names.require_role(environment, each.history).oid
             acl = granted(target.access._replace(acl=acl), grantor, grantee, HISTORY, each.grantable, held)
             grantors += [grantee] * each.grantable
+            yield []
     if by_grantor:
         raise SqlError("0LP01", "a grantor in the security label lacks the grant option for HISTORY")
     if acl != target.access.acl:

@@ -133,6 +133,7 @@ def _rename_column(environment: DdlEnvironment, node: ast.Rename) -> str:
     if isinstance(found, Table) and found.partitions and node.only:
         raise SqlError("42P16", f'inherited column "{old}" must be renamed in child tables too')
     for relation in subtree(environment.draft.catalog, found) if isinstance(found, Table) else [found]:
+        names.require_owner(environment, relation)
         columns, column = list(relation.columns), names.require_column(relation, old)
         columns[column.number - 1] = msgspec.structs.replace(column, name=node.new_name)
         environment.draft.put(msgspec.structs.replace(relation, columns=tuple(columns)))
@@ -160,6 +161,7 @@ def _rename_constraint(environment: DdlEnvironment, node: ast.Rename) -> str:
     for child in subtree(environment.draft.catalog, found)[1:] if constraint.kind == "c" else ():
         if node.only:
             raise SqlError("42P16", f'inherited constraint "{old}" must be renamed in child tables too')
+        names.require_owner(environment, child)
         if any(item.name == node.new_name for item in child.constraints):
             raise SqlError("42710", f'constraint "{node.new_name}" for relation "{child.name}" already exists')
         changes[child.oid] = _with_constraint_name(child, names.require_constraint(child, old).oid, node.new_name)

@@ -24,6 +24,7 @@ from frontend.sql.ddl.canonical import Word, canonical_text
 from frontend.sql.ddl.environment import as_generator
 from frontend.sql.parser import ast
 from frontend.sql.plan import logical
+from frontend.sql.plan.required_privileges import check_functions
 from frontend.sql.plan.walk import references, rewrite
 from frontend.sql.plan.walk import walk as walk_bound
 from frontend.sql.system_catalog import registry
@@ -296,6 +297,11 @@ def inherit_triggers(environment: DdlEnvironment, parent: Table, child: Table) -
         if trigger.name in own:
             raise SqlError("42710", f'trigger "{trigger.name}" for relation "{child.name}" already exists')
         old = copies.get(trigger.oid)
+        if old is None:  # A new copy needs the same privileges as CREATE TRIGGER.
+            for relation in (child, environment.draft.catalog.objects.get(trigger.foreign_table)):
+                if isinstance(relation, Table | View):
+                    environment.context.principal.require_relation(relation, "t")
+            check_functions(environment.context, {trigger.function})
         constraint = trigger.constraint and replace(
             trigger.constraint,
             oid=old.constraint.oid if old and old.constraint else new_oid(child.oid),

@@ -337,6 +337,7 @@ def test_a_dump_restores_the_grants(server: Server, admin: Connection) -> None:
     for role, label, sqlstate in (
         ("eve", "[]", "42501"),
         ("NONE", "secret", "22023"),
+        ("NONE", f"[{' ' * 2**20}]", "54000"),
         ("NONE", '[{"history": "unknown"}]', "42704"),
         ("NONE", '[{"history": "staff", "grantor": "eve"}]', "0LP01"),
         ("NONE", '[{"history": "public", "grantable": true}]', "0LP01"),
