@@ -69,6 +69,10 @@ class SqlError(BorealError):
         self.routine = routine
         self.severity = severity
 
+    def __reduce__(self) -> tuple[object, ...]:
+        """Support pickling, for an error that is part of a forked worker's result."""
+        return Exception.__new__, (type(self), self.message), vars(self)
+
 
 def unsupported(feature: str, *, position: int | None = None, hint: str | None = None) -> SqlError:
     """Return a 0A000 error with the message "<feature> is not supported"."""

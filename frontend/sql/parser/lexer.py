@@ -32,6 +32,7 @@ from sqlglot.tokenizer_core import TokenType
 
 from frontend.builtin.keywords import KEYWORDS
 from frontend.errors import SqlError
+from frontend.evaluation.large_values import VALUE_BYTES_MAX, call_costly
 
 IDENTIFIER_BYTES_MAX = 63
 DIGITS_MAX = 3000
@@ -161,7 +162,14 @@ def tokenize(text: str) -> Tokens:
     Invalid text (an unterminated quote or comment, a malformed number or escape) does not raise. It becomes a last
     token of type ERROR, and the error is stored in the result's `failure`. This lets the parser report an earlier
     syntax error first, as PostgreSQL does, whose lexer reads only as far as its parser needs.
+
+    A long text is split in a forked worker, because the scan of one long token cannot be preempted. That can raise the
+    errors of `call_costly`.
     """
+    return _tokenize(text) if len(text) <= VALUE_BYTES_MAX else call_costly(len(text), _tokenize, text)
+
+
+def _tokenize(text: str) -> Tokens:
     masked = text
     if not text.isascii() or _MASKED.search(text):
         masked = _MASKED.sub(lambda match: "_" if match[0] > "\x7f" else "\x7f", text)

@@ -8,12 +8,14 @@ from __future__ import annotations
 
 import gc
 import math
+import pickle
 import random
 import time
 from collections.abc import Callable
 
 import pytest
 
+from frontend.evaluation import large_values
 from frontend.sql import functions
 from frontend.sql.binder import bind
 from frontend.sql.compiler.plan import compile_plan
@@ -100,3 +102,15 @@ def test_chunked_tokenization_matches_single_pass_tokenization(monkeypatch: pyte
             monkeypatch.setattr(lexer, "CHUNK_CHARACTERS", size)
             assert _tokens(text) == whole, (size, text)
         monkeypatch.undo()
+
+
+def test_a_long_token_is_not_scanned_in_the_event_loop(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(large_values, "_bytes_max", large_values.VALUE_BYTES_MAX)
+    monkeypatch.setattr(large_values, "_workers", None)
+    with pytest.raises(large_values.ValueTooLarge):
+        tokenize(f"'{'x' * large_values.VALUE_BYTES_MAX}'")
+
+
+def test_a_worker_can_return_tokens_with_an_error() -> None:
+    tokens = tokenize("select 'x")
+    assert vars(pickle.loads(pickle.dumps(tokens)).failure) == vars(tokens.failure)
