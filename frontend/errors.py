@@ -70,6 +70,10 @@ class SqlError(BorealError):
         self.routine = routine
         self.severity = severity
 
+    def __reduce__(self) -> tuple[object, ...]:
+        """Support pickling, for an error that is part of a forked worker's result."""
+        return Exception.__new__, (type(self), self.message), vars(self)
+
 
 def truncated(text: str, characters_max: int = 1000) -> str:
     """Shorten a text that is stored or logged. An error message can quote a value of any size."""
